@@ -2,8 +2,10 @@ from collections.abc import Callable, Sequence
 from typing import Any, Generic, TypeVar
 
 from flyq.client.producer.accumulator import Accumulator
+from flyq.client.producer.attempt import Attempt, Send, _Topic
 from flyq.client.producer.batch import Batch, Delivery
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
+from flyq.client.serialization import Record
 
 _D = TypeVar("_D")
 
@@ -14,6 +16,7 @@ def encode_columns(
     values: list[bytes | None],
     headers: bytearray,
 ) -> tuple[bytearray, int]: ...
+def hold(attempt: Attempt, topics: dict[str, _Topic], record: Record, overhead: int, /) -> Delivery | None: ...
 
 class Appender:
     now_ms: int | None
@@ -23,6 +26,7 @@ class Appender:
     def send(
         self, name: str, value: object, key: object, headers: object, partition: object, timestamp: object, /
     ) -> Delivery | None: ...
+    def send_each(self, sends: list[Send], start: int, stop: int, /) -> int: ...
     def extend(
         self,
         topic: TopicQueues,

@@ -44,6 +44,12 @@ cdef extern from *:
     Py_ssize_t Py_REFCNT(object instance)
     int PyByteArray_Resize(object array, Py_ssize_t size) except -1
     PyObject* PyList_GET_ITEM(object items, Py_ssize_t index)
+    PyObject* PyTuple_GET_ITEM(PyObject* items, Py_ssize_t index)
+    Py_ssize_t PyTuple_GET_SIZE(PyObject* items)
+    bint PyTuple_CheckExact(PyObject* item)
+    PyObject* PySequence_Fast_GET_ITEM(object items, Py_ssize_t index)
+    Py_ssize_t PySequence_Fast_GET_SIZE(object items)
+    bint PyUnicode_IS_COMPACT_ASCII(object text)
     void PyObject_GC_UnTrack(void* instance)
 
 cdef enum:
@@ -196,7 +202,7 @@ cdef bint check(Checked* record, key, value, headers, timestamp) except -1:
         return True
     if type(headers) is not list and type(headers) is not tuple and type(headers) is not dict:
         return False
-    cdef Py_ssize_t count = len(headers)
+    cdef Py_ssize_t count = len(<dict>headers) if type(headers) is dict else PySequence_Fast_GET_SIZE(headers)
     if not 0 < count <= MAX_HEADERS:
         return count == 0
     record.size += 5
@@ -207,9 +213,9 @@ cdef bint check(Checked* record, key, value, headers, timestamp) except -1:
                 return False
         return True
     for pair in headers:
-        if (type(pair) is not tuple and type(pair) is not list) or len(pair) != 2:
+        if (type(pair) is not tuple and type(pair) is not list) or PySequence_Fast_GET_SIZE(pair) != 2:
             return False
-        if not put_header(record, pair[0], pair[1]):
+        if not put_header(record, <object>PySequence_Fast_GET_ITEM(pair, 0), <object>PySequence_Fast_GET_ITEM(pair, 1)):
             return False
     return True
 
@@ -315,6 +321,77 @@ cdef int find_slots() except -1:
     TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS = slots(Batch, "timestamp _run_starts _run_timestamps")
     BATCH, INDEX = slots(Delivery, "_batch _index")
     return 0
+
+
+# -- exactly-once runs ----------------------------------------------------------------------------------------
+
+cdef Py_ssize_t plain_headers_size(tuple headers) except -2:
+    """See `attempt._plain_headers_size`."""
+    cdef Py_ssize_t size = 5
+    for pair in headers:
+        if type(pair) is not tuple or len(<tuple>pair) != 2:
+            return -1
+        name, value = <tuple>pair
+        if type(name) is not str or type(value) is not bytes or not PyUnicode_IS_COMPACT_ASCII(name):
+            return -1
+        size += 11 + len(<str>name) + PyBytes_GET_SIZE(value)
+    return size if 0 < len(headers) <= MAX_HEADERS else -1
+
+
+def hold(attempt, dict topics not None, tuple record not None, Py_ssize_t overhead, /):
+    """`SendHolder.hold` for a serialized record that is within its topic's cached limits. Returns None for others."""
+    cdef Py_ssize_t size = 0
+    name, value, key, headers, partition, timestamp = record
+    topic = topics.get(name) if type(name) is str else None
+    if not isinstance(topic, tuple) or length(key) < 0 or length(value) < 0:
+        return None
+    limit, partitions, delivery = <tuple>topic
+    if partition is not None and not 0 <= natural(partition) < natural(partitions):
+        return None
+    if timestamp is not None and not 0 <= natural(timestamp) <= LARGEST_TIMESTAMP:
+        return None
+    if headers is not None:
+        if type(headers) is not tuple and type(headers) is not list:
+            return None
+        copied = tuple(headers) or None
+        if copied is not None:
+            size = plain_headers_size(copied)
+        if size < 0:
+            return None
+        if copied is not headers:
+            record = (name, value, key, copied, partition, timestamp)
+    size += PER_RECORD + length(key) + length(value)
+    sends = attempt.sends
+    if sends is None or size > natural(limit):
+        return None
+    PyObject_GC_UnTrack(<void*>record)  # its content is immutable, so it cannot be part of a cycle
+    (<list?>sends).append(record)
+    attempt.size = <Py_ssize_t>attempt.size + size + overhead
+    return delivery
+
+
+cdef inline PyObject* item_or_null(PyObject* items, Py_ssize_t index) noexcept:
+    if items == NULL or not PyTuple_CheckExact(items) or index >= PyTuple_GET_SIZE(items):
+        return NULL
+    return PyTuple_GET_ITEM(items, index)
+
+
+cdef inline void prefetch_object(PyObject* item) noexcept:
+    if item != NULL:
+        PREFETCH(item)
+        PREFETCH(<char*>item + 48)
+
+
+cdef inline void prefetch_sends(list sends, Py_ssize_t at) noexcept:
+    """Held records have left the CPU's cache. Load those after `at`, one more level of their tuples at each step."""
+    cdef Py_ssize_t field
+    if not 0 <= at < len(sends) - 8:
+        return
+    prefetch_object(PyList_GET_ITEM(sends, at + 8))
+    for field in range(1, 4):  # the value, the key and the headers
+        prefetch_object(item_or_null(PyList_GET_ITEM(sends, at + 6), field))
+    prefetch_object(item_or_null(item_or_null(PyList_GET_ITEM(sends, at + 4), 3), 0))
+    prefetch_object(item_or_null(item_or_null(item_or_null(PyList_GET_ITEM(sends, at + 2), 3), 0), 1))
 
 
 # -- appending ------------------------------------------------------------------------------------------------
@@ -427,6 +504,24 @@ cdef class Appender:
             return None
         batch = self.append(topic, key, value, record.headers, record.used, record.size, timestamp, partition)
         return None if batch is None else self.delivery(batch)
+
+    def send_each(self, list sends not None, Py_ssize_t start, Py_ssize_t stop, /):
+        """Like `send(*item)` for `sends[start:stop]`. Return the index of the first that was not appended."""
+        cdef Checked record
+        cdef Py_ssize_t at
+        for at in range(start, stop):
+            name, value, key, headers, partition, timestamp = <tuple?>sends[at]
+            prefetch_sends(sends, at)
+            if natural(self.now_ms) != wall_ms():
+                return at
+            if timestamp is None:
+                timestamp = self.now_ms
+            topic = self.topics.get(name) if isinstance(name, str) else None
+            if topic is None or not check(&record, key, value, headers, timestamp):
+                return at
+            if self.append(topic, key, value, record.headers, record.used, record.size, timestamp, partition) is None:
+                return at
+        return stop
 
     def extend(self, topic, records, partition, now_ms, list batches not None, list indexes not None, /):
         """Append `records[len(batches):]` until one is not accepted. Record the batch and index of each."""
@@ -561,8 +656,9 @@ cdef class Handoff:
         made = None if block is None else self.discarded_delivery(block)
         if made is None:
             made = self.new_delivery()
-        self.topic.set(made, topic)  # for error messages; `unpack` sets the record's other fields if they are needed
-        block = self.last_block()  # a finalizer may have run, and so other threads
+        if self.topic.address(made)[0] != <PyObject*>topic:  # always true for a new delivery
+            self.topic.set(made, topic)  # for error messages; `unpack` sets the other fields if they are needed
+            block = self.last_block()  # a finalizer may have run, and so other threads
         # No Python code runs from here on, so the GIL makes the checks and the append one step.
         cdef int64_t waiting = self.put_bytes.number(self.inbox) - self.taken_bytes.number(self.inbox) + size
         if waiting > self.appender.buffer_memory - BUFFERED.number(self.appender.machine):

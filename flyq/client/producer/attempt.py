@@ -8,7 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+
+import msgspec
 
 from flyq.client.arguments import check_destination, wrong_type
 from flyq.client.cluster.cluster import Cluster
@@ -18,10 +20,14 @@ from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import size_of
 from flyq.client.serialization import Record, RecordSerializer
 from flyq.client.settings import ProducerSettings
+from flyq.host import accelerator
 from flyq.model.errors import FlyqError, RecordTooLarge, UsageError
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
 from flyq.records.builder import check_timestamp
 from flyq.records.message import Headers, HeadersLike, copy_headers
+
+if TYPE_CHECKING or accelerator.ENABLED:
+    from flyq.client.producer import _records
 
 Send: TypeAlias = tuple[str, bytes | None, bytes | None, Headers | None, int | None, int | None]
 """The topic, value, key, headers, partition and timestamp of a record."""
@@ -34,7 +40,7 @@ _OVERHEAD = 100 + PER_RECORD
 """The approximate memory of a held record, apart from its key, value and headers."""
 
 
-class Attempt:
+class Attempt(msgspec.Struct, eq=False):
     """One call of a handler.
 
     Attributes:
@@ -45,16 +51,13 @@ class Attempt:
         on_late_send: Set once the call has succeeded. A later send would be missing from the record's output.
     """
 
-    __slots__ = ("error", "holder", "on_late_send", "sends", "size", "unchecked", "unstarted")
-
-    def __init__(self, holder: SendHolder) -> None:
-        self.holder = holder
-        self.sends: list[Send] | None = []
-        self.size = 0
-        self.unchecked: list[Send] = []
-        self.unstarted: list[None] = []
-        self.error: FlyqError | None = None
-        self.on_late_send: Callable[[FlyqError], None] | None = None
+    holder: SendHolder
+    sends: list[Send] | None = []
+    size: int = 0
+    unchecked: list[Send] = []
+    unstarted: list[None] = []
+    error: FlyqError | None = None
+    on_late_send: Callable[[FlyqError], None] | None = None
 
 
 current_attempt: ContextVar[Attempt | None] = ContextVar("flyq_attempt", default=None)
@@ -114,6 +117,10 @@ class SendHolder:
 
         The record is written only after the handler returns, so a handler that waited for the write would deadlock.
         """
+        if serializer is None and accelerator.ENABLED:
+            delivery = _records.hold(attempt, self._topics, record, _OVERHEAD)
+            if delivery is not None:
+                return delivery
         topic, value, key, headers, partition, timestamp = record
         sends = attempt.sends
         if sends is None:
@@ -123,7 +130,7 @@ class SendHolder:
             raise UsageError(message)
         try:
             if serializer is not None:
-                key, value = serializer.key(key), serializer.value(value)
+                return self.hold(attempt, serializer.serialize(record))
             copied: Headers | None = None
             size = 0
             if headers:

@@ -317,20 +317,20 @@ class TransactionalWriter:
             attempt.error = attempt.error or error
             raise
 
-    async def write(self, sends: Sequence[Send]) -> None:
+    async def write(self, sends: list[Send]) -> None:
         """Add the records that handlers have sent to the open transaction."""
         writer = self._writer
         for start in range(0, len(sends), _RECORDS_PER_STEP):
-            appender = writer.appender
-            for send in sends[start : start + _RECORDS_PER_STEP]:
-                if appender is None or appender.send(*send) is None:
-                    try:
-                        await writer.send_held(send)
-                    except Exception as error:
-                        self._on_send_failure(error, send[0])
-                        raise
-                    appender = writer.appender  # a failure may have closed the writer
-            if start + _RECORDS_PER_STEP < len(sends):
+            at, stop = start, min(start + _RECORDS_PER_STEP, len(sends))
+            # The appender is read each time, because a failure may have closed the writer.
+            while (at := at if writer.appender is None else writer.appender.send_each(sends, at, stop)) < stop:
+                try:
+                    await writer.send_held(sends[at])
+                except Exception as error:
+                    self._on_send_failure(error, sends[at][0])
+                    raise
+                at += 1
+            if stop < len(sends):
                 await asyncio.sleep(0)
 
     # -- buffer space, flush, close -----------------------------------------------------------------------

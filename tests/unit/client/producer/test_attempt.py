@@ -1,13 +1,18 @@
-"""The shortcut for the headers of held records agrees with the full validation."""
+"""The shortcuts for held records agree with the full validation."""
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from flyq.client.producer.attempt import _plain_headers_size
+from flyq.client.producer.attempt import _OVERHEAD, Attempt, SendHolder, _plain_headers_size
 from flyq.client.producer.columns import encode_headers
+from flyq.client.settings import ProducerSettings
+from flyq.host import accelerator
+from flyq.model.errors import FlyqError
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
 
 
@@ -26,3 +31,47 @@ def test_other_headers_are_left_to_the_full_validation(header: Any) -> None:
 
 def test_too_many_headers_are_left_to_the_full_validation() -> None:
     assert _plain_headers_size((("a", b"v"),) * (MAX_HEADERS_PER_RECORD + 1)) == -1
+
+
+PLAIN = ("t", b"value", b"key", (("h", b"v"),), None, None)
+FIELDS = [
+    ["unknown", 5, []],
+    [None, "text", bytearray(1), *map(bytes, range(19_800, 20_001))],
+    [None, b"", "text"],
+    [None, (), [], [("h", b"v")], [["h", b"v"]], [("é", b"")], [("h", None)], [("h",)], {"h": "v"}, 5]
+    + [[("", b"")] * count for count in (MAX_HEADERS_PER_RECORD, MAX_HEADERS_PER_RECORD + 1)],
+    [0, 2, 3, -1, -2, True, 2**70, "0"],
+    [0, 2**62, 2**62 + 1, -1, -2, True, 1.0, datetime(2020, 1, 1, tzinfo=UTC)],
+]
+
+
+def holder_with_cached_topic() -> SendHolder:
+    view = SimpleNamespace(partitions=range(3), max_message_bytes=20_000)
+    holder = SendHolder(SimpleNamespace(cache=SimpleNamespace(topics={"t": view})), ProducerSettings(), None)
+    holder.hold(Attempt(holder), PLAIN)
+    return holder
+
+
+@pytest.mark.parametrize("field", range(len(PLAIN)))
+def test_the_accelerator_holds_the_same_records(field: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    def outcome(value: Any) -> Any:
+        attempt = Attempt(holder)
+        try:
+            result = holder.hold(attempt, (*PLAIN[:field], value, *PLAIN[field + 1 :])).result()
+        except FlyqError as error:
+            result = repr(error)
+        return result, attempt.sends, attempt.size, attempt.unchecked, repr(attempt.error)
+
+    holder = holder_with_cached_topic()
+    outcomes = list(map(outcome, FIELDS[field]))
+    monkeypatch.setattr(accelerator, "ENABLED", False)
+    assert outcomes == list(map(outcome, FIELDS[field]))
+
+
+def test_the_accelerator_holds_a_plain_record_until_the_attempt_ends() -> None:
+    compiled = pytest.importorskip("flyq.client.producer._records")
+    attempt = Attempt(holder := holder_with_cached_topic())
+    assert compiled.hold(attempt, holder._topics, PLAIN, _OVERHEAD) is not None
+    assert attempt.sends == [PLAIN] and Attempt(holder).sends == []
+    attempt.sends = None
+    assert compiled.hold(attempt, holder._topics, PLAIN, _OVERHEAD) is None

@@ -16,6 +16,7 @@ from flyq.client.producer.batch import Batch
 from flyq.client.producer.columns import python_encode_columns
 from flyq.client.producer.queues import TopicQueues
 from flyq.client.producer.writer import as_message
+from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError
 from flyq.records.builder import build_batch, check_timestamp
 from flyq.records.message import Message
@@ -107,3 +108,21 @@ def test_the_compiled_loop_accepts_every_usual_form(compiled: Any, records: list
     appender = compiled.Appender(acc, {}, lambda queue: acc.open_batch(queue, 0.0))
     appender.extend(topic(acc, partitions=3), records, partition, 7, batches, [])
     assert len(batches) == len(records)
+
+
+def test_held_records_are_appended_up_to_the_first_that_needs_python(compiled: Any) -> None:
+    messages = [Message(b"%d" % n, b"k" if n % 2 else None, (("h", b"v"),) * (n % 3) or None, n) for n in range(30)]
+    sends = [("t", m.value, m.key, m.headers, None, m.timestamp) for m in messages]
+    sends[25] = ("unknown", *sends[25][1:])
+    acc = machine(batch_size=1 << 20)
+    appender = compiled.Appender(acc, {"t": topic(acc)}, lambda queue: acc.open_batch(queue, 0.0))
+    at = appender.send_each(sends, 2, 30)
+    assert at == 2, "the appender is disabled"
+    for stop, expected in ((10, 10), (30, 25)):
+        while appender.now_ms != (now_ms := SystemClock().wall_ms()):
+            appender.now_ms = now_ms
+            at = appender.send_each(sends, at, stop)
+        assert at == expected
+        appender.now_ms = None
+    (batch,) = acc.unfinished()
+    assert batch.seal(0) == build_batch(messages[2:25], now_ms=0)
