@@ -6,7 +6,7 @@ seek changes both and increments `generation`, so that responses to earlier requ
 Partitions that are caught up wait for records in a `FetchSession`. Those with a backlog, and all on a broker that
 grants no session, use full fetches. Planning and delivery visit only the partitions that have changed.
 
-Fetching stops once `prefetch_bytes` are buffered. Requests in flight can add up to twice `fetch_max_bytes` per
+Fetching stops at or near `prefetch_bytes` of data. Requests in flight can add up to twice `fetch_max_bytes` per
 broker, and a single batch may exceed any limit. Data of paused partitions counts too, but when other partitions need
 the space, that data is discarded, to be refetched later.
 
@@ -40,7 +40,7 @@ CORRUPT_RETRY_SECONDS = 5.0
 """How long a `CorruptBatch` is raised before the batch is fetched again. It may have been damaged only in transit."""
 
 _NEVER = float("inf")
-_RUN_BYTES = MIB
+_RUN_BYTES = 2 * MIB
 """Consecutive batches are buffered together, and freed together, up to this size."""
 _MAX_UNTRIMMED_PARTITIONS = 32
 """A request for more partitions than this is *trimmed*: it leaves out partitions that would get no data."""
@@ -262,6 +262,9 @@ class FetchState:
         self.buffered = 0
         self.read_uncommitted = settings.read_uncommitted
         self._settings = settings
+        self._full_at = settings.prefetch_bytes - (2 * _RUN_BYTES if settings.prefetch_bytes >= 16 * _RUN_BYTES else 0)
+        """The buffer size at which fetching stops. A large buffer waits until `_room` allows a whole run, because
+        filling the rest would take many small fetches."""
         self._backoff = backoff
         self._in_flight_counts: dict[int, int] = {}
         self._brokers_with_trimmed_fetch: set[int] = set()
@@ -276,6 +279,8 @@ class FetchState:
         """Brokers with a request for a new session in flight."""
         self._lost_sessions: dict[int, int] = {}
         """By broker, the id of a session that the broker may still have. Requesting a new session closes it."""
+        self._uncopied: dict[PartitionState, int] | None = None
+        """If copying the latest response was deferred, how many of each partition's last runs are slices of it."""
 
     def assign(self, partitions: Iterable[tuple[TopicPartition, int]], reset: Reset | None) -> None:
         """Replace the assignment with these (partition, topic id) pairs.
@@ -335,7 +340,7 @@ class FetchState:
 
         Fetchable partitions without a leader are appended to `leaderless`.
         """
-        excess = self.buffered - self._settings.prefetch_bytes
+        excess = self.buffered - self._full_at
         if excess >= 0 and not self._can_evict_paused(excess):
             return {}
         plans = {
@@ -395,7 +400,7 @@ class FetchState:
         """Discard the data of paused partitions until there is room, largest first so that few are refetched."""
         paused = [state for state in self.partitions.values() if state.paused and state.buffered]
         for state in sorted(paused, key=lambda state: state.buffered, reverse=True):
-            if self.buffered < self._settings.prefetch_bytes:
+            if self.buffered < self._full_at:
                 return
             self.refetch(state)
 
@@ -503,7 +508,7 @@ class FetchState:
 
     def due_sessions(self) -> list[FetchSession[FetchEntry]]:
         """Return the sessions that need a request, which `start_incremental` builds."""
-        return [s for s in self.sessions if s.is_due] if self.buffered < self._settings.prefetch_bytes else []
+        return [s for s in self.sessions if s.is_due] if self.buffered < self._full_at else []
 
     def start_incremental(self, session: FetchSession[FetchEntry], may_fail_over: bool = False) -> FetchPlan:
         """Build a session's next request. `may_fail_over` is whether another broker could replace the leader."""
@@ -552,6 +557,17 @@ class FetchState:
             found[0].remove(found[1])
 
     # -- responses ----------------------------------------------------------------------------------------
+
+    def begin_response(self, frame_size: int) -> None:
+        """Prepare for the `received` calls of a response with records.
+
+        An application that keeps up has read a response before the next arrives, so copying is deferred until then.
+        At most one partly read response, of an eighth of `prefetch_bytes`, thus stays in memory.
+        """
+        for state, count in (self._uncopied or {}).items():
+            for index in range(-min(count, len(state.ready)), 0):
+                state.ready[index] = memoryview(bytes(state.ready[index]))
+        self._uncopied = {} if self.buffered <= frame_size <= self._settings.prefetch_bytes // 8 else None
 
     def received(self, entry: FetchEntry, result: FetchResult, data: memoryview, frame_size: int) -> bool:
         """Buffer one partition's batches from a successful response of `frame_size` bytes.
@@ -616,7 +632,11 @@ class FetchState:
             size += more
         run = data[start : start + size]
         # Copy the batches unless they are most of the response: a slice would keep the whole response in memory.
-        state.ready.append(run if size * 8 >= frame_size * 7 else memoryview(bytes(run)))
+        if self._uncopied is not None and (size * 8 < frame_size * 7 or state in self._uncopied):
+            self._uncopied[state] = self._uncopied.get(state, 0) + 1
+        elif size * 8 < frame_size * 7:
+            run = memoryview(bytes(run))
+        state.ready.append(run)
         state.buffered += size
         self.buffered += size
         self._bytes_per_offset = size / (next_offset - header.base_offset)
@@ -677,7 +697,7 @@ class FetchState:
         if 0 < self._settings.max_partition_fetch_bytes - state.buffered <= freed:
             self._changed(state)
             return True
-        return 0 < self._settings.prefetch_bytes - self.buffered <= freed
+        return 0 < self._full_at - self.buffered <= freed
 
     def mark_corrupt(self, state: PartitionState, error: FlyqError, header: BatchHeader) -> None:
         """Record that a batch cannot be decoded. The error stays until a seek, a skip or `retry_corrupt`."""

@@ -396,6 +396,8 @@ class Fetcher:
 
     def _apply_response(self, fetch: _Fetch, response: FetchResponse, payload: memoryview) -> None:
         position, now, plan = 0, self._loop.time(), fetch.plan
+        if payload:
+            self.state.begin_response(len(payload))
         # Match each result only after applying the previous one, so that a repeated partition no longer matches.
         matches = plan.requested() if plan.session is None else (self.state.match(plan, r) for r in response.partitions)
         for result, match in zip(response.partitions, matches, strict=True):

@@ -424,3 +424,41 @@ def test_a_batch_that_was_damaged_in_transit_is_fetched_again() -> None:
     assert [fetch.retry_corrupt(state, now) for now in (100.0, 104.9, 105.0)] == [False, False, True]
     respond(fetch, start(fetch, 105.0), batch(0, 2))
     assert state.error is None and take(fetch, state).base_offset == 0
+
+
+def receive_frame(fetch: FetchState, size: int) -> object:
+    """Respond with one batch for each partition, and return the buffer of the whole response."""
+    fetch.finished(1, plan := start(fetch))
+    parts = [batch(entry.state.fetch_from, 1, size) for entry in plan.entries]
+    frame, length = memoryview(b"".join(parts)), len(parts[0])
+    fetch.begin_response(len(frame))
+    for number, entry in enumerate(plan.entries):
+        fetch.received(entry, FetchResult(size=length), frame[number * length :][:length], len(frame))
+    return frame.obj
+
+
+def test_only_the_latest_response_is_left_uncopied() -> None:
+    fetch = machine(A, B)
+    a, b = fetch.partitions.values()
+    first = receive_frame(fetch, 100)
+    assert a.ready[0].obj is b.ready[0].obj is first
+    take(fetch, a)
+    second = receive_frame(fetch, 100)
+    assert b.ready[0].obj is not first and b.ready[1].obj is second
+    third = receive_frame(fetch, 100)  # the application is now more than one response behind
+    assert not any(run.obj is second or run.obj is third for run in (*a.ready, *b.ready))
+    assert list(map(bytes, b.ready)) == [batch(offset, 1, 100) for offset in range(3)]
+
+
+def test_a_response_that_is_large_for_the_buffer_is_copied_at_once() -> None:
+    fetch = machine(A, B, prefetch_bytes=16_000)
+    assert receive_frame(fetch, 1_000) is not state_of(fetch).ready[0].obj
+
+
+def test_a_full_default_buffer_is_refilled_with_whole_runs() -> None:
+    fetch = machine(A, max_partition_fetch_bytes=1 << 26)
+    while fetch.plan_fetches(0.0, leader):
+        receive_frame(fetch, 1_000_000)
+    assert 28 << 20 <= fetch.buffered <= 32 << 20
+    assert fetch.take(state_of(fetch), len(state_of(fetch).ready[0])), "the consumer must be told to fetch again"
+    assert start(fetch).request.max_bytes >= 2 << 20
