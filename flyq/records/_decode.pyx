@@ -186,6 +186,7 @@ cdef class RecordSequence:
     cdef Entry* entries
     cdef Py_ssize_t count, capacity
     cdef bint loaded
+    cdef bint names_vary  # whether an item of `names` was ever replaced
 
     def __cinit__(self, record_type, topic, partition):
         self.record_type, self.topic, self.partition = record_type, topic, partition
@@ -305,6 +306,7 @@ cdef class RecordSequence:
         index %= CACHED_NAMES
         cdef Span known = self.name_spans[index]
         if known.at == NULL or known.end - known.at != s.end - s.at or memcmp(known.at, s.at, s.end - s.at):
+            self.names_vary |= known.at != NULL
             self.names[index] = PyUnicode_DecodeUTF8(<const char*>s.at, s.end - s.at, NULL)
             self.name_spans[index].at, self.name_spans[index].end = s.at, s.end
         return self.names[index]
@@ -319,7 +321,7 @@ cdef class RecordSequence:
         for i in range(n):
             if not read_pair(&s, &name, &value):
                 raise BufferError("the batch was modified after it was validated")
-            pair = (self.name(i, &name), to_bytes(value))
+            pair = (self.name(i, &name) if self.names_vary else self.names[<size_t>i % CACHED_NAMES], to_bytes(value))
             PyObject_GC_UnTrack(<PyObject*>pair)
             Py_INCREF(pair)
             PyTuple_SET_ITEM(result, i, pair)
@@ -339,6 +341,10 @@ cdef class RecordSequence:
             self.headers(e.headers), e.epoch,
         )
 
+    def iterate_from(self, Py_ssize_t at):
+        """Like `iter(self[at:])`, but build each record only when it is requested."""
+        return RecordIterator(self, at)
+
     def __len__(self):
         return self.count
 
@@ -348,3 +354,23 @@ cdef class RecordSequence:
             return [self.record(i) for i in range(self.count)[index]]
         i = index
         return self.record(i + self.count if i < 0 else i)
+
+
+@cython.final
+@cython.internal
+@cython.no_gc_clear
+cdef class RecordIterator:
+    cdef RecordSequence records
+    cdef Py_ssize_t at
+
+    def __cinit__(self, RecordSequence records not None, Py_ssize_t at):
+        self.records, self.at = records, at
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        if self.at >= self.records.count:
+            raise StopIteration
+        self.at += 1
+        return self.records.record(self.at - 1)

@@ -1,9 +1,33 @@
 # cython: auto_pickle=False
-"""The compiled version of `cursor.PythonCursor`."""
+"""The compiled version of `cursor.PythonCursor`, and a faster `async for` over cursors."""
 
+cimport cython
+from cpython.object cimport PyObject
+from cpython.ref cimport Py_INCREF, Py_XDECREF
 from posix.time cimport clock_gettime, timespec
 
 from flyq.host.clock import BOOT_CLOCK
+from flyq.records._decode import RecordSequence
+
+cdef extern from *:
+    """
+    /* Unlike a `raise` in Cython, this builds no traceback. The result must not be a tuple or an exception. */
+    static PyObject *next_by_send(PyObject *self) {
+        PyObject *result;
+        if (PyIter_Send(self, Py_None, &result) != PYGEN_RETURN)
+            return result;
+        PyErr_SetObject(PyExc_StopIteration, result);
+        Py_DECREF(result);
+        return NULL;
+    }
+    static void set_send_slot(PyObject *type, void *send) {
+        ((PyTypeObject *)type)->tp_as_async->am_send = (sendfunc)send;
+        ((PyTypeObject *)type)->tp_iternext = next_by_send;
+    }
+    """
+    void set_send_slot(object type, void* send)
+    int PyIter_Send(object iterator, object value, PyObject** result) except -1
+    enum: PYGEN_RETURN
 
 cdef int CLOCK = BOOT_CLOCK
 cdef double REPORT_SECONDS = 0.001
@@ -16,19 +40,27 @@ cdef inline double monotonic() except -1:
     return time.tv_sec + time.tv_nsec * 1e-9
 
 
+@cython.final
 cdef class Cursor:
     cdef object records, member, view
     cdef Py_ssize_t at, end
     cdef double until, report_at
 
     def __cinit__(self, records, Py_ssize_t at, member=None, view=None, double until=0.0):
-        self.records, self.at, self.end = records, at, len(records)
+        self.records = records.iterate_from(at) if type(records) is RecordSequence else iter(records[at:])
+        self.at, self.end = at, len(records)
         self.member, self.view, self.until = member, view, until
 
     def __iter__(self):
         return self
 
     def __next__(self):
+        if not self.advance():
+            raise StopIteration
+        return next(self.records)
+
+    cdef inline bint advance(self) except -1:
+        """Count the next record as yielded, or return False if the iteration must stop."""
         cdef double now
         if self.member is not None and self.at < self.end:
             now = monotonic()
@@ -37,13 +69,108 @@ cdef class Cursor:
                 self.member.mark_busy(now)  # reports progress, which restarts the `max_poll_interval_ms` timer
                 now = monotonic()
             if self.member.view is not self.view or now >= self.until:
-                raise StopIteration
+                return False
         # No Python code runs between the check and the increment, so no other thread can call `stop` there.
         if self.at >= self.end:
-            raise StopIteration
+            return False
         self.at += 1
-        return self.records[self.at - 1]
+        return True
 
     def stop(self):
         self.end = 0
         return self.at
+
+
+@cython.final
+cdef class Shortcut:
+    """See `cursor.with_shortcut`."""
+
+    cdef object generator, __weakref__
+    cdef list current
+
+    def __cinit__(self, generator, list current not None):
+        self.generator, self.current = generator, current
+
+    def __aiter__(self):
+        return self
+
+    def __anext__(self):
+        if not self.current:
+            return self.generator.__anext__()
+        cdef Step step = Step.__new__(Step)
+        step.source = self
+        return step
+
+    def __getattr__(self, name):
+        return getattr(self.generator, name)
+
+    # `collections.abc.AsyncGenerator` looks for these three in the class.
+
+    def asend(self, value):
+        return self.generator.asend(value)
+
+    def athrow(self, *error):
+        return self.generator.athrow(*error)
+
+    def aclose(self):
+        return self.generator.aclose()
+
+
+@cython.final
+@cython.internal
+@cython.freelist(4)
+cdef class Step:
+    """The coroutine of one `__anext__`. It takes its record only when it runs, so cancelling it skips none."""
+
+    cdef Shortcut source  # None once the step has started
+    cdef object delegate  # the generator's own step, if the cursor had no record
+
+    cdef object generator_step(self):
+        if self.source is not None:
+            self.delegate, self.source = self.source.generator.__anext__(), None
+        elif self.delegate is None:
+            raise RuntimeError("cannot reuse already awaited __anext__()/asend()")
+        return self.delegate
+
+    def __await__(self):
+        return self
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        return self.send(None)
+
+    def send(self, value):
+        cdef PyObject* reference
+        cdef int status = send_step(self, value, &reference)
+        result = <object>reference
+        Py_XDECREF(reference)
+        if status == PYGEN_RETURN:
+            raise StopIteration(result)
+        return result
+
+    def throw(self, *error):
+        return self.generator_step().throw(*error)
+
+    def close(self):
+        if self.source is not None or self.delegate is not None:
+            self.generator_step().close()
+
+
+cdef int send_step(Step step, value, PyObject** result) except -1:
+    """The `am_send` slot, which returns a result without a `StopIteration`. Cython has no syntax for it."""
+    cdef Cursor cursor
+    result[0] = NULL
+    if step.source is not None and step.source.current:
+        cursor = <Cursor?>step.source.current[0]
+        if cursor.advance():
+            record = next(cursor.records)
+            step.source = None
+            Py_INCREF(record)
+            result[0] = <PyObject*>record
+            return PYGEN_RETURN
+    return PyIter_Send(step.generator_step(), value, result)
+
+
+set_send_slot(Step, <void*>send_step)

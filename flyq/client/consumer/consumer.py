@@ -25,7 +25,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leaders import list_offsets, raise_first_error
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.consumer.backwards import read_backwards
-from flyq.client.consumer.cursor import Cursor
+from flyq.client.consumer.cursor import Cursor, with_shortcut
 from flyq.client.consumer.decode import needs_thread, read_run, skip_empty
 from flyq.client.consumer.discovery import TopicDiscovery
 from flyq.client.consumer.fetch_state import RESET_POLICIES, PartitionState, Reset
@@ -445,17 +445,23 @@ class Consumer(Generic[K, V]):
 
     def __aiter__(self) -> AsyncIterator[ConsumerRecord[K, V]]:
         """Iterate over records until the consumer is closed. Raises the same errors as `getmany`."""
-        return self._iterate()
+        current: list[Cursor] = []
+        records: AsyncIterator[AnyRecord] = with_shortcut(self._iterate(current), current)
+        return records
 
-    async def _iterate(self) -> AsyncIterator[AnyRecord]:
+    async def _iterate(self, current: list[Cursor]) -> AsyncIterator[AnyRecord]:
         while not self._closed:
             try:
                 record, cursor = await self._next_records()
             except ClientClosed:
                 return
-            yield record
-            for record in cursor:
+            current.append(cursor)
+            try:
                 yield record
+                for record in cursor:
+                    yield record
+            finally:
+                current.clear()
             del cursor  # so that the cursor's batches do not stay in memory while waiting for more records
             self._on_poll()
 

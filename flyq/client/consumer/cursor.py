@@ -8,7 +8,7 @@ assignment (`view`) that the heartbeat thread publishes (O3).
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from importlib import import_module
 from operator import length_hint
 from typing import TYPE_CHECKING, Protocol
@@ -78,5 +78,14 @@ class PythonCursor:
 
 if TYPE_CHECKING or not accelerator.ENABLED:
     Cursor = PythonCursor
+
+    def with_shortcut(generator: AsyncIterator[ConsumerRecord], current: list[Cursor]) -> AsyncIterator[ConsumerRecord]:
+        """Return an iterator that behaves like `generator`.
+
+        `current` must hold a cursor only while resuming the generator would just yield that cursor's next record.
+        The compiled version then takes the record itself, which is faster.
+        """
+        return generator
 else:
-    Cursor = import_module("flyq.client.consumer._cursor").Cursor
+    _cursor = import_module("flyq.client.consumer._cursor")
+    Cursor, with_shortcut = _cursor.Cursor, _cursor.Shortcut

@@ -425,7 +425,7 @@ class GroupConsumer(Consumer[K, V]):
 
     def __aiter__(self) -> AsyncIterator[ConsumerRecord[K, V]]:
         """Iterate over records until closed. Each record counts as processed when the next is requested."""
-        return self._iterate()
+        return super().__aiter__()
 
     def _open_cursor(self, chunk: Chunk) -> Cursor | None:
         session = self._session

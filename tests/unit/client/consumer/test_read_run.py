@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq import ConsumerRecord, TopicPartition
+from flyq.client.consumer.cursor import Cursor
 from flyq.client.consumer.decode import python_read_run, read_run
 from flyq.client.settings import ConsumerSettings
 from flyq.host import accelerator
@@ -56,6 +57,7 @@ def test_valid_batches(log, offset, limit):
     found, size, _ = read_run(TP, data, 0, 100, ConsumerSettings())
     assert size == len(data) and isinstance(found, list) != accelerator.ENABLED, "valid input needs no fallback"
     assert found[1:-1] == records[1:-1]
+    assert list(Cursor(found, 1)) == records[1:]
 
 
 @pytest.mark.skipif(not accelerator.ENABLED, reason="needs the accelerator")
