@@ -23,6 +23,8 @@ UNANSWERED = 4
 """The last attempt ended without a native worker's release, so the record may have killed its process (Q6)."""
 DEAD = 8
 REJECTED = 16
+PROVISIONAL = 32
+"""The lock uses no attempt if it ends unanswered, because another job may be the cause (Q6)."""
 MAX_DELIVERY_COUNT = 2**31 - 1
 
 
@@ -75,7 +77,7 @@ def decode_runs(offset: int, state: ShareState) -> list[Run]:
             run.token = token = token + difference
         else:
             run.due_ms = due_ms = due_ms + difference
-        in_range = 0 <= count <= MAX_DELIVERY_COUNT and 0 <= flags < 2 * REJECTED and 0 <= token | due_ms < 2**63
+        in_range = 0 <= count <= MAX_DELIVERY_COUNT and 0 <= flags < 2 * PROVISIONAL and 0 <= token | due_ms < 2**63
         if gap < 0 or length < 1 or not in_range:
             raise InvalidRequest(f"the share group's run at offset {run.first} has a value out of range")
         runs.append(run)

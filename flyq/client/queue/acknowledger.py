@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable
+from contextlib import suppress
 from math import inf
 from typing import NamedTuple, TypeAlias
 
@@ -22,6 +23,7 @@ from flyq.model.messages.share import (
     ACCEPT,
     RENEW,
     RETURN,
+    START,
     AcknowledgedPartition,
     ShareAcknowledgeRequest,
     ShareAcknowledgeResponse,
@@ -31,7 +33,7 @@ from flyq.protocol import apis
 MAX_JOBS_PER_REQUEST = 1_500
 """Keeps a request within `MAX_METADATA`, even if each job has its own partition."""
 _SEND_SECONDS = 0.005
-"""The minimum interval between requests that nobody waits for."""
+"""The minimum interval between requests whose outcomes are not awaited."""
 _RETRY_SECONDS = 0.1
 _TIMEOUT_SECONDS = 10.0
 _MAX_IN_FLIGHT = 32
@@ -55,6 +57,7 @@ class Acknowledger:
         self._routes = routes
         self._leaders = routes.leaders
         self._in_flight: dict[asyncio.Task[None], _Sent] = {}
+        self._fetch_renewals: set[asyncio.Task[None]] = set()
         self._unsent: list[Outcome] = []
         self._failed: list[Outcome] = []
         self._send_at = 0.0
@@ -83,7 +86,7 @@ class Acknowledger:
         return min(self._send_at if self._unsent else inf, self._retry_at, self._renewed_at + interval)
 
     def close(self) -> None:
-        for task in self._in_flight:
+        for task in (*self._in_flight, *self._fetch_renewals):
             task.cancel()
 
     async def connect(self, broker: int) -> None:
@@ -102,6 +105,16 @@ class Acknowledger:
             locked += [outcome.job for outcome in applied]
             self._report_lost([outcome.job for outcome in lost], "the lock ended before the record arrived")
         return locked
+
+    def renew_fetch(self, broker: int, fetch_id: int) -> None:
+        """Renew the locks of a response in transit. A failure is ignored, because `still_locked` follows."""
+
+        async def renew() -> None:
+            with suppress(FlyqError):
+                await self._request(broker, {}, flush=False, fetch_id=fetch_id)
+
+        self._fetch_renewals.add(task := asyncio.create_task(renew()))
+        task.add_done_callback(self._fetch_renewals.discard)
 
     def _check_in_flight(self, now: float) -> None:
         """Do not wait for a frozen broker, because the new leader's lock timers are running."""
@@ -159,9 +172,13 @@ class Acknowledger:
         del self._in_flight[task]
         self._shared.wake_driver()
 
-    async def _request(self, broker: int, outcomes: _ByPartition, *, flush: bool) -> ShareAcknowledgeResponse:
+    async def _request(
+        self, broker: int, outcomes: _ByPartition, *, flush: bool, fetch_id: int = 0
+    ) -> ShareAcknowledgeResponse:
         partitions = [AcknowledgedPartition(*key, merge(each)) for key, each in outcomes.items()]
-        request = ShareAcknowledgeRequest(self._shared.group, partitions, flush, int(_TIMEOUT_SECONDS * 1000 / 2))
+        request = ShareAcknowledgeRequest(
+            self._shared.group, partitions, flush, int(_TIMEOUT_SECONDS * 1000 / 2), fetch_id
+        )
         connection = await self._cluster.connection(broker)
         last_received = connection.last_received
         try:
@@ -200,7 +217,11 @@ class Acknowledger:
 
     def _on_refused(self, outcomes: list[Outcome]) -> None:
         # An earlier copy of the request may itself have ended these locks.
-        harmless = {each for each in outcomes if each.action == RETURN or (each.is_repeated and each.action != ACCEPT)}
+        harmless = {
+            each
+            for each in outcomes
+            if each.action == RETURN or (each.is_repeated and each.action not in (ACCEPT, START))
+        }
         self._settle(list(harmless), None)
         error = InvalidRecordState("the lock had ended, so the job may run again")
         self._settle([each for each in outcomes if each not in harmless], error)
@@ -212,7 +233,7 @@ class Acknowledger:
             if outcomes and outcomes[0].action == RENEW:
                 outcomes = [outcome for outcome in outcomes if outcome.job in shared.jobs.running]
             else:
-                shared.jobs.settled(outcomes)
+                shared.jobs.settled(outcomes, boot_time(), refused=error is not None)
             if error is None:
                 shared.confirmed.update([outcome.action for outcome in outcomes])
         if error is not None:

@@ -82,6 +82,7 @@ class Driver:
         shared, jobs, now = self._shared, self._shared.jobs, boot_time()
         with shared.lock:
             returned, overdue = jobs.return_unstarted(now), jobs.newly_overdue(now)
+            returned |= jobs.review_suspect(now)
             interval = PREFETCH_SECONDS if jobs.running or jobs.unsettled else _IDLE_SECONDS
         if returned:
             shared.notify()

@@ -6,8 +6,10 @@ It runs in the heartbeat thread. A blocked application would leave locked record
 from __future__ import annotations
 
 import asyncio
+import os
 from collections import defaultdict
 from dataclasses import dataclass, field
+from itertools import count
 from math import inf
 
 from flyq.client.cluster.cluster import Cluster
@@ -36,6 +38,8 @@ _MAX_BYTES = 4 * MIB
 _MAX_RESPONSE_SECONDS = 1.0
 _ROTATION_SECONDS = 0.05
 """The wait of a fetch that cannot name all partitions of its broker."""
+_TRANSIT_RENEWAL_SECONDS = 0.3
+"""Fits the shortest lock, because a worker learns the lock duration only from its first response."""
 _QUIET_SECONDS = 5.0
 """A retriable error is reported once it has lasted this long, which a failover does not."""
 
@@ -46,6 +50,8 @@ class _Open:
     request: ShareFetchRequest
     partitions: list[PartitionRef]
     sent_at: float
+    renewed_at: float
+    last_received: float
     is_ending: bool = False
 
 
@@ -83,6 +89,7 @@ class JobFetcher:
         self._failures: dict[PartitionKey, _Failure] = {}
         self._leaders = routes.leaders
         self._regroup_at = 0.0
+        self._fetch_ids = count(1 + int.from_bytes(os.urandom(7)))
 
     @property
     def has_open_fetches(self) -> bool:
@@ -103,7 +110,8 @@ class JobFetcher:
             if leader.partitions and now - leader.started_at > self._shared.jobs.renewal_seconds + SUSPECT_SECONDS:
                 leader.started_at += SUSPECT_SECONDS
                 self._routes.doubt(broker)
-            fetch = leader.open
+            if (fetch := leader.open) is not None:
+                self._renew_in_transit(broker, fetch, now)
             if fetch is not None and not fetch.is_ending and self._is_outdated(fetch, leader, demand, now):
                 fetch.is_ending = True
                 request = ShareFetchRequest(fetch.request.group, fetch.request.member, [], max_records=0)
@@ -115,6 +123,13 @@ class JobFetcher:
         for leader in self._brokers.values():
             if leader.task is not None:
                 leader.task.cancel()
+
+    def _renew_in_transit(self, broker: int, fetch: _Open, now: float) -> None:
+        """Keep a response's locks while its bytes are arriving, or a slow link could never deliver a large record."""
+        received = fetch.connection.last_received
+        if received != fetch.last_received and now - fetch.renewed_at >= _TRANSIT_RENEWAL_SECONDS:
+            fetch.renewed_at, fetch.last_received = now, received
+            self._acknowledger.renew_fetch(broker, fetch.request.fetch_id)
 
     def _start_fetches(self, demand: int, now: float) -> None:
         """Leaders with a backlog take turns, or the fastest would fill every free handler."""
@@ -145,7 +160,6 @@ class JobFetcher:
                 self._regroup_at = min(self._regroup_at, failure.retry_at)
             elif broker is not None:
                 grouped[broker].append(PartitionRef(*key))
-        self._shared.jobs.suspect_sources.intersection_update(self._leaders.values())  # a former leader may be frozen
         for broker in {*grouped, *self._brokers}:
             if self._brokers[broker].partitions != grouped[broker]:
                 self._brokers[broker].partitions = grouped[broker]
@@ -156,9 +170,8 @@ class JobFetcher:
             connection = await self._cluster.connection(broker)
             await wait_for_quota(connection, apis.SHARE_FETCH, inf)
             if (request := self._next_request(leader, boot_time())) is not None:
-                fetch = leader.open = _Open(connection, request, leader.partitions, boot_time())
-                if not request.has_suspect:
-                    self._shared.jobs.suspect_sources.add(broker)
+                now = boot_time()
+                fetch = leader.open = _Open(connection, request, leader.partitions, now, now, connection.last_received)
                 # No timeout: giving up on a slow response would lose its locks. The connection detects a dead broker.
                 response, payload = await connection.start_call(apis.SHARE_FETCH, request)
                 assert isinstance(response, ShareFetchResponse)
@@ -180,7 +193,6 @@ class JobFetcher:
             self._back_off(broker, [(each.topic_id, each.partition) for each in leader.partitions], error)
         finally:
             leader.task = leader.open = None
-            self._shared.jobs.suspect_sources.discard(broker)
             self._shared.wake_driver()
 
     def _next_request(self, leader: _Leader, now: float) -> ShareFetchRequest | None:
@@ -207,6 +219,7 @@ class JobFetcher:
             max_bytes=min(leader.size.limit, _MAX_BYTES),
             attempts=min(jobs.max_deliveries, 2**31 - 1),
             has_suspect=jobs.suspect is not None,
+            fetch_id=next(self._fetch_ids),
         )
 
     def _read(

@@ -1,6 +1,7 @@
 """Decides how many jobs a worker fetches, and which it starts, renews and returns (Q5, Q6, Q13). No I/O.
 
 A job is *waiting* from its fetch until `take`, *running* until `finish`, and then an `Outcome` until `settled`.
+A suspect first passes the `SuspectGate`.
 """
 
 from __future__ import annotations
@@ -11,9 +12,10 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from flyq.client.group.member import PartitionKey
+from flyq.client.queue.suspect import Stage, SuspectGate
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import FlyqError
-from flyq.model.messages.share import ACCEPT, RETURN
+from flyq.model.messages.share import ACCEPT, RETURN, START
 
 PREFETCH_SECONDS = 0.05
 """Beyond its free handlers, a worker fetches as many jobs as it has finished in this time."""
@@ -23,8 +25,6 @@ START_SECONDS = 0.2
 """A job that has not started after this long is returned, because another worker may be idle."""
 MIN_DELIVERIES = 3
 """Whatever `Retry.attempts` is, a job whose process died gets its two deliveries as a suspect (Q6)."""
-SUSPECT_WAIT_SECONDS = 2.0
-"""The longest that a suspect's handler waits for `may_hold_other_suspects` to clear, because a broker may be frozen."""
 _RENEWAL_SECONDS = 2.0
 
 
@@ -33,6 +33,7 @@ class HeldJob(msgspec.Struct, eq=False, gc=False):
 
     Attributes:
         count: The number of deliveries, including this one.
+        alone: It is a suspect in its last attempt.
         since: When the job arrived or, once it runs, when it started.
         is_lost: Its lock has ended, so another worker may have it.
         is_overdue: It has exceeded the job timeout, and its lock is no longer renewed.
@@ -43,6 +44,7 @@ class HeldJob(msgspec.Struct, eq=False, gc=False):
     count: int
     token: int
     suspect: bool = False
+    alone: bool = False
     since: float = 0.0
     is_lost: bool = False
     is_overdue: bool = False
@@ -65,7 +67,6 @@ class HeldJobs:
         free: The number of idle handlers. `take` lowers it, and the caller raises it.
         max_deliveries: A job with a higher count is not handled again. 0 leaves the limit to the application.
         suspect: The one suspect that the worker holds.
-        suspect_sources: The brokers whose open fetch can bring a suspect. The caller maintains this.
         unsettled: The number of outcomes that await confirmation.
     """
 
@@ -77,8 +78,7 @@ class HeldJobs:
         self.waiting: deque[HeldJob] = deque()
         self.running: dict[HeldJob, None] = {}
         self.suspect: HeldJob | None = None
-        self.suspect_sources: set[int] = set()
-        self._returned_suspects: set[HeldJob] = set()
+        self._gate = SuspectGate()
         self.unsettled = 0
         self._job_seconds = job_seconds
         self._outcomes: list[Outcome] = []
@@ -95,13 +95,17 @@ class HeldJobs:
     def pause(self) -> None:
         """Start no more jobs, and return those that wait or still arrive."""
         self.is_active = False
+        if self.suspect is not None and self._gate.is_pending:
+            self._return_suspect(self.suspect)
         while self.waiting:
             self.give_back(self.waiting.popleft())
 
     def startable(self) -> int:
         """Return how many jobs could start. The call also shows that the application's loop is not blocked."""
         self._is_stalled = False
-        return 0 if self._is_exclusive() else min(self.free, len(self.waiting))
+        if self._is_exclusive():
+            return int(self.free > 0 and self.suspect in self.waiting)
+        return min(self.free, len(self.waiting))
 
     def take(self, now: float) -> HeldJob | None:
         """Start the next job, if there is one and a handler is free."""
@@ -134,7 +138,7 @@ class HeldJobs:
         """Let a running job's lock expire, as if the process had died."""
         del self.running[job]
         if job is self.suspect:
-            self.suspect = None
+            self._end_suspect()
 
     def restart_timeout(self, job: HeldJob, now: float) -> None:
         del self.running[job]  # keeps `running` ordered by `since`
@@ -145,14 +149,9 @@ class HeldJobs:
         """Whether the job goes to the dead letters without another call of the handler (Q7)."""
         return 0 < self.max_deliveries < job.count
 
-    def may_hold_other_suspects(self) -> bool:
-        """Whether a suspect that killed the process now could cost another suspect an attempt (Q6)."""
-        return bool(self.suspect_sources or self._returned_suspects)
-
     def _is_exclusive(self) -> bool:
-        """Whether a suspect's last attempt is running or unconfirmed. No other job may kill the process meanwhile."""
-        job = self.suspect
-        return job is not None and job.count == self.max_deliveries and job not in self.waiting
+        """Whether only the suspect may start. A last attempt excludes other jobs until its outcome is stored."""
+        return self.suspect is not None and self._gate.blocks_others
 
     # -- for the heartbeat thread ----------------------------------------------------------------------------
 
@@ -178,15 +177,42 @@ class HeldJobs:
                 continue
             if job.suspect:
                 self.suspect = job
+                if not self.is_exhausted(job):
+                    self._gate.hold((job.key, job.record.offset, job.count), now, alone=job.alone)
+                    continue
             job.since = now
             self.waiting.append(job)
 
     def give_back(self, job: HeldJob) -> None:
         """Return a job that is neither waiting nor running."""
-        if job.suspect:
-            self._returned_suspects.add(job)
         self._outcomes.append(Outcome(job, RETURN))
         self.unsettled += 1
+
+    def review_suspect(self, now: float) -> bool:
+        """Announce or return the suspect, if that is due. Return whether other jobs may now be able to start."""
+        if self.suspect is None:
+            return False
+        # A loop may need further jobs before it acknowledges any, so it cannot be kept waiting indefinitely.
+        is_released = not self.max_deliveries and self._gate.limit_isolation(self.lock_seconds, now)
+        if self._gate.may_announce(self.free, len(self.running)):
+            self._announce(self.suspect, now)
+        elif self._gate.must_return(now):
+            self._return_suspect(self.suspect)
+            return True
+        return is_released
+
+    def _announce(self, job: HeldJob, now: float) -> None:
+        self._gate.enter(Stage.ANNOUNCED, now)
+        self._outcomes.append(Outcome(job, START))
+        self.unsettled += 1
+
+    def _return_suspect(self, job: HeldJob) -> None:
+        self._gate.reset()
+        self.give_back(job)
+
+    def _end_suspect(self) -> None:
+        self._gate.reset()
+        self.suspect = None
 
     def return_unstarted(self, now: float) -> bool:
         """Return the jobs that have waited too long. If there were any, fetching stops until `startable` is called."""
@@ -215,16 +241,28 @@ class HeldJobs:
         return min(_RENEWAL_SECONDS, self.lock_seconds / 3)
 
     def renewable(self) -> list[HeldJob]:
-        return [job for job in self.running if not job.is_lost and not job.is_overdue]
+        held = [self.suspect] if self.suspect is not None and self._gate.is_pending else []
+        return [job for job in (*self.running, *held) if not job.is_lost and not job.is_overdue]
 
     def take_outcomes(self) -> list[Outcome]:
         outcomes, self._outcomes = self._outcomes, []
         return outcomes
 
-    def settled(self, outcomes: list[Outcome]) -> None:
+    def settled(self, outcomes: list[Outcome], now: float, *, refused: bool = False) -> None:
         """Record that outcomes were stored or refused. Until then, a second suspect could kill the first's outcome."""
         self.unsettled -= len(outcomes)
-        if self._returned_suspects:
-            self._returned_suspects.difference_update(outcome.job for outcome in outcomes)
-        if self.suspect is not None and any(outcome.job is self.suspect for outcome in outcomes):
-            self.suspect = None
+        for outcome in outcomes if self.suspect is not None else ():
+            if outcome.job is not self.suspect:
+                continue
+            if outcome.action != START or refused:
+                self._end_suspect()
+            elif self._gate.stage is Stage.ANNOUNCED:
+                self._on_started(outcome.job, now)
+
+    def _on_started(self, job: HeldJob, now: float) -> None:
+        if now - self._gate.since > self.lock_seconds * 2 / 3:  # after a pause of the process, the lock may have ended
+            self._announce(job, now)
+            return
+        self._gate.enter(Stage.CLEARED, now)
+        job.since = now
+        self.waiting.appendleft(job)

@@ -19,7 +19,7 @@ def jobs_of(key: PartitionKey, acquired: Sequence[Acquired], records: Iterable[C
     by_offset = {record.offset: record for record in records}
     try:
         return [
-            HeldJob(key, by_offset[offset], run.count, run.token, run.suspect)
+            HeldJob(key, by_offset[offset], run.count, run.token, run.suspect, run.alone)
             for run in acquired
             for offset in range(run.first, run.last + 1)
         ]

@@ -14,7 +14,7 @@ from flyq.client import tracing, user_code
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import log
 from flyq.client.group.handling import HandlerRun, RunSettings, name_of, position_of
-from flyq.client.queue.held_jobs import SUSPECT_WAIT_SECONDS, HeldJob, Outcome
+from flyq.client.queue.held_jobs import HeldJob, Outcome
 from flyq.client.queue.job import MAX_DELAY_MS
 from flyq.client.queue.session import WorkerSession
 from flyq.client.records import ConsumerRecord, Handler
@@ -22,7 +22,6 @@ from flyq.host.clock import boot_time
 from flyq.model.errors import FlyqError, HandlerFailed
 from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RETURN
 
-_POLL_SECONDS = 0.002
 _SERIES_SECONDS = 0.01
 """A thread takes further jobs for this long, because a round trip to the event loop costs more than a short job."""
 
@@ -119,22 +118,11 @@ class JobRunner(HandlerRun):
                 message = f"{job.count - 1} deliveries did not finish the job; it may kill or block its process"
                 await self._on_failure(job, job.count - 1, HandlerFailed(message))
             else:
-                if job.suspect:
-                    await self._wait_until_sole_suspect(job)
                 await self._attempt(job)
         finally:
             with self._shared.lock:
                 self._jobs.free += 1
             self._dispatch()
-
-    async def _wait_until_sole_suspect(self, job: HeldJob) -> None:
-        deadline = boot_time() + SUSPECT_WAIT_SECONDS
-        while boot_time() < deadline:
-            with self._shared.lock:
-                if not self._jobs.may_hold_other_suspects():
-                    break
-            await asyncio.sleep(_POLL_SECONDS)
-        self._keep_locked(job)  # the wait does not count towards the job timeout
 
     async def _attempt(self, job: HeldJob) -> None:
         self._handlers[job] = asyncio.current_task()
@@ -221,7 +209,7 @@ class JobRunner(HandlerRun):
                 return
             task = self._handlers.pop(job, None)
         if task is None:
-            self._keep_locked(job)  # it is a waiting suspect, or its dead letter is being written
+            self._keep_locked(job)  # its dead letter is being written
             return
         message = "the handler exceeded job_timeout_ms"
         if self._settings.executor is None:

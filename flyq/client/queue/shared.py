@@ -19,7 +19,7 @@ _FATAL_ERRORS = (errors.AuthenticationFailed, errors.InvalidRequest, errors.NotA
 
 
 def is_fatal(error: FlyqError) -> bool:
-    """Whether retrying cannot help until somebody removes the cause."""
+    """Whether retrying cannot help until the request, credentials or configuration change."""
     return isinstance(error, _FATAL_ERRORS) or "cluster_replaced" in error.details
 
 

@@ -27,7 +27,7 @@ from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.host.clock import boot_time
 from flyq.model.errors import ClientClosed, FlyqError, InvalidRecordState, RequestTimedOut, UsageError
 from flyq.model.limits import MAX_SUBSCRIBED_TOPICS
-from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RETURN
+from flyq.model.messages.share import ABANDON, ACCEPT, REJECT, RELEASE, RETURN
 from flyq.records.type_variables import K, V
 
 _OVERDUE = "the job was not acknowledged within job_timeout_ms, so it will be delivered again"
@@ -134,6 +134,8 @@ class Worker(Generic[K, V]):
             with self._shared.lock:
                 self._jobs.pause()
                 unfinished = list(self._jobs.running)
+                if action == RELEASE and len(unfinished) > 1:
+                    action = ABANDON  # any of them may be the cause, so they must be able to become suspects (Q6)
                 for job in unfinished:
                     self._jobs.finish(Outcome(job, action), boot_time())
             if unfinished:

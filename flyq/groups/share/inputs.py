@@ -51,6 +51,7 @@ class Demand(NamedTuple):
     records: int
     attempts: int
     takes_suspect: Callable[[], bool]
+    fetch_id: int = 0
 
 
 class Span(NamedTuple):

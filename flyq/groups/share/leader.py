@@ -170,6 +170,12 @@ class ShareLeader:
             self._settled.append((token, None))
         return refused
 
+    def renew_fetch(self, group: bytes, fetch_id: int, now: float) -> None:
+        """Like `SharePartition.renew_fetch`, for all partitions of a group."""
+        for key, share in self.shares.items():
+            if key[0] == group:
+                share.renew_fetch(fetch_id, now)
+
     def _must_wait(self, share: SharePartition, acknowledgements: Sequence[Acknowledgement]) -> bool:
         return share.needed_seq > share.stored_seq and any(ack.action != RENEW for ack in acknowledgements)
 

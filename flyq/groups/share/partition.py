@@ -19,11 +19,23 @@ from flyq.metadata.commands.group_commands import Checkpoint
 from flyq.metadata.image.group_image import NO_CONFIGS, OffsetEntry
 from flyq.model.errors import InvalidRecordState, InvalidRequest
 from flyq.model.limits import MAX_UNFINISHED_RECORDS
-from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RENEW, RETURN, Acknowledgement, Acquired, SessionLocks
+from flyq.model.messages.share import (
+    ABANDON,
+    ACCEPT,
+    REJECT,
+    RELEASE,
+    RENEW,
+    RETURN,
+    START,
+    Acknowledgement,
+    Acquired,
+    SessionLocks,
+)
 from flyq.model.share_runs import (
     DEAD,
     LOCKED,
     MAX_DELIVERY_COUNT,
+    PROVISIONAL,
     REJECTED,
     SESSION,
     UNANSWERED,
@@ -36,8 +48,6 @@ from flyq.model.share_runs import (
 DISCONNECT_SECONDS = 5.0
 """How long a native lock outlives its connection, so that the worker can reconnect and renew it."""
 MAX_ACKNOWLEDGED_RECORDS = 25 * MAX_UNFINISHED_RECORDS
-_EXPIRE = 0
-"""The action for a lock that ends without an acknowledgement."""
 _END = attrgetter("end")
 
 
@@ -47,6 +57,7 @@ class LiveRun(Run, eq=False):
     expires_at: float = 0.0
     holder: Holder | None = None
     needs_seq: int = 0
+    fetch_id: int = 0
 
 
 class SharePartition:
@@ -195,12 +206,18 @@ class SharePartition:
         return taken
 
     def _lock(self, run: LiveRun, demand: Demand, token: int, now: float) -> Acquired:
-        run.flags |= LOCKED | SESSION if isinstance(demand.holder, SessionLocks) else LOCKED
+        run.flags, run.fetch_id = run.flags | LOCKED, demand.fetch_id
         run.count, run.token, run.due_ms = min(run.count + 1, MAX_DELIVERY_COUNT), token, 0
         run.holder, run.expires_at = demand.holder, now + self.settings.lock_ms / 1000
         self.locked += run.end - run.first
         self.changed("delivered", run.end - run.first)
-        return Acquired(run.first, run.end - 1, run.count, token, self._is_suspect(run, demand.attempts))
+        is_suspect = self._is_suspect(run, demand.attempts)
+        is_last = run.count >= (demand.attempts or self.settings.attempts)
+        if isinstance(demand.holder, SessionLocks):
+            run.flags |= SESSION
+        elif is_suspect or is_last:
+            run.flags |= PROVISIONAL
+        return Acquired(run.first, run.end - 1, run.count, token, is_suspect, is_suspect and is_last)
 
     # -- acknowledgements -----------------------------------------------------------------------------------
 
@@ -224,11 +241,20 @@ class SharePartition:
                     self._finish(first, end, "accepted")
                     continue
                 for run in self.runs[self._isolate(first, end)]:
-                    if ack.action == RENEW:
+                    if ack.action == START:
+                        run.flags &= ~PROVISIONAL
+                        self.changed()
+                    if ack.action in (RENEW, START):
                         run.holder, run.expires_at = holder, moment.now + self.settings.lock_ms / 1000
                     else:
                         self._unlock(run, ack.action, moment.wall_ms + ack.delay_ms if ack.delay_ms else 0)
         return refused
+
+    def renew_fetch(self, fetch_id: int, now: float) -> None:
+        """Renew the locks of a response that is still in transit (Q5)."""
+        for run in self.runs:
+            if run.fetch_id == fetch_id and run.holder is not None:
+                run.expires_at = now + self.settings.lock_ms / 1000
 
     def _check_session(self, session: Holder, acknowledgements: Sequence[Acknowledgement], log_start: int) -> None:
         for ack in acknowledgements:
@@ -274,12 +300,14 @@ class SharePartition:
             run.flags = DEAD | REJECTED
         elif run.flags & SESSION:
             run.flags = DEAD if run.count >= self.settings.attempts else UNANSWERED
+        elif action == RELEASE:
+            run.flags = 0
         else:
-            run.flags = 0 if action == RELEASE else UNANSWERED
+            run.count, run.flags = run.count - bool(run.flags & PROVISIONAL), UNANSWERED
         run.token, run.holder, run.due_ms, run.needs_seq = 0, None, due_ms, self.seq + 1
         self.locked -= run.end - run.first
         self._retry_ms = min(self._retry_ms, due_ms)
-        self.changed({RELEASE: "released", _EXPIRE: "expired"}.get(action, ""), run.end - run.first)
+        self.changed({RELEASE: "released", ABANDON: "expired"}.get(action, ""), run.end - run.first)
 
     # -- time, retention and dead letters -------------------------------------------------------------------
 
@@ -288,11 +316,11 @@ class SharePartition:
         for run in self.runs if self.locked else ():
             if (holder := run.holder) is not None and holder.closed:
                 if isinstance(holder, SessionLocks):
-                    self._unlock(run, RETURN if holder.clean else _EXPIRE)
+                    self._unlock(run, RETURN if holder.clean else ABANDON)
                 else:
                     run.holder, run.expires_at = None, min(run.expires_at, now + DISCONNECT_SECONDS)
             if run.flags & LOCKED and run.expires_at <= now:
-                self._unlock(run, _EXPIRE)
+                self._unlock(run, ABANDON)
 
     def trim(self, log_start: int) -> None:
         """Finish the records that the log no longer has (Q9)."""

@@ -16,6 +16,8 @@ from flyq.model.messages.kafka_group import ConsumerHeartbeatRequest
 
 ACCEPT, RELEASE, REJECT, RENEW, RETURN = 1, 2, 3, 4, 5
 """Values of `Acknowledgement.action`. The first four are Kafka's. `RETURN` releases without using an attempt."""
+START, ABANDON = 6, 7
+"""`START` renews a suspect's lock and makes its attempt count. `ABANDON` ends a lock as if it had timed out (Q6)."""
 
 
 class ShareHeartbeatRequest(GroupHeartbeatRequest):
@@ -32,6 +34,7 @@ class ShareFetchRequest(Message):
         max_bytes: An approximate limit. The first record is returned whatever its size.
         attempts: The worker's limit on deliveries, which decides when a record is a suspect (Q6). 0 is the group's.
         has_suspect: The worker holds a suspect, and must not get another.
+        fetch_id: A random number with which the worker renews the locks while the response is in transit (Q5).
     """
 
     group: GroupId
@@ -43,16 +46,21 @@ class ShareFetchRequest(Message):
     formats: Formats = (3, 2)
     attempts: Number = 0
     has_suspect: bool = False
+    fetch_id: Id = 0
 
 
 class Acquired(Message):
-    """Locked records, one at every offset of the range. `count` includes this delivery, and `token` names the lock."""
+    """Locked records, one at every offset of the range. `count` includes this delivery, and `token` names the lock.
+
+    A `suspect` needs a `START`. With `alone`, it is in its last attempt, and no other job may run beside it (Q6).
+    """
 
     first: int
     last: int
     count: int = 1
     token: int = 0
     suspect: bool = False
+    alone: bool = False
 
 
 class ShareFetchResult(PartitionResult):
@@ -74,7 +82,7 @@ class Acknowledgement(Message):
 
     first: Id
     last: Id
-    action: Annotated[int, Meta(ge=ACCEPT, le=RETURN)] = ACCEPT
+    action: Annotated[int, Meta(ge=ACCEPT, le=ABANDON)] = ACCEPT
     token: Id = 0
     delay_ms: Millis = 0
 
@@ -89,12 +97,14 @@ class ShareAcknowledgeRequest(Message):
     """Acknowledges records at their leader, which responds once the result is stored (Q3). It is safe to repeat.
 
     With `flush`, the leader stores the result at once instead of within 100 ms. Renewals need not be stored.
+    A `fetch_id` also renews the locks of that fetch, while its connection is open.
     """
 
     group: GroupId
     partitions: Annotated[list[AcknowledgedPartition], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
     flush: bool = False
     timeout_ms: Millis = 10_000
+    fetch_id: Id = 0
 
 
 class ShareAcknowledgeResult(PartitionResult):

@@ -9,6 +9,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -19,7 +20,6 @@ import flyq
 from flyq import Client, ConsumerRecord
 from flyq.client import api
 from flyq.client.cluster.bootstrap import parse_bootstrap
-from flyq.client.queue import runner
 from flyq.testing import FlyqBroker
 from tests.support.client_transactions import until
 from tests.support.cluster import ProcessCluster
@@ -43,17 +43,19 @@ class Processes:
         self.started.append(subprocess.Popen([*self.command, str(attempts)], cwd=ROOT))
         return self.started[-1]
 
+    def close(self) -> None:
+        for process in self.started:
+            process.kill()
+            process.wait()
+
     def offsets(self, event: str) -> list[int]:
         return [int(line.split()[1]) for line in self.log.read_text().split("\n")[:-1] if line.startswith(event)]
 
 
 @pytest.fixture
 def processes(flyq_broker: FlyqBroker, tmp_path: Path) -> Iterator[Processes]:
-    processes = Processes(flyq_broker.bootstrap_servers, tmp_path / "jobs.log")
-    yield processes
-    for process in processes.started:
-        process.kill()
-        process.wait()
+    with closing(Processes(flyq_broker.bootstrap_servers, tmp_path / "jobs.log")) as processes:
+        yield processes
 
 
 async def test_no_job_is_lost_and_no_confirmed_job_runs_again(
@@ -73,48 +75,50 @@ async def test_no_job_is_lost_and_no_confirmed_job_runs_again(
     assert (set(processes.offsets("end")), set(seen)) == (set(range(50)), set(range(50, 100)))
 
 
-async def test_a_fatal_job_takes_no_other_to_the_dead_letters(
-    client: Client, flyq_broker: FlyqBroker, processes: Processes
-) -> None:
-    await client.admin.alter_group("g", SHORT_LOCKS)
-    await client.producer().send_many("jobs", [*[b"0.1"] * 3, b"fatal", *[b"0.1"] * 8])
-    drained = asyncio.create_task(flyq_broker.aio.wait_for_group("g", "jobs", timeout=2 * HANG_SECONDS))
-    while not drained.done():
-        processes.start(attempts=1)
-        await until(lambda: drained.done() or processes.started[-1].poll() is not None)
-    await drained
-    assert set(processes.offsets("end")) == set(range(12)) - {3}
-    assert processes.offsets("start").count(3) == 3
-    await flyq_broker.aio.send("dead", b"last")
-    letter, last = await flyq_broker.aio.read_records("dead", 2)
-    assert (letter.value, last.value) == (b"fatal", b"last")
-    assert b"may kill or block its process" in dict(letter.headers)["flyq-error"]
-
-
-async def test_a_suspect_starts_once_those_of_other_brokers_are_returned(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(runner, "SUSPECT_WAIT_SECONDS", HANG_SECONDS)
-    returned_meanwhile: list[int] = []
-
-    async def handle(record: ConsumerRecord) -> None:
-        before = worker.stats()["returned"]
-        await asyncio.sleep(0.3)
-        returned_meanwhile.append(worker.stats()["returned"] - before)
+async def test_fatal_jobs_on_three_brokers_take_no_other_to_the_dead_letters(tmp_path: Path) -> None:
+    async def dead_letters() -> list[ConsumerRecord]:
+        async with client.consumer("dead", auto_offset_reset="earliest") as consumer:
+            letters = [await consumer.getone() for _ in range(2)]
+        await until(lambda: len(set(processes.offsets("end"))) == 3)
+        return letters
 
     async with ProcessCluster(tmp_path) as cluster, flyq.connect(cluster.bootstrap) as client:
-        await client.admin.create_topics({name: {"num_partitions": 3} for name in ("jobs", "dead")})
+        await client.admin.create_topics({"jobs": {"num_partitions": 3}, "dead": {"num_partitions": 1}})
         await client.admin.alter_group("g", SHORT_LOCKS)
-        async with client.worker("jobs", group_id="g") as silent, client.producer() as producer:
-            for partition in range(3):
-                await producer.send_and_wait("jobs", b"v", partition=partition)
-            for job in [await anext(aiter(silent)) for _ in range(3)]:
-                with silent._shared.lock:
-                    silent._jobs.forget(job._held)
-        await asyncio.sleep(LOCK_SECONDS + 0.5)  # the locks expire
-        async with working(client, handle, retry=flyq.Retry(3)) as worker:
-            await until(lambda: len(returned_meanwhile) >= 3)
-    assert not any(returned_meanwhile)
+        for partition, values in enumerate(([b"0.3"] * 3, [b"fatal"], [b"fatal"])):
+            await client.producer().send_many("jobs", values, partition=partition)
+        # All jobs lose one attempt together, so that every broker has a suspect for the first fetch.
+        with pytest.raises(OSError, match="any job"):
+            await fail_with_jobs(client, 5)
+        with closing(Processes(cluster.bootstrap, tmp_path / "jobs.log")) as processes:
+            done = asyncio.create_task(asyncio.wait_for(dead_letters(), 3 * HANG_SECONDS))
+            while not done.done():
+                processes.start(attempts=1)
+                await until(lambda: done.done() or processes.started[-1].poll() is not None)
+    assert [letter.value for letter in await done] == [b"fatal"] * 2
+    assert len(processes.started) == 5, "each fatal job runs twice as a suspect"
+    assert b"may kill or block its process" in dict(done.result()[0].headers)["flyq-error"]
+
+
+async def fail_with_jobs(client: Client, count: int) -> None:
+    async with client.worker("jobs", group_id="g") as worker, asyncio.timeout(HANG_SECONDS):
+        for _ in range(count):
+            await anext(aiter(worker))
+        raise OSError("any job may be the cause")
+
+
+async def test_a_loop_gets_a_last_attempt_alone(client: Client) -> None:
+    await client.admin.alter_group("g", {"share.delivery.count.limit": 2})
+    await client.producer().send_many("jobs", [b"v"] * 3)
+    with pytest.raises(OSError, match="any job"):
+        await fail_with_jobs(client, 2)
+    async with client.worker("jobs", group_id="g") as worker, asyncio.timeout(HANG_SECONDS):
+        suspect = await anext(aiter(worker))
+        following = asyncio.ensure_future(anext(aiter(worker)))
+        await asyncio.wait([following], timeout=0.3)
+        assert (suspect.attempt, following.done()) == (2, False)
+        await suspect.accept()
+        assert (await following).record.offset != suspect.record.offset
 
 
 async def test_a_resumed_worker_starts_no_job_that_another_has_finished(
@@ -199,7 +203,7 @@ async def test_locks_survive_slow_fetches(
     client: Client, flyq_broker: FlyqBroker, monkeypatch: pytest.MonkeyPatch, limit: str
 ) -> None:
     await client.admin.alter_group("g", SHORT_LOCKS)
-    await client.producer().send_many("jobs", [bytes(20_000)] * 50)
+    await client.producer().send_many("jobs", [bytes(900_000), *[bytes(5_000)] * 49])  # the first outlasts its lock
     starts, all_started = [], asyncio.Barrier(50)
 
     async def handle(record: ConsumerRecord) -> None:

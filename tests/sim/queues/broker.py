@@ -34,6 +34,7 @@ class Fetch(NamedTuple):
     wait: float = 0
     attempts: int = 0
     has_suspect: bool = False
+    fetch_id: int = 0
 
 
 class Acknowledge(NamedTuple):
@@ -169,7 +170,7 @@ class Broker(Process):
                     idle.add(partition)
                     continue
                 view = View(world, world.log(partition, self.applied))
-                demand = Demand(holder, wanted, request.attempts, takes_suspect)
+                demand = Demand(holder, wanted, request.attempts, takes_suspect, request.fetch_id)
                 acquired = self.leader.acquire(share, demand, view, self._moment())
             except (NotLeader, NotReady):
                 return results or None
@@ -219,6 +220,11 @@ class Broker(Process):
         if request.flush:
             self.leader.flush()
         self._execute_outputs()
+
+    def renew_fetch(self, connection: Connection, request: tuple[int, list[Delivery]], respond: Respond) -> None:
+        self.leader.renew_fetch(self.world.group, request[0], self.now)
+        self.world.oracle.renewed_in_transit(request[1])
+        respond([])
 
     # -- upkeep -----------------------------------------------------------------------------------------------
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from flyq.client.queue.held_jobs import SUSPECT_WAIT_SECONDS, HeldJob, HeldJobs, Outcome
+from flyq.client.queue.held_jobs import HeldJob, HeldJobs, Outcome
 from flyq.client.queue.ranges import jobs_of, merge, split_refused
 from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RENEW, RETURN, Acknowledgement
 from tests.sim.queues.broker import Acknowledge, Fetch
@@ -31,7 +31,7 @@ class Client(Process):
         self.fetches: dict[int, Fetch] = {}
         self._backing_off: set[int] = set()
         self._links: dict[tuple[int, bool], Connection] = {}
-        self._renewed_at = world.now
+        self._renewed_at = self.slow_until = world.now
         self.find_leaders()
         world.clients.append(self)
         self.after(TICK_SECONDS * world.rng.random(), self._tick)
@@ -68,16 +68,16 @@ class Client(Process):
             self.renew()
         self.step()
 
-    def fetch(self, records: int, wait: float, attempts: int = 0, has_suspect: bool = False) -> list[int]:
-        """Start a fetch at each leader that has none, and return those leaders."""
-        brokers = sorted(set(self.leaders) - self.fetches.keys() - self._backing_off)
-        for broker in brokers:
+    def fetch(self, records: int, wait: float, attempts: int = 0, has_suspect: bool = False) -> None:
+        """Start a fetch at each leader that has none."""
+        for broker in sorted(set(self.leaders) - self.fetches.keys() - self._backing_off):
             partitions = [partition for partition, leader in enumerate(self.leaders) if leader == broker]
             self.world.rng.shuffle(partitions)
-            request = self.fetches[broker] = Fetch(self.member, partitions, records, wait, attempts, has_suspect)
+            request = self.fetches[broker] = Fetch(
+                self.member, partitions, records, wait, attempts, has_suspect, next(self.world.ids)
+            )
             link = self.link(broker)
             link.call(link.broker.fetch, request, partial(self._fetched, broker, self.world.now))
-        return brokers
 
     def _fetched(self, broker: int, sent_at: float, results: Any) -> None:
         if results is None:
@@ -163,7 +163,7 @@ class Worker(Client):
         """Start jobs at once. The heartbeat thread runs later, so a handler can kill the process before it sends."""
         while self.jobs.startable() > 0 and (job := self.jobs.take(self.world.now)) is not None:
             self.world.oracle.started(self, job.record)
-            self._run(job, self.world.now)
+            self._run(job)
         if not self._is_woken:
             self._is_woken = True
             self.after(0.001, self.step)
@@ -171,12 +171,11 @@ class Worker(Client):
     def step(self) -> None:
         jobs, now = self.jobs, self.world.now
         self._is_woken = False
-        if jobs.return_unstarted(now):
+        if jobs.return_unstarted(now) | jobs.review_suspect(now):
             self._wake()
         demand, has_suspect = jobs.demand(now), jobs.suspect is not None
         if demand and not jobs.has_enough:
-            brokers = self.fetch(demand, jobs.renewal_seconds, jobs.max_deliveries, has_suspect)
-            jobs.suspect_sources.update(() if has_suspect else brokers)
+            self.fetch(demand, jobs.renewal_seconds, jobs.max_deliveries, has_suspect)
         for broker, fetch in self.fetches.items():
             if (not demand or fetch.has_suspect != has_suspect) and broker not in self._ending:
                 self._ending.add(broker)
@@ -188,6 +187,11 @@ class Worker(Client):
             self.kill()
 
     def received(self, broker: int, results: list, sent_at: float) -> None:
+        if results and self.world.now < self.slow_until:
+            link, deliveries = self.link(broker, control=True), [one for _, each in results for one in each]
+            link.call(link.broker.renew_fetch, (self.fetches[broker].fetch_id, deliveries), lambda _: None)
+            self.after(0.3, self.received, broker, results, sent_at)
+            return
         batches = [jobs_of((self.world.topic, each[0].record.partition), acquired, each) for acquired, each in results]
         if self.world.now - sent_at > 1.5 * self.jobs.renewal_seconds:
             self._check_locks(broker, batches, [])
@@ -215,16 +219,13 @@ class Worker(Client):
         self.jobs.received(jobs, self.world.now)
         del self.fetches[broker]
         self._ending.discard(broker)
-        self.jobs.suspect_sources.discard(broker)
         self._wake()
 
     # -- handlers ---------------------------------------------------------------------------------------------
 
-    def _run(self, job: HeldJob, taken_at: float) -> None:
+    def _run(self, job: HeldJob) -> None:
         if self.jobs.is_exhausted(job):
             self.after(0.005, self._write_letter, job)
-        elif job.suspect and self.jobs.may_hold_other_suspects() and self.world.now < taken_at + SUSPECT_WAIT_SECONDS:
-            self.after(0.005, self._run, job, taken_at)
         else:
             self.after(self.duration(job.record), self._finish, job)
 
@@ -285,5 +286,8 @@ class Worker(Client):
             outcome.job.is_lost = True
         if not is_renewal:
             self.world.oracle.reported([outcome.job.record for outcome in applied if outcome.action == ACCEPT])
-            self.jobs.settled(outcomes)
+            self.jobs.settled(applied, self.world.now)
+            self.jobs.settled(lost, self.world.now, refused=True)
+            for outcome in outcomes:
+                outcome.job.record.received_at = self.world.now  # a suspect waits from the confirmation of its start
             self._wake()

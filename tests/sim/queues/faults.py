@@ -7,7 +7,7 @@ from tests.sim.queues.broker import Broker
 from tests.sim.queues.oracle import require
 from tests.sim.queues.world import World
 
-PLANNED = ("restart_broker", "stop_client")
+PLANNED = ("restart_broker", "stop_client", "slow_link")
 FAULTS = (
     *PLANNED,
     "move_leader",
@@ -43,7 +43,7 @@ class Faults:
             world.proposal_loss = self.rng.choice((0, 0.03, 0.1))
             self._kinds += self.rng.sample(["flaky", "failing", "rejected", "slow"] * 4, self.rng.randrange(13))
             self._faults = list(focus) or self.rng.sample(FAULTS, self.rng.randint(2, 10))
-        self._fatal_jobs = 1 if world.draw.planned else self.rng.choice((0, 0, 1, 2))
+        self._fatal_jobs = self.rng.choice((1, 2, 4) if world.draw.planned else (0, 0, 1, 2))
         self._interval = self.rng.choice((0.4, 1.0, 2.0))
         world.after(0.1, self._produce)
         world.after(self.rng.random(), self._inject)
@@ -165,6 +165,11 @@ class Faults:
         if self.world.clients:
             client = self.rng.choice(self.world.clients)
             client.paused_until = max(client.paused_until, self.world.now + self.rng.uniform(0.2, 3))
+
+    def slow_link(self, partition: int) -> None:
+        """A native worker's responses take longer than most locks."""
+        if self.world.clients:
+            self.rng.choice(self.world.clients).slow_until = self.world.now + self.rng.uniform(0.5, 3)
 
     def expire_members(self, partition: int) -> None:
         """The sessions expire while their processes continue, and a consumer tries to take the empty group."""

@@ -23,6 +23,7 @@ from flyq.broker.services.queues.log_view import CachedLogView
 from flyq.broker.services.queues.upkeep import Upkeep
 from flyq.client.queue import ranges
 from flyq.client.queue.held_jobs import HeldJobs
+from flyq.client.queue.suspect import SuspectGate
 from flyq.groups.share.leader import ShareLeader as Leader
 from flyq.groups.share.lease import DeliveryLease as Lease
 from flyq.groups.share.partition import SharePartition as Share
@@ -77,6 +78,7 @@ MUTANTS = {
     "q5_locks_never_expire": Mutant(Share.expire, "run.expires_at <= now", "False"),
     "q5_a_disconnect_ends_locks_at_once": Mutant(Share.expire, "now + DISCONNECT_SECONDS", "now"),
     "q5_renewals_do_nothing": Mutant(Share.acknowledge, "moment.now + self.settings.lock_ms / 1000", "run.expires_at"),
+    "q5_locks_expire_in_transit": Mutant(Share.renew_fetch, "run.fetch_id == fetch_id", "False", ("slow_link",)),
     "q5_retries_precede_the_checkpoint": Mutant(Share._due_retries, "self._is_settled(run)", "True"),
     "q5_retry_delays_are_ignored": Mutant(Share._due_retries, "run.due_ms <= wall_ms", "True"),
     "q6_counts_are_not_stored": Mutant(encode_runs, "run.count", "min(run.count, 1)"),
@@ -87,10 +89,11 @@ MUTANTS = {
     "q6_suspects_share_a_response": Mutant(Share.acquire, "not self._is_suspect(run, demand.attempts)", "True"),
     "q6_a_session_gets_two_suspects": Mutant(Share.holds_suspect, "run.holder is holder", "False"),
     "q6_a_worker_keeps_two_suspects": Mutant(HeldJobs.received, "self.suspect is not None", "False", _KILLS),
-    "q6_a_suspect_runs_during_a_fetch": Mutant(
-        HeldJobs.may_hold_other_suspects, "self.suspect_sources", "False", ("stop_client",), planned=True
-    ),
-    "q6_jobs_join_a_last_attempt": Mutant(HeldJobs._is_exclusive, "job is not None", "False", _KILLS),
+    "q6_an_unstarted_suspect_loses_an_attempt": Mutant(Share._lock, "is_suspect or is_last", "is_last"),
+    "q6_a_shared_last_attempt_counts": Mutant(Share._lock, "is_suspect or is_last", "is_suspect", _KILLS),
+    "q6_a_start_is_ignored": Mutant(Share.acknowledge, "run.flags &= ~PROVISIONAL", "pass", planned=True),
+    "q6_a_last_attempt_joins_jobs": Mutant(SuspectGate.may_announce, "self.must_run_alone", "False", planned=True),
+    "q6_jobs_join_a_last_attempt": Mutant(HeldJobs._is_exclusive, "self.suspect is not None", "False", _KILLS),
     "q7_kafka_attempts_are_unlimited": Mutant(Share._unlock, "run.count >= self.settings.attempts", "False"),
     "q7_kafka_attempts_end_early": Mutant(Share._unlock, "run.count >=", "run.count + 1 >="),
     "q7_worker_attempts_are_unlimited": Mutant(HeldJobs.is_exhausted, "0 < self.max_deliveries < job.count", "False"),

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from flyq.groups.share.inputs import Demand
 from flyq.metadata.commands.group_commands import CheckpointShares
-from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RENEW, RETURN, Acquired
+from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RENEW, RETURN, START, Acquired
 from flyq.model.share_runs import decode_runs
 from tests.sim.queues.events import Connection, Process
 from tests.sim.queues.logs import Log, Record, View
@@ -81,6 +81,9 @@ class Delivery:
     follows_silence: bool = False
     """The last attempt ended without a native worker's release."""
     accept_applied: bool = False
+    is_provisional: bool = False
+    """Without a start, it uses no attempt if it ends unanswered."""
+    starts: list[Verdict] = field(default_factory=list)
     verdicts: list[Verdict] = field(default_factory=list)
 
     def __repr__(self) -> str:
@@ -243,17 +246,21 @@ class Oracle:
             returned_by = min(world.now, world.logs[term.partition, previous.term.epoch].replaced_at)
             allowed = [0, 1] if self._earliest_expiry(previous) <= returned_by else [0]
         else:
-            allowed = [1]
+            allowed = [int(not previous.is_provisional or self._last_known(previous.starts, term) is not None)]
         require(used in allowed, "Q6: wrong number of attempts", (previous, delivery))
-        is_protected = self._draw.planned and previous.lock.suspect and previous.record.kind != "fatal"
-        require(not (used and is_protected), "Q6: a healthy suspect lost an attempt", delivery)
+        is_protected = self._draw.planned and previous.lock.alone and previous.record.kind != "fatal"
+        require(not (used and is_protected), "Q6: a healthy suspect lost its last attempt", delivery)
         is_dead = used and was_kafka and previous.lock.count >= self._draw.attempts
         require(not is_dead, "Q7: a job was delivered after its last attempt", delivery)
-        delivery.follows_silence = (was_kafka or verdict is None) if used else previous.follows_silence
+        has_expired = verdict is None and not was_kafka
+        delivery.follows_silence = has_expired or (was_kafka if used else previous.follows_silence)
 
     def _check_suspect(self, delivery: Delivery, attempts: int, records: int) -> None:
         is_suspect, connection = delivery.follows_silence and delivery.lock.count >= attempts - 1, delivery.connection
         require(delivery.lock.suspect == is_suspect, "Q6: wrong suspect flag", delivery)
+        is_last = delivery.lock.count >= attempts
+        require(delivery.lock.alone == (is_suspect and is_last), "Q6: wrong alone flag", delivery)
+        delivery.is_provisional = not connection.is_kafka and (is_suspect or is_last)
         if not is_suspect:
             return
         self._world.counts["suspect"] += 1
@@ -289,12 +296,20 @@ class Oracle:
             if connection.is_kafka and latest is not None and latest.connection is connection:
                 delivery = latest  # Kafka's acknowledgements name only the session
             require(delivery is latest or not needs_lock, "Q5: an old lock was used", delivery)
-            if action != RENEW:
+            if action == START:
+                delivery.starts.append(Verdict(term, next(world.ids), action, 0))
+            if action not in (RENEW, START):
                 delivery.verdicts.append(Verdict(term, next(world.ids), action, world.wall_ms + delay_ms))
                 applied.append((delivery, delivery.verdicts[-1]))
             elif is_current:
                 delivery.connection, delivery.renewed_at = connection, world.now
         return applied
+
+    def renewed_in_transit(self, deliveries: list[Delivery]) -> None:
+        for delivery in deliveries:
+            term = self._term(delivery.term.partition, self._world.index)
+            if term == delivery.term and not delivery.connection.closed and self._is_valid(delivery, term):
+                delivery.renewed_at = self._world.now
 
     def confirmed(self, applied: list[tuple[Delivery, Verdict]]) -> None:
         """A leader responds that acknowledgements are stored."""
@@ -332,7 +347,9 @@ class Oracle:
     def started(self, worker: Process, delivery: Delivery) -> None:
         waited = self._world.now - delivery.received_at
         require(waited <= self._draw.lock_seconds / 3, "Q13: a job waited in a busy or paused worker", delivery)
+        runs_alone = delivery.lock.suspect and delivery.lock.count == max(3, self._draw.attempts)
         for other, process in self._running.items():
+            require(process is not worker or not runs_alone, "Q6: a last attempt began beside a job", (other, delivery))
             if process is worker and other.lock.suspect:
                 require(not delivery.lock.suspect, "Q6: a worker runs two suspects", (other, delivery))
                 is_last = other.lock.count == max(3, self._draw.attempts)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.sim.queues.mutants import DRIVER_MUTANTS, DRIVER_TESTS, MUTANTS, hunt
-from tests.sim.queues.run import run_seed
+from tests.sim.queues.run import STEPS, run_seed
 from tests.support.seed import FIRST
 
 QUICK = [
@@ -21,7 +21,7 @@ QUICK = [
 
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 40))
 def test_no_rule_is_violated(seed: int) -> None:
-    run_seed(seed)
+    assert run_seed(seed).steps >= STEPS  # a violation raises
 
 
 def test_the_same_seed_gives_the_same_trace() -> None:

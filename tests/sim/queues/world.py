@@ -25,7 +25,7 @@ from tests.sim.queues.oracle import Oracle
 
 
 class Draw(NamedTuple):
-    """A seed's settings. A `planned` run has only native workers, clean restarts and one job that kills its process."""
+    """A seed's settings. A `planned` run has only native workers, clean restarts, slow links and fatal jobs."""
 
     planned: bool
     brokers: int

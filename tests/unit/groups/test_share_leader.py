@@ -15,7 +15,7 @@ from flyq.metadata.commands.group_commands import OffsetReset, RemoveMember, Res
 from flyq.metadata.image.group_configs import checked_group_configs
 from flyq.model import errors
 from flyq.model.limits import MAX_SHARE_STATE_BYTES, MAX_UNFINISHED_RECORDS
-from flyq.model.messages.share import ACCEPT, RELEASE, RENEW, RETURN, Acknowledgement, SessionLocks
+from flyq.model.messages.share import ACCEPT, RELEASE, RENEW, RETURN, START, Acknowledgement, SessionLocks
 from flyq.model.request import Peer
 from flyq.model.share_runs import MAX_DELIVERY_COUNT, Run, encode_runs
 from tests.formats.write_metadata import share_machine
@@ -121,9 +121,36 @@ def test_suspects_are_delivered_alone_and_only_kafka_locks_exhaust_them(world):
         world.store(31)
     assert ranges(world.fetch(1, takes_suspect=False)) == [(2, 2, 1)]
     for count in (4, 5):
-        assert ranges(world.fetch(9) + world.fetch(9, SessionLocks())) == [(0, 0, count), (1, 1, count)]
+        native = world.fetch(9)
+        assert ranges(native + world.fetch(9, SessionLocks())) == [(0, 0, count), (1, 1, count)]
+        world.acknowledge(native, START)
         state = world.store(31)
     assert (state.dead, ranges(world.fetch(9))) == (1, [(0, 0, 6)])
+
+
+def test_a_last_attempt_ends_unanswered_only_after_its_start(world):
+    for _ in range(4):
+        world.acknowledge(world.fetch(1), RELEASE)
+        world.store()
+    for alone in (False, True, True):
+        assert [(lock.first, lock.count, lock.alone) for lock in world.fetch(1)] == [(0, 5, alone)]
+        world.store()
+        world.restart()
+        world.store()
+        world.store(31)
+
+
+def test_several_fatal_records_take_no_other_of_a_kafka_consumer(world, monkeypatch):
+    monkeypatch.setattr(Log, "end", 20)
+    accepted, fatal = set(), {3, 4, 11}
+    while locks := world.fetch(500, session := SessionLocks()):
+        offsets = {offset for lock in locks for offset in range(lock.first, lock.last + 1)}
+        if not offsets & fatal:
+            world.acknowledge(locks, holder=session)
+            accepted |= offsets
+        session.closed = True
+        world.store()
+    assert (accepted, world.store().dead) == (set(range(20)) - fatal, 3)
 
 
 def test_the_limit_stops_new_records_but_not_retries(world):

@@ -50,6 +50,8 @@ class PendingAcknowledgement:
                 raise
             except FlyqError as error:
                 token(error)
+        if message.fetch_id:
+            leader.renew_fetch(message.group, message.fetch_id, moment.now)
         if message.flush:
             leader.flush()
         self._driver.execute_outputs()

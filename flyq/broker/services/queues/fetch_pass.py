@@ -128,7 +128,9 @@ class FetchPass:
         log = CachedLogView(
             self._cache, share, partition, self._reader, self._records, self._bytes, not self.payload, moment.wall_ms
         )
-        demand = Demand(self._holder, self._records, self._message.attempts, self._takes_suspect)
+        demand = Demand(
+            self._holder, self._records, self._message.attempts, self._takes_suspect, self._message.fetch_id
+        )
         acquired = self._driver.leader.acquire(share, demand, log, moment)
         if log.is_loading:
             self._records, self.is_preparing = 0, True

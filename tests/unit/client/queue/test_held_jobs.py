@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -11,15 +12,15 @@ from flyq.client.queue.held_jobs import HeldJob, HeldJobs, Outcome
 from flyq.client.queue.job import MAX_DELAY_MS
 from flyq.client.queue.ranges import merge, split_refused
 from flyq.model.limits import MAX_METADATA
-from flyq.model.messages.share import ACCEPT, RELEASE, RETURN, AcknowledgedPartition, ShareAcknowledgeRequest
+from flyq.model.messages.share import ACCEPT, RELEASE, RETURN, START, AcknowledgedPartition, ShareAcknowledgeRequest
 from flyq.protocol.codec import encode_message
 
 
 def job(offset: int, count: int = 1, token: int = 1, *, suspect: bool = False) -> HeldJob:
-    return HeldJob((1, 0), ConsumerRecord("t", 0, offset, 0, None, b""), count, token, suspect)
+    return HeldJob((1, 0), ConsumerRecord("t", 0, offset, 0, None, b""), count, token, suspect, suspect and count >= 5)
 
 
-def holding(free: int, *received: HeldJob, attempts: int = 5) -> HeldJobs:
+def holding(free: int, *received: HeldJob, attempts: int | None = 5) -> HeldJobs:
     jobs = HeldJobs(3600)
     jobs.resume(free, attempts)
     jobs.received(received, 0)
@@ -60,37 +61,63 @@ def test_no_job_starts_after_the_process_was_paused() -> None:
     assert (jobs.take(60), returned(jobs)) == (None, [0])
 
 
-def test_the_next_suspect_waits_until_the_outcome_of_the_first_is_stored() -> None:
+def confirm(jobs: HeldJobs, now: float = 0) -> list[tuple[int, int]]:
+    jobs.review_suspect(now)
+    jobs.settled(outcomes := jobs.take_outcomes(), now)
+    return [(outcome.job.record.offset, outcome.action) for outcome in outcomes]
+
+
+def test_a_suspect_waits_until_its_start_and_the_previous_suspects_outcome_are_stored() -> None:
     jobs = holding(8, job(0, 4, suspect=True), job(1, 4, suspect=True))
-    outcome = Outcome(jobs.take(0), ACCEPT)
-    jobs.finish(outcome, 0)
+    assert (jobs.take(0), confirm(jobs)) == (None, [(1, RETURN), (0, START)])
+    jobs.finish(Outcome(jobs.take(0), ACCEPT), 0)
     jobs.received([job(2, 4, suspect=True)], 0)
-    jobs.settled([outcome])
+    assert confirm(jobs) == [(0, ACCEPT), (2, RETURN)]
     jobs.received([job(3, 4, suspect=True)], 0)
-    assert (returned(jobs), jobs.take(0).record.offset) == ([1, 2], 3)
+    assert confirm(jobs) == [(3, START)]
 
 
-def test_a_second_suspect_is_at_risk_from_its_fetch_until_its_return_is_stored() -> None:
-    jobs = holding(8, job(0, 4, suspect=True))
-    jobs.suspect_sources.add(2)
-    assert jobs.may_hold_other_suspects()
-    jobs.received([job(1, 4, suspect=True)], 0)
-    jobs.suspect_sources.remove(2)
-    outcomes = jobs.take_outcomes()
-    assert jobs.may_hold_other_suspects()
-    jobs.settled(outcomes)
-    assert not jobs.may_hold_other_suspects()
+def test_a_suspect_does_not_run_after_a_late_or_refused_start() -> None:
+    jobs = holding(8, job(0, 5, suspect=True))
+    jobs.review_suspect(0)
+    jobs.settled(jobs.take_outcomes(), 60)
+    assert (jobs.take(60), jobs.unsettled) == (None, 1)
+    jobs.settled(jobs.take_outcomes(), 60, refused=True)
+    assert (jobs.take(60), jobs.suspect, jobs.demand(60)) == (None, None, 8)
 
 
-def test_nothing_starts_during_the_last_attempt_of_a_suspect() -> None:
-    jobs = holding(8, job(0, 3, suspect=True), job(1), attempts=1)
-    suspect = jobs.take(0)
-    assert not jobs.is_exhausted(suspect) and jobs.is_exhausted(job(0, 4))
-    assert (jobs.take(0), jobs.demand(0)) == (None, 0)
+@pytest.mark.parametrize("attempts", [5, None])
+def test_the_last_attempt_of_a_suspect_runs_alone(attempts: int | None) -> None:
+    jobs = holding(8, job(0), attempts=attempts)
+    earlier, suspect = jobs.take(0), job(2, 5, suspect=True)
+    jobs.received([job(1), suspect], 0)
+    assert (confirm(jobs), jobs.take(0), jobs.renewable()) == ([], None, [earlier, suspect])
+    jobs.finish(Outcome(earlier, ACCEPT), 0)
+    assert confirm(jobs) == [(0, ACCEPT), (2, START)]
+    assert (jobs.take(0), jobs.take(0), jobs.demand(0)) == (suspect, None, 0)
     jobs.finish(Outcome(suspect, ACCEPT), 0)
     assert not jobs.take(0)
-    jobs.settled(jobs.take_outcomes())
+    confirm(jobs)
     assert jobs.take(0)
+
+
+def test_a_job_gets_three_deliveries_whatever_its_attempts() -> None:
+    assert [holding(1, attempts=1).is_exhausted(job(0, count)) for count in (3, 4)] == [False, True]
+
+
+def test_a_busy_worker_returns_a_suspect_later_each_time() -> None:
+    jobs = holding(8, job(0))
+    jobs.take(0)
+    for arrival, deadline in ((0, 1), (1, 3), (3, 7)):
+        jobs.received([job(1, 5, suspect=True)], arrival)
+        assert (confirm(jobs, deadline - 0.1), confirm(jobs, deadline)) == ([], [(1, RETURN)])
+
+
+def test_a_suspect_only_delays_a_loop_that_collects_jobs() -> None:
+    jobs = holding(8, job(0, 5, suspect=True), attempts=None)
+    confirm(jobs)
+    jobs.take(0)
+    assert (jobs.review_suspect(29), jobs.demand(29), jobs.review_suspect(30), jobs.demand(30)) == (False, 0, True, 7)
 
 
 def test_a_lock_is_renewed_until_the_job_timeout() -> None:
