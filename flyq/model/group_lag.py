@@ -59,7 +59,8 @@ def backlog(behind: int, end: int, queue: ShareState | None) -> Backlog:
     if queue is None:
         return Backlog(behind)
     waiting = offsets_behind(queue.next, end - behind, end)
-    jobs = JobCounts(waiting, queue.running, queue.retrying, queue.dead, queue.at_limit)
+    at_limit = queue.at_limit and waiting + queue.unfinished > queue.running  # otherwise it holds back no job
+    jobs = JobCounts(waiting, queue.running, queue.retrying, queue.dead, at_limit)
     return Backlog(waiting + queue.unfinished, jobs)
 
 

@@ -133,7 +133,7 @@ def group_lag(facts: Facts) -> Iterator[Finding]:
 def queues(facts: Facts) -> Iterator[Finding]:
     """Report queues that are at their limit or late. Long and delayed jobs do not make a queue late."""
     for group in sorted({queue.group for queue in facts.queues if queue.jobs is not None and queue.jobs.at_limit}):
-        advice = "find out in the workers' logs why jobs fail; see flyq admin groups describe"
+        advice = "if most jobs are retrying, see the workers' logs; if most are running, add partitions"
         yield Finding(WARNING, codes.QUEUE_LIMIT, f"queue {_text(group)}", QUEUE_LIMIT_TEXT, advice)
     longest_waits = dict(sorted((queue.group, queue.wait_ms / 1000) for queue in facts.queues))
     for group, seconds in longest_waits.items():

@@ -150,7 +150,9 @@ class ShareLeader:
         if demand.holder.closed or not self.may_deliver(share, moment.now):
             return []
         self._check_session(share, demand.holder)
-        return share.acquire(demand, log, self.image.index, moment)
+        # A forced recovery of the metadata reuses Raft indexes, but raises this epoch.
+        token = self.image.index + (self._state(share).recovery_epoch + 1 << 20)
+        return share.acquire(demand, log, token, moment)
 
     def acknowledge(
         self, token: Token, key: ShareKey, holder: Holder, acknowledgements: Sequence[Acknowledgement], moment: Moment
@@ -206,6 +208,7 @@ class ShareLeader:
         if share is not None:
             share.trim(self._log_start(share, now))
             share.expire(now)
+            share.review_limits()
         return share
 
     def unload(self, share: SharePartition) -> None:

@@ -86,6 +86,7 @@ class SharePartition:
         self.configs, self.settings = NO_CONFIGS, settings_of(NO_CONFIGS)
         self.max_unfinished = MAX_UNFINISHED_RECORDS
         self.dirty = self._backlog = False
+        self._was_at_limit = entry.share is not None and entry.share.at_limit
         self.delayed_until_ms = 0
         self._report = report
         self.next = entry.offset if entry.share is None else entry.share.next
@@ -121,8 +122,17 @@ class SharePartition:
         """Take the next checkpoint."""
         self.seq, self.dirty = self.seq + 1, False
         offset, state = encode_runs(self.runs, self.next)
-        state = replace(state, at_limit=self.unfinished >= self.max_unfinished, backlog=self._backlog)
+        self._was_at_limit = self._is_at_limit()
+        state = replace(state, at_limit=self._was_at_limit, backlog=self._backlog)
         return Checkpoint(*self.key, self.leader_epoch, self.origin, self.seq, offset, state)
+
+    def review_limits(self) -> None:
+        """Request a checkpoint if a changed limit has made the stored `at_limit` wrong."""
+        if self._is_at_limit() != self._was_at_limit:
+            self.changed()
+
+    def _is_at_limit(self) -> bool:
+        return self._room() <= 0 or self.locked >= self.settings.max_locks
 
     # -- deliveries -----------------------------------------------------------------------------------------
 

@@ -105,7 +105,7 @@ class ShareState(Struct, frozen=True, omit_defaults=True, gc=False):
         running: The number of locked records.
         retrying: The number of records that await another delivery.
         dead: The number of records that await the broker's dead letter.
-        at_limit: So many records are unfinished that no new ones are delivered (Q8).
+        at_limit: So many records are unfinished or locked that no new ones are delivered (Q8).
         backlog: The last fetch left records that another could have taken (Q11).
         runs: The unfinished records; see `flyq.model.share_runs`. Descriptions omit them.
     """

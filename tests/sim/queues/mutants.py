@@ -102,6 +102,7 @@ MUTANTS = {
     "q7_a_copy_finishes_other_records": Mutant(Share.finish_dead, "records.first", "0"),
     "q8_only_locks_count": Mutant(Share._room, "- self.unfinished", "- self.locked"),
     "q8_locks_are_unlimited": Mutant(Share.acquire, "max_locks - self.locked", "max_locks"),
+    "q8_the_lock_limit_is_silent": Mutant(Share._is_at_limit, "self.locked >= self.settings.max_locks", "False"),
     "q8_the_limit_stops_retries": Mutant(Share._due_retries, "self._retry_ms > wall_ms", "self._room() <= 0"),
     "q9_removed_records_stay": Mutant(Share.trim, "self.runs[0].first < log_start", "False", ("retention",)),
     "q9_holes_are_retried": Mutant(Share._take_retries, "span.first > offset", "False", ("compaction",)),

@@ -190,6 +190,8 @@ class Oracle:
         require(end <= len(records), "Q10: the entry is past the end of the log", entry)
         require(len(unfinished) <= self._draw.max_unfinished, "Q8: too many unfinished records", entry)
         require(not runs or entry.share.running <= self._draw.max_locks, "Q8: too many locks", entry)
+        if runs and entry.share.running == self._draw.max_locks:
+            require(entry.share.at_limit, "Q8: the lock limit is not reported", entry)
         for record in records[self._checked_below[term] : end]:
             if record.offset not in unfinished and record.kind != "hole" and not record.is_removed:
                 require(self._jobs[term.generation, record].may_finish, "Q1: a job was lost", record)

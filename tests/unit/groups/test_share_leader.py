@@ -14,6 +14,7 @@ from flyq.metadata.commands.commands import encode_command
 from flyq.metadata.commands.group_commands import OffsetReset, RemoveMember, ResetOffsets, SetGroup
 from flyq.metadata.image.group_configs import checked_group_configs
 from flyq.model import errors
+from flyq.model.group_lag import backlog
 from flyq.model.limits import MAX_SHARE_STATE_BYTES, MAX_UNFINISHED_RECORDS
 from flyq.model.messages.share import ACCEPT, RELEASE, RENEW, RETURN, START, Acknowledgement, SessionLocks
 from flyq.model.request import Peer
@@ -165,6 +166,23 @@ def test_the_limit_stops_new_records_but_not_retries(world):
     assert ranges(world.fetch(1)) == [(1, 1, 2)], "the end of the lock on 0 is not stored"
     world.store()
     assert ranges(world.fetch(1)) == [(0, 0, 2)]
+
+
+def test_the_lock_limit_is_reported_while_it_holds_back_jobs(world):
+    world.fetch(9_999)
+    state = world.store()
+    assert [backlog(end, end, state).jobs.at_limit for end in (2_000, 2_001)] == [False, True]
+    world.apply(SetGroup(1, GROUP, {"share.partition.max.record.locks": "3000"}))
+    assert not world.store().at_limit
+
+
+def test_a_token_differs_after_a_recovery_that_reuses_its_index(world, monkeypatch):
+    lost = world.fetch(1)
+    world.restart()
+    recovered = replace(world.machine.image.topics_by_id[3].partitions[0], recovery_epoch=10_000)
+    monkeypatch.setattr(world.leader, "_state", lambda share: recovered)
+    assert ranges(world.fetch(1)) == ranges(lost)
+    assert world.acknowledge(lost) == [(0, 0, lost[0].token)]
 
 
 def test_a_sessions_acknowledgements_apply_together(world):
