@@ -30,7 +30,6 @@ from flyq.records.reader import record_offsets
 _READ_BYTES = 64 * KIB
 _BATCH_BYTES = MIB
 _TIMEOUT_MS = 10_000
-_MAX_INTERRUPTED = 1_000
 _REJECTED, _EXHAUSTED = b"Offset rejected by client.", b"Offset delivery count exceeded the threshold."
 """Kafka's values of `__dlq.errors.message`. They are all that distinguishes the two causes."""
 
@@ -44,8 +43,6 @@ class DeadLetterProducer:
         self._context = context
         self._handle = handle
         self._peer = Peer(principal=DEAD_LETTER_WRITER)
-        self._interrupted: dict[object, int] = {}
-        """Where each failed call stopped, so that its retries do not repeat the letters before that offset."""
 
     async def write(
         self,
@@ -56,8 +53,8 @@ class DeadLetterProducer:
         last: int,
         count: int,
         rejected: bool,
-    ) -> None:
-        """Write a letter for each offset, and wait for all in-sync replicas. See `DeadLetterWriter`."""
+    ) -> int:
+        """Write one batch of letters, and wait for all in-sync replicas. See `DeadLetterWriter`."""
         name, epoch = configs[DEAD_LETTER_TOPIC], source.leader_epoch
         target, limit = self._target(name, source)
 
@@ -71,23 +68,14 @@ class DeadLetterProducer:
                 ("__dlq.errors.message", _REJECTED if rejected else _EXHAUSTED),
             )
 
-        call = group, source.id, epoch, first, target
-        offset = self._interrupted.pop(call, first)
-        try:
-            while offset <= last:
-                data: Buffer = b""
-                end = last + 1
-                if configs.get(DEAD_LETTER_COPY) == "true":
-                    data, end = await _read(source, epoch, offset, end)
-                build = partial(_build, data, range(offset, end), headers, limit, self._context.wall_ms())
-                batch, letters = await budget.run(None, build)
-                await self._produce(name, target, batch)
-                offset += letters
-        finally:
-            if first < offset <= last:
-                if len(self._interrupted) >= _MAX_INTERRUPTED:
-                    del self._interrupted[next(iter(self._interrupted))]
-                self._interrupted[call] = offset
+        data: Buffer = b""
+        end = last + 1
+        if configs.get(DEAD_LETTER_COPY) == "true":
+            data, end = await _read(source, epoch, first, end)
+        build = partial(_build, data, range(first, end), headers, limit, self._context.wall_ms())
+        batch, letters = await budget.run(None, build)
+        await self._produce(name, target, batch)
+        return letters
 
     def _target(self, name: str, source: ServedPartition) -> tuple[PartitionId, int]:
         """Return the partition to write to, and its `max.message.bytes`."""

@@ -52,12 +52,16 @@ _END = attrgetter("end")
 
 
 class LiveRun(Run, eq=False):
-    """A run with the state that is not stored. It is not delivered again before checkpoint `needs_seq` is (Q5)."""
+    """A run with the state that is not stored. It is not delivered again before checkpoint `needs_seq` is (Q5).
+
+    `failure` numbers the last refusal of its dead letter among those of the partition, from 1.
+    """
 
     expires_at: float = 0.0
     holder: Holder | None = None
     needs_seq: int = 0
     fetch_id: int = 0
+    failure: int = 0
 
 
 class SharePartition:
@@ -87,7 +91,7 @@ class SharePartition:
         self.max_unfinished = MAX_UNFINISHED_RECORDS
         self.dirty = self._backlog = False
         self._was_at_limit = entry.share is not None and entry.share.at_limit
-        self.delayed_until_ms = 0
+        self.delayed_until_ms = self._failures = 0
         self._report = report
         self.next = entry.offset if entry.share is None else entry.share.next
         runs = [] if entry.share is None else decode_runs(entry.offset, entry.share)
@@ -341,17 +345,32 @@ class SharePartition:
             self.next, self.delayed_until_ms = log_start, 0
 
     def dead_records(self, most: int) -> Run | None:
-        """Return the first records that await their dead letter. Only a stored verdict counts, as it is final."""
+        """Return the next records that await their dead letter. Only a stored verdict counts, as it is final.
+
+        Postponed records come last, and take turns.
+        """
         found: Run | None = None
+        postponed: LiveRun | None = None
         for run in self.runs if self.unfinished > self.locked else ():
             if not (run.flags & DEAD and self._is_settled(run)):
+                continue
+            if run.failure:
+                postponed = run if postponed is None or run.failure < postponed.failure else postponed
                 continue
             if found is None:
                 found = Run(run.first, run.first, run.count, run.flags)
             if (run.first, run.count, run.flags) != (found.end, found.count, found.flags):
                 break
             found.end = min(run.end, found.first + most)
-        return found
+        return found or postponed
+
+    def postpone_dead(self, offset: int) -> bool:
+        """Put a record whose dead letter was refused behind the others (Q7). Return whether this is the first time."""
+        self._failures += 1
+        is_first = True
+        for run in self.runs[self._isolate(offset, offset + 1)]:
+            is_first, run.failure = not run.failure, self._failures
+        return is_first
 
     def finish_dead(self, records: Run, outcome: str) -> None:
         """Finish the result of `dead_records`, after it was copied or dropped (Q7)."""

@@ -284,6 +284,7 @@ async def test_a_kafka_session_starts_by_time_and_its_dead_letters_are_retried(b
         calls.append(records)
         if len(calls) == 1:
             raise errors.NotEnoughReplicas
+        return 2
 
     monkeypatch.setattr("flyq.broker.services.queues.upkeep.DEAD_LETTER_RETRY_SECONDS", 0)
     calls, session, queues = [], sh.SessionLocks(), broker.core._services.queues

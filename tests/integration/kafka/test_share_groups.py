@@ -71,10 +71,10 @@ async def test_dead_records_wait_until_their_topic_accepts_them(queue: Queue, ca
     async def reported(text: str) -> None:
         async with asyncio.timeout(TIMEOUT):
             while caplog.text.count(text) < 2:
-                assert await member.offsets() == (0, 3)
+                assert (await member.offsets())[0] <= 1
 
     client, member = queue
-    values = [b"small", bytes(300_000), os.urandom(20_000)]
+    values = [b"small", os.urandom(20_000), bytes(300_000)]
     await member.client.call(produce_request(batch(*values)))
     await member.take()
     await member.acknowledge((0, 2, REJECT))
@@ -82,10 +82,11 @@ async def test_dead_records_wait_until_their_topic_accepts_them(queue: Queue, ca
     await client.admin.create_topics({"dlq": {"num_partitions": 1, "configs": {"max.message.bytes": "10000"}}})
     await reported("topic dlq needs errors.deadletterqueue.group.enable")
     await client.admin.alter_configs("dlq", ACCEPTS_DEAD_LETTERS)
-    await reported("topic dlq: ")
+    await reported("(offset 1)")
+    assert [letter.value for letter in await dead_letters(member.client)] == values[::2], "one refusal blocks no other"
     await client.admin.alter_configs("dlq", {"max.message.bytes": "30000"})
     await member.wait_for_start_offset(3)
-    assert [letter.value for letter in await dead_letters(member.client)] == values
+    assert [letter.value for letter in await dead_letters(member.client)] == [*values[::2], values[1]]
 
 
 async def test_a_throttled_fetch_still_acknowledges(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:

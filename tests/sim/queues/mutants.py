@@ -99,6 +99,7 @@ MUTANTS = {
     "q7_worker_attempts_are_unlimited": Mutant(HeldJobs.is_exhausted, "0 < self.max_deliveries < job.count", "False"),
     "q7_the_verdict_is_not_stored": Mutant(encode_runs, "run.count, run.flags", "run.count, run.flags & ~DEAD"),
     "q7_copies_precede_the_checkpoint": Mutant(Share.dead_records, "self._is_settled(run)", "True", _STALLS),
+    "q7_a_refused_letter_stays_first": Mutant(Share.dead_records, "if run.failure:", "if False:"),
     "q7_a_copy_finishes_other_records": Mutant(Share.finish_dead, "records.first", "0"),
     "q8_only_locks_count": Mutant(Share._room, "- self.unfinished", "- self.locked"),
     "q8_locks_are_unlimited": Mutant(Share.acquire, "max_locks - self.locked", "max_locks"),
@@ -132,7 +133,7 @@ MUTANTS = {
 DRIVER_TESTS = Path(__file__).parents[2] / "integration" / "broker" / "test_share_groups.py"
 DRIVER_MUTANTS = {
     "q7_a_failed_copy_finishes_its_records": (
-        FunctionEdit(Upkeep._finish_dead, "continue", "pass"),
+        FunctionEdit(Upkeep._finish_dead, "continue", "count, outcome = 2, ''"),
         "test_a_kafka_session_starts_by_time_and_its_dead_letters_are_retried",
     ),
     "q9_aborted_records_are_delivered": (

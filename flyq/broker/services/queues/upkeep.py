@@ -17,21 +17,30 @@ from flyq.groups.share.leader import predates_recovery
 from flyq.groups.share.partition import SharePartition
 from flyq.metadata.image.group_image import GroupState
 from flyq.metadata.image.share_configs import DEAD_LETTER_TOPIC
-from flyq.model.errors import FlyqError, NotReady
+from flyq.model.errors import (
+    CorruptBatch,
+    CorruptLog,
+    FlyqError,
+    InvalidBatch,
+    InvalidRecord,
+    NotReady,
+    RecordTooLarge,
+    UnsupportedCodec,
+)
 from flyq.model.ids import PartitionId
 from flyq.model.names import group_text
-from flyq.model.share_runs import REJECTED
+from flyq.model.share_runs import REJECTED, Run
 
 _log = logging.getLogger("flyq.broker")
 
-DeadLetterWriter: TypeAlias = Callable[
-    [bytes, Mapping[str, str], ServedPartition, int, int, int, bool], Awaitable[None]
-]
+DeadLetterWriter: TypeAlias = Callable[[bytes, Mapping[str, str], ServedPartition, int, int, int, bool], Awaitable[int]]
 """Copies records (Q7). Takes the group, its settings, the partition, the first and last offset, the delivery count and
-whether the records were rejected."""
+whether the records were rejected. Returns how many it copied, from the first on."""
 DEAD_LETTERS_PER_WRITE = 100
 DEAD_LETTER_RETRY_SECONDS = 1.0
 _FAILURES_PER_WARNING = 60
+_RECORD_ERRORS = (CorruptBatch, CorruptLog, InvalidBatch, InvalidRecord, RecordTooLarge, UnsupportedCodec)
+"""The errors that one record can cause. Any other concerns all letters."""
 
 
 class Upkeep:
@@ -107,30 +116,41 @@ class Upkeep:
         self.dormant.difference_update(self._leader.shares)
 
     async def _finish_dead(self, share: SharePartition, writer: DeadLetterWriter | None) -> None:
-        failures = 0
-        while self._is_current(share) and (dead := share.dead_records(DEAD_LETTERS_PER_WRITE)) is not None:
-            group, has_target = share.key[0], bool(share.configs.get(DEAD_LETTER_TOPIC))
+        failures, most = 0, DEAD_LETTERS_PER_WRITE
+        while self._is_current(share) and (dead := share.dead_records(most)) is not None:
             try:
-                if not has_target:
-                    self._dropped[share.key] += dead.end - dead.first
-                    await asyncio.sleep(0)
-                elif writer is None:
-                    raise NotReady("the broker is starting")
-                else:
-                    partition = self._context.partitions.get(PartitionId(*share.key[1:]))
-                    if partition.high_watermark < dead.end:  # the records would seem to be gone (C2)
-                        raise NotReady("the new leader cannot read the records yet")
-                    rejected = bool(dead.flags & REJECTED)
-                    await writer(group, share.configs, partition, dead.first, dead.end - 1, dead.count, rejected)
+                count, outcome = await self._copy_or_drop(share, dead, writer)
             except FlyqError as error:
-                if failures % _FAILURES_PER_WARNING == 0:
-                    self._warn(share.key, f"dead letters cannot be written: {error.message}", "dead_letters_failed")
-                failures += 1
-                await asyncio.sleep(DEAD_LETTER_RETRY_SECONDS)
+                is_per_record = isinstance(error, _RECORD_ERRORS)
+                if is_per_record and dead.end - dead.first > 1:
+                    most = 1  # find the record
+                else:
+                    if failures % _FAILURES_PER_WARNING == 0:
+                        text = f"dead letters cannot be written: {error.message} (offset {dead.first})"
+                        self._warn(share.key, text, "dead_letters_failed")
+                    failures += 1
+                    is_new = is_per_record and share.postpone_dead(dead.first)
+                    await asyncio.sleep(0 if is_new else DEAD_LETTER_RETRY_SECONDS)
                 continue
+            most = min(2 * most, DEAD_LETTERS_PER_WRITE)
             if self._is_current(share):
-                share.finish_dead(dead, "dead_lettered" if has_target else "dropped")
+                share.finish_dead(Run(dead.first, dead.first + count), outcome)
                 self._driver.execute_outputs()
+
+    async def _copy_or_drop(self, share: SharePartition, dead: Run, writer: DeadLetterWriter | None) -> tuple[int, str]:
+        """Return how many of the records can be finished, and their outcome."""
+        if not share.configs.get(DEAD_LETTER_TOPIC):
+            self._dropped[share.key] += dead.end - dead.first
+            await asyncio.sleep(0)
+            return dead.end - dead.first, "dropped"
+        if writer is None:
+            raise NotReady("the broker is starting")
+        partition = self._context.partitions.get(PartitionId(*share.key[1:]))
+        if partition.high_watermark < dead.end:  # the records would seem to be gone (C2)
+            raise NotReady("the new leader cannot read the records yet")
+        rejected = bool(dead.flags & REJECTED)
+        count = await writer(share.key[0], share.configs, partition, dead.first, dead.end - 1, dead.count, rejected)
+        return count, "dead_lettered"
 
     def _is_current(self, share: SharePartition) -> bool:
         with suppress(FlyqError):
