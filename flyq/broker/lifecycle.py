@@ -48,7 +48,7 @@ from flyq.broker.telemetry import BrokerMetrics
 from flyq.broker.transactions.manager import TransactionManager
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
-from flyq.metadata.commands.commands import BrokerEndpoint
+from flyq.metadata.commands.commands import AlterIsr, BrokerEndpoint, Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import BrokerShuttingDown, FlyqError, NotReady, StorageFailed
 from flyq.model.ids import PartitionId
@@ -152,6 +152,12 @@ class BrokerCore:
         reasons = self._control_plane.not_ready() if self._control_plane is not None else ()
         return NotReady(f"the broker is starting: {(*reasons, 'its logs are being recovered')[0]}; retry shortly")
 
+    def _propose_for_replicas(self, propose: Callable[[Command], None], command: Command) -> None:
+        if self._services is not None and isinstance(command, AlterIsr):
+            self._services.queues.propose_after_locks(command, propose)
+        else:
+            propose(command)
+
     def _on_request_finished(self, api: NamedApi, seconds: float, error: int, stages: Stages | None) -> None:
         self._broker_metrics.request(api.name, seconds, error, stages)
         if seconds >= SLOW_SECONDS:
@@ -214,7 +220,7 @@ class BrokerCore:
             housekeeping_seconds=settings.housekeeping_seconds,
             peers=control_plane.frames,
             on_event=lambda text, topic: self._events.add(REPLICAS, text, topic=topic),
-            propose=self._transactions.propose,
+            propose=partial(self._propose_for_replicas, self._transactions.propose),
             compaction=settings.compaction,
             indexing=settings.indexing,
             scrubbing=settings.scrubbing,

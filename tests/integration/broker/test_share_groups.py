@@ -6,11 +6,16 @@ import asyncio
 import inspect
 import time
 from contextlib import ExitStack
+from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
 import flyq
 from flyq import errors
+from flyq.metadata.commands.commands import AlterIsr, IsrProposal
+from flyq.metadata.image.image import MetadataImage, Reassignment
+from flyq.model.ids import PartitionId
 from flyq.model.messages import offset as o
 from flyq.model.messages import share as sh
 from flyq.model.messages.core import PartitionRef
@@ -303,3 +308,19 @@ async def test_a_kafka_session_starts_by_time_and_its_dead_letters_are_retried(b
         while broker.core.image.groups.group(b"g").offsets[key].offset < 4:  # noqa: ASYNC110 - no event reports this
             await asyncio.sleep(0.01)
     assert calls == [(2, 3, 1, True)] * 2
+
+
+async def test_a_move_completes_only_once_earlier_locks_are_stored(broker, writer, join, monkeypatch):
+    monkeypatch.setattr("flyq.groups.share.leader.CHECKPOINT_SECONDS", 3600)
+    monkeypatch.setattr("flyq.broker.services.queues.service._HAND_OVER_SECONDS", TIMEOUT)
+    await writer.write(None, b"v")
+    [job] = await (await join(broker)).take(1)
+    key, stored = PartitionId(job.topic_id, job.partition), asyncio.Future()
+    moving = replace(broker.core.image.partition(key), reassignment=Reassignment((1,), (2,), 0, 0))
+    with patch.object(MetadataImage, "partition", return_value=moving):
+        broker.core._propose_for_replicas(
+            lambda _: stored.set_result(broker.core.image.groups.group(b"g").offsets[key].share),
+            AlterIsr(1, [IsrProposal(*key, 0, 0, [1, 2])]),
+        )
+    state = await asyncio.wait_for(stored, TIMEOUT)
+    assert state is not None and state.running == 1

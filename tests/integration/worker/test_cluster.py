@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from pathlib import Path
 from typing import Any
 
@@ -20,14 +21,16 @@ JOBS = TopicPartition("jobs", 0)
 PASSWORD = "a long password"
 
 
-async def test_a_preferred_election_repeats_no_job(tmp_path: Path) -> None:
+async def test_planned_leader_changes_repeat_no_job(tmp_path: Path) -> None:
     starts, end, sent = [], asyncio.Event(), []
+    arrived: dict[int, asyncio.Event] = defaultdict(asyncio.Event)
 
     async def handle(record: ConsumerRecord) -> None:
         starts.append(record.offset)
+        arrived[record.offset].set()
         await end.wait()
 
-    async with ProcessCluster(tmp_path, shim=False) as cluster:
+    async with ProcessCluster(tmp_path, shim=False) as cluster, asyncio.timeout(3 * HANG_SECONDS):
         client = await cluster.client()
         await client.admin.create_topics({name: {"num_partitions": 1} for name in ("jobs", "dead")})
         await cluster.in_sync()
@@ -42,6 +45,16 @@ async def test_a_preferred_election_repeats_no_job(tmp_path: Path) -> None:
                 # The checkpoint for the first job has just begun a new interval.
                 sent.append((await producer.send_and_wait("jobs", b"v")).offset)
                 await client.admin.elect_leaders([JOBS])
+                await cluster.leader("jobs", excluding=[leader])
+            for _ in range(2):
+                leader = await cluster.leader("jobs")
+                for _ in range(2):
+                    sent.append((await producer.send_and_wait("jobs", b"v")).offset)
+                    await arrived[sent[-1]].wait()
+                # Nothing needs copying, so this move completes at once.
+                await client.admin.reassign_partitions(
+                    {JOBS: sorted(cluster.nodes, key=lambda n: cluster.nodes[n] is leader)}
+                )
                 await cluster.leader("jobs", excluding=[leader])
             sent.append((await producer.send_and_wait("jobs", b"v")).offset)
             await until(lambda: sent[-1] in starts)

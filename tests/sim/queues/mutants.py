@@ -20,6 +20,7 @@ import pytest
 from flyq.broker.services.queues.fetch_pass import FetchPass
 from flyq.broker.services.queues.fetches import GroupFetches
 from flyq.broker.services.queues.log_view import CachedLogView
+from flyq.broker.services.queues.service import Queues
 from flyq.broker.services.queues.upkeep import Upkeep
 from flyq.client.queue import ranges
 from flyq.client.queue.held_jobs import HeldJobs
@@ -132,6 +133,10 @@ MUTANTS = {
 
 DRIVER_TESTS = Path(__file__).parents[2] / "integration" / "broker" / "test_share_groups.py"
 DRIVER_MUTANTS = {
+    "q3_a_move_overtakes_locks": (
+        FunctionEdit(Queues.propose_after_locks, "if shares and", "if False and"),
+        "test_a_move_completes_only_once_earlier_locks_are_stored",
+    ),
     "q7_a_failed_copy_finishes_its_records": (
         FunctionEdit(Upkeep._finish_dead, "continue", "count, outcome = 2, ''"),
         "test_a_kafka_session_starts_by_time_and_its_dead_letters_are_retried",

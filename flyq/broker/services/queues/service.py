@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Iterable
 from itertools import count
 
 from flyq.broker.services.context import ClusterContext, LogContext
@@ -14,6 +15,8 @@ from flyq.broker.services.queues.fetches import GroupFetches, ShareFetch
 from flyq.broker.services.queues.record_cache import RecordCache
 from flyq.broker.services.queues.upkeep import DeadLetterWriter, Upkeep
 from flyq.broker.services.reads.converter import Converter
+from flyq.groups.share.partition import SharePartition
+from flyq.metadata.commands.commands import AlterIsr, Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import BrokerShuttingDown, FlyqError
 from flyq.model.feature_levels import SHARE_GROUPS_LEVEL
@@ -55,6 +58,8 @@ class Queues:
         self._driver.moment()
         if before.topics_by_id is not after.topics_by_id:
             self._scan(after)
+            self._driver.leader.flush()  # an election may have become possible (Q3)
+            self._driver.execute_outputs()
 
     def _scan(self, image: MetadataImage) -> None:
         if image.feature_level >= SHARE_GROUPS_LEVEL and image.groups is not None:
@@ -115,11 +120,30 @@ class Queues:
 
     async def hand_over(self) -> None:
         """Stop delivering and store every lock, so that the next leaders repeat no running job."""
+        self._driver.leader.is_delivering = False
+        await self._store_locks(self._driver.leader.shares.values())
+
+    def propose_after_locks(self, command: AlterIsr, propose: Callable[[Command], None]) -> None:
+        """Propose ISR changes. One that can complete a move waits for the locks from before that move (Q3)."""
+        image = self._context.image()
+        states = (image.partition(PartitionId(each.topic_id, each.partition)) for each in command.proposals)
+        moving = {state.id for state in states if state is not None and state.reassignment is not None}
+        shares = [share for key, share in self._driver.leader.shares.items() if share.locked and key[1:] in moving]
+
+        async def store_and_propose() -> None:
+            await self._store_locks(shares)
+            propose(command)
+
+        if shares and not self._stopped:
+            self._driver.spawn(object(), store_and_propose)
+        else:
+            propose(command)
+
+    async def _store_locks(self, shares: Iterable[SharePartition]) -> None:
         leader, deadline = self._driver.leader, self._loop.time() + _HAND_OVER_SECONDS
-        leader.is_delivering = False
         leader.flush()
         self._driver.execute_outputs()
-        needed = [(share, share.needed_seq) for share in leader.shares.values()]
+        needed = [(share, share.needed_seq) for share in shares]
         while self._loop.time() < deadline:
             if all(share.stored_seq >= seq or leader.shares.get(share.key) is not share for share, seq in needed):
                 return
