@@ -34,6 +34,12 @@ _NUMBER = re.compile(r"[0-9]{1,15}\Z")
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,100}\Z")
 
 
+def check_group_key(key: str) -> None:
+    """Raise `InvalidConfig` unless groups have this setting."""
+    if key not in GROUP_CONFIG_KEYS:
+        raise InvalidConfig(f"unknown group configuration {key[:100]!r}{did_you_mean(key, GROUP_CONFIG_KEYS)}")
+
+
 def checked_group_configs(configs: Mapping[str, str]) -> dict[str, str]:
     """Validate a group configuration and return its canonical form. Raises `InvalidConfig`.
 
@@ -49,8 +55,7 @@ def checked_group_configs(configs: Mapping[str, str]) -> dict[str, str]:
         if key in SHARE_DEFAULTS and key not in _BOUNDS:
             checked[key] = checked_share_text(key, value)
             continue
-        if key not in _BOUNDS:
-            raise InvalidConfig(f"unknown group configuration {key[:100]!r}{did_you_mean(key, GROUP_CONFIG_KEYS)}")
+        check_group_key(key)
         _, minimum, maximum = _BOUNDS[key]
         if not _NUMBER.match(value) or not minimum <= int(value) <= maximum:
             raise InvalidConfig(f"{key} must be a number from {minimum} to {maximum}, not {value[:100]!r}")

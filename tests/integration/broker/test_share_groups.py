@@ -324,3 +324,10 @@ async def test_a_move_completes_only_once_earlier_locks_are_stored(broker, write
         )
     state = await asyncio.wait_for(stored, TIMEOUT)
     assert state is not None and state.running == 1
+
+
+async def test_removing_a_misspelled_setting_is_refused(client):
+    with pytest.raises(errors.InvalidConfig, match=r"share\.delivery\.count\.limit"):
+        await client.admin.alter_group("g", remove=["share.delivery.count.limt"])
+    with pytest.raises(errors.InvalidRequest, match="bytes_out_per_second"):
+        await client.admin.alter_quota("default", remove=["bytes_out_per_secnd"])

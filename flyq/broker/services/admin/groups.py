@@ -18,7 +18,7 @@ from flyq.groups.target import shared_partitions
 from flyq.metadata.commands.commands import Command, SetFeatureLevel
 from flyq.metadata.commands.field_types import MAX_ID
 from flyq.metadata.commands.group_commands import DeleteGroup, OffsetReset, ResetOffsets, SetGroup
-from flyq.metadata.image.group_configs import ASSIGNOR, checked_group_configs
+from flyq.metadata.image.group_configs import ASSIGNOR, check_group_key, checked_group_configs
 from flyq.metadata.image.group_image import GroupState, MemberState, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.share_configs import SHARE_DEFAULTS
@@ -224,6 +224,9 @@ class GroupAdminHandlers:
         """
         message = request.message
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+        if not isinstance(message, AlterGroupConfigsRequest):  # the Kafka listener applies Kafka's rules to keys
+            for key in message.remove_configs:
+                check_group_key(key)
         if ASSIGNOR in message.set_configs:
             # This lookup raises an error if the assignor is unknown.
             ASSIGNORS.get(message.set_configs[ASSIGNOR])

@@ -366,7 +366,7 @@ class SecurityController:
 
     async def change_quota(self, change: s.AlterQuotaRequest, deadline: float) -> dict[str, int]:
         """Change a subject's quota, and return all its limits. Raises `InvalidRequest` or `InvalidName`."""
-        for name in change.set_limits:
+        for name in (*change.set_limits, *change.remove_limits):
             if name not in QUOTA_LIMITS:
                 raise InvalidRequest(f"there is no limit {name[:100]!r}{did_you_mean(name, QUOTA_LIMITS)}")
         for name, minimum in MIN_QUOTAS.items():
