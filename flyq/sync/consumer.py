@@ -288,30 +288,18 @@ class Consumer(Generic[K, V]):
             FlyqError: As `getmany`.
         """
         self._background.check()
-        if type(concurrency) is not int or concurrency < 1:
-            raise UsageError(f"concurrency must be a positive integer, not {concurrency!r}")
-        require_plain_function(handler, "handler of run()")
         if exactly_once is not None and not (
             isinstance(exactly_once, Producer) and exactly_once.settings.transactional_id
         ):
             raise UsageError(f"exactly_once: {NOT_TRANSACTIONAL}")
-        pool = DaemonExecutor(concurrency, "flyq-handler")
-        try:
-            with self._poll_lock(), on_sigterm(self._stop_running, active=handle_sigterm):
-                self._run(
-                    self._inner.run,
-                    handler,
-                    concurrency=concurrency,
-                    ordering=ordering,
-                    retry=retry,
-                    dead_letter_topic=dead_letter_topic,
-                    shutdown_timeout_ms=shutdown_timeout_ms,
-                    handle_sigterm=False,
-                    executor=pool if executor is None else executor,
-                    exactly_once=None if exactly_once is None else exactly_once._transactional().claim(),
-                )
-        finally:
-            pool.shutdown()
+        with (
+            handler_threads(handler, concurrency, executor) as options,
+            self._poll_lock(),
+            on_sigterm(self._stop_running, active=handle_sigterm),
+        ):
+            options.update(retry=retry, dead_letter_topic=dead_letter_topic, shutdown_timeout_ms=shutdown_timeout_ms)
+            producer = None if exactly_once is None else exactly_once._transactional().claim()
+            self._run(self._inner.run, handler, ordering=ordering, exactly_once=producer, **options)
 
     def _stop_running(self) -> None:
         runner = self._inner._runner if isinstance(self._inner, GroupConsumer) else None
@@ -444,6 +432,19 @@ def require_plain_function(function: Any, description: str) -> None:
     """Raise `UsageError` for a coroutine function."""
     if inspect.iscoroutinefunction(function):
         raise UsageError(f"the {description} must be a plain function in flyq.sync; use flyq.connect for coroutines")
+
+
+@contextmanager
+def handler_threads(handler: object, concurrency: int, executor: Executor | None) -> Iterator[dict[str, Any]]:
+    """Yield the options with which an asynchronous `run` calls a plain handler in a pool. Raises `UsageError`."""
+    if type(concurrency) is not int or concurrency < 1:
+        raise UsageError(f"concurrency must be a positive integer, not {concurrency!r}")
+    require_plain_function(handler, "handler of run()")
+    pool = DaemonExecutor(concurrency, "flyq-handler")
+    try:
+        yield {"concurrency": concurrency, "executor": pool if executor is None else executor, "handle_sigterm": False}
+    finally:
+        pool.shutdown()
 
 
 @contextmanager

@@ -13,11 +13,9 @@ from flyq.client.queue.job import Job as AsyncJob
 from flyq.client.queue.worker import Worker as AsyncWorker
 from flyq.client.records import ConsumerRecord, Handler
 from flyq.client.retry import Retry
-from flyq.model.errors import UsageError
 from flyq.records.type_variables import K, V
 from flyq.sync.background import Background
-from flyq.sync.consumer import on_sigterm, require_plain_function
-from flyq.sync.executor import DaemonExecutor
+from flyq.sync.consumer import handler_threads, on_sigterm
 from flyq.sync.wrappers import blocking, in_loop, same_doc
 
 
@@ -93,25 +91,11 @@ class Worker(Generic[K, V]):
         handle_sigterm: bool = True,
         executor: Executor | None = None,
     ) -> None:
-        if type(concurrency) is not int or concurrency < 1:
-            raise UsageError(f"concurrency must be a positive integer, not {concurrency!r}")
-        require_plain_function(handler, "handler of run()")
-        self.start()
-        pool = DaemonExecutor(concurrency, "flyq-handler")
-        try:
+        with handler_threads(handler, concurrency, executor) as options:
+            options.update(retry=retry, dead_letter_topic=dead_letter_topic, shutdown_timeout_ms=shutdown_timeout_ms)
+            self.start()
             with on_sigterm(self._stop_running, active=handle_sigterm):
-                self._run(
-                    self._inner.run,
-                    handler,
-                    dead_letter_topic=dead_letter_topic,
-                    concurrency=concurrency,
-                    retry=retry,
-                    shutdown_timeout_ms=shutdown_timeout_ms,
-                    handle_sigterm=False,
-                    executor=pool if executor is None else executor,
-                )
-        finally:
-            pool.shutdown()
+                self._run(self._inner.run, handler, **options)
 
     def _stop_running(self) -> None:
         if (runner := self._inner._runner) is not None:
