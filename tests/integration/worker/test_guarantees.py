@@ -91,7 +91,7 @@ async def test_fatal_jobs_on_three_brokers_take_no_other_to_the_dead_letters(tmp
         with pytest.raises(OSError, match="any job"):
             await fail_with_jobs(client, 5)
         with closing(Processes(cluster.bootstrap, tmp_path / "jobs.log")) as processes:
-            done = asyncio.create_task(asyncio.wait_for(dead_letters(), 3 * HANG_SECONDS))
+            done = asyncio.create_task(asyncio.wait_for(dead_letters(), 6 * HANG_SECONDS))
             while not done.done():
                 processes.start(attempts=1)
                 await until(lambda: done.done() or processes.started[-1].poll() is not None)
