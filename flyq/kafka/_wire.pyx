@@ -65,6 +65,13 @@ cdef class Reader:
         cdef int64_t size = <int16_t>number(self.start + position + 8, 2)
         return self.start[position + 4 : position + 8], self.take(max(size, 0))
 
+    def response_header(self):
+        cdef const uint8_t* fields = self.start + self.advance(10)
+        cdef uint8_t[5] header = [fields[4], fields[5], fields[6], fields[7], 0]
+        self.advance(max(<int16_t>number(fields + 8, 2), 0))
+        self.tags()
+        return (<char*>header)[: 5 if self.flexible else 4]
+
     def unpack(self, layout):
         try:
             values = layout.unpack_from(self.view, self.position)

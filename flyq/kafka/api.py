@@ -137,11 +137,12 @@ def when_replied(
 
     `refuse`, if given, encodes the response if the service fails.
     """
+    if isinstance(result, EagerFuture):
+        return PendingReply(result, call, respond, refuse)
     if isinstance(result, Reply):
         return respond(call, result)
     assert result is not None
-    future = result if isinstance(result, EagerFuture) else asyncio.ensure_future(result)
-    return PendingReply(future, call, respond, refuse)
+    return PendingReply(asyncio.ensure_future(result), call, respond, refuse)
 
 
 def _encode(call: Call, response: Message, throttled: bool) -> Body:

@@ -55,13 +55,14 @@ _RATES: dict[int, tuple[str, ...]] = {key: OTHER_RATES for key, api in APIS.item
 _RATES |= {_PRODUCE: WRITE_RATES, _FETCH: READ_RATES, _SHARE_FETCH: READ_RATES}
 """The rate quotas that apply to each API. As in Kafka, a byte quota does not delay metadata requests and commits."""
 _PIPELINED_APIS = frozenset(key for key, api in APIS.items() if api.pipelined)
-_FLEXIBLE = {
-    (key, version): api.is_flexible(version)
+_HANDSHAKE_APIS = frozenset(api.key for api in (API_VERSIONS, *sasl.APIS))
+_SERVICE_APIS = {
+    (key, version): (api, api.is_flexible(version))
     for key, api in APIS.items()
+    if key not in _HANDSHAKE_APIS
     for version in range(api.versions[0], api.versions[1] + 1)
 }
-"""For each supported API key and version, whether it uses the flexible encoding."""
-_HANDSHAKE_APIS = frozenset(api.key for api in (API_VERSIONS, *sasl.APIS))
+"""For each supported key and version of the other APIs: the API, and whether it uses the flexible encoding."""
 
 
 class ConnectionCounts(Protocol):
@@ -202,7 +203,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
     def _serve(self) -> None:
         waiting, exchanges = self._waiting, self._exchanges
         self._serving = True
-        turn_ends = self._loop.time() + TURN_SECONDS
+        turn_ends = self._loop.time() + TURN_SECONDS if len(waiting) > 1 else 0.0
         while waiting and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
             if self._writing_paused and not self._state.is_draining:  # drained writes need no response
                 break
@@ -228,7 +229,8 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         exchange = _Exchange(self, frame.header.api_key, frame.cost, self._arrived_at)
         self._exchanges.append(exchange)
         self._in_flight += 1
-        self._writes_in_flight += exchange.key == _PRODUCE
+        if exchange.key == _PRODUCE:
+            self._writes_in_flight += 1
         try:
             result = self._dispatch(frame, exchange)
         except Exception as error:
@@ -254,28 +256,24 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
             raise BrokerShuttingDown
         if session.headerless_tokens:
             return sasl.headerless_token(session, frame.payload)
-        api = exchange.api = APIS.get(exchange.key)
-        if api is None:
-            raise UnknownApi(f"Kafka API {exchange.key} is not supported")
-        flexible = _FLEXIBLE.get((exchange.key, version))
-        reader = Reader(frame.payload, api.is_flexible(version) if flexible is None else flexible)
-        exchange.response_header, client_id = reader.request_header()
+        service = _SERVICE_APIS.get((exchange.key, version))
+        api, flexible = service or _find_api(exchange.key, version)
+        exchange.api = api
         if not self._admitted_principal:
-            self.peer.client_id = str(client_id[:255], "utf-8", "replace")
+            self.peer.client_id = str(Reader(frame.payload, False).request_header()[1][:255], "utf-8", "replace")
             self._admit()
-        if flexible is None:
-            if api is API_VERSIONS:
-                return [encode(supported_versions(Code.UNSUPPORTED_VERSION), 0, False)]
-            raise UnsupportedVersion(f"version {version} of Kafka API {api.title} is not supported")
-        anonymous = self.peer.session is None and session.broker.logins.requires_login()
-        if (anonymous or session.mechanism) and api.key not in _HANDSHAKE_APIS:
-            raise NotAuthorized("authentication required: configure the Kafka client for SASL with SCRAM-SHA-256")
-        if not self._used:
-            self._used = api.key not in _HANDSHAKE_APIS
-        if flexible:
-            reader.tags()
-            if api is not API_VERSIONS:  # an ApiVersions response header never has tagged fields
-                exchange.response_header += b"\0"
+        reader = Reader(frame.payload, flexible)
+        if service is not None:
+            if session.mechanism or (self.peer.session is None and session.broker.logins.requires_login()):
+                raise NotAuthorized("authentication required: configure the Kafka client for SASL with SCRAM-SHA-256")
+            self._used = True
+        elif not api.versions[0] <= version <= api.versions[1]:
+            if api is not API_VERSIONS:
+                raise UnsupportedVersion(f"version {version} of Kafka API {api.title} is not supported")
+            exchange.response_header = reader.request_header()[0]
+            return [encode(supported_versions(Code.UNSUPPORTED_VERSION), 0, False)]
+        header = reader.response_header()
+        exchange.response_header = header[:4] if api is API_VERSIONS else header  # it never has tagged fields
         stages = exchange.stages = registry.stage_timer_if_sampled(api, exchange.arrived)
         call = exchange.call = Call(session, session.broker, self.peer, version, flexible, stages)
         if registry.meter is not None:
@@ -293,57 +291,66 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
                 self._admit()
             except QuotaExceeded as error:
                 exchange.call, result = None, error
-        api, call, code = exchange.api, exchange.call, 0
-        if isinstance(result, Exception):
+        code = 0
+        if type(result) is not list and isinstance(result, Exception):
             code = result.code if isinstance(result, FlyqError) else FlyqError.code
-            login_in_backoff = isinstance(result, BrokerBusy) and self._session.mechanism
-            if (
-                api
-                and call
-                and not login_in_backoff
-                and isinstance(result, FlyqError)
-                and not isinstance(result, MalformedFrame | FrameTooLarge)
-            ):
-                result = api.error_response(call, result) or result
-        if isinstance(result, Exception) or self._session.closing:
+            if (body := self._error_response(exchange, result)) is None:
+                self._handle(Event.REFUSE)
+            else:
+                result = body
+        if self._session.closing:
             self._handle(Event.REFUSE)
-        exchange.done, exchange.result = True, result
         if exchange.stages is not None:
             # Marking with an empty stage name excludes the time since the previous mark from the stage metrics.
             exchange.stages.mark("")
-        self._send_finished()
-        if api is not None:
-            self._registry.observe(api, stopwatch() - exchange.arrived, code, exchange.stages)
-
-    def _send_finished(self) -> None:
         exchanges = self._exchanges
+        if exchanges[0] is exchange:
+            self._respond(exchanges.popleft(), result)
+        else:
+            exchange.done, exchange.result = True, result
         while exchanges and exchanges[0].done:
-            exchange = exchanges.popleft()
-            self._in_flight -= 1
-            result, exchange.result = exchange.result, None
-            if exchange.key == _PRODUCE:
-                self._writes_in_flight -= 1
-                self._has_written = True
-                self._has_acks0_writes |= result is None
-            if isinstance(result, list):
-                if self._responses_in_sequence and (self._state.responds_to_all or exchange.key == _PRODUCE):
-                    self._send(exchange.key, exchange.response_header, result)
-            elif result is not None:
-                if not isinstance(result, FlyqError):
-                    _log.error("Kafka request %s from %s failed", exchange.key, self.peer.remote, exc_info=result)
-                    result = FlyqError()
-                self._responses_in_sequence = False
-                self._fail(result)
-            self._release(exchange.cost, None if exchange.call is None else exchange.call.payload_released)
+            result, exchanges[0].result = exchanges[0].result, None
+            self._respond(exchanges.popleft(), result)
+        if exchange.api is not None:
+            self._registry.observe(exchange.api, stopwatch() - exchange.arrived, code, exchange.stages)
+
+    def _error_response(self, exchange: _Exchange, error: Exception) -> Body:
+        """Return the response that reports `error`, or None if the connection must close instead."""
+        if not isinstance(error, FlyqError) or isinstance(error, MalformedFrame | FrameTooLarge):
+            return None
+        login_in_backoff = isinstance(error, BrokerBusy) and self._session.mechanism
+        if exchange.api is None or exchange.call is None or login_in_backoff:
+            return None
+        return exchange.api.error_response(exchange.call, error)
+
+    def _respond(self, exchange: _Exchange, result: Body | Exception) -> None:
+        """Send the response to the oldest request, and release its memory."""
+        self._in_flight -= 1
+        if exchange.key == _PRODUCE:
+            self._writes_in_flight -= 1
+            self._has_written = True
+            if result is None:
+                self._has_acks0_writes = True
+        if isinstance(result, list):
+            if self._responses_in_sequence and (self._state.responds_to_all or exchange.key == _PRODUCE):
+                self._send(exchange.key, exchange.response_header, result)
+        elif result is not None:
+            if not isinstance(result, FlyqError):
+                _log.error("Kafka request %s from %s failed", exchange.key, self.peer.remote, exc_info=result)
+                result = FlyqError()
+            self._responses_in_sequence = False
+            self._fail(result)
+        self._release(exchange.cost, None if exchange.call is None else exchange.call.payload_released)
 
     def _send(self, key: int, header: bytes, body: list[Buffer]) -> None:
         if self._transport is None or self._transport.is_closing() or not self._state.can_send:
             return
-        size = len(header) + (len(body[0]) if len(body) == 1 else sum(map(len, body)))
+        content = body[0] if len(body) == 1 else None
+        size = len(header) + (sum(map(len, body)) if content is None else len(content))
         if self._registry.meter is not None:
             self._throttle.charge_response(size, _RATES.get(key, ()))
         if size < _COPY_BELOW:
-            self._outbox.add(b"".join([INT32.pack(size), header, *body]))
+            self._outbox.add(INT32.pack(size) + header + (content or b"".join(body)))
             return
         small: list[Buffer] = [INT32.pack(size), header]
         pieces: list[Buffer] = []
@@ -357,3 +364,10 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         self.send_buffers(list(filter(None, (*pieces, b"".join(small)))))
         if self._writing_paused:
             self._count_unsent()
+
+
+def _find_api(key: int, version: int) -> tuple[Api, bool]:
+    """Return an API, and whether `version`, which need not be supported, uses the flexible encoding."""
+    if key not in APIS:
+        raise UnknownApi(f"Kafka API {key} is not supported")
+    return APIS[key], APIS[key].is_flexible(version)

@@ -35,6 +35,12 @@ class PythonReader:
         correlation_id, size = self.unpack(_REQUEST_HEADER)
         return correlation_id, self.take(max(size, 0))
 
+    def response_header(self) -> bytes:
+        """Read a request's whole header, and return the header of its response."""
+        correlation_id = self.request_header()[0]
+        self.tags()
+        return correlation_id + b"\0" * self.flexible
+
     def unpack(self, layout: struct.Struct) -> tuple[Any, ...]:
         try:
             values = layout.unpack_from(self.data, self.position)

@@ -57,9 +57,10 @@ class EagerFuture(asyncio.Future[T]):
 
 def outcome(done: asyncio.Future[Any]) -> Any:
     """Return a finished future's result or exception as a value. Cancellation becomes `BrokerShuttingDown`."""
-    if done.cancelled():
+    try:
+        error = done.exception()
+    except asyncio.CancelledError:
         return BrokerShuttingDown()
-    error = done.exception()
     if error is None:
         return done.result()
     return error if isinstance(error, Exception) else FlyqError(str(error))

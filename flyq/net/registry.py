@@ -22,6 +22,7 @@ SAMPLE_INTERVAL = 17
 """The time spent in each processing stage is measured for one in this many requests of each API, starting with the
 first. The number is prime so that, when clients send in rotation, the sample does not always fall on the same client.
 """
+_MIN_RESPONSE_LIMIT = 64 * limits.KIB
 
 
 class ResponseBuffer(Protocol):
@@ -138,7 +139,7 @@ class ConnectionRegistry:
         """The total seconds that clients have waited, keyed by the limit that made them wait: `memory` or a quota."""
         self._until_next_sample: dict[str, int] = {}
         self._sweeper: asyncio.TimerHandle | None = None
-        self._closing = False
+        self.is_closing = False
         self._http_writes: set[asyncio.Future[None]] = set()
         self._contended_since: float | None = None
 
@@ -147,7 +148,8 @@ class ConnectionRegistry:
 
         The limit is a third of the free response memory, so that clients that do not read cannot fill the broker's RAM.
         """
-        return max(64 * limits.KIB, (limits.UNSENT_BYTE_BUDGET - self.unsent) // 3)
+        limit = (limits.UNSENT_BYTE_BUDGET - self.unsent) // 3
+        return limit if limit > _MIN_RESPONSE_LIMIT else _MIN_RESPONSE_LIMIT
 
     def set_limits(self, assembler: FrameAssembler, peer: Peer, *, negotiated: bool = True) -> None:
         """Set the request size limits.
@@ -224,7 +226,7 @@ class ConnectionRegistry:
     @contextmanager
     def track_http_write(self) -> Iterator[None]:
         """Make `close` wait for a write that arrived over HTTP. Raises `BrokerShuttingDown` if `close` was called."""
-        if self._closing:
+        if self.is_closing:
             raise BrokerShuttingDown("the broker is stopping; nothing was written")
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._http_writes.add(done)
@@ -236,7 +238,7 @@ class ConnectionRegistry:
 
     async def close(self, timeout: float = 5.0) -> None:
         """Refuse new requests, give those in flight `timeout` seconds to finish, and close all connections."""
-        self._closing = True
+        self.is_closing = True
         if self._sweeper is not None:
             self._sweeper.cancel()
         connections = list(self.connections)
@@ -246,10 +248,6 @@ class ConnectionRegistry:
             await asyncio.wait(pending, timeout=timeout)
         for connection in connections:
             connection.abort()
-
-    @property
-    def is_closing(self) -> bool:
-        return self._closing
 
     def stall_timeout(self, now: float, is_large: bool) -> float:
         """Return the seconds for which a partly received frame may stall.

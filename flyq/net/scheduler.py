@@ -65,7 +65,10 @@ class Scheduler:
                     self._serve_group()
                 sends, self._sends = self._sends, []
                 for send in sends:
-                    _call(send)
+                    try:
+                        send()
+                    except Exception as error:
+                        self._report(error)
         finally:
             self._is_scheduled = False
 
@@ -77,19 +80,19 @@ class Scheduler:
             with self.combining() if len(deferred) > 1 else nullcontext():
                 for serve in deferred[:_MAX_GROUP_CONNECTIONS]:
                     served += 1
-                    _call(serve)
+                    try:
+                        serve()
+                    except Exception as error:
+                        self._report(error)
                     if now() > ends_at:
                         break
         finally:
             self.is_serving_group = False
             del deferred[:served]
 
-
-def _call(function: Callable[[], None]) -> None:
-    try:
-        function()
-    except Exception as error:  # a bug in one connection must not leave the others unserved
-        asyncio.get_running_loop().call_exception_handler({"message": "a connection failed", "exception": error})
+    def _report(self, error: Exception) -> None:
+        """Log a bug in one connection, which must not leave the others unserved."""
+        self._loop.call_exception_handler({"message": "a connection failed", "exception": error})
 
 
 class Outbox:

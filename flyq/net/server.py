@@ -235,7 +235,17 @@ class BaseServerConnection(FrameConnection, Generic[T]):
         self._serving = False
         if not self._scheduler.is_serving_group:
             self._outbox.send()
-        self._update_reading()
+        # Usually the connection is reading, and none of the reasons for a pause applies.
+        if (
+            not (self._reading and self._assembler.is_idle)
+            or self._waiting
+            or self._writing_paused
+            or self._in_flight >= limits.MAX_PIPELINED_REQUESTS
+            or self._registry.budget.is_contended
+            or self._throttle.reads_paused
+            or self._early_data
+        ):
+            self._update_reading()
 
     def _report(self, error: FlyqError) -> None:
         """Send the client the reason for closing, if the protocol supports that."""

@@ -44,7 +44,7 @@ class FrameAssembler:
 
     __slots__ = (
         "_budget", "_charged_bytes", "_filled", "_header", "_partial", "_shared", "_view", "awaited_bytes",
-        "max_metadata", "max_payload",
+        "is_idle", "max_metadata", "max_payload",
     )  # fmt: skip
 
     def __init__(
@@ -58,6 +58,8 @@ class FrameAssembler:
         self.max_metadata = max_metadata
         self.max_payload = max_payload
         self.awaited_bytes = 0
+        self.is_idle = True
+        """Whether no frame is partly received."""
         self._shared = shared if isinstance(shared, memoryview) else memoryview(shared)
         self._budget = budget
         self._partial = b""  # an incomplete header or small frame, or the start of a frame that waits for memory
@@ -66,11 +68,6 @@ class FrameAssembler:
         self._header: FrameHeader | None = None
         # The bytes taken from the budget: for the whole frame once it is reserved, and until then for `_partial`.
         self._charged_bytes = 0
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether no frame is partly received."""
-        return not self._partial and self._view is None
 
     @property
     def reads_into_frame_buffer(self) -> bool:
@@ -89,6 +86,8 @@ class FrameAssembler:
 
     def get_buffer(self) -> memoryview:
         """Return a non-empty buffer for the next read. Must not be called while `awaited_bytes` is set."""
+        if self.is_idle and not self._budget.is_contended:
+            return self._shared
         if self._view is not None:
             return self._view[self._filled :]
         partial = len(self._partial)
@@ -98,7 +97,7 @@ class FrameAssembler:
             return self._shared[
                 partial : self._charged_bytes if self._charged_bytes > partial else partial + _CONTENDED_READ_BYTES
             ]
-        return self._shared[partial:] if partial else self._shared
+        return self._shared[partial:]
 
     def received(self, count: int) -> list[Frame]:
         """Process `count` bytes that were read into the buffer, and return the completed frames.
@@ -116,6 +115,7 @@ class FrameAssembler:
             self._partial = bytes(self._shared[:end])
             return frames
         before, self._charged_bytes, self._partial = self._charged_bytes, 0, b""
+        self.is_idle = position == end
         if position:
             self._budget.take(position)
         if before:
@@ -137,6 +137,7 @@ class FrameAssembler:
         self._view = None
         self._partial = b""
         self.awaited_bytes = 0
+        self.is_idle = True
         if charged:
             self._budget.release(charged)
 
@@ -194,6 +195,7 @@ class FrameAssembler:
         assert self._header is not None
         frame = self._frame(self._header, view)
         self._view = self._header = None
+        self.is_idle = True
         self._charged_bytes = 0
         return frame
 

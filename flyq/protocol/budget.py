@@ -39,6 +39,8 @@ class ByteBudget:
     def __init__(self, limit: int = CONNECTION_BYTE_BUDGET) -> None:
         self.limit = limit
         self.used = 0
+        self.is_contended = False
+        """Whether a connection waits or the limit is exceeded. Reads should then be small."""
         self._waiter_bytes = 0
         self._large_frame_bytes = 0
         self._large_queue: deque[_Waiter] = deque()
@@ -64,10 +66,9 @@ class ByteBudget:
         """The number of connections that wait for memory."""
         return len(self._large_queue) + len(self._small_queue)
 
-    @property
-    def is_contended(self) -> bool:
-        """Whether a connection waits or the limit is exceeded. Reads should then be small."""
-        return bool(self._large_queue or self._small_queue) or self.used - self._waiter_bytes > self._limit
+    def _update_contention(self) -> None:
+        # `is_contended` is not a property, because it is read several times for every request.
+        self.is_contended = bool(self._large_queue or self._small_queue) or self.used - self._waiter_bytes > self._limit
 
     @property
     def is_overcommitted(self) -> bool:
@@ -79,6 +80,8 @@ class ByteBudget:
         self.used += size
         if size > self._large_threshold:
             self._large_frame_bytes += size
+        if self.used > self._limit:
+            self._update_contention()
 
     def try_take(self, size: int) -> bool:
         """Take `size` bytes for a frame if there is room and no frame of the same kind (large or small) is waiting.
@@ -107,7 +110,7 @@ class ByteBudget:
         if size > self._large_threshold:
             self._large_frame_bytes -= size
         assert self.used >= 0
-        if self._large_queue or self._small_queue:
+        if self.is_contended:
             self._grant_waiters()
         if self._available_callbacks and not self.is_overcommitted:
             callbacks, self._available_callbacks = self._available_callbacks, []
@@ -123,6 +126,7 @@ class ByteBudget:
         queue = self._large_queue if size > self._large_threshold else self._small_queue
         queue.append(waiter)
         self._waiter_bytes += buffered
+        self.is_contended = True
 
         def cancel() -> None:
             if waiter in queue:
@@ -148,6 +152,7 @@ class ByteBudget:
         return not self._large_queue and small + large + size <= self._limit
 
     def _grant_waiters(self) -> None:
+        self._update_contention()
         if self._granting:
             # A `granted` callback has released bytes. The outer call is still in the loop below, and will grant them.
             return
@@ -156,6 +161,7 @@ class ByteBudget:
             while (waiter := self._next()) is not None:
                 self._waiter_bytes -= waiter.buffered
                 self.take(waiter.size)
+                self._update_contention()
                 waiter.granted()
         finally:
             self._granting = False

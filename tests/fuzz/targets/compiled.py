@@ -97,7 +97,17 @@ def compare_produced(data: bytes) -> None:
         assert_same(check_produced, exact(data), 2000, magic)
 
 
-_READER_METHODS = ("varint", "length", "count", "required_count", "string", "name", "tags", "request_header")
+_READER_METHODS = (
+    "varint",
+    "length",
+    "count",
+    "required_count",
+    "string",
+    "name",
+    "tags",
+    "request_header",
+    "response_header",
+)
 
 
 def copied(value: Any) -> Any:

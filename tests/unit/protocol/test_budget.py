@@ -63,11 +63,26 @@ def test_every_request_is_served_and_memory_stays_bounded(sizes: list[int], turn
         for turn in [*turns, *range(len(senders))]:
             senders[turn % len(senders)].read()
             assert budget.used <= bound
+            assert budget.is_contended == (budget.waiting > 0 or budget.used > budget.limit)
         if sum(len(sender.unread) for sender in senders) == before:
             progress = sum(sender.respond() for sender in senders)
             assert progress, f"{len(senders) - response_count} requests wait for ever"
             response_count += progress
     assert budget.used == budget.waiting == 0
+    assert not budget.is_contended
+
+
+def test_contention_ends_when_the_last_waiter_leaves_or_is_granted() -> None:
+    budget = ByteBudget(100)
+    budget.take(60)
+    seen: list[bool] = []
+    leave = budget.wait(90, lambda: None)
+    assert budget.is_contended
+    leave()
+    seen.append(budget.is_contended)
+    budget.wait(90, lambda: seen.append(budget.is_contended))
+    budget.release(60)
+    assert seen == [False, False]
 
 
 def test_partial_frames_do_not_block_their_own_reservation() -> None:
