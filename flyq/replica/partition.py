@@ -211,13 +211,15 @@ class Partition:
         restore: bool = False,
         *,
         may_defer: bool = False,
+        pending: PendingWrite | None = None,
     ) -> WriteOutcome | asyncio.Future[WriteOutcome]:
         """Append batches and return the outcome (L6), or a future for it.
 
         `data` must be writable and already validated by `records.validation`. Appends are ordered by the calls to
         this method. The outcome covers offsets [base_offset, next_offset). `restore` marks a write that is allowed
         while the topic is being restored from a backup (M11). With `may_defer`, a small append within
-        `ReplicationDriver.combining` is deferred, so that it can be written together with others.
+        `ReplicationDriver.combining` is deferred, so that it can be written together with others. If `pending`
+        is given, it receives the outcome and supplies the future.
 
         The call or the future raises `FencedLeaderEpoch`, `NotReady`, `LogClosed`, the errors of `Leader.admit`,
         and the sequence errors of idempotent producers (P3).
@@ -228,7 +230,7 @@ class Partition:
                 raise StorageFull(f"the disk has no room for {len(data)} bytes; send smaller batches or free space")
             self._resign_for_full_disk()
             raise StorageFull(self._context.disk_full)
-        driver, pending = self._driver, PendingWrite()
+        driver, pending = self._driver, pending or PendingWrite()
         defer = may_defer and driver.is_combining and len(data) <= MAX_COMBINED_REQUEST_BYTES
         driver.engine.produce(self.id, pending, data, batches, acks, driver.now(), defer)
         if not defer:

@@ -116,6 +116,7 @@ class OffsetsPartition:
         leader_epoch: int,
         *,
         may_defer: bool = False,
+        pending: object = None,
     ) -> asyncio.Future[object]:
         """Raises `InternalTopic`."""
         raise InternalTopic(f"topic {self.topic} is internal; commit offsets instead of producing to it")

@@ -24,6 +24,7 @@ from flyq.model.limits import MAX_FETCH_BYTES, MAX_TRANSACTION_TIMEOUT_MS
 from flyq.model.topic_config import TopicConfig
 from flyq.raft.interfaces import Consensus
 from flyq.records.header import BatchHeader
+from flyq.replica.driver import PendingWrite
 from flyq.replica.maintenance.compactor import Compactor
 from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.replica.waiters import Watchers
@@ -98,7 +99,14 @@ class ServedPartition(Protocol):
     def log_end_offset(self) -> int: ...
 
     def produce(
-        self, data: memoryview, batches: Batches, acks: int, leader_epoch: int, *, may_defer: bool = False
+        self,
+        data: memoryview,
+        batches: Batches,
+        acks: int,
+        leader_epoch: int,
+        *,
+        may_defer: bool = False,
+        pending: PendingWrite | None = None,
     ) -> Appended | asyncio.Future[Any]: ...
 
     def read(

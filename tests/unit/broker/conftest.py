@@ -67,7 +67,9 @@ class FakePartition:
     def latest_offset(self, committed: bool = True) -> int:
         return self.high_watermark
 
-    def produce(self, data: memoryview, batches: Any, acks: int, leader_epoch: int, may_defer: bool = False) -> Any:
+    def produce(
+        self, data: memoryview, batches: Any, acks: int, leader_epoch: int, may_defer: bool = False, pending: Any = None
+    ) -> Any:
         base = len(self.produced)
         self.produced.append((bytes(data), acks))
         outcome = Outcome(base, base + 1)

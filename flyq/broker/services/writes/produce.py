@@ -20,7 +20,14 @@ from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.partition_errors import client_partition_error
 from flyq.broker.services.writes.batch_rewriter import BatchRewriter, with_append_times
 from flyq.broker.services.writes.early_writes import EarlyWrites, TransactionalRequest
-from flyq.broker.services.writes.produce_reply import API, AckStages, Outcome, ProduceReplies, retrieve_exception
+from flyq.broker.services.writes.produce_reply import (
+    API,
+    AckStages,
+    Outcome,
+    ProduceReplies,
+    SingleWrite,
+    retrieve_exception,
+)
 from flyq.model.errors import (
     FencedLeaderEpoch,
     FlyqError,
@@ -77,11 +84,14 @@ class ProduceHandler:
         inline, transactional_id = InlineCheck(), message.transactional_id
         transaction = None if transactional_id is None else self._early_writes.begin(transactional_id, message)
         if len(partitions) == 1 and partitions[0].size == len(payload):
-            first = self._append(request, partitions[0], payload, inline, transaction)
-            outcomes = [first]
+            single = None
             if acks and request.stages is None:
-                if isinstance(first, asyncio.Future):
-                    return self._replies.reply_when_done(partitions, outcomes, (first,), message.timeout_ms)
+                single = SingleWrite(self._replies, partitions[0], message.timeout_ms)
+            first = self._append(request, partitions[0], payload, inline, transaction, single)
+            if single is not None and single.future is not None:
+                return single.future
+            outcomes = [first]
+            if single is not None and not isinstance(first, asyncio.Future):
                 return self._replies.reply(partitions, outcomes)
         else:
             check_sizes(message, payload)
@@ -123,8 +133,12 @@ class ProduceHandler:
         data: memoryview,
         inline: InlineCheck,
         transaction: TransactionalRequest | None,
+        single: SingleWrite | None = None,
     ) -> Outcome:
-        """Append to one partition. Errors are returned, not raised, so that the other partitions proceed."""
+        """Append to one partition. Errors are returned, not raised, so that the other partitions proceed.
+
+        `single` stays unused if the append is queued or held.
+        """
         acks, magic = request.message.acks, request.message.format
         try:
             partition = self._partitions.get(
@@ -156,7 +170,9 @@ class ProduceHandler:
                 return self._queue_append(partition, data, batches, acks, produce_partition.leader_epoch, prepare)
             # The stages of a sampled request can be timed only if its append is not deferred.
             may_defer = transaction is None and request.stages is None
-            outcome = partition.produce(data, batches, acks, produce_partition.leader_epoch, may_defer=may_defer)
+            outcome = partition.produce(
+                data, batches, acks, produce_partition.leader_epoch, may_defer=may_defer, pending=single
+            )
             self._record_metrics(partition.topic, config, len(data), batches)
             return outcome
         except FlyqError as error:

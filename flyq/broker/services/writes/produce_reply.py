@@ -18,8 +18,11 @@ from flyq.model.messages.core import ProducePartition, ProduceResponse, ProduceR
 from flyq.model.request import Reply, StageTimer
 from flyq.net.eager_future import EagerFuture
 from flyq.net.shared_timer import SharedTimer
+from flyq.replica.core.outputs import WriteOutcome
+from flyq.replica.driver import PendingWrite
 
 API = "produce"
+_TIMED_OUT = "the records were not acknowledged within the request timeout; they may still be in the log"
 Outcome: TypeAlias = "Appended | asyncio.Future[Any] | FlyqError"
 
 
@@ -30,8 +33,8 @@ class ProduceReplies:
         self._context = context
 
     @cached_property
-    def timer(self) -> SharedTimer[_WaitingReply]:
-        return SharedTimer(asyncio.get_running_loop(), _WaitingReply.time_out)
+    def timer(self) -> SharedTimer[_WaitingReply | SingleWrite]:
+        return SharedTimer(asyncio.get_running_loop(), lambda waiting: waiting.time_out())
 
     def reply(
         self,
@@ -43,6 +46,13 @@ class ProduceReplies:
         if len(outcomes) == 1:
             return Reply(ProduceResponse([self._result(partitions[0], outcomes[0])]), (), payload_released)
         return Reply(ProduceResponse(list(map(self._result, partitions, outcomes))), (), payload_released)
+
+    def error_reply(
+        self, partition: ProducePartition, error: FlyqError, payload_released: asyncio.Future[None] | None
+    ) -> Reply[ProduceResponse]:
+        """Count the error of a request's only partition, and return the reply."""
+        self._context.metrics.item_error(API, error.code)
+        return self.reply([partition], [error], payload_released)
 
     def reply_when_done(
         self,
@@ -80,9 +90,7 @@ class ProduceReplies:
         """Return a future's result or `FlyqError`. Any other exception is raised and fails the whole request."""
         if not future.done() or future.cancelled():
             future.add_done_callback(retrieve_exception)
-            error: BaseException | None = RequestTimedOut(
-                "the records were not acknowledged within the request timeout; they may still be in the log"
-            )
+            error: BaseException | None = RequestTimedOut(_TIMED_OUT)
         else:
             error = future.exception()
         if error is None:
@@ -92,6 +100,64 @@ class ProduceReplies:
             raise error
         self._context.metrics.item_error(API, error.code)
         return error
+
+
+class SingleWrite(PendingWrite):
+    """The only append of a request. Its future yields the request's reply, which saves a second future."""
+
+    __slots__ = ("_partition", "_payload_released", "_replies", "_timeout_ms")
+
+    future: EagerFuture[Any] | None
+
+    def __init__(self, replies: ProduceReplies, partition: ProducePartition, timeout_ms: int) -> None:
+        self.outcome = self.future = None
+        self._replies = replies
+        self._partition = partition
+        self._timeout_ms = timeout_ms
+        self._payload_released: asyncio.Future[None] | None = None  # set at the timeout
+
+    def result(self, loop: asyncio.AbstractEventLoop) -> WriteOutcome | asyncio.Future[Any]:
+        """Return or raise the outcome if it is known. Otherwise, start the timeout and return a future of the reply."""
+        if self.outcome is not None:
+            return super().result(loop)
+        self.future = EagerFuture(loop=loop)
+        self._replies.timer.add(self, self._timeout_ms / 1000)
+        return self.future
+
+    def complete(self, outcome: WriteOutcome) -> None:
+        future, self.future = self.future, None
+        if future is None:
+            if self._payload_released is None:
+                self.outcome = outcome
+            elif not self._payload_released.done():
+                self._payload_released.set_result(None)
+            return
+        del self._replies.timer.deadlines[self]
+        if outcome.error is not None:
+            self._refuse(future, outcome.error)
+        elif not future.cancelled():
+            # Positional arguments, for speed. The first three are the error fields.
+            result = ProduceResult(
+                0, "", None, self._partition.topic_id, self._partition.partition, outcome.base_offset,
+                outcome.next_offset, [*outcome.offsets], [],
+            )  # fmt: skip
+            future.settle(Reply(ProduceResponse([result])))
+
+    def time_out(self) -> None:
+        future, self.future = self.future, None
+        assert future is not None
+        self._payload_released = future.get_loop().create_future()
+        self._refuse(future, RequestTimedOut(_TIMED_OUT))
+
+    def _refuse(self, future: EagerFuture[Any], error: FlyqError) -> None:
+        if future.cancelled():
+            return
+        try:
+            reply = self._replies.error_reply(self._partition, error, self._payload_released)
+        except Exception as bug:  # the client must still get a response
+            future.fail(bug)
+        else:
+            future.settle(reply)
 
 
 class _WaitingReply(msgspec.Struct, eq=False):

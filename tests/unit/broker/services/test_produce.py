@@ -28,6 +28,7 @@ from flyq.records.builder import build_batch
 from flyq.records.checks.record_check import INLINE_BYTES
 from flyq.records.formats.compression import codec_number
 from flyq.records.message import Message
+from flyq.replica.core.outputs import WriteOutcome
 from flyq.security.validation.isolation import Isolation
 from flyq.security.validation.validators import RULES
 
@@ -169,6 +170,42 @@ async def test_a_late_failure_is_the_partition_s_error(partition: Any, make_part
     reply = await future
     assert [r.error for r in reply.message.partitions] == [StorageFull.code, 0]
     assert len(other.produced) == 1
+
+
+@pytest.fixture
+def writes(partition: Any) -> list[Any]:
+    """The `pending` arguments of the partition's appends, which the test completes as the replication driver does."""
+
+    def append(*_: Any, pending: Any, **__: Any) -> Any:
+        writes.append(pending)
+        return pending.result(asyncio.get_running_loop())
+
+    writes: list[Any] = []
+    partition.produce = append
+    return writes
+
+
+async def test_a_single_write_replies_with_its_outcome(world: Any, handler: Any, writes: Any, produce: Any) -> None:
+    stored, refused, cancelled = (produce(batch(b"a")) for _ in range(3))
+    cancelled.cancel()
+    writes[2].complete(WriteOutcome(None, 9, 10))
+    writes[1].complete(WriteOutcome(None, error=StorageFull("full")))
+    assert not stored.done()
+    writes[0].complete(WriteOutcome(None, 3, 9, offsets=(3, 8)))
+    result = m.ProduceResult(topic_id=1, partition=0, base_offset=3, next_offset=9, offsets=[3, 8])
+    assert stored.result() == Reply(m.ProduceResponse([result]))
+    assert (refused.result().message.partitions[0].error, refused.result().payload_released) == (StorageFull.code, None)
+    assert world.counted("flyq_request_item_errors_total") == {("produce", str(StorageFull.code)): 1}
+    assert not handler._replies.timer.deadlines
+
+
+async def test_a_single_write_uses_its_payload_after_the_timeout(world: Any, writes: Any, produce: Any) -> None:
+    reply = await produce(batch(b"a"), timeout_ms=1)
+    assert reply.message.partitions[0].error == RequestTimedOut.code
+    assert not reply.payload_released.done()
+    writes[0].complete(WriteOutcome(None, error=StorageFull("late")))
+    assert reply.payload_released.done()
+    assert world.counted("flyq_request_item_errors_total") == {("produce", str(RequestTimedOut.code)): 1}
 
 
 async def test_an_internal_error_fails_the_request(partition: Any, produce: Any) -> None:
