@@ -224,7 +224,8 @@ class ClassicCoordinator:
 
     def tick(self, moment: Moment) -> None:
         """Apply timeouts and repeat proposals. Call it about every 0.1 s."""
-        for entry in [e for e in self._entries.values() if moment.now >= e.due or e.checkpoint is not None]:
+        now = moment.now
+        for entry in [e for e in self._entries.values() if now >= e.due or e.checkpoint is not None]:
             entry.due = entry.group.tick(moment.now)
             self._store(entry, moment)
             if entry.checkpoint is not None and moment.now - entry.checkpoint.created_at > STORE_TIMEOUT_SECONDS:

@@ -57,13 +57,13 @@ def fetch(call: Call, reader: Reader) -> Result:
         return _skip(call, session_id, incremental)
     wanted: list[Any] = []
     forget: list[Any] = []
-    for _ in range(reader.count()):
+    for _ in range(count) if (count := reader.count()) else ():
         topic = _read_topic(call, reader, wanted)
         if len(topic) > _MAX_SESSION_NAME:
             if incremental:
                 return _refuse(call, e.FetchSessionNotFound())
             epoch = m.NO_SESSION
-    for _ in range(reader.count() if incremental else 0):
+    for _ in range(count) if incremental and (count := reader.count()) else ():
         topic = reader.name() if by_name else bytes(reader.take(16))
         numbers = INT32.iter_unpack(reader.take(4 * partition_count(reader)))
         forget += [m.KafkaFetchPartition(m.NO_TOPIC_ID, number, topic=topic) for (number,) in numbers]
@@ -79,7 +79,7 @@ def fetch(call: Call, reader: Reader) -> Result:
     except (e.FetchSessionNotFound, e.InvalidFetchSessionEpoch) as error:
         return _refuse(call, error)
     committed = not request.read_uncommitted
-    respond = partial(_respond_to_incremental, committed) if incremental else partial(_respond, wanted, committed)
+    respond = _RESPOND_TO_INCREMENTAL[committed] if incremental else partial(_respond, wanted, committed)
     return when_replied(call, result, respond, _refuse)
 
 
@@ -165,6 +165,9 @@ def _respond_to_incremental(committed: bool, call: Call, reply: Reply[m.FetchRes
         return _respond((), committed, call, reply)
     no_topics = b"\1\0" if call.flexible else b"\0\0\0\0"
     return [_HEAD.pack(call.throttle_ms(), reply.message.session_id) + no_topics]
+
+
+_RESPOND_TO_INCREMENTAL = {committed: partial(_respond_to_incremental, committed) for committed in (False, True)}
 
 
 def _respond(

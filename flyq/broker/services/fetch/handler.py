@@ -85,7 +85,10 @@ class FetchHandler:
         Raises `FetchSessionNotFound` or `InvalidFetchSessionEpoch`.
         """
         message = request.message
-        max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, self._context.response_size_limit())
+        # Comparisons are much faster than `min`, and every idle consumer passes through here.
+        max_bytes = message.max_bytes if message.max_bytes < MAX_FETCH_BYTES else MAX_FETCH_BYTES
+        if max_bytes > (size_limit := self._context.response_size_limit()):
+            max_bytes = size_limit
         reader = Reader(message.formats, not message.read_uncommitted, type(message) is KafkaFetchRequest)
         if message.session_id and message.session_epoch in (NO_SESSION, NEW_SESSION):
             self._sessions.close(request.peer, message.session_id)
@@ -99,14 +102,16 @@ class FetchHandler:
 
     def _start(self, request: ServiceRequest[FetchRequest], slots: SlotSet, max_bytes: int) -> _Outcome:
         message = request.message
-        source, wait_ms = self._source, min(message.max_wait_ms, MAX_WAIT_MS)
-        min_bytes, reduced = min(message.min_bytes, MAX_MIN_BYTES), max_bytes < message.max_bytes
+        source, reduced = self._source, max_bytes < message.max_bytes
+        wait_ms = message.max_wait_ms if message.max_wait_ms < MAX_WAIT_MS else MAX_WAIT_MS
+        min_bytes = message.min_bytes if message.min_bytes < MAX_MIN_BYTES else MAX_MIN_BYTES
         if len(message.partitions) > 1 and self._has_read_quota(request.peer):
             reduced = True  # the listener lowers `message.max_bytes` for the quota
         limits = FetchLimits(min_bytes, max_bytes, reduced, not wait_ms and not message.uses_session)
         if wait_ms == SKIP_SLOW_WAIT_MS and not min_bytes:
             wait_ms = 0
-        source.find_partitions(slots)
+        if slots.changed:
+            source.find_partitions(slots)
         lacks_memory = max_bytes <= EXHAUSTED_THRESHOLD_BYTES and source.response_memory_exhausted()
         return WaitingFetch(source, self._scheduler, slots, limits).start(wait_ms, lacks_memory)
 
@@ -119,10 +124,11 @@ class FetchHandler:
                 slots = SlotSet(reader, message.partitions)
         elif (slots := self._sessions.resume(request.peer, message, reader, acls, now)) is None:
             return Reply(FetchResponse([]))
-        denials: dict[int, FlyqError | None] = {}
-        for slot in slots.changed:
-            if not slot.checked:
-                self._check(request, slot, denials)
+        if slots.changed:
+            denials: dict[int, FlyqError | None] = {}
+            for slot in slots.changed:
+                if not slot.checked:
+                    self._check(request, slot, denials)
         return self._start(request, slots, max_bytes)
 
     def _check(self, request: ServiceRequest[FetchRequest], slot: Slot, denials: dict[int, FlyqError | None]) -> None:

@@ -70,7 +70,7 @@ class FetchSession(SlotSet):
                 if wanted.last_epoch < 0 and wanted.position_epoch < 0 and not reader.kafka:
                     slot.reported = None  # after a seek, the client needs a result that confirms its offset (C3)
                 slot.move(wanted, _has_caught_up(slot, wanted))
-        if self.incremental:
+        if message.forget and self.incremental:
             for forgotten in message.forget:
                 if (slot := slots.pop(slot_key(forgotten), None)) is not None:
                     slot.release()
@@ -86,10 +86,12 @@ class FetchSession(SlotSet):
         # No event reports that the broker's leader lease has expired, and that affects every partition (L9).
         if not self._lease_held():
             self.changed.update(dict.fromkeys(self.slots.values()))
-        return self.to_read()
+        return self.to_read() if self.changed else []
 
     def response(self, slots: list[Slot], results: list[FetchResult]) -> FetchResponse:
         """Select the results that the client needs, and remove the slots that are up to date from `changed`."""
+        if not slots:
+            return (KafkaFetchResponse if self.reader.kafka else FetchResponse)([], self.id)
         included, requested = [], []
         for slot, result in zip(slots, results, strict=True):
             offsets = None
