@@ -12,6 +12,7 @@ import struct
 
 from flyq.model import limits
 from flyq.model.errors import FrameTooLarge, MalformedFrame
+from flyq.model.messages.kafka_group import NamedOffset
 from flyq.protocol.frame import Kind
 
 cdef int64_t MAX_ITEMS = limits.MAX_KAFKA_ITEMS
@@ -177,6 +178,43 @@ cdef tuple read_partition(Reader reader):
         partition, data, is_one_batch, number(batch + 43, 8), <int16_t>number(batch + 51, 2),
         <int32_t>number(batch + 53, 4), is_transactional,
     )
+
+
+def read_commit(Reader reader not None, int version):
+    """See `commit_request.python_read_commit`."""
+    cdef int64_t start, topics, count, epoch
+    cdef const uint8_t* fields
+    cdef bytes no_error = b"\0\0\0" if reader.flexible else b"\0\0"
+    group = reader.name()
+    generation = reader.fixed(4)
+    member = reader.name()
+    instance = reader.string() if version >= 7 else None
+    if version <= 4:
+        reader.advance(8)
+    offsets, success = [], []
+    start = reader.position
+    topics = reader.required_count()
+    for _ in range(topics):
+        topic = reader.name()
+        count = reader.required_count()
+        if topics == 1:
+            success.append(reader.start[start : reader.position])
+        for _ in range(count):
+            fields = reader.start + reader.advance(12)
+            epoch = reader.fixed(4) if version >= 6 else -1
+            text = reader.string()
+            reader.tags()
+            offsets.append(NamedOffset(
+                0, "", None, topic, <int32_t>number(fields, 4), number(fields + 4, 8), max(-1, epoch),
+                text.encode() if text else b"",
+            ))
+            success.append(fields[:4])
+            success.append(no_error)
+        reader.tags()
+    reader.tags()
+    if reader.flexible:
+        success.append(b"\0\0")
+    return group, generation, member, instance, offsets, b"".join(success) if topics == 1 and offsets else b""
 
 
 def cut(data, int64_t end, int64_t limit, list frames not None, frame_type, header_type):

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable
+from functools import partial
 
 from flyq.kafka.api import Api, Body, Result, api, when_replied
+from flyq.kafka.commit_request import read_commit
 from flyq.kafka.errors import Code, kafka_code
 from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, optional_bytes, text, with_loop_yields
 from flyq.kafka.session import Call
@@ -13,7 +15,7 @@ from flyq.kafka.tables import group_offsets as t
 from flyq.kafka.tables.transactions import TxnCommitTopic
 from flyq.kafka.wire import INT32, Reader, pack_length, pack_string
 from flyq.model.errors import FlyqError, GroupFull, NotAuthorized, UnstableOffset
-from flyq.model.limits import MAX_MEMBER_ID
+from flyq.model.limits import MAX_ASSIGNED_PARTITIONS, MAX_INSTANCE_ID, MAX_MEMBER_ID
 from flyq.model.messages.kafka_group import (
     DeleteOffsetsRequest,
     KafkaCommitRequest,
@@ -21,10 +23,8 @@ from flyq.model.messages.kafka_group import (
     NamedOffset,
     NamedOffsetsResponse,
 )
+from flyq.model.request import Reply
 
-_OFFSET = struct.Struct(">iq")
-_OFFSET_AND_EPOCH = struct.Struct(">iqi")
-"""Partition, offset and leader epoch."""
 _RESULT = struct.Struct(">ih")
 """Partition and error code."""
 _PARTITION_ERRORS = {
@@ -51,42 +51,32 @@ def named_offsets(topics: Iterable[TxnCommitTopic]) -> list[NamedOffset]:
 
 def offset_commit(call: Call, reader: Reader) -> Result:
     """Commit offsets. Commits are frequent, so the messages are read and written directly, and no task is needed."""
-    group, (generation,) = reader.name(), reader.unpack(INT32)
-    # Truncate an overlong id, so that the error is an unknown member and not an invalid request.
-    member = reader.name().encode()[:MAX_MEMBER_ID]
-    instance = optional_bytes(reader.string()) if call.version >= 7 else None
-    if call.version <= 4:
-        reader.take(8)  # the retention time
-    offsets = _read_offsets(reader, call.version)
-    reader.tags()
-
-    def refuse(call: Call, error: FlyqError) -> Body:
-        return _commit_response(call, offsets, kafka_code(error, GROUP_ERRORS))
-
+    group, generation, member, instance, offsets, success = read_commit(reader, call.version)
     try:
-        result = call.check_and_execute(KafkaCommitRequest(group_id(group), offsets, member, generation, instance))
+        # Truncate an overlong id, so that the error is an unknown member and not an invalid request.
+        message = KafkaCommitRequest(
+            group_id(group), offsets, member.encode()[:MAX_MEMBER_ID], generation, optional_bytes(instance)
+        )
+        # The wire format keeps every other field within the limits of its type.
+        is_valid = len(offsets) <= MAX_ASSIGNED_PARTITIONS and len(message.instance or b"") <= MAX_INSTANCE_ID
+        result = call.execute(message) if is_valid else call.check_and_execute(message)
     except FlyqError as error:
-        return refuse(call, error)
-    return when_replied(call, result, lambda call, reply: _commit_response(call, reply.message.partitions), refuse)
+        return _refuse_commit(offsets, call, error)
+    return when_replied(call, result, partial(_respond_to_commit, success), partial(_refuse_commit, offsets))
 
 
-def _read_offsets(reader: Reader, version: int) -> list[NamedOffset]:
-    offsets = []
-    for _ in range(reader.required_count()):
-        topic = reader.name()
-        for _ in range(reader.required_count()):
-            partition, offset, epoch = (
-                reader.unpack(_OFFSET_AND_EPOCH) if version >= 6 else (*reader.unpack(_OFFSET), -1)
-            )
-            metadata = (reader.string() or "").encode()
-            reader.tags()
-            offsets.append(
-                NamedOffset(
-                    topic=topic, partition=partition, offset=offset, leader_epoch=max(-1, epoch), metadata=metadata
-                )
-            )
-        reader.tags()
-    return offsets
+def _respond_to_commit(success: bytes, call: Call, reply: Reply[NamedOffsetsResponse]) -> Body:
+    """Encode the results. See `DecodedCommit` for `success`."""
+    for result in reply.message.partitions:
+        if result.error:
+            success = b""
+    if not success:
+        return _commit_response(call, reply.message.partitions)
+    return [INT32.pack(call.throttle_ms()) + success if call.version >= 3 else success]
+
+
+def _refuse_commit(offsets: list[NamedOffset], call: Call, error: FlyqError) -> Body:
+    return _commit_response(call, offsets, kafka_code(error, GROUP_ERRORS))
 
 
 def _commit_response(call: Call, offsets: Iterable[NamedOffset], group_error_code: int = 0) -> Body:

@@ -22,17 +22,18 @@ GROWTH_FACTOR = 8
 class PersistentMap(Generic[K, V]):
     """An immutable hash map. Values must not be None, which `changed` uses to mean deletion."""
 
-    __slots__ = ("_count", "_slots")
+    __slots__ = ("_count", "_mask", "_slots")
 
     def __init__(self, items: Iterable[tuple[K, V]] = ()) -> None:
         entries = dict(items)
         self._count = len(entries)
         self._slots = _hash_into_slots(entries.items(), _slot_count(len(entries), 1))
+        self._mask = len(self._slots) - 1  # most maps have one slot, and then need not hash a key twice
 
     @classmethod
     def _from_slots(cls, slots: tuple[dict[K, V], ...], count: int) -> PersistentMap[K, V]:
         instance = cls.__new__(cls)
-        instance._slots, instance._count = slots, count
+        instance._slots, instance._mask, instance._count = slots, len(slots) - 1, count
         return instance
 
     @overload
@@ -41,16 +42,13 @@ class PersistentMap(Generic[K, V]):
     def get(self, key: K, default: D) -> V | D: ...
     def get(self, key: K, default: D | None = None) -> V | D | None:
         """Return the key's value, or `default`."""
-        slots = self._slots
-        return slots[hash(key) & (len(slots) - 1)].get(key, default)
+        return self._slots[self._mask and hash(key) & self._mask].get(key, default)
 
     def __getitem__(self, key: K) -> V:
-        slots = self._slots
-        return slots[hash(key) & (len(slots) - 1)][key]
+        return self._slots[self._mask and hash(key) & self._mask][key]
 
     def __contains__(self, key: K) -> bool:
-        slots = self._slots
-        return key in slots[hash(key) & (len(slots) - 1)]
+        return key in self._slots[self._mask and hash(key) & self._mask]
 
     def __len__(self) -> int:
         return self._count
@@ -85,8 +83,8 @@ class PersistentMap(Generic[K, V]):
         """Return a map with `changes` applied; None deletes a key. The two maps share the unchanged slots."""
         if not changes:
             return self
-        if len(self._slots) == 1:
-            slot = dict(self._slots[0])
+        if not self._mask:
+            slot = self._slots[0].copy()
             for key, value in changes.items():
                 if value is None:
                     slot.pop(key, None)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from functools import partial
 from operator import methodcaller
 from typing import Any
 from unittest.mock import patch
@@ -13,9 +14,10 @@ from flyq.client.producer.columns import decode_headers, encode_headers
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ConsumerSettings
 from flyq.host import accelerator
-from flyq.kafka import produce_request, wire
+from flyq.kafka import commit_request, produce_request, wire
 from flyq.kafka.codec import encode
 from flyq.kafka.framing import KafkaAssembler
+from flyq.kafka.tables.group_offsets import CommitPartition, CommitTopic, OffsetCommitRequest
 from flyq.kafka.tables.produce import ProducePartition, ProduceRequest, ProduceTopic
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
@@ -126,6 +128,8 @@ def compare_kafka_parsers(data: bytes) -> None:
 
     assert_same(assemble, data, 0, 5000, KafkaAssembler)
     pairs = [(methodcaller(name), methodcaller(name)) for name in _READER_METHODS]
+    commit_readers = commit_request.read_commit, commit_request.python_read_commit
+    pairs += [[partial(function, version=version) for function in commit_readers] for version in (2, 5, 6, 7)]
     for compiled, python in (*pairs, (produce_request.read_produce, produce_request.python_read_produce)):
         for flexible in (False, True):
             expected = result_or_error(read, wire.PythonReader, flexible, python)
@@ -145,6 +149,12 @@ _RUN = b"".join(encode_batch([n], [b"k"], [b"v" * 300 * n], [(("é", b"1"),)], b
 _BATCH = bytes(encode_batch([1], [b"k"], [b"v"], producer=(7, 1, 2)))
 _PRODUCE = ProduceRequest("id", topic_data=[ProduceTopic("é", [ProducePartition(n, _BATCH * n) for n in range(3)])])
 _KAFKA = [encode(_PRODUCE, 8, False), encode(_PRODUCE, 9, True), b"\0\0\0\x0b\0\0\0\x09corr\0\1c" * 2, b"\1\5\2ab"]
+_COMMITTED = CommitTopic("é", [CommitPartition(1, 2**40, -7, "é"), CommitPartition(-1, -1, 3, None)])
+_KAFKA += [
+    encode(OffsetCommitRequest("g", -1, "m", "i", topics=[_COMMITTED] * count), version, version >= 8)
+    for version in (2, 5, 6, 7, 8)
+    for count in (1, 2)
+]
 
 TARGETS = (
     Target("consumed", compare_decoders, [*batches(), _RUN], seal=seal_batches, tree=CBOR._replace(offset=HEADER_SIZE)),

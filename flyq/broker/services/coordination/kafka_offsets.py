@@ -191,11 +191,16 @@ def _single_part(image: MetadataImage, items: list[NamedOffset]) -> list[KafkaOf
         size += ENTRY_BYTES + length
         if key is None or key in offsets or length > MAX_OFFSET_METADATA or size > MAX_COMMIT_BYTES_PER_COMMAND:
             return None
-        offsets[key] = KafkaOffset(*key, item.offset, item.leader_epoch, item.metadata)
+        offsets[key] = KafkaOffset(key[0], key[1], item.offset, item.leader_epoch, item.metadata)
     return list(offsets.values())
 
 
 def _commit_reply(items: list[NamedOffset], result: CommitResult) -> Reply[NamedOffsetsResponse]:
+    for outcome in result.outcomes:
+        if outcome.error is not None:
+            break
+    else:
+        return Reply(NamedOffsetsResponse(items))
     results = items.copy()
     for position, outcome in enumerate(result.outcomes):
         if outcome.error is not None:
