@@ -117,11 +117,9 @@ class IndexManager:
             stale = [segment for segment in self._segments.all[:-1] if self.stale_reason(segment)]
             stale_bases = {segment.base_offset for segment in stale}
             self._to_rebuild = {base: reason for base, reason in self._to_rebuild.items() if base in stale_bases}
-        try:
+        with self._status.guard("rebuilding an index"):
             for segment in stale[:max_segments]:
                 self._reindex(segment, strategy)
-        except OSError as error:
-            self._status.fail(error, "rebuilding an index")
         return len(stale) > max_segments
 
     def _reindex(self, segment: Segment, strategy: tuple[str, Wants]) -> None:
@@ -150,7 +148,7 @@ class IndexManager:
             segments = [segment for segment in self._segments.all if segment.next_offset > offset]
         found: list[IndexGap] = []
         size = 0
-        try:
+        with self._status.guard("checking an index"):
             for number, segment in enumerate(segments):
                 if number and size + segment.size > max_bytes:
                     return found, segment.base_offset
@@ -160,8 +158,6 @@ class IndexManager:
                     with self._lock:
                         if segment in self._segments.all[:-1]:
                             self._schedule_rebuilds({segment.base_offset: reason})
-        except OSError as error:
-            self._status.fail(error, "checking an index")
         return found, -1
 
     def _fault(self, segment: Segment) -> str:

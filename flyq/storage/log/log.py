@@ -313,26 +313,21 @@ class Log:
             self._status.closed = True
             self._segments.retire_all()
             self._flushed_end.close()
-            try:
+            with self._status.guard("deleting the log"):
                 parent, slash, name = self.directory.rpartition("/")
                 removed = parent + slash + removed_name(name, self.identity.topic_id)
                 self._fs.remove_tree(removed)
                 self._fs.rename(self.directory, removed)
                 self._fs.sync_dir(parent or ".")
                 self._fs.remove_tree(removed)
-            except OSError as error:
-                self._status.fail(error, "deleting the log")
 
     def _save_producers(self) -> None:
         """Snapshot the producer state, so that the next startup need not replay the log. A full disk is ignored."""
-        try:
+        with self._status.guard("writing the producer snapshot"), _ignore_disk_full():
             snapshot = self._current_snapshot()
             self._save_transactions(snapshot)
             if not self._fs.exists(snapshot_path(self.directory, snapshot.offset)):
                 self._write_producers(snapshot)
-        except OSError as error:
-            if not is_full(error):
-                self._status.fail(error, "writing the producer snapshot")
 
     # -- Offsets and state ----------------------------------------------------------------------------------------
 
@@ -469,12 +464,10 @@ class Log:
             return self.producers.rows(now_ms)
         with self._lock:
             self._status.check_usable()
-            try:
+            with self._status.guard("reading producer snapshots"):
                 found = restore(
                     self._fs, self.directory, self._segments.all, start_offset, now_ms, [], self._transactions.open
                 )
-            except OSError as error:
-                self._status.fail(error, "reading producer snapshots")
         return self.producers.rows_as_of(found, now_ms)
 
     def subdirectory(self, name: str) -> str:
@@ -585,25 +578,21 @@ class Log:
         """
         with self._lock:
             self._status.check_usable()
-            try:
+            with self._status.guard("rolling a segment"):
                 self._finish_truncation()
                 if self._roll_is_due(size, now_ms):
                     self._roll()
                 self._segments.active.last_used = self._now_ms()
                 self._segments.active.open_for_append()
-            except OSError as error:
-                self._status.fail(error, "rolling a segment")
 
     def roll(self) -> None:
         """Roll the active segment unless it is empty. Runs in a worker and raises like `prepare_append`."""
         with self._lock:
             self._status.check_usable()
-            try:
+            with self._status.guard("rolling a segment"):
                 self._finish_truncation()
                 if self._segments.active.size:
                     self._roll()
-            except OSError as error:
-                self._status.fail(error, "rolling a segment")
 
     def _roll(self) -> None:
         """Seal the active segment and start a new one, making each step durable before the next.
@@ -620,19 +609,14 @@ class Log:
         self._snapshot, self._unsaved_batches = None, 0
         new = self._new_segment(old.next_offset)
         new.create_file()
-        try:
+        with self._status.guard("rolling a segment", fatal=True):
             self._fs.sync_dir(self.directory)
-        except OSError as error:
-            self._status.fail(error, "rolling a segment", fatal=True)
         self._flushed = max(self._flushed, self._range.end)
         old.mark_sealed(index)
         self._segments.replace((*self._segments.all, new))
-        try:
+        # A full disk is tolerated: the next checkpoint saves the state, and until then recovery is just slower.
+        with _ignore_disk_full():
             self._save_state(self._current_state())
-        except OSError as error:
-            # A full disk is tolerated: the next checkpoint saves the state, and until then recovery is just slower.
-            if not is_full(error):
-                raise
         first = self._segments.all[0].base_offset
         if first != self._snapshots_dropped_below:  # avoid listing the directory at every roll
             drop_snapshots(self._fs, self.directory, below=first)
@@ -678,10 +662,8 @@ class Log:
         """
         with self._lock:
             self._status.check_usable()
-            try:
+            with self._status.guard("writing the leader epoch"):
                 self.leader_epochs.begin(leader_epoch, self._range.end if start_offset is None else start_offset)
-            except OSError as error:
-                self._status.fail(error, "writing the leader epoch")
 
     def forget_unused_epochs(self) -> None:
         """Durably remove leader epochs that have no records, so that a leader can send records of an older epoch.
@@ -690,10 +672,8 @@ class Log:
         """
         with self._lock:
             self._status.check_usable()
-            try:
+            with self._status.guard("removing unused leader epochs"):
                 self.leader_epochs.forget_beyond(self._range.end)
-            except OSError as error:
-                self._status.fail(error, "removing unused leader epochs")
 
     def append(
         self,
@@ -938,7 +918,7 @@ class Log:
                 raise OffsetOutOfRange(f"cannot truncate to {offset}: the log start offset is {self._range.start}")
             index = max(i for i, segment in enumerate(self._segments.all) if segment.base_offset <= offset)
             kept, dropped = self._segments.all[:index], self._segments.all[index:]
-            try:
+            with self._status.guard("truncating the log", fatal=True):
                 truncated = self._truncated_segment(dropped[0], offset)
                 if truncated.next_offset < self._high_watermark and not below_high_watermark:
                     raise OffsetOutOfRange(
@@ -951,8 +931,6 @@ class Log:
                 transactions = loader.load(remaining, end)
                 producers = restore(self._fs, self.directory, remaining, end, self._now_ms(), [], transactions.open)
                 self._truncate(kept, dropped, truncated, producers, transactions, loader.valid_files)
-            except OSError as error:
-                self._status.fail(error, "truncating the log", fatal=True)
 
     def _truncated_segment(self, segment: Segment, offset: int) -> Segment:
         """Return a new `Segment` for the part of `segment` before the batch that contains `offset`. Changes no file."""
@@ -1059,16 +1037,12 @@ class Log:
             )
             table = ProducerTable()
             table.load(producers, self._now_ms())
-            try:
+            with self._status.guard("resetting the log"):
                 self._finish_truncation()  # an earlier reset may need the file that `prepare_reset` overwrites
                 prepare_reset(self._fs, self.directory, offset, producers)
-            except OSError as error:
-                self._status.fail(error, "resetting the log")
             self._commit_truncation(state, offset, "resetting the log")
-            try:
+            with self._status.guard("resetting the log", fatal=True):
                 self._reset(state, offset, table)
-            except OSError as error:
-                self._status.fail(error, "resetting the log", fatal=True)
 
     def _reset(self, state: LogState, offset: int, producers: ProducerTable) -> None:
         self._segments.retire_all()
@@ -1148,10 +1122,8 @@ class Log:
                 end = self._range.end
                 self._sync_active()  # otherwise a power failure could leave a log that ends before its start
                 self._flushed = end
-            try:
+            with self._status.guard("advancing the log start offset"):
                 self._save_log_start(offset, leader_epoch)
-            except OSError as error:
-                self._status.fail(error, "advancing the log start offset")
 
     def _save_log_start(self, offset: int, leader_epoch: int) -> None:
         epoch = self.leader_epochs.epoch_at(offset - 1)
@@ -1170,11 +1142,9 @@ class Log:
         # Do not assign `watermark`: the event loop may have raised the high watermark past it during the save (I7).
         if offset > self._high_watermark:
             self._high_watermark = offset
-        try:
+        # On a full disk the old leader epoch entries stay, and are still correct.
+        with _ignore_disk_full():
             self.leader_epochs.truncate_from_start(offset)
-        except OSError as error:
-            if not is_full(error):  # on a full disk the old leader epoch entries stay, and are still correct
-                raise
 
     @property
     def start_epoch(self) -> int:
@@ -1197,14 +1167,12 @@ class Log:
             deleted, kept = self._segments.all[:count], self._segments.all[count:]
             if not deleted:
                 return DeletedSegments(0, 0, self._range.start)
-            try:
+            with self._status.guard("deleting segments"):
                 if kept[0].base_offset > self._range.start:
                     self._save_log_start(kept[0].base_offset, max(self.leader_epochs.latest, 0))
                 self._segments.delete_oldest(count, self._clock.wall_ms())
                 self._drop_transaction_files(lambda offset: offset >= kept[0].base_offset)
                 self._fs.sync_dir(self.directory)
-            except OSError as error:
-                self._status.fail(error, "deleting segments")
             return DeletedSegments(count, sum(segment.size for segment in deleted), self._range.start)
 
     @property
@@ -1219,10 +1187,8 @@ class Log:
         """
         with self._lock:
             self._status.check_usable()
-            try:
+            with self._status.guard("unlinking deleted segments"):
                 return self._segments.purge(now_ms, 0 if immediately else self.config.file_delete_delay_ms)
-            except OSError as error:
-                self._status.fail(error, "unlinking deleted segments")
 
     def retention_start_offset(self, limits: RetentionLimits) -> int:
         """Return the offset in the oldest segment up to which retention may delete records, given `limits`.
@@ -1235,12 +1201,10 @@ class Log:
             oldest = self._segments.all[0]
             if (oldest.base_offset, oldest.size) != (limits.base_offset, limits.size):
                 return 0
-            try:
+            with self._status.guard("reading an index"):
                 scan_starts = [oldest.locate_position(limits.position)]
                 if limits.timestamp is not None:
                     scan_starts.append(oldest.locate_time(limits.timestamp))
-            except OSError as error:
-                self._status.fail(error, "reading an index")
             return oldest.base_offset + max(scan_start.relative for scan_start in scan_starts)
 
     @property
@@ -1269,11 +1233,9 @@ class Log:
                 return None
             oldest = self._segments.all[0]
             source = self._pass_source((oldest,), self._state, 0, frozenset(), RAFT_DISK_MARGIN)
-            try:
+            with self._status.guard("reading an index"):
                 emptied = oldest.locate(max(self._trimmed_to, oldest.base_offset)).position
                 deleted = oldest.locate(source.log_start).position - emptied
-            except OSError as error:
-                self._status.fail(error, "reading an index")
         if 2 * deleted < oldest.size:
             self._trim_declined_at = source.log_start
             return None
@@ -1398,14 +1360,12 @@ class Log:
         """
         with self._lock:
             self._status.check_usable()
-            try:
+            with self._status.guard("finishing a swap"):
                 self._finish_truncation()
                 if self._state.pending == SWAP:
                     self._save_state(
                         msgspec.structs.replace(self._current_state(), pending=NOTHING_PENDING, pending_offset=0)
                     )
-            except OSError as error:
-                self._status.fail(error, "finishing a swap")
 
     def _protected_batches(self, segments: tuple[Segment, ...]) -> frozenset[int]:
         """Return the base offsets of each unexpired producer's last batches before the end of `segments`.
@@ -1446,12 +1406,10 @@ class Log:
             for segment in prepared.sources:
                 segment.retire()
             self._reader.clear_position_cache()
-            try:
+            with self._status.guard("swapping in a compacted segment", fatal=True):
                 complete_swap(self._fs, self.directory, replacement.base_offset, replacement.next_offset)
                 replacement.use_final_names()
                 self._clear_pending_swap()
-            except OSError as error:
-                self._status.fail(error, "swapping in a compacted segment", fatal=True)
             prepared.swapped = True
             self._trimmed_to = max(self._trimmed_to, prepared.trimmed_to)
             return True
@@ -1499,14 +1457,11 @@ class Log:
             drop_swap_files(self._fs, prepared.segment.stem)
 
     def _clear_pending_swap(self) -> None:
-        try:
+        # On a full disk the swap stays pending. That is harmless, because recovery can safely repeat it.
+        with _ignore_disk_full():
             self._save_state(
                 msgspec.structs.replace(self._current_state(), pending=NOTHING_PENDING, pending_offset=0, swap_base=0)
             )
-        except OSError as error:
-            # On a full disk the swap stays pending. That is harmless, because recovery can safely repeat it.
-            if not is_full(error):
-                raise
 
     def save_compaction_progress(self, compaction: CompactionPass, now_ms: int) -> None:
         """Save the progress of a compaction pass once all its segments are swapped in.
@@ -1532,10 +1487,8 @@ class Log:
             resolved = state.transactions_from != NO_TRANSACTIONS and state.transactions_from < state.compacted_to
             if resolved:  # no compacted batch is transactional now, so later passes may remove the markers (T9)
                 state = msgspec.structs.replace(state, transactions_from=state.compacted_to)
-            try:
+            with self._status.guard("saving the compaction progress"):
                 self._save_state(state)
-            except OSError as error:
-                self._status.fail(error, "saving the compaction progress")
             if resolved:
                 self._transactions_from = state.transactions_from
                 self._transactions.forget_below(state.transactions_from)
@@ -1661,7 +1614,7 @@ class Log:
             self._indexes.write_journal(1)
             state = self._current_state()
             state = msgspec.structs.replace(state, recovery_offset=max(state.recovery_offset, flushed))
-            try:
+            with self._status.guard("writing a checkpoint"):
                 if state != self._state:
                     self._save_state(state)
                 if snapshot is not None:
@@ -1669,13 +1622,11 @@ class Log:
                     self._write_producers(snapshot)
                     self._snapshot = None
                     drop_snapshots_between(self._fs, self.directory, state.active_base, snapshot.offset)
-            except OSError as error:
-                self._status.fail(error, "writing a checkpoint")
 
 
 @contextlib.contextmanager
 def _ignore_disk_full() -> Iterator[None]:
-    """Suppress a disk-full error. Only for writes that are retried before the next append."""
+    """Suppress a disk-full error. Only for writes that are optional, or retried before the next append."""
     try:
         yield
     except OSError as error:

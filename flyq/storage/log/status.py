@@ -29,6 +29,13 @@ class LogStatus:
         if self.closed:
             raise LogClosed(f"the log of {self.topic_partition} is closed")
 
+    def guard(self, operation: str, *, fatal: bool = False) -> _Guard:
+        """Return a context manager that passes an `OSError` to `fail`.
+
+        Appends and reads use `try` instead, which costs nothing unless an error occurs.
+        """
+        return _Guard(self, operation, fatal)
+
     def fail(self, error: OSError, operation: str, *, fatal: bool = False) -> NoReturn:
         """Raise the storage error for `error`. Unless the disk is merely full, the log fails permanently (S3).
 
@@ -47,3 +54,19 @@ class LogStatus:
                 f"the log in {self.directory} is damaged: {reason}", {"folder": self.directory, "reason": reason}
             ) from error
         raise StorageFailed(f"reading {self.topic_partition} failed: {error}") from error
+
+
+class _Guard:
+    __slots__ = ("_fatal", "_operation", "_status")
+
+    def __init__(self, status: LogStatus, operation: str, fatal: bool) -> None:
+        self._status = status
+        self._operation = operation
+        self._fatal = fatal
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, OSError):
+            self._status.fail(error, self._operation, fatal=self._fatal)
