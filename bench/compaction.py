@@ -48,13 +48,15 @@ def filled_log(directory: str, options: argparse.Namespace) -> Log:
 def compact(log: Log, budget: int) -> None:
     """Run one compaction pass and print its cost."""
     now_ms, size = 2**40, log.size_bytes
-    count = len(log.compaction_view(now_ms).segments)
+    count = len(log.compaction.view(now_ms).segments)
     began, cpu = time.perf_counter(), time.process_time()
-    compaction = log.begin_compaction(count, now_ms, budget=budget, salt=secrets.token_bytes(16), pace=lambda _: None)
+    compaction = log.compaction.begin_pass(
+        count, now_ms, budget=budget, salt=secrets.token_bytes(16), pace=lambda _: None
+    )
     compaction.build_key_map()
     for prepared in compaction.rewrite():
         log.swap(prepared)
-    log.save_compaction_progress(compaction, now_ms)
+    log.compaction.save_progress(compaction, now_ms)
     elapsed, cpu = time.perf_counter() - began, time.process_time() - cpu
     report = compaction.report
     print(f"{size / MIB:.0f} MiB, {report.records_before} records, {report.keys} keys")

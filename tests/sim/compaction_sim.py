@@ -333,12 +333,12 @@ class CompactionSim:
 
     def begin_pass(self) -> bool:
         now = self.clock.wall_ms()
-        view = self.log.compaction_view(now)
+        view = self.log.compaction.view(now)
         if not view.segments or not (view.dirty_bytes or view.tombstones_due):
             return False
         count = self.rng.choice((len(view.segments), self.rng.randint(1, len(view.segments))))
         budget = self.rng.choice((16 * 40, 16 * 40, 10**6))
-        compaction = self.log.begin_compaction(
+        compaction = self.log.compaction.begin_pass(
             count, now, budget=budget, salt=self.rng.randbytes(16), pace=self.pace, keep_free=0
         )
         compaction.build_key_map()
@@ -353,14 +353,14 @@ class CompactionSim:
                 if record.value is None and record.offset < compaction.end_offset:
                     self.cleaned_at.setdefault(record.offset, self.clock.wall_ms())
         if compaction.generation != self.log._state.generation:
-            self.log.save_compaction_progress(compaction, self.clock.wall_ms())
+            self.log.compaction.save_progress(compaction, self.clock.wall_ms())
             return True
         self.passes += 1
         problem = duplicate_key_problem(self.walk(self.log), compaction.end_offset)
         assert not problem, problem
         if self.rng.random() < 0.5:
             self.clock.advance(self.rng.choice((0, 1)))
-        self.log.save_compaction_progress(compaction, self.clock.wall_ms())
+        self.log.compaction.save_progress(compaction, self.clock.wall_ms())
         assert marks_are_ordered(self.log._state.marks)
         return True
 
@@ -409,10 +409,10 @@ class CompactionSim:
     def uninterrupted_compaction_step(self) -> bool:
         if self.active_pass is None:
             now = self.clock.wall_ms()
-            view = self.log.compaction_view(now)
+            view = self.log.compaction.view(now)
             if not view.dirty_bytes:
                 return False
-            compaction = self.log.begin_compaction(
+            compaction = self.log.compaction.begin_pass(
                 len(view.segments), now, budget=10**6, salt=bytes(16), pace=lambda size: None, keep_free=0
             )
             compaction.build_key_map()

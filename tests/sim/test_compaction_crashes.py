@@ -13,7 +13,7 @@ import pytest
 
 from flyq.storage.compaction import record_filter, swap
 from flyq.storage.compaction.record_filter import CompactionFilter
-from flyq.storage.log import log as log_module
+from flyq.storage.log import compaction as log_compaction
 from flyq.storage.log.log import Log
 from flyq.storage.segment.segment import Segment
 from tests.sim.compaction_sim import CompactionSim
@@ -76,11 +76,11 @@ def _no_horizon(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _tombstones_expire_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log_module, "expired_below", lambda marks, config, now_ms: 2**40)
+    monkeypatch.setattr(log_compaction, "expired_below", lambda marks, config, now_ms: 2**40)
 
 
 def _producer_batches_are_not_protected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log_module, "window_base_offsets", lambda rows: frozenset())
+    monkeypatch.setattr(log_compaction, "window_base_offsets", lambda rows: frozenset())
 
 
 def _swap_is_not_committed(monkeypatch: pytest.MonkeyPatch) -> None:

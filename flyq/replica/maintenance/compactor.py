@@ -169,7 +169,7 @@ class Compactor:
             and partition.id not in self._retry_at
             and not partition.is_replicating_to_new_replica
         ]
-        to_trim = [p for p in partitions if p.log.may_trim and p.id not in self._retry_at]
+        to_trim = [p for p in partitions if p.log.compaction.may_trim and p.id not in self._retry_at]
         if compactable or to_trim:
             self._task = self._loop.create_task(self._round(compactable, to_trim), name="flyq-compaction")
 
@@ -267,7 +267,7 @@ class Compactor:
         This runs in the compaction thread, because it writes the same files as a compaction pass.
         """
         context, log = self._context, partition.log
-        job = partial(log.prepare_trim, self._pace(log))
+        job = partial(log.compaction.prepare_trim, self._pace(log))
         # `run_freeing` may release the disk reserve (space kept back for a full disk). Releasing the reserve stops all
         # appends, so `run_freeing` is used only if a full disk has already stopped them.
         prepared = await (context.run_freeing(job, self._run) if context.disk_full else self._run(job))
@@ -276,7 +276,7 @@ class Compactor:
             raise CompactionAborted
 
     async def _view(self, partition: Partition, now_ms: int) -> CompactionView:
-        view = await self._run(partition.log.compaction_view, now_ms)
+        view = await self._run(partition.log.compaction.view, now_ms)
         return view._replace(tombstones_due=False) if partition.keeps_tombstones else view
 
     async def _measure_backlog(self, partition: Partition) -> tuple[float, int]:
@@ -289,7 +289,7 @@ class Compactor:
         log, clock = partition.log, self._context.clock
         started_at = clock.monotonic()
         compaction = await self._run(
-            log.begin_compaction,
+            log.compaction.begin_pass,
             segments,
             clock.wall_ms(),
             budget=self._settings.memory,
@@ -303,7 +303,7 @@ class Compactor:
         while (prepared := await self._run(next, rewritten, None)) is not None:
             if not await partition.swap(prepared):
                 raise CompactionAborted
-        await self._run(log.save_compaction_progress, compaction, clock.wall_ms())
+        await self._run(log.compaction.save_progress, compaction, clock.wall_ms())
         self.passes += 1
         seconds = clock.monotonic() - started_at
         self.history.finished(partition.id, Pass(clock.wall_ms(), seconds, compaction.report))
@@ -332,7 +332,7 @@ class Compactor:
 
 def _backlog_or_error(log: Log, now_ms: int) -> CompactionBacklog | FlyqError:
     try:
-        return log.compaction_backlog(now_ms)
+        return log.compaction.backlog(now_ms)
     except FlyqError as error:
         return error
 

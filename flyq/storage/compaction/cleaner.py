@@ -104,7 +104,7 @@ class CompactionPass:
     """One pass over a log.
 
     Call `build_key_map`, then swap in each result of `rewrite` before requesting the next, then call
-    `Log.save_compaction_progress`.
+    `LogCompaction.save_progress`.
 
     `budget` limits the key map's size in bytes. If the keys do not fit, the pass covers part of the dirty section and
     the next pass continues from there. `pace` is a throttling callback: it receives the number of bytes read or

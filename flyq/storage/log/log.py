@@ -11,7 +11,7 @@ after a crash, so a power failure between unlinks cannot leave a gap. If the dis
 nothing changes. If the disk fills later, the operation takes effect and its remaining writes are completed before the
 next append.
 
-A swap replaces sealed segments with a rewritten one, after compaction or trimming. The state file's `generation` is
+A swap replaces sealed segments with a rewritten one from `LogCompaction`. The state file's `generation` is
 incremented by every truncation and reset, which invalidates checkpoints and compaction passes from before then.
 """
 
@@ -38,23 +38,19 @@ from flyq.model.errors import (
     StorageFailed,
     StorageFull,
 )
-from flyq.model.limits import MIB, RAFT_DISK_MARGIN
+from flyq.model.limits import MIB
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.records.header import CONTROL, TRANSACTIONAL, BatchHeader, stamp
 from flyq.records.isolation.aborted_ranges import AbortedRange
 from flyq.records.isolation.transactions import OpenTransaction
-from flyq.storage.compaction.backlog import CompactionBacklog, backlog_of
-from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PassSource, PreparedSwap
-from flyq.storage.compaction.key_map import SALT_SIZE
-from flyq.storage.compaction.mark_ages import MarkAges
-from flyq.storage.compaction.strategy import CompactionView, compactable, expired_below
+from flyq.storage.compaction.cleaner import PreparedSwap
+from flyq.storage.compaction.strategy import Marks
 from flyq.storage.compaction.swap import complete_swap, drop_swap_files
 from flyq.storage.files.directory_names import NEW_SUFFIX, removed_name
 from flyq.storage.files.failures import is_full, storage_error
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import META_FILE, PartitionIdentity, check_identity, encode_identity
 from flyq.storage.files.log_types import (
-    NO_TIMESTAMP,
     AppendResult,
     DeletedSegments,
     IndexGap,
@@ -66,6 +62,7 @@ from flyq.storage.files.log_types import (
     SegmentDescription,
     SegmentInfo,
 )
+from flyq.storage.log.compaction import CompactionHistory, LogCompaction
 from flyq.storage.log.flushed_end import FlushedEndWriter
 from flyq.storage.log.index_manager import IndexManager
 from flyq.storage.log.log_state import (
@@ -84,7 +81,7 @@ from flyq.storage.log.log_state import (
 )
 from flyq.storage.log.reader import READ_ATTEMPTS, LogReader, SegmentChanged
 from flyq.storage.log.recovery import Recovered, Recovery
-from flyq.storage.log.segments import LogSegments, OffsetRange, drop_files, finish_reset
+from flyq.storage.log.segments import LogSegments, OffsetRange, drop_files, finish_reset, segment_infos
 from flyq.storage.log.status import LogStatus
 from flyq.storage.log.transactions import LogTransactions, TransactionLoader, drop_transaction_files
 from flyq.storage.producers.sequence_check import check_sequences, limit_problem
@@ -99,20 +96,19 @@ from flyq.storage.producers.snapshot import (
     snapshot_path,
     write_snapshot,
 )
-from flyq.storage.producers.state import ProducerTable, window_base_offsets
+from flyq.storage.producers.state import ProducerTable
 from flyq.storage.segment.active_index import ActiveIndex
 from flyq.storage.segment.details import SegmentDetails, details_of
 from flyq.storage.segment.index_format import MAX_RELATIVE
 from flyq.storage.segment.index_strategy import index_strategy_or_default
 from flyq.storage.segment.restore import restore_from_file
 from flyq.storage.segment.retention import (
-    MIN_RECLAIM_BYTES,
     RetentionLimits,
     roll_for_retention,
     roll_for_space,
     segment_limit,
 )
-from flyq.storage.segment.scan import BASE_OFFSET, LAST_OFFSET_DELTA, RECORD_COUNT, Damage, Fields
+from flyq.storage.segment.scan import Damage, Fields
 from flyq.storage.segment.sealed_index import IndexDamaged
 from flyq.storage.segment.segment import (
     CLOCK_SKEW_MS,
@@ -124,8 +120,6 @@ from flyq.storage.segment.segment import (
 )
 from flyq.storage.segment.verification import verify
 
-COMPACTION_FREE_BYTES = 64 * MIB
-"""Disk space that compaction leaves free for appends."""
 _TRUNCATIONS = frozenset((TRUNCATE, RESET))
 """Operations that must not be pending in the state file during an append."""
 _MIN_INDEX_ENTRIES_PER_WRITE = 512
@@ -174,11 +168,8 @@ class Log:
         self.producers.in_transaction = self._transactions.open
         self._fs = fs
         self._clock = clock
-        self._mark_ages = MarkAges()
         self._cache = cache
-        self._trimmed_to = self._trim_declined_at = 0
-        """`_trimmed_to` is the log start offset when `prepare_trim` last rewrote the oldest segment to free its deleted
-        records (S7). `_trim_declined_at` is the log start offset when it last found too few deleted records."""
+        self._compaction_history = CompactionHistory()
         self._snapshots_dropped_below = -1
         """No producer snapshot remains below this offset."""
         self._unsaved_batches = self.producers.replayed_batches
@@ -399,11 +390,12 @@ class Log:
     @property
     def segments(self) -> tuple[SegmentInfo, ...]:
         """All segments, oldest first; the last one is active."""
-        return self._infos_at(self._segments.all, self._clock.wall_ms())
+        return segment_infos(self._segments.all, self._clock.wall_ms(), self._now_ms())
 
-    def _infos_at(self, segments: Sequence[Segment], now_ms: int) -> tuple[SegmentInfo, ...]:
-        monotonic_ms = self._now_ms()
-        return tuple(segment.info_at(now_ms, monotonic_ms) for segment in segments)
+    @property
+    def saved_state(self) -> LogState:
+        """The state as of recovery or the last write of the state file."""
+        return self._state
 
     @property
     def recovery_point(self) -> RecoveryPoint:
@@ -429,6 +421,11 @@ class Log:
         if not self.has_transactions:
             return self._high_watermark
         return max(min(self._high_watermark, self._transactions.first_open_offset), self._range.start)
+
+    @property
+    def first_open_offset(self) -> int:
+        """Where the oldest open transaction starts. It exceeds every offset if none is open."""
+        return self._transactions.first_open_offset
 
     @property
     def open_transactions(self) -> Mapping[int, OpenTransaction]:
@@ -530,7 +527,8 @@ class Log:
             transactions_from=self._transactions_from,
         )
 
-    def _new_segment(self, base_offset: int) -> Segment:
+    def new_segment(self, base_offset: int) -> Segment:
+        """Return an empty segment with the current index strategy. It has no files and is not yet part of the log."""
         return Segment.new_active(self._fs, self._cache, self.directory, base_offset, self._indexes.strategy)
 
     # -- Append, roll and flush -----------------------------------------------------------------------------------
@@ -607,7 +605,7 @@ class Log:
         self._save_transactions(snapshot)
         self._write_producers(snapshot)
         self._snapshot, self._unsaved_batches = None, 0
-        new = self._new_segment(old.next_offset)
+        new = self.new_segment(old.next_offset)
         new.create_file()
         with self._status.guard("rolling a segment", fatal=True):
             self._fs.sync_dir(self.directory)
@@ -934,7 +932,7 @@ class Log:
 
     def _truncated_segment(self, segment: Segment, offset: int) -> Segment:
         """Return a new `Segment` for the part of `segment` before the batch that contains `offset`. Changes no file."""
-        truncated = self._new_segment(segment.base_offset)
+        truncated = self.new_segment(segment.base_offset)
         truncated.first_append_ms, truncated.last_append_ms = segment.first_append_ms, segment.last_append_ms
         truncated.last_used = segment.last_used
         if segment.index.tag == truncated.index.tag and isinstance(truncated.index, ActiveIndex):
@@ -1049,7 +1047,7 @@ class Log:
         self._segments.deleted.clear()
         self._range.start = self._range.end = self._flushed = self._high_watermark = offset
         self._high_watermark_epoch = state.high_watermark_epoch
-        self._segments.replace((self._new_segment(offset),))
+        self._segments.replace((self.new_segment(offset),))
         self._reader.clear_position_cache()
         self._transactions, self._transactions_from = LogTransactions(offset), NO_TRANSACTIONS
         producers.in_transaction = self._transactions.open
@@ -1207,43 +1205,6 @@ class Log:
                     scan_starts.append(oldest.locate_time(limits.timestamp))
             return oldest.base_offset + max(scan_start.relative for scan_start in scan_starts)
 
-    @property
-    def may_trim(self) -> bool:
-        """Whether `prepare_trim` is worth calling.
-
-        That requires the log start offset to have advanced within the oldest sealed segment since the last call.
-        """
-        oldest, start = self._segments.all[0], self._range.start
-        return (
-            oldest is not self._segments.active
-            and max(oldest.base_offset, self._trimmed_to, self._trim_declined_at) < start
-            and start < oldest.next_offset <= self._high_watermark
-            and oldest.size >= MIN_RECLAIM_BYTES
-        )
-
-    def prepare_trim(self, pace: Callable[[int], None]) -> PreparedSwap | None:
-        """Write a copy of the oldest segment, with the batches below the log start offset emptied, for `swap` (S7).
-
-        Returns None unless the batches deleted since the last trim make up at least half of the segment's size. Runs
-        in a worker and raises the same errors as `CompactionPass`.
-        """
-        self._clear_pending_operation()
-        with self._lock:
-            if not self.may_trim:
-                return None
-            oldest = self._segments.all[0]
-            source = self._pass_source((oldest,), self._state, 0, frozenset(), RAFT_DISK_MARGIN)
-            with self._status.guard("reading an index"):
-                emptied = oldest.locate(max(self._trimmed_to, oldest.base_offset)).position
-                deleted = oldest.locate(source.log_start).position - emptied
-        if 2 * deleted < oldest.size:
-            self._trim_declined_at = source.log_start
-            return None
-        prepared = CompactionPass(source, 0, bytes(SALT_SIZE), pace).trim(oldest.size - deleted)
-        if prepared is None:  # nothing to empty: the segment was already trimmed before the log was opened
-            self._trimmed_to = source.log_start
-        return prepared
-
     # -- Compaction (S8) ------------------------------------------------------------------------------------------
 
     @property
@@ -1251,109 +1212,14 @@ class Log:
         """The offset below which compaction has processed everything."""
         return self._state.compacted_to
 
-    def compaction_view(self, now_ms: int) -> CompactionView:
-        """Return what a compaction strategy needs to decide whether to compact: the eligible segments and progress.
-
-        Runs in a worker. Raises `LogClosed`, `CorruptLog`, `StorageFailed`.
-        """
-        self._status.check_usable()
-        segments, state = self._segments.all, self._state
-        found = compactable(self._infos_at(segments, now_ms), self.config, now_ms, self.last_stable_offset)
-        dirty = [segment for segment in segments[: len(found)] if segment.next_offset > self.compacted_to]
-        # Tombstones expire once they have been kept for delete.retention.ms.
-        marks = self._mark_ages.corrected(state.marks, now_ms, self._now_ms())
-        has_expired_tombstones = bool(found) and expired_below(marks, self.config, now_ms) > 0
-        since = self._first_timestamp(dirty, now_ms) if self.config.max_compaction_lag_ms != FOREVER else NO_TIMESTAMP
-        return CompactionView(found, self.compacted_to, since, has_expired_tombstones)
-
-    def compaction_backlog(self, now_ms: int) -> CompactionBacklog:
-        """Report how much of the log can be compacted now, and why the rest cannot.
-
-        Runs in a worker. Raises `InvalidConfig` or like `compaction_view`.
-        """
-        segments = self.segments
-        view = self.compaction_view(now_ms)
-        return backlog_of(
-            segments, view, self.config, now_ms, self._high_watermark, self._transactions.first_open_offset
+    @property
+    def compaction(self) -> LogCompaction:
+        """Plans compaction and trimming. It is not stored, as a reference cycle would delay freeing a closed log."""
+        return LogCompaction(
+            self, self._fs, self._clock, self._segments, self._status, self._lock, self._compaction_history
         )
 
-    def _first_timestamp(self, dirty: list[Segment], now_ms: int) -> int:
-        """Return the timestamp of the first uncompacted batch.
-
-        A producer's clock may be ahead, so the result is capped at the time of the segment's first append, if known.
-        """
-        if not dirty:
-            return NO_TIMESTAMP
-        newest_ms = dirty[0].newest_ms(now_ms, self._now_ms())
-        try:
-            for _, fields, _ in dirty[0].scan(dirty[0].locate(max(self.compacted_to, dirty[0].base_offset))):
-                if fields[BASE_OFFSET] + fields[LAST_OFFSET_DELTA] >= self.compacted_to and fields[RECORD_COUNT]:
-                    # Use the base timestamp (field 7), or the max timestamp (8) if the first record has none.
-                    first = fields[7] if fields[7] >= 0 else fields[8]
-                    return min(first, newest_ms, dirty[0].first_append_ms or newest_ms)
-        except (Damage, CorruptLog, FileNotFoundError):
-            pass  # the next compaction pass or read reports the damage
-        except OSError as error:
-            self._status.raise_read_error(error)
-        return newest_ms
-
-    def begin_compaction(
-        self,
-        count: int,
-        now_ms: int,
-        *,
-        budget: int,
-        salt: bytes,
-        pace: Callable[[int], None],
-        keep_free: int = COMPACTION_FREE_BYTES,
-        keep_tombstones: bool = False,
-    ) -> CompactionPass:
-        """Create a compaction pass over the oldest `count` segments of a `compaction_view`. Runs in a worker.
-
-        `budget` is the key map's size limit in bytes, and `salt` is a random salt for its key hashes. `pace` is a
-        throttling callback. `keep_free` is the disk space, in bytes, that the pass must leave free.
-
-        Raises `LogClosed`, `CorruptLog`, `StorageFull`, `StorageFailed`, or `CompactionAborted` if fewer than `count`
-        segments can still be compacted, for example because retention deleted some.
-        """
-        self._clear_pending_operation()
-        segments, state, config = self._segments.all, self._state, self.config
-        found = compactable(self._infos_at(segments, now_ms), config, now_ms, self.last_stable_offset)
-        if not 0 < count <= len(found):
-            raise CompactionAborted(f"only {len(found)} of the {count} selected segments can be compacted")
-        marks = self._mark_ages.corrected(state.marks, now_ms, self._now_ms())
-        tombstones_expired_below = 0 if keep_tombstones else expired_below(marks, config, now_ms)
-        source = self._pass_source(
-            segments[:count], state, tombstones_expired_below, self._protected_batches(segments[:count]), keep_free
-        )
-        return CompactionPass(source, budget, salt, pace)
-
-    def _pass_source(
-        self,
-        segments: tuple[Segment, ...],
-        state: LogState,
-        tombstones_expired_below: int,
-        protected_offsets: frozenset[int],
-        keep_free: int,
-    ) -> PassSource:
-        return PassSource(
-            self._fs,
-            self.directory,
-            segments,
-            state.generation,
-            self.leader_epochs,
-            self.compacted_to,
-            self._range.start,
-            tombstones_expired_below,
-            protected_offsets,
-            self.producers.evicted,
-            segment_limit(self.config),
-            keep_free,
-            self._new_segment,
-            self.is_aborted,
-        )
-
-    def _clear_pending_operation(self) -> None:
+    def clear_pending_operation(self) -> None:
         """Clear a finished swap or truncation that a full disk left pending in the state file.
 
         Otherwise recovery would repeat the operation, and could swap in the incomplete files of a new compaction pass.
@@ -1366,23 +1232,6 @@ class Log:
                     self._save_state(
                         msgspec.structs.replace(self._current_state(), pending=NOTHING_PENDING, pending_offset=0)
                     )
-
-    def _protected_batches(self, segments: tuple[Segment, ...]) -> frozenset[int]:
-        """Return the base offsets of each unexpired producer's last batches before the end of `segments`.
-
-        Compaction keeps the headers of these batches, because producer state is rebuilt from them. They are selected as
-        of the end of `segments`, not of the log, because later batches may still be truncated (S8).
-        """
-        now_ms = self._now_ms()
-        table: ProducerTable
-        try:
-            table = restore(
-                self._fs, self.directory, segments, segments[-1].next_offset, now_ms, [], self._transactions.open
-            )
-        except OSError as error:
-            self._status.check_usable()  # the partition may have been deleted
-            self._status.fail(error, "reading producer snapshots")
-        return window_base_offsets(self.producers.rows_as_of(table, now_ms))
 
     def swap(self, prepared: PreparedSwap) -> bool:
         """Durably replace `prepared.sources` with the compacted segment. Runs in a worker with appends paused.
@@ -1411,7 +1260,7 @@ class Log:
                 replacement.use_final_names()
                 self._clear_pending_swap()
             prepared.swapped = True
-            self._trimmed_to = max(self._trimmed_to, prepared.trimmed_to)
+            self._compaction_history.trimmed_to = max(self._compaction_history.trimmed_to, prepared.trimmed_to)
             return True
 
     def _source_index(self, prepared: PreparedSwap) -> int:
@@ -1463,27 +1312,10 @@ class Log:
                 msgspec.structs.replace(self._current_state(), pending=NOTHING_PENDING, pending_offset=0, swap_base=0)
             )
 
-    def save_compaction_progress(self, compaction: CompactionPass, now_ms: int) -> None:
-        """Save the progress of a compaction pass once all its segments are swapped in.
-
-        Runs in a worker. Raises `StorageFull`, `StorageFailed`.
-        """
+    def mark_compacted(self, end: int, marks: Marks) -> None:
+        """Durably set `compacted_to` and the compaction marks. Raises `StorageFull`, `StorageFailed`."""
         with self._lock:
-            self._status.check_usable()
-            state = self._state
-            if compaction.generation != state.generation or compaction.end_offset < state.compacted_to:
-                return
-            # `marks` are (end offset, time) pairs that record when ranges were first compacted, for tombstone expiry.
-            new_tombstones = compaction.last_tombstone >= (state.marks[-1][0] if state.marks else 0)
-            marks = self._mark_ages.after_pass(
-                state.marks,
-                compaction.tombstones_expired_below,
-                compaction.end_offset,
-                now_ms,
-                self._now_ms(),
-                has_tombstones=new_tombstones,
-            )
-            state = msgspec.structs.replace(self._current_state(), compacted_to=compaction.end_offset, marks=marks)
+            state = msgspec.structs.replace(self._current_state(), compacted_to=end, marks=marks)
             resolved = state.transactions_from != NO_TRANSACTIONS and state.transactions_from < state.compacted_to
             if resolved:  # no compacted batch is transactional now, so later passes may remove the markers (T9)
                 state = msgspec.structs.replace(state, transactions_from=state.compacted_to)

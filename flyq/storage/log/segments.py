@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from flyq.host.filesystem import FileSystem
 from flyq.storage.compaction.swap import SWAP_SUFFIX
 from flyq.storage.files.failures import is_full
+from flyq.storage.files.log_types import SegmentInfo
 from flyq.storage.producers.snapshot import (
     RESET_FILE,
     SNAPSHOT_SUFFIX,
@@ -76,6 +77,10 @@ class LogSegments:
     def retire_all(self) -> None:
         for segment in (*self.all, *(segment for segment, _ in self.deleted)):
             segment.retire()
+
+
+def segment_infos(segments: Iterable[Segment], now_ms: int, monotonic_ms: int) -> tuple[SegmentInfo, ...]:
+    return tuple(segment.info_at(now_ms, monotonic_ms) for segment in segments)
 
 
 def mark_deleted(fs: FileSystem, stem: str) -> None:

@@ -351,13 +351,13 @@ class CompactingFaults(Faults):
 
     def _begin(self, node: Node, partition: PartitionId, log: Log) -> None:
         now = node.clock.wall_ms()
-        view = log.compaction_view(now)
+        view = log.compaction.view(now)
         if not view.segments or not (view.dirty_bytes or view.tombstones_due):
             return
         budget = self.rng.choice((16 * 16, 10**6))
         count = self.rng.choice((len(view.segments), self.rng.randint(1, len(view.segments))))
         try:
-            compaction = log.begin_compaction(
+            compaction = log.compaction.begin_pass(
                 count, now, budget=budget, salt=bytes(16), pace=lambda size: None, keep_free=0
             )
             compaction.build_key_map()
@@ -411,7 +411,7 @@ class CompactingFaults(Faults):
                 try:
                     prepared = next(rewritten, None)
                     if prepared is None:
-                        log.save_compaction_progress(compaction, node.clock.wall_ms())
+                        log.compaction.save_progress(compaction, node.clock.wall_ms())
                         self.world.count("compacted")
                     done = prepared is None
                 except CorruptLog as error:

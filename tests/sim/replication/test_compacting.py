@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.storage.log import log as log_module
+from flyq.storage.log import compaction as log_compaction
 from tests.sim.replication.run import run_seed
 from tests.support.seed import FIRST
 
@@ -28,7 +28,7 @@ def test_the_same_seed_gives_the_same_trace() -> None:
 
 def test_removing_the_last_batch_of_a_producer_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """S8, P2."""
-    monkeypatch.setattr(log_module, "window_base_offsets", lambda rows: frozenset())
+    monkeypatch.setattr(log_compaction, "window_base_offsets", lambda rows: frozenset())
     with pytest.raises(AssertionError, match=r"I1[23]"):
         for seed in range(20_000, 20_060):
             run_seed(seed, compact=True)

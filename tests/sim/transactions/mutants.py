@@ -36,6 +36,7 @@ from flyq.replica.core.leader import Leader
 from flyq.replica.core.markers import Markers
 from flyq.storage.compaction.cleaner import CompactionPass
 from flyq.storage.compaction.record_filter import CompactionFilter
+from flyq.storage.log.compaction import LogCompaction
 from flyq.storage.log.log import Log
 from flyq.storage.log.transactions import TransactionLoader
 from tests.sim.transactions.attempts import Violation
@@ -177,8 +178,7 @@ MUTANTS = {
     "t8_files_lose_open_transactions": Mutant([Edit(TransactionLoader._load_file, "in saved.open", "in ()")]),
     "t9_compaction_passes_open_transactions": Mutant(
         [
-            Edit(Log.compaction_view, "self.last_stable_offset", "self._high_watermark"),
-            Edit(Log.begin_compaction, "self.last_stable_offset", "self._high_watermark"),
+            Edit(LogCompaction._compactable, "last_stable_offset", "high_watermark"),
             Edit(CompactionPass._is_discarded, "raise CompactionAborted from None", "return False"),
         ],
         compact=True,

@@ -54,9 +54,9 @@ def test_age_after_a_restart(tmp_path: Path, timestamp: int, modified: int, ages
 
 def test_a_future_timestamp_does_not_block_compaction(tmp_path: Path) -> None:
     log = sealed_log(tmp_path, cleanup_policy="compact,delete", min_compaction_lag_ms=100, max_compaction_lag_ms=200)
-    assert not log.compaction_view(NOW + 99).segments
-    assert log.compaction_view(NOW + 100).dirty_since_ms == NOW
-    compaction = log.begin_compaction(1, NOW + 100, budget=1 << 20, salt=bytes(16), pace=lambda size: None)
+    assert not log.compaction.view(NOW + 99).segments
+    assert log.compaction.view(NOW + 100).dirty_since_ms == NOW
+    compaction = log.compaction.begin_pass(1, NOW + 100, budget=1 << 20, salt=bytes(16), pace=lambda size: None)
     compaction.build_key_map()
     assert [log.swap(prepared) for prepared in compaction.rewrite()] == [True]
     assert expires_after(log, NOW + 1000)
@@ -106,7 +106,7 @@ def test_correcting_a_slow_broker_clock_does_not_expire_new_records(tmp_path: Pa
     log.roll()
     log.high_watermark = 1
     assert expires_after(log, NOW + skew_ms + settings.retention_ms)
-    assert not log.compaction_view(NOW).segments
+    assert not log.compaction.view(NOW).segments
 
 
 def log_at(root: Path, clock: ManualClock, **settings: Any) -> Log:
@@ -158,11 +158,13 @@ def test_tombstones_expire_after_the_clock_is_set_back(tmp_path: Path, monkeypat
         clock.step_wall(steps.get(second, 0))
         put_now(log, clock, b"%d" % second)
         log.roll()
-        count = len(log.compaction_view(clock.wall_ms()).segments)
-        compaction = log.begin_compaction(count, clock.wall_ms(), budget=1 << 20, salt=bytes(16), pace=lambda _: None)
+        count = len(log.compaction.view(clock.wall_ms()).segments)
+        compaction = log.compaction.begin_pass(
+            count, clock.wall_ms(), budget=1 << 20, salt=bytes(16), pace=lambda _: None
+        )
         compaction.build_key_map()
         assert all(log.swap(prepared) for prepared in compaction.rewrite())
-        log.save_compaction_progress(compaction, clock.wall_ms())
+        log.compaction.save_progress(compaction, clock.wall_ms())
         expired.append(compaction.tombstones_expired_below)
         clock.advance(1)
     assert not any(expired[:8]) and any(expired)

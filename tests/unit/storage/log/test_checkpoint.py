@@ -175,6 +175,6 @@ def test_trimming_does_not_leave_a_transaction_open(log: Log) -> None:
     log.roll()
     log.high_watermark = log.log_end_offset
     log.advance_log_start(log.log_end_offset - 1)
-    prepared = log.prepare_trim(lambda size: None)
+    prepared = log.compaction.prepare_trim(lambda size: None)
     assert prepared is not None and log.swap(prepared)
     assert not reopen(log).open_transactions

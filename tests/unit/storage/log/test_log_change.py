@@ -359,7 +359,7 @@ def test_a_compaction_pass_that_meets_a_purge_is_abandoned(tmp_path: Any, monkey
     fill(log, 200)
     log.raise_high_watermark(200, 1)
     log = reopen(log, clean=True)
-    running = log.begin_compaction(1, NOW, budget=1 << 20, salt=bytes(SALT_SIZE), pace=lambda size: None)
+    running = log.compaction.begin_pass(1, NOW, budget=1 << 20, salt=bytes(SALT_SIZE), pace=lambda size: None)
     log.delete_segments(1)
     unlink, checked = OsFileSystem.unlink, []
 

@@ -63,8 +63,8 @@ def fill(log: Log, rounds: int = 100, keys: int = 4) -> None:
 
 
 def begin(log: Log, now_ms: int = NOW, pace: object = None, keep_free: int = 0) -> CompactionPass:
-    view = log.compaction_view(now_ms)
-    return log.begin_compaction(
+    view = log.compaction.view(now_ms)
+    return log.compaction.begin_pass(
         len(view.segments), now_ms, budget=10**6, salt=bytes(16), pace=pace or (lambda size: None),  # type: ignore[arg-type]
         keep_free=keep_free,
     )  # fmt: skip
@@ -75,7 +75,7 @@ def compact(log: Log, now_ms: int = NOW) -> CompactionPass:
     done.build_key_map()
     for prepared in done.rewrite():
         assert log.swap(prepared)
-    log.save_compaction_progress(done, now_ms)
+    log.compaction.save_progress(done, now_ms)
     return done
 
 
@@ -100,7 +100,7 @@ def test_a_compaction_pass(log: Log) -> None:
     assert log.compacted_to == 100 == done.end_offset
     assert (done.report.records_before, done.report.records_after, done.report.keys) == (100, 4, 4)
     assert done.report.size_after < done.report.size_before / 10
-    assert not log.compaction_view(NOW).dirty_bytes
+    assert not log.compaction.view(NOW).dirty_bytes
 
 
 def test_an_unchanged_segment_is_not_rewritten(log: Log) -> None:
@@ -151,7 +151,7 @@ def test_the_longest_lag_closes_segments() -> None:
     assert log.roll_due(NOW + 1000)
     log.roll()
     log.high_watermark = 1
-    assert log.compaction_view(NOW).dirty_since_ms == NOW
+    assert log.compaction.view(NOW).dirty_since_ms == NOW
 
 
 def test_tombstones_and_the_horizon_over_a_restart(log: Log, fs: SimFileSystem) -> None:
@@ -161,14 +161,14 @@ def test_tombstones_and_the_horizon_over_a_restart(log: Log, fs: SimFileSystem) 
     compact(log)
     assert 0 not in offsets(log) and 1 in offsets(log)
     assert log.tombstone_horizon == 0
-    assert not log.compaction_view(NOW + 999).tombstones_due
-    assert log.compaction_view(NOW + 1000).tombstones_due
+    assert not log.compaction.view(NOW + 999).tombstones_due
+    assert log.compaction.view(NOW + 1000).tombstones_due
     log.close(clean=True)
     log = opened(fs)
-    assert log.compaction_view(NOW + 1000).tombstones_due
+    assert log.compaction.view(NOW + 1000).tombstones_due
     compact(log, NOW + 1000)
     assert 1 not in offsets(log) and log.tombstone_horizon == 2
-    assert not log.compaction_view(NOW + 10**6).tombstones_due
+    assert not log.compaction.view(NOW + 10**6).tombstones_due
     fs.crash()
     assert opened(fs).tombstone_horizon == 2
 
@@ -248,7 +248,7 @@ def test_a_pass_over_deleted_segments_is_abandoned(log: Log) -> None:
     log.reset_to(200)
     with pytest.raises(CompactionAborted):
         next(done.rewrite())
-    log.save_compaction_progress(done, NOW)
+    log.compaction.save_progress(done, NOW)
     assert log.compacted_to == 0
 
 
@@ -277,7 +277,7 @@ def test_an_unfinished_swap_state_is_resolved_before_the_next_pass(
     with monkeypatch.context() as patch:
         patch.setattr(Log, "_clear_pending_swap", lambda self: None)  # as a full disk does
         compact(log)
-    log.save_compaction_progress(begin(log), NOW)
+    log.compaction.save_progress(begin(log), NOW)
     assert read_state(fs, DIRECTORY).pending == ""
 
 

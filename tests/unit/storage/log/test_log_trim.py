@@ -12,7 +12,7 @@ from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.message import StoredRecord
 from flyq.storage.files.log_types import RecoveryPoint
-from flyq.storage.log import log as log_module
+from flyq.storage.log import compaction as log_compaction
 from flyq.storage.log.log import Log
 from flyq.storage.producers.snapshot import SNAPSHOT_SUFFIX
 from flyq.storage.segment.retention import limits_within_segment
@@ -56,7 +56,7 @@ def opened(fs):
 
 
 def prepare(log):
-    return log.prepare_trim(lambda size: None)
+    return log.compaction.prepare_trim(lambda size: None)
 
 
 def trim(log):
@@ -81,9 +81,9 @@ def test_trimming_frees_space_and_changes_nothing_else(start, kafka):
     log.advance_log_start(start)
     before, free = contents(log), fs.disk_usage("/data").free
     assert [offset for offset, _ in before[2]] == list(range(start, 80))
-    assert log.may_trim and trim(log)
+    assert log.compaction.may_trim and trim(log)
     assert fs.disk_usage("/data").free - free > (start // 2 - 1) * 32 * KIB
-    assert contents(log) == before and not log.may_trim
+    assert contents(log) == before and not log.compaction.may_trim
     log.close(True)
     assert list(verify(fs, DIRECTORY, deep=True)) == []
     assert contents(opened(fs)) == before
@@ -104,11 +104,11 @@ def test_producer_state_is_rebuilt_from_emptied_batches():
 
 def test_less_than_half_is_not_worth_a_rewrite():
     fs, log = forty_batch_log()
-    assert not log.may_trim
+    assert not log.compaction.may_trim
     log.advance_log_start(36)
     operations = fs.operations
     assert not trim(log) and fs.operations == operations
-    assert not log.may_trim, "it is not looked at again until the log start moves"
+    assert not log.compaction.may_trim, "it is not looked at again until the log start moves"
     log.advance_log_start(44)
     assert trim(log)
 
@@ -121,21 +121,21 @@ def test_small_active_and_uncommitted_segments_are_not_trimmed():
     put(active, *(make_batch(number, 32 * KIB) for number in range(1, 40)))
     active.high_watermark = 80
     active.advance_log_start(70)
-    assert not small.may_trim and not active.may_trim
+    assert not small.compaction.may_trim and not active.compaction.may_trim
     put(active, make_batch(40, 10))
     active.roll()
-    assert not active.may_trim
+    assert not active.compaction.may_trim
     active.high_watermark = 82
-    assert active.may_trim
+    assert active.compaction.may_trim
 
 
 def test_the_headers_of_emptied_batches_do_not_cause_another_rewrite(monkeypatch):
     _, log = sealed([make_batch(number, 20) for number in range(1000)])
-    monkeypatch.setattr(log_module, "MIN_RECLAIM_BYTES", KIB)
+    monkeypatch.setattr(log_compaction, "MIN_RECLAIM_BYTES", KIB)
     log.advance_log_start(1600)
     assert trim(log)
     log.advance_log_start(1620)
-    assert log.may_trim
+    assert log.compaction.may_trim
     assert prepare(log) is None
 
 
@@ -159,7 +159,7 @@ def test_a_swap_that_finds_the_disk_full_is_retried():
     with pytest.raises(StorageFull):
         log.swap(prepared)
     fs.limit_space(None)
-    assert log.may_trim and trim(log)
+    assert log.compaction.may_trim and trim(log)
 
 
 def test_a_segment_that_was_deleted_meanwhile_does_not_return():

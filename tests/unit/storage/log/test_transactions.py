@@ -64,12 +64,14 @@ def files(log: Log, pattern: str = "*.txn") -> list[Path]:
 
 
 def compact(log: Log, now_ms: int = NOW) -> None:
-    count = len(log.compaction_view(now_ms).segments)
-    compaction = log.begin_compaction(count, now_ms, budget=10**6, salt=bytes(16), pace=lambda _: None, keep_free=0)
+    count = len(log.compaction.view(now_ms).segments)
+    compaction = log.compaction.begin_pass(
+        count, now_ms, budget=10**6, salt=bytes(16), pace=lambda _: None, keep_free=0
+    )
     compaction.build_key_map()
     for prepared in compaction.rewrite():
         assert log.swap(prepared)
-    log.save_compaction_progress(compaction, now_ms)
+    log.compaction.save_progress(compaction, now_ms)
 
 
 @pytest.fixture
@@ -312,10 +314,10 @@ def test_eviction_keeps_open_transactions_and_does_not_fence_transactional_produ
 def test_compaction_waits_for_an_open_transaction(tmp_path: Path) -> None:
     log = new_log(tmp_path, COMPACTED)
     replicate(log, transactional(1, b"a"), roll=True)
-    assert not log.compaction_view(NOW).segments
-    assert compaction_status(log.compaction_backlog(NOW), log.config)[0] == OPEN_TRANSACTION
+    assert not log.compaction.view(NOW).segments
+    assert compaction_status(log.compaction.backlog(NOW), log.config)[0] == OPEN_TRANSACTION
     put(log, marker(1, commit=True))
-    assert log.compaction_backlog(NOW).due
+    assert log.compaction.backlog(NOW).due
 
 
 def test_compaction_resolves_batches_and_later_expires_their_markers(tmp_path: Path) -> None:
@@ -329,12 +331,12 @@ def test_compaction_resolves_batches_and_later_expires_their_markers(tmp_path: P
     assert check(log, transactional(1, b"aborted", sequence=1)) == [2]
     with pytest.raises(NotReady):
         log.is_aborted(read_earlier)
-    assert not log.compaction_view(NOW + 999).tombstones_due
+    assert not log.compaction.view(NOW + 999).tombstones_due
 
     compact(log, NOW + 1000)
     assert [header.base_offset for header, _ in batches_of(log) if is_marker(header)] == [3]
     assert log.tombstone_horizon == 2
-    assert not log.compaction_backlog(NOW + 10**9).has_work
+    assert not log.compaction.backlog(NOW + 10**9).has_work
     assert committed(reopen(log)) == [b"kept"]
 
 

@@ -108,7 +108,7 @@ def test_compaction_keeps_the_batch_headers_of_evicted_producers(tmp_path: Path)
     put(log, *map(first_batch, range(3)))
     log.roll()
     log.high_watermark = 3
-    compaction = log.begin_compaction(1, NOW, budget=1 << 20, salt=bytes(16), pace=lambda size: None)
+    compaction = log.compaction.begin_pass(1, NOW, budget=1 << 20, salt=bytes(16), pace=lambda size: None)
     compaction.build_key_map()
     assert [log.swap(prepared) for prepared in compaction.rewrite()] == [True]
     headers = [found for piece in log.stream_from_offset(0) for _, found in iter_headers(piece)]
