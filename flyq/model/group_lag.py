@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import asdict
 
+from flyq.model.messages.core import FetchResult
 from flyq.model.messages.history import JobCounts
 from flyq.model.messages.offset import ShareState
 
@@ -22,6 +23,52 @@ class Backlog(NamedTuple):
 
     records: int
     jobs: JobCounts | None = None
+
+
+class LagSearch:
+    """Measures the lag of an offset from fetch results, by searching for the next record. No I/O.
+
+    Until `done`, the caller fetches at `offset` with `read_uncommitted`, and reports the outcome.
+
+    Attributes:
+        lag: The number of offsets up to `end`, or None before the first result. It is 0 if they hold no records.
+        timestamp_ms: The timestamp of the next record, once it is found.
+        undecided: Whether an open transaction keeps that record unreadable.
+    """
+
+    def __init__(self, offset: int, *, read_uncommitted: bool = False) -> None:
+        self.offset = offset
+        self.read_uncommitted = read_uncommitted
+        self.start = self.end = 0
+        self.lag: int | None = None
+        self.timestamp_ms: int | None = None
+        self.undecided = self.done = False
+
+    def out_of_range(self, start: int, end: int) -> None:
+        """Continue at the log start offset, or finish without lag if the offset is beyond the log."""
+        self.start, self.end, self.done = start, end, self.offset >= start
+        self.lag = 0 if self.done else offsets_behind(self.offset, start, end)
+        self.offset, self.undecided = max(self.offset, start), self.undecided and self.lag > 0
+
+    def fetched(self, result: FetchResult) -> None:
+        """Count the lag from the first successful result."""
+        if self.lag is None:
+            self._count(result)
+
+    def searched(self, result: FetchResult, timestamp_ms: int | None, next_offset: int) -> None:
+        """Report the timestamp of the next record in the result's batches, or else the offset after them."""
+        if timestamp_ms is not None:
+            self.timestamp_ms, self.done = timestamp_ms, True
+            return
+        self.offset = next_offset
+        if next_offset >= result.high_watermark:  # no readable record is left, so the skipped offsets are no lag
+            self._count(result)
+            self.undecided = self.read_uncommitted = bool(self.lag)
+            self.done = not self.lag
+
+    def _count(self, result: FetchResult) -> None:
+        self.start, self.end = max(0, result.log_start_offset), result.ends[1]
+        self.lag = max(0, self.end - self.offset)
 
 
 def is_lagging(lag_seconds: float) -> bool:

@@ -20,7 +20,7 @@ from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_le
 from flyq.client.consumer.decode import check, to_records
 from flyq.host.clock import SystemClock
 from flyq.model.errors import CorruptBatch, FlyqError, OffsetOutOfRange, UnsupportedCodec
-from flyq.model.group_lag import lag_seconds, offsets_behind
+from flyq.model.group_lag import LagSearch, lag_seconds
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB
 from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResponse, FetchResult
@@ -103,38 +103,40 @@ async def measure_lag(
     `next_timestamp_ms` is not looked up.
     """
     deadline = asyncio.get_running_loop().time() + timeout
-    query = _LagQuery(cluster, offsets, times, read_uncommitted)
-    await query.run(deadline)
-    if query.undecided:
-        behind = _LagQuery(cluster, query.undecided, times, read_uncommitted=True)
-        await behind.run(deadline)
-        for tp, found in behind.results.items():
-            if isinstance(found, OffsetLag):
-                query.results[tp] = msgspec.structs.replace(found, undecided=found.lag > 0)
-    return query.results
+    searches = {tp: LagSearch(offset, read_uncommitted=read_uncommitted) for tp, offset in offsets.items()}
+    results: dict[TopicPartition, OffsetLag | FlyqError] = {}
+    for uncommitted in (False, True):  # a request has one isolation level
+        query = _LagQuery(cluster, searches, times, uncommitted)
+        await query.run(deadline)
+        results.update(query.errors)
+    for tp, search in searches.items():
+        if search.lag is not None:
+            results[tp] = OffsetLag(search.start, search.end, search.lag, search.timestamp_ms, search.undecided)
+    return results
 
 
 class _LagQuery:
-    """The state of one `measure_lag` call. Each round fetches one batch from every unresolved partition."""
+    """Runs the searches of one isolation level. Each round fetches one batch for every unfinished search."""
 
     def __init__(
-        self, cluster: Cluster, offsets: Mapping[TopicPartition, int], times: bool, read_uncommitted: bool
+        self, cluster: Cluster, searches: Mapping[TopicPartition, LagSearch], times: bool, read_uncommitted: bool
     ) -> None:
-        self.results: dict[TopicPartition, OffsetLag | FlyqError] = {}
-        self.undecided: dict[TopicPartition, int] = {}
-        """For each partition in which an open transaction hides the next record, the offset of that record."""
+        self.errors: dict[TopicPartition, FlyqError] = {}
         self.fetched_bytes = 0
         self.progress = False
         self._cluster = cluster
+        self._searches = searches
         self._with_timestamps = times
         self._read_uncommitted = read_uncommitted
-        self._offsets = dict(offsets)
-        self._unresolved = set(offsets)
 
     async def run(self, deadline: float) -> None:
-        """Fill `results` as far as possible until `deadline`, in event loop time."""
-        remaining = list(self._offsets)
+        """Advance the searches as far as possible until `deadline`, in event loop time."""
         for _ in range(_MAX_ROUNDS):
+            remaining = [
+                tp
+                for tp, search in self._searches.items()
+                if not search.done and search.read_uncommitted == self._read_uncommitted
+            ]
             time_left = deadline - asyncio.get_running_loop().time()
             if not remaining or time_left <= 0:
                 break
@@ -143,7 +145,6 @@ class _LagQuery:
             for tp, result in outcome.items():
                 if isinstance(result, FlyqError):
                     self.failed(tp, result)
-            remaining = [tp for tp in remaining if tp in self._unresolved]
             if not self.progress or self.fetched_bytes >= _MAX_TOTAL_BYTES:
                 break
 
@@ -151,7 +152,9 @@ class _LagQuery:
         """Fetch from one broker for the partitions that it leads."""
         # A size limit of 1 byte returns at most one batch, and the request does not wait for new records.
         parts = [
-            FetchPartition(leader.topic_id, leader.tp.partition, self._offsets[leader.tp], 1, leader.leader_epoch)
+            FetchPartition(
+                leader.topic_id, leader.tp.partition, self._searches[leader.tp].offset, 1, leader.leader_epoch
+            )
             for leader in leaders
         ]
         request = FetchRequest(parts, 0, 1, _MAX_RESPONSE_BYTES if self._with_timestamps else 1)
@@ -166,69 +169,39 @@ class _LagQuery:
         return response.partitions
 
     def _apply_result(self, tp: TopicPartition, result: FetchResult, data: memoryview) -> None:
-        offset, measured = self._offsets[tp], self.results.get(tp)
-        if not isinstance(measured, OffsetLag):
-            _, watermark = result.ends
-            measured = OffsetLag(max(0, result.log_start_offset), watermark, max(0, watermark - offset))
-            self.progress = True
+        search = self._searches[tp]
+        self.progress |= search.lag is None or bool(data)  # without data, the response may have been full
+        search.fetched(result)
         if not self._with_timestamps:
-            self._resolve(tp, measured)
+            search.done = True
             return
-        if offset >= result.high_watermark:
-            self._reached_end(tp, measured, offset)
-            return
-        self.results[tp] = measured
-        if not data:
-            return  # the response was full; a later round fetches this partition
-        self.progress = True
-        timestamp, next_offset = _first_timestamp(tp, data, offset)
-        if timestamp is None and next_offset >= result.high_watermark:
-            self._reached_end(tp, measured, next_offset)
-        elif timestamp is not None or next_offset <= offset:
-            self._resolve(tp, msgspec.structs.replace(measured, next_timestamp_ms=timestamp))
-        self._offsets[tp] = next_offset
-
-    def _reached_end(self, tp: TopicPartition, measured: OffsetLag, offset: int) -> None:
-        """Resolve a partition that has no readable record left. `offset` is where the search ended."""
-        if offset < measured.end:
-            self.undecided[tp] = offset
-        self._resolve(tp, msgspec.structs.replace(measured, lag=max(0, measured.end - offset)))
+        try:
+            search.searched(result, *_first_timestamp(tp, data, search.offset))
+        except (CorruptBatch, UnsupportedCodec):
+            search.done = True
 
     def failed(self, tp: TopicPartition, error: FlyqError) -> None:
         """Record a partition's error. An out-of-range offset still yields a lag, from the range in the error."""
-        details = error.details or {}
-        if not isinstance(error, OffsetOutOfRange) or not {"start", "end"} <= set(details):
-            self._resolve(tp, error)
-            return
-        start, end = int(details["start"]), int(details["end"])
-        if self._offsets[tp] < start:
-            self.results[tp] = OffsetLag(start, end, offsets_behind(self._offsets[tp], start, end))
-            self._offsets[tp] = start
-            self.progress = True
+        search, details = self._searches[tp], error.details or {}
+        if isinstance(error, OffsetOutOfRange) and {"start", "end"} <= set(details):
+            search.out_of_range(int(details["start"]), int(details["end"]))
+            self.progress |= not search.done
         else:
-            self._resolve(tp, OffsetLag(start, end, 0))
-
-    def _resolve(self, tp: TopicPartition, outcome: OffsetLag | FlyqError) -> None:
-        if not isinstance(outcome, FlyqError) or tp not in self.results:
-            self.results[tp] = outcome
-        self._unresolved.discard(tp)
+            self.errors[tp], search.done = error, True
 
 
 def _first_timestamp(tp: TopicPartition, data: memoryview, offset: int) -> tuple[int | None, int]:
     """Return the timestamp of the first record at or after `offset`, and the offset from which to keep searching.
 
-    The timestamp is None if these batches have no such record. If the batches cannot be decoded, the result is
-    `(None, offset)`.
+    The timestamp is None if these batches have no such record. Unlike the broker's `first_timestamp`, this never
+    waits for a memory budget. Raises `CorruptBatch`, `UnsupportedCodec`.
     """
     next_offset = offset
-    try:
-        for position, header in iter_headers(data):
-            batch = data[position : position + header.size]
-            check(batch, header, check_crc=True, max_decompressed=_MAX_DECOMPRESSED_BYTES)
-            for record in to_records(tp.topic, tp.partition, batch, header, offset):
-                # Kafka producers may omit the timestamp.
-                return (record.timestamp if record.timestamp >= 0 else header.max_timestamp), next_offset
-            next_offset = max(next_offset, header.next_offset)
-    except (CorruptBatch, UnsupportedCodec):
-        return None, offset
+    for position, header in iter_headers(data):
+        batch = data[position : position + header.size]
+        check(batch, header, check_crc=True, max_decompressed=_MAX_DECOMPRESSED_BYTES)
+        for record in to_records(tp.topic, tp.partition, batch, header, offset):
+            # Kafka producers may omit the timestamp.
+            return (record.timestamp if record.timestamp >= 0 else header.max_timestamp), next_offset
+        next_offset = max(next_offset, header.next_offset)
     return None, next_offset

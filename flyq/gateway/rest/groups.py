@@ -19,11 +19,11 @@ from flyq.gateway.responses import json_response
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import CorruptBatch, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
 from flyq.model.group_lag import (
-    age_seconds,
+    LagSearch,
     backlog,
     is_lagging,
     jobs_field,
-    offsets_behind,
+    lag_seconds,
     queue_state,
     total_jobs,
     total_jobs_field,
@@ -179,9 +179,13 @@ class RestGroups:
         slots = asyncio.Semaphore(MAX_CONCURRENT_LOOKUPS)
 
         async def offset_row(entry: o.CommittedPartition) -> dict[str, Any]:
+            search = LagSearch(entry.offset)
             async with slots:
-                behind, end, seconds, reason = await self._lag(request, entry)
-            lag, jobs = (None, None) if behind is None else backlog(behind, end, queue_state(is_queue, entry.share))
+                reason = await self._search(request, entry, search)
+            lag, jobs, seconds = None, None, None
+            if search.lag is not None:
+                lag, jobs = backlog(search.lag, search.end, queue_state(is_queue, entry.share))
+                seconds = lag_seconds(search.lag, search.timestamp_ms, self._wall_ms())
             row = {
                 "topic": names.get(entry.topic_id),
                 "topic_id": entry.topic_id,
@@ -198,44 +202,29 @@ class RestGroups:
 
         return list(await asyncio.gather(*map(offset_row, offsets)))
 
-    async def _lag(
-        self, request: web.Request, entry: o.CommittedPartition
-    ) -> tuple[int | None, int, float | None, str]:
-        """Return the lag in offsets, the end that it counts to, the lag in seconds, and why either is unknown."""
-        offset, lag, end, uncommitted = entry.offset, None, 0, False
+    async def _search(self, request: web.Request, entry: o.CommittedPartition, search: LagSearch) -> str:
+        """Run the search. Return the reason if it fails."""
         for _ in range(MAX_EMPTY_BATCHES):
-            query = m.FetchPartition(entry.topic_id, entry.partition, offset, 1)
-            fetch = m.FetchRequest([query], 0, formats=ALL_FORMATS, read_uncommitted=uncommitted)
+            query = m.FetchPartition(entry.topic_id, entry.partition, search.offset, 1)
+            fetch = m.FetchRequest([query], 0, formats=ALL_FORMATS, read_uncommitted=search.read_uncommitted)
             found, data = await self._dispatch(request, apis.FETCH, fetch)
             result = found.partitions[0]
             if result.error == OffsetOutOfRange.code:
                 details = result.details or {}
-                start, end = int(details.get("start", 0)), int(details.get("end", 0))
-                if offset >= start:
-                    return 0, end, 0.0, ""
-                offset, lag = start, offsets_behind(offset, start, end)
-                continue
-            if result.error:
-                return lag, end, None, result.message
-            stable, watermark = result.ends
-            if not uncommitted and stable <= offset < watermark:  # the group waits for an open transaction
-                lag, end, uncommitted = watermark - offset, watermark, True
-                continue
-            if offset >= watermark:
-                return 0, end, 0.0, ""
-            if lag is None:
-                lag, end = watermark - offset, watermark
-            if not len(data):
-                return lag, end, None, ""
-            try:
-                timestamp_ms, offset = await find_first_timestamp(data, offset)
-            except CorruptBatch as error:
-                return lag, end, None, error.message
-            if timestamp_ms is not None:
-                return lag, end, age_seconds(timestamp_ms, self._wall_ms()), ""
-            if offset >= watermark:
-                return 0, end, 0.0, ""  # the remaining offsets hold no records
-        return lag, end, None, "too many empty batches after the committed offset"
+                search.out_of_range(int(details.get("start", 0)), int(details.get("end", 0)))
+            elif result.error:
+                return result.message
+            else:
+                search.fetched(result)
+                if not len(data) and search.offset < result.high_watermark:
+                    return ""
+                try:
+                    search.searched(result, *await find_first_timestamp(data, search.offset))
+                except CorruptBatch as error:
+                    return error.message
+            if search.done:
+                return ""
+        return "too many empty batches after the committed offset"
 
 
 def _summary(listing: o.GroupListing) -> dict[str, Any]:
