@@ -122,11 +122,6 @@ class GroupCoordinator:
         out, self._out = self._out, []
         return out
 
-    @property
-    def active_groups(self) -> int:
-        """The number of non-empty groups that this broker coordinates."""
-        return len(self._groups)
-
     def subscription(self, group_id: bytes, member_id: bytes) -> Subscription | None:
         """Return the latest subscription of a KIP-848 member, which may not be stored yet."""
         group = self._groups.get(group_id)

@@ -113,10 +113,6 @@ def claimed_size(data: Buffer, position: int) -> int:
     return int(_PREFIX.unpack_from(data, position)[1]) + PREFIX_SIZE
 
 
-def pack_header(header: BatchHeader) -> bytes:
-    return HEADER.pack(*header)
-
-
 def stamp(data: bytearray | memoryview, position: int, base_offset: int, leader_epoch: int) -> None:
     """Write the base offset and leader epoch, which the leader assigns (L2), in place."""
     _OFFSET.pack_into(data, position, base_offset)

@@ -68,7 +68,7 @@ class _Mapped:
 
 
 class IndexFile:
-    """An `IndexPart` stored in a file. If `field` is given, the file must index that record field."""
+    """An index part stored in a file. If `field` is given, the file must index that record field."""
 
     def __init__(self, fs: FileSystem, cache: FileCache, path: str, field: str | None = None) -> None:
         self.path = path
@@ -96,7 +96,7 @@ class IndexFile:
         return self.footer.epoch
 
     def find(self, term: bytes, *, prefix: bool, low: int, high: int) -> Sequence[int] | None:
-        """See `IndexPart.find`. Returns None if the matches span more than `MAX_LOOKUP_BLOCKS` blocks."""
+        """See `PartitionIndex.find`. Returns None if the matches span more than `MAX_LOOKUP_BLOCKS` blocks."""
         mapped = self._mapped()
         footer = mapped.footer
         found: list[int] = []

@@ -32,7 +32,7 @@ _BOUNDARIES_PER_CHUNK = SORT_RUN_TERMS // _BOUNDARY_INTERVAL
 
 
 class MemoryPart:
-    """An `IndexPart` in memory that covers [base, next_offset)."""
+    """An index part in memory that covers [base, next_offset)."""
 
     def __init__(self, base: int) -> None:
         self.base = base
@@ -82,7 +82,7 @@ class MemoryPart:
         self.failures += failures
 
     def find(self, term: bytes, *, prefix: bool, low: int, high: int) -> Sequence[int] | None:
-        """Implement `IndexPart.find`. Return None if a prefix matches more than `MAX_PREFIX_OFFSETS` offsets."""
+        """See `PartitionIndex.find`. Return None if a prefix matches more than `MAX_PREFIX_OFFSETS` offsets."""
         if not prefix:
             term_offsets = self._offsets_by_term.get(term)
             return () if term_offsets is None else offsets_in_range(_as_sequence(term_offsets), low, high)

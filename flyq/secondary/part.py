@@ -1,4 +1,4 @@
-"""The interface of an index part: one piece of a partition's secondary index, in memory or in a file.
+"""Shared by index parts. A part is one piece of a partition's secondary index, in memory or in a file.
 
 A part indexes the offsets [base, next_offset). For a term (an indexed value) it returns candidate offsets that include
 every matching batch; the caller reads those batches to remove false positives. A part stores the leader epoch of its
@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
-from typing import Protocol
 
 MAX_TERM = 255
 """Longer terms are truncated in the index. A lookup compares the full value with the record."""
@@ -20,27 +19,6 @@ MAX_SPAN = 2**32 - 1
 
 class IndexDamaged(Exception):
     """An index file is missing or damaged. It is deleted, and its range is indexed again."""
-
-
-class IndexPart(Protocol):
-    """Maps terms to candidate offsets in [base, next_offset). `epoch` is the leader epoch of the last offset."""
-
-    @property
-    def base(self) -> int: ...
-
-    @property
-    def next_offset(self) -> int: ...
-
-    @property
-    def epoch(self) -> int: ...
-
-    def find(self, term: bytes, *, prefix: bool, low: int, high: int) -> Sequence[int] | None:
-        """Return the sorted candidate offsets for a term of at most `MAX_TERM` bytes. Raises `IndexDamaged`.
-
-        The result has the candidates in [low, high) and the last candidate below `low`, whose batch may extend into the
-        range. It is None if there are so many candidates that scanning the log would be just as fast.
-        """
-        ...
 
 
 def offsets_in_range(offsets: Sequence[int], low: int, high: int) -> Sequence[int]:

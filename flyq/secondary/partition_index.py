@@ -79,8 +79,10 @@ class PartitionIndex:
     def find(
         self, part: AnyPart, term: bytes, *, prefix: bool, low: int, high: int
     ) -> tuple[int, Sequence[int] | None]:
-        """Return the end of the part's range, and the offsets that may match `term` (see `IndexPart.find`).
+        """Return the end of the part's range, and the sorted offsets that may match `term`.
 
+        `term` has at most `MAX_TERM` bytes. The offsets are the candidates in [low, high) and the last candidate below
+        `low`, whose batch may extend into the range. They are None if scanning the log would be just as fast.
         Raises `IndexDamaged`, `OSError`.
         """
         if isinstance(part, IndexFile):

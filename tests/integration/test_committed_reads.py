@@ -30,6 +30,7 @@ from flyq.storage.log.log import Log
 from flyq.testing.helpers import AsyncHelpers
 from tests.support.cluster import TIMEOUT, ProcessCluster
 from tests.support.kafka import kafka_broker
+from tests.support.log_inspection import aborted_ranges
 from tests.support.raw_transactions import ABORTED, COMMITTED, END, EVERYTHING, TransactionWriter, transaction_writer
 
 TP = flyq.TopicPartition("t", 0)
@@ -185,7 +186,7 @@ async def test_a_read_is_refused_if_compaction_removes_its_abort(
         monkeypatch.undo()
         await client.admin.alter_topics({"t": {"set": {"cleanup.policy": "compact", "segment.ms": 1}}})
         async with asyncio.timeout(TIMEOUT):
-            while partition.log.aborted_ranges(3, 4):
+            while aborted_ranges(partition.log, 3, 4):
                 await partition.housekeeping()
                 await client.admin.run_compaction(["t"])
         return result

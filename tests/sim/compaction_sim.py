@@ -28,7 +28,6 @@ from flyq.records.header import BatchHeader, iter_headers, parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_records
 from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PreparedSwap
-from flyq.storage.compaction.strategy import marks_are_ordered
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.files.log_types import RecoveryPoint
@@ -48,6 +47,7 @@ from tests.sim.compaction_model import (
 )
 from tests.sim.crashing_log import take_snapshot
 from tests.support.clock import ManualClock
+from tests.support.log_inspection import marks_are_ordered, replicated_state
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 DIRECTORY = "/data/t-0"
@@ -286,7 +286,7 @@ class CompactionSim:
         """Reset the log to a random offset (F6)."""
         offset = self.model.end + self.rng.randint(0, 9)
         rows: ProducerRows = self.log.producer_rows(self.model.end) if self.rng.random() < 0.5 else ()
-        initial_producers = self.log.producers.replicated_state() if rows else {}
+        initial_producers = replicated_state(self.log.producers) if rows else {}
         fresh = CompactedModel((), offset, offset, offset, offset, initial_producers)
         self.candidates = [Candidate(fresh, offset)]
         self.log.reset_to(offset, previous_epoch=self.epoch, leader_epoch=self.epoch, producers=rows)
@@ -518,12 +518,12 @@ class CompactionSim:
                 follower.prepare_append(len(chunk), 1)
             follower.append_stamped(bytes(chunk), batches, 1)
         self.check_follower(follower)
-        leader_state, follower_state = self.log.producers.replicated_state(), follower.producers.replicated_state()
-        for pid, replicated_state in leader_state.items():
+        leader_state, follower_state = replicated_state(self.log.producers), replicated_state(follower.producers)
+        for pid, expected in leader_state.items():
             if not self.is_live(self.model, pid):
                 continue
-            assert follower_state.get(pid) == replicated_state, (
-                f"I13: the follower has {follower_state.get(pid)} for producer {pid}, the leader {replicated_state}"
+            assert follower_state.get(pid) == expected, (
+                f"I13: the follower has {follower_state.get(pid)} for producer {pid}, the leader {expected}"
             )
         follower.delete()
 
@@ -567,16 +567,14 @@ class CompactionSim:
         return compaction_problem(model, found, compacted_to, self.log.tombstone_horizon, expired)
 
     def producer_problem(self, model: CompactedModel, found: LogContents) -> str:
-        replicated_state, known = self.log.producers.replicated_state(), model.producers()
-        for pid, state in replicated_state.items():
+        actual, known = replicated_state(self.log.producers), model.producers()
+        for pid, state in actual.items():
             if known.get(pid) != state:
                 return f"I13: producer {pid} is {state}, replaying all batches gives {known.get(pid)}"
         for pid in known:
-            if pid not in replicated_state and self.is_live(model, pid):
+            if pid not in actual and self.is_live(model, pid):
                 return f"I13: producer {pid} is forgotten"
-        return producer_recovery_problem(
-            model, found, {pid: replicated_state[pid] for pid in replicated_state if self.is_live(model, pid)}
-        )
+        return producer_recovery_problem(model, found, {pid: actual[pid] for pid in actual if self.is_live(model, pid)})
 
     def is_live(self, model: CompactedModel, pid: int) -> bool:
         """Whether the producer has not expired.

@@ -15,6 +15,7 @@ from tests.sim.input_generator import InputGenerator
 from tests.sim.log_checks import check_indexes, check_log, check_reads
 from tests.sim.log_model import LogModel, Outcome
 from tests.support.clock import ManualClock
+from tests.support.log_inspection import replicated_state
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 DIRECTORY = "/data/orders-0"
@@ -150,7 +151,7 @@ class CrashingLog:
         """
         first = self.log.segments[0].base_offset
         allowed = [*models] if self.strict else [*models, *(model.without_snapshot_state(first) for model in models)]
-        found = self.log.producers.replicated_state()
+        found = replicated_state(self.log.producers)
         for model in allowed:
             known = model.producers()
             if all(known.get(pid) == state for pid, state in found.items()) and all(

@@ -24,6 +24,7 @@ from flyq.storage.segment.retention import segments_to_delete
 from tests.sim.crashing_log import DIRECTORY, IDENTITY, CrashingLog, take_snapshot
 from tests.sim.log_checks import check_reads
 from tests.sim.log_model import LogModel, ModelBatch, Outcome, Producers, expected_validation, replay_producers
+from tests.support.log_inspection import replicated_state
 from tests.support.sim_filesystem import SimulatedCrash
 
 
@@ -228,7 +229,7 @@ class StorageSim(CrashingLog):
         """
         table = producer_state.ProducerTable()
         table.load(rows, 0)
-        initial_producers, first = table.replicated_state(), self.log.segments[0].base_offset
+        initial_producers, first = replicated_state(table), self.log.segments[0].base_offset
         model = self.matching_model([self.model])
         allowed = [model] if self.strict else [model, model.without_snapshot_state(first)]
         replayed = [
@@ -274,7 +275,7 @@ class StorageSim(CrashingLog):
     def validate_sequence(self) -> None:
         """Compare the validation of a random batch, from a known or unknown producer, with rule P3."""
         self.log.expire_producers()
-        known = self.log.producers.replicated_state()
+        known = replicated_state(self.log.producers)
         pid = self.rng.choice([*known, 10**7])
         epoch, window = known.get(pid, (0, ((0, 0, 0),)))
         reference = self.rng.choice(window)

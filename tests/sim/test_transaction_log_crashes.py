@@ -17,6 +17,7 @@ from flyq.storage.log.log import Log
 from flyq.storage.log.transactions import LogTransactions
 from tests.sim.run_storage import STEPS, run_seed
 from tests.sim.transaction_log_sim import TransactionLogSim
+from tests.support.log_inspection import overlapping
 from tests.support.mutation import check_detection
 from tests.support.seed import SEED
 
@@ -63,7 +64,7 @@ def save_without_state(self: Log, snapshot: Any) -> None:
 
 def forget_by_first_offset(self: LogTransactions, offset: int) -> None:
     self.known_from = max(self.known_from, offset)
-    for aborted in self.aborted.overlapping(0, offset):
+    for aborted in overlapping(self.aborted, 0, offset):
         self.aborted.forget_below(aborted.marker_offset + 1)
 
 

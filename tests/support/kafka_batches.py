@@ -14,7 +14,7 @@ from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from flyq.records.checks.record_check import RecordCheck
 from flyq.records.checks.validation import check_produced
-from flyq.records.header import HEADER_SIZE, iter_headers, pack_header, parse_header
+from flyq.records.header import HEADER, HEADER_SIZE, iter_headers, parse_header
 from flyq.records.message import StoredRecord
 
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
@@ -33,7 +33,7 @@ def changed(batch: Buffer, body: bytes | None = None, **fields: int) -> bytes:
     """Replace the body or header fields, and update the length and CRC."""
     body = bytes(batch[HEADER_SIZE:]) if body is None else body
     header = parse_header(batch)._replace(batch_length=49 + len(body), **fields)
-    return pack_header(header._replace(crc=crc32c(pack_header(header)[21:] + body))) + body
+    return HEADER.pack(*header._replace(crc=crc32c(HEADER.pack(*header)[21:] + body))) + body
 
 
 def kafka_records(data: Buffer) -> list[StoredRecord]:

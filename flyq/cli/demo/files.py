@@ -76,8 +76,6 @@ class ReceivedFiles:
         self.duplicates = 0
         self.out_of_order = 0
         """Records that arrived after a later line of their file."""
-        self.unnumbered = 0
-        """Records without a line number."""
         self._files: dict[bytes, _FileState] = {}
 
     def add(self, record: ConsumerRecord) -> None:
@@ -96,7 +94,6 @@ class ReceivedFiles:
         """Track a line that has an unexpected number, or that arrives while there is a gap in its file."""
         state.has_sequence_error = True
         if not number.isdigit():
-            self.unnumbered += 1
             return
         line = int(number)
         if line < state.next or line in state.after_gap:

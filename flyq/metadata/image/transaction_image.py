@@ -287,10 +287,6 @@ class TransactionsImage:
         """T6: return, for each partition, how many open transactions have a pending offset of the group in it."""
         return self._pending.get(group, EMPTY)
 
-    def has_pending_offset(self, group: bytes, partition: PartitionKey) -> bool:
-        """T6: whether an open transaction holds an offset of the group in the partition."""
-        return partition in self._pending.get(group, EMPTY)
-
     def expired(self, before_ms: int) -> list[bytes]:
         """Return the idle ids that were last used before `before_ms`, sorted. This scans all ids."""
         return sorted(name for name, state in self.ids.items() if state.updated_ms < before_ms and not state.is_active)

@@ -12,20 +12,11 @@ import threading
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
-from typing import NamedTuple
 
 _ENTRY = struct.Struct(">qqqq")
 """An aborted range: producer id, first offset, marker offset, and a lower bound for the start of all later ranges."""
 RANGE_BYTES = _ENTRY.size
 _BLOCK_BYTES = 2048 * RANGE_BYTES
-
-
-class AbortedRange(NamedTuple):
-    """The producer's transactional batches that start in [first_offset, marker_offset) are aborted."""
-
-    producer_id: int
-    first_offset: int
-    marker_offset: int
 
 
 class _Block:
@@ -94,7 +85,11 @@ class AbortedRanges:
         return self._count
 
     def add(self, aborted: tuple[int, int, int], stable_offset: int) -> None:
-        """Append an `AbortedRange`. No range that is added later may start below `stable_offset`."""
+        """Append a range: (producer id, first offset, marker offset).
+
+        The producer's transactional batches that start in [first offset, marker offset) are aborted. No range that is
+        added later may start below `stable_offset`.
+        """
         producer_id, first, marker = aborted
         with self._lock:
             if not self._blocks or len(self._blocks[-1].entries) >= _BLOCK_BYTES:
@@ -128,7 +123,6 @@ class AbortedRanges:
 
     def covers(self, producer_id: int, offset: int) -> bool:
         """Return whether the producer's transactional batch that starts at `offset` is aborted."""
-        # `overlapping` is too slow here: it would visit every abort that happened while an older transaction was open.
         with self._lock:
             index = bisect_right(self._last_markers, offset)
             if index == len(self._blocks):
@@ -140,17 +134,6 @@ class AbortedRanges:
                 if later.covers(producer_id, offset):
                     return True
             return False
-
-    def overlapping(self, start: int, end: int) -> list[AbortedRange]:
-        """Return the ranges that include an offset in [start, end)."""
-        found = []
-        for entries in self._slices(start + 1, sys.maxsize):
-            for producer_id, first, marker, stable in _ENTRY.iter_unpack(entries):
-                if first < end:
-                    found.append(AbortedRange(producer_id, first, marker))
-                if stable >= end:
-                    return found
-        return found
 
     def packed(self, start: int, end: int) -> bytes:
         """Encode the ranges whose marker is in [start, end), for `extend`."""

@@ -171,11 +171,6 @@ class PeerNetwork:
         """The number of refused connections, by reason."""
         return self._tls_transport.refused if self._tls_transport is not None else Counter()
 
-    @property
-    def calls_in_flight(self) -> int:
-        """The number of outgoing calls that await a response."""
-        return len(self._calls)
-
     async def bind(self) -> None:
         """Bind the port ahead of `start`. Raises `ConfigError`."""
         await self._transport.bind()

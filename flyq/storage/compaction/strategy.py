@@ -11,7 +11,6 @@ range was first compacted.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import pairwise
 from typing import NamedTuple, Protocol
 
 from flyq.model.registry import Registry
@@ -152,8 +151,3 @@ def marks_after(marks: Marks, removed_below: int, cleaned_to: int, now_ms: int, 
         closest = min(range(len(remaining) - 1), key=lambda i: remaining[i + 1][1] - remaining[i][1])
         del remaining[closest]
     return tuple(remaining)
-
-
-def marks_are_ordered(marks: Marks) -> bool:
-    """Return whether the marks are in order, as `marks_after` produces them."""
-    return all(a[0] < b[0] and a[1] <= b[1] for a, b in pairwise(marks))

@@ -61,11 +61,6 @@ class RecoveryReport(msgspec.Struct):
     removed: list[str] = msgspec.field(default_factory=list)
     """Files left by operations that a crash interrupted."""
 
-    @property
-    def made_repairs(self) -> bool:
-        """Whether recovery did anything that an operator should know about."""
-        return bool(self.truncated_bytes or self.loss or self.rebuilt)
-
 
 class SegmentInfo(NamedTuple):
     """A summary of a segment.

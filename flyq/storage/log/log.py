@@ -41,7 +41,6 @@ from flyq.model.errors import (
 from flyq.model.limits import MIB
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.records.header import CONTROL, TRANSACTIONAL, BatchHeader, stamp
-from flyq.records.isolation.aborted_ranges import AbortedRange
 from flyq.records.isolation.transactions import OpenTransaction
 from flyq.storage.compaction.cleaner import PreparedSwap
 from flyq.storage.compaction.strategy import Marks
@@ -431,14 +430,6 @@ class Log:
     def open_transactions(self) -> Mapping[int, OpenTransaction]:
         """The open transactions, keyed by producer id, oldest first. Appends change the mapping in place."""
         return self._transactions.open
-
-    def aborted_ranges(self, start: int, end: int) -> list[AbortedRange]:
-        """Return the offset ranges of the aborted transactions that overlap [start, end). Does no I/O.
-
-        To filter batches that were read earlier, use `is_aborted` instead: compaction, retention or truncation may have
-        dropped their ranges since the read.
-        """
-        return self._transactions.aborted.overlapping(start, end)
 
     def is_aborted(self, header: BatchHeader) -> bool:
         """Return whether a batch that was read below the last stable offset is aborted. Thread-safe; does no I/O.

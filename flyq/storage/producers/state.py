@@ -210,10 +210,6 @@ class ProducerTable:
             else:
                 self._states[producer_id] = state
 
-    def replicated_state(self) -> dict[int, tuple[int, tuple[SeenBatch, ...]]]:
-        """Return the epoch and window of each producer, which must be the same on every replica (I13)."""
-        return {producer_id: (state.epoch, tuple(state.batches)) for producer_id, state in self._states.items()}
-
 
 def window_base_offsets(rows: Iterable[tuple[int, int, int, bytes]]) -> frozenset[int]:
     """Return the base offsets of all batches in the windows of `rows`, skipping the bitmaps of evicted ids."""

@@ -37,6 +37,7 @@ from flyq.storage.segment.scan import Damage, scan
 from tests.fuzz.target import CBOR, Target
 from tests.fuzz.targets.memory_file import MemoryFile, written
 from tests.fuzz.targets.records import batches, seal_batches
+from tests.support.log_inspection import replicated_state
 
 _PARTITION = PartitionId(3, 1)
 _DOCUMENT = CBOR._replace(offset=16)
@@ -102,7 +103,7 @@ def _producers(data: bytes) -> None:
     table.load(decode_snapshot(data, "p", 7), 10**6)
     round_tripped = ProducerTable()
     round_tripped.load(decode_snapshot(encode_snapshot(7, table.rows(10**6)), "p", 7), 0)
-    assert round_tripped.replicated_state() == table.replicated_state()
+    assert replicated_state(round_tripped) == replicated_state(table)
 
 
 # -- small files ------------------------------------------------------------------------------------------

@@ -16,6 +16,7 @@ from tests.sim.replication.ledger import Batch
 from tests.sim.replication.losses import Losses
 from tests.sim.replication.producer_model import producer_model_of
 from tests.sim.replication.replica_views import ReplicaView, split
+from tests.support.log_inspection import replicated_state
 
 if TYPE_CHECKING:
     from tests.sim.replication.node import Node
@@ -135,7 +136,7 @@ class Oracle(Losses):
                     (b for b in history.committed if b.base < first), self.sequences
                 )
             expected = view.producer_model.appended_to(below)
-        found = {n: (epoch, tuple(map(tuple, seen))) for n, (epoch, seen) in log.producers.replicated_state().items()}
+        found = {n: (epoch, tuple(map(tuple, seen))) for n, (epoch, seen) in replicated_state(log.producers).items()}
         for producer_id in found.keys() | expected.keys():
             times = self.last_append_times(partition, producer_id).values()
             if self.world.now - min(times, default=0.0) >= self.expiry:

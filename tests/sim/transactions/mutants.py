@@ -160,7 +160,7 @@ MUTANTS = {
         NATIVE,
     ),
     "t6_pending_offsets_are_ignored": Mutant(
-        [Edit(TransactionsImage.has_pending_offset, "return partition in", "return False and partition in")], VERSION_2
+        [Edit(TransactionsImage.pending_partitions, "self._pending.get(group, EMPTY)", "EMPTY")], VERSION_2
     ),
     "t7_open_transactions_are_stable": Mutant(
         [Edit(Log.last_stable_offset.fget, "self._transactions.first_open_offset", "self._high_watermark")]

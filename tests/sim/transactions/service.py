@@ -190,7 +190,7 @@ class Service:
         """Return the group's offset once no transaction can change it (O2, T6), or an error."""
         if (yield self._barrier()):
             image = self.node.image
-            if not image.transactions.has_pending_offset(source.group, source.partition):
+            if source.partition not in image.transactions.pending_partitions(source.group):
                 return source.stored_offset(image)
         return NotReady()
 

@@ -260,7 +260,7 @@ def test_operators_fence() -> None:
     assert bench.state(b"m1")
     bench.settle(2)
     assert bench.machine.image.groups.group(G) is None  # type: ignore[union-attr]
-    assert bench.coordinator.active_groups == 0
+    assert not bench.coordinator._groups
 
 
 def test_leave_completes_when_applied_and_is_proposed_again_when_lost() -> None:
@@ -339,7 +339,7 @@ def test_a_former_or_lagging_coordinator_refuses_heartbeats() -> None:
     assert bench.responses[token].error == NotCoordinator.code
     assert bench.error(b"m1", 5) is NotCoordinator
     assert bench.coordinator is not None
-    assert bench.coordinator.active_groups == 0
+    assert not bench.coordinator._groups
 
 
 def test_o4_a_new_coordinator_waits_longer_than_a_session() -> None:
@@ -384,7 +384,7 @@ def test_a_snapshot_replaces_the_known_state() -> None:
     bench.coordinator = coordinator
     coordinator.metadata(bench.machine.image, groups_delta(before, bench.machine.image, None), None, bench.moment())
     assert bench.error(b"m1", epoch) is UnknownMember
-    assert coordinator.active_groups == 0
+    assert not coordinator._groups
 
 
 def test_topics_that_grow_and_subscriptions_that_change() -> None:
@@ -445,7 +445,7 @@ def test_an_idle_coordinator_holds_nothing_of_idle_groups() -> None:
     bench.send_heartbeat(b"m1", -1)
     bench.settle()
     assert bench.coordinator is not None
-    assert bench.coordinator.active_groups == 0
+    assert not bench.coordinator._groups
     bench.settle(100)
     assert bench.coordinator._deadlines == []
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from flyq.records.builder import encode_batch, hole_batch
-from flyq.records.header import BatchHeader, check_batch, pack_header, parse_header
+from flyq.records.header import HEADER, BatchHeader, check_batch, parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_columns, decode_records, read_records
 
@@ -47,7 +47,7 @@ def test_a_golden_batch_is_read_as_it_was_meant(name: str) -> None:
     data = stored(name)
     header = check_batch(data, 0, len(data))
     assert header == BatchHeader(**GOLDEN[name]["header"])
-    assert pack_header(header) == data[:61]
+    assert HEADER.pack(*header) == data[:61]
     assert decode_records(data, header) == records_of(name)
 
 

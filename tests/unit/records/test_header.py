@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 from flyq.model.errors import CorruptBatch
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.header import (
+    HEADER,
     HEADER_SIZE,
     BatchHeader,
     check_batch,
     computed_crc,
     iter_headers,
-    pack_header,
     parse_header,
     stamp,
     stamp_producer,
@@ -131,7 +131,7 @@ def test_any_bytes_raise_only_the_typed_error(data: bytes, available: int) -> No
 )
 @settings(deadline=None)
 def test_any_header_survives_packing(header: BatchHeader) -> None:
-    assert parse_header(pack_header(header)) == header
+    assert parse_header(HEADER.pack(*header)) == header
 
 
 def test_iteration_stops_before_an_incomplete_batch() -> None:

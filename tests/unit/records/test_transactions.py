@@ -8,10 +8,11 @@ import pytest
 
 from flyq.records.header import TRANSACTIONAL, BatchHeader, check_batch, parse_header
 from flyq.records.isolation import aborted_ranges
-from flyq.records.isolation.aborted_ranges import RANGE_BYTES, AbortedRange, AbortedRanges
+from flyq.records.isolation.aborted_ranges import RANGE_BYTES, AbortedRanges
 from flyq.records.isolation.transactions import NONE_OPEN, OpenTransaction, TransactionFold
 from flyq.records.markers import marker_batch, without_transaction
 from flyq.records.reader import read_records
+from tests.support.log_inspection import AbortedRange, overlapping
 from tests.unit.storage.log_helpers import transactional
 
 
@@ -34,7 +35,7 @@ def test_a_transaction_is_open_from_its_first_batch_to_its_marker() -> None:
     fold.apply(marker(5, 8, commit=False))
     assert fold.apply(marker(6, 8, commit=False)) is None
     assert fold.first_open_offset == NONE_OPEN
-    assert fold.aborted.overlapping(0, 7) == [AbortedRange(8, 2, 5)]
+    assert overlapping(fold.aborted, 0, 7) == [AbortedRange(8, 2, 5)]
 
 
 def test_records_whose_marker_was_lost_do_not_join_the_commit_of_a_later_epoch() -> None:
@@ -60,13 +61,13 @@ def test_lookups_agree_with_a_search_of_all_ranges(monkeypatch: pytest.MonkeyPat
     for start in range(400):
         for end in (start + 1, start + 30):
             wanted = [found for found in expected if found.first_offset < end and found.marker_offset > start]
-            assert fold.aborted.overlapping(start, end) == wanted
+            assert overlapping(fold.aborted, start, end) == wanted
     copy = AbortedRanges()
     copy.extend(fold.aborted.packed(0, 200))
     copy.extend(fold.aborted.packed(200, 400))
     copy.forget_below(100)
     kept = [found for found in expected if found.marker_offset >= 100]
-    assert copy.overlapping(0, 400) == kept
+    assert overlapping(copy, 0, 400) == kept
     for ranges, wanted in ((fold.aborted, expected), (copy, kept)):
         covered = {(producer_id, offset) for producer_id, first, end in wanted for offset in range(first, end)}
         assert {(p, offset) for p in range(6) for offset in range(400) if ranges.covers(p, offset)} == covered

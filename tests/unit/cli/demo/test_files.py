@@ -46,19 +46,19 @@ LINES = records(FILE)
 OTHER = records(SourceFile(b"b.py", b"x"))
 NAMELESS = ConsumerRecord("t", 0, 0, 0, b"a.py", b"1\n", (("line", None),))
 DAMAGES = {
-    # what came: (missing, duplicates, out of order, foreign)
-    "lost": (LINES[:1] + LINES[2:], (1, 0, 0, 0)),  # the same bytes as the line before: only the line number differs
-    "the first lost": (LINES[1:], (1, 0, 0, 0)),
-    "cut": (LINES[:-1], (1, 0, 0, 0)),
-    "twice": (LINES[:2] + LINES[1:], (0, 1, 0, 0)),
-    "all twice": (LINES + LINES, (0, 4, 0, 0)),
-    "twice behind a gap": ([LINES[0], LINES[2], LINES[2], LINES[3]], (1, 1, 0, 0)),
-    "swapped": ([LINES[0], LINES[2], LINES[1], LINES[3]], (0, 0, 1, 0)),
-    "the last first": ([LINES[3], *LINES[:3]], (0, 0, 3, 0)),
-    "changed": ([*LINES[:3], *records(SourceFile(b"a.py", b"1\n1\n2\n4"))[3:]], (0, 0, 0, 0)),
-    "missing file": ([], (4, 0, 0, 0)),
-    "foreign file": (LINES + OTHER, (0, 0, 0, 0)),
-    "no number": ([*LINES[:1], NAMELESS, *LINES[1:]], (0, 0, 0, 1)),
+    # what came: (missing, duplicates, out of order)
+    "lost": (LINES[:1] + LINES[2:], (1, 0, 0)),  # the same bytes as the line before: only the line number differs
+    "the first lost": (LINES[1:], (1, 0, 0)),
+    "cut": (LINES[:-1], (1, 0, 0)),
+    "twice": (LINES[:2] + LINES[1:], (0, 1, 0)),
+    "all twice": (LINES + LINES, (0, 4, 0)),
+    "twice behind a gap": ([LINES[0], LINES[2], LINES[2], LINES[3]], (1, 1, 0)),
+    "swapped": ([LINES[0], LINES[2], LINES[1], LINES[3]], (0, 0, 1)),
+    "the last first": ([LINES[3], *LINES[:3]], (0, 0, 3)),
+    "changed": ([*LINES[:3], *records(SourceFile(b"a.py", b"1\n1\n2\n4"))[3:]], (0, 0, 0)),
+    "missing file": ([], (4, 0, 0)),
+    "foreign file": (LINES + OTHER, (0, 0, 0)),
+    "no number": ([*LINES[:1], NAMELESS, *LINES[1:]], (0, 0, 0)),
 }
 
 
@@ -67,14 +67,14 @@ def test_every_difference_is_a_mismatch_and_counted(damage: str) -> None:
     found, counts = DAMAGES[damage]
     made = rebuilt(found)
     assert made.mismatches([FILE]) == [b"b.py" if damage == "foreign file" else b"a.py"]
-    assert (made.missing([FILE]), made.duplicates, made.out_of_order, made.unnumbered) == counts
+    assert (made.missing([FILE]), made.duplicates, made.out_of_order) == counts
 
 
 def test_the_same_files_match() -> None:
     files = [SourceFile(name.encode(), data) for name, data in EDGE_CASES.items()]
     made = rebuilt([record for file in files for record in records(file)])
     assert made.mismatches(files) == []
-    assert (made.missing(files), made.duplicates, made.out_of_order, made.unnumbered) == (0, 0, 0, 0)
+    assert (made.missing(files), made.duplicates, made.out_of_order) == (0, 0, 0)
 
 
 @pytest.mark.parametrize(

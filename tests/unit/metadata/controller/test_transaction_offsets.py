@@ -52,7 +52,7 @@ def test_pending_offsets_are_stored_only_by_a_commit(cluster: Cluster, outcome: 
     producer = cluster.begin()
     assert cluster.ok(cluster.offsets(producer, 5, 6)).codes == (0, 0)
     assert cluster.committed() == {} and cluster.reserved() and cluster.transaction().groups == [G]
-    assert [cluster.image.transactions.has_pending_offset(G, key) for key in cluster.keys] == [True, True, False]
+    assert [key in cluster.image.transactions.pending_partitions(G) for key in cluster.keys] == [True, True, False]
     if outcome == "timeout":
         cluster.ok(TimeOutTransaction(b"t", cluster.transaction().opened))
     else:
@@ -83,7 +83,7 @@ def test_the_offset_that_was_sent_last_wins(cluster: Cluster, order: tuple[int, 
     cluster.ok(cluster.offsets(producers[1], 2, 2))
     cluster.commit_plainly(3, partition=1)
     cluster.end(producers[order[0]])
-    assert cluster.image.transactions.has_pending_offset(G, cluster.keys[0])
+    assert cluster.keys[0] in cluster.image.transactions.pending_partitions(G)
     cluster.end(producers[order[1]])
     assert cluster.committed() == {0: 2, 1: 3}
 

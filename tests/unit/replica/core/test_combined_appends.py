@@ -13,6 +13,7 @@ from flyq.host.os_filesystem import OsFile
 from flyq.model.errors import FlyqError, NotLeader, StorageFailed, StorageFull
 from flyq.records.checks.validation import check_produced
 from flyq.storage.producers.sequence_check import ResumingBatches
+from tests.support.log_inspection import replicated_state
 from tests.unit.replica.core.test_duplicates import numbered, outcome, values
 
 
@@ -74,7 +75,7 @@ async def test_combined_and_separate_appends_agree(bench, seed):
             results = [submit(together, *request) for request in requests]
         assert [await result_of(r) for r in results] == [await one_by_one(apart, *request) for request in requests]
     assert values(together) == values(apart)
-    assert together.log.producers.replicated_state() == apart.log.producers.replicated_state()
+    assert replicated_state(together.log.producers) == replicated_state(apart.log.producers)
     assert [s.base_offset for s in together.log.segments] == [s.base_offset for s in apart.log.segments]
 
 

@@ -22,6 +22,7 @@ from flyq.records.reader import read_records
 from flyq.replica.core.leader import DISK_FULL_BACKOFF_SECONDS
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.partition import Partition
+from tests.support.log_inspection import replicated_state
 from tests.unit.replica.conftest import Bench
 
 Result = WriteOutcome | asyncio.Future[WriteOutcome]
@@ -185,7 +186,7 @@ async def test_housekeeping_forgets_idle_producers(bench: Bench) -> None:
 async def test_a_failed_write_changes_no_state(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     partition = await bench.partition()
     await outcome(produce(partition, numbered(0)))
-    before = partition.log.producers.replicated_state()
+    before = replicated_state(partition.log.producers)
 
     def full(*_: object) -> int:
         raise OSError(28, "no space")
@@ -194,6 +195,6 @@ async def test_a_failed_write_changes_no_state(bench: Bench, monkeypatch: pytest
     with pytest.raises(Exception, match="free space"):
         produce(partition, numbered(1))
     monkeypatch.undo()
-    assert partition.log.producers.replicated_state() == before
+    assert replicated_state(partition.log.producers) == before
     bench.clock.advance(DISK_FULL_BACKOFF_SECONDS)
     assert await outcome(produce(partition, numbered(1))) == at(1, 2)

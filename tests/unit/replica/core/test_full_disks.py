@@ -10,6 +10,7 @@ from flyq.model.errors import NotEnoughReplicas, StorageFull
 from flyq.replica.core.copying import STALLED_SECONDS
 from flyq.replica.core.isr import without_impaired
 from flyq.replica.core.outputs import MoveStart
+from tests.support.log_inspection import replicated_state
 from tests.support.replicas import Bench, batch
 
 
@@ -196,7 +197,7 @@ def test_i19_a_follower_of_an_emptied_log_converges_without_a_write(has):
     assert (first.log.log_start_offset, second.log.log_end_offset) == (5, has)
     exchange(first, second)
     assert (second.log.log_start_offset, second.log.high_watermark, second.log.log_end_offset) == (5, 5, 5)
-    assert second.log.producers.replicated_state() == first.log.producers.replicated_state() != {}
+    assert replicated_state(second.log.producers) == replicated_state(first.log.producers) != {}
     pusher = first.replica.leader.pusher
     assert pusher.is_fully_acknowledged(pusher.followers[2])
 

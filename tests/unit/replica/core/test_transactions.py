@@ -30,6 +30,7 @@ from flyq.replica.core.outputs import ReleaseReserve
 from flyq.replica.core.replica import Replica
 from flyq.replica.steps import perform
 from flyq.storage.files.identity import PartitionIdentity
+from tests.support.log_inspection import aborted_ranges
 from tests.support.replicas import TP, Bench, batch
 
 PRODUCER = 7
@@ -413,7 +414,7 @@ def test_t11_records_whose_abort_marker_was_lost_never_join_a_later_commit(leade
     leader.apply_state(leader_epoch=3, recovery_epoch=3, leader=1)
     leader.replicate()
     assert leader.stored() == ["data", ("abort", 0), *later]
-    assert leader.log.aborted_ranges(0, 1) == [(PRODUCER, 0, 1)] and not leader.log.open_transactions
+    assert aborted_ranges(leader.log, 0, 1) == [(PRODUCER, 0, 1)] and not leader.log.open_transactions
 
 
 @pytest.mark.parametrize("version_2", [False, True])

@@ -94,7 +94,7 @@ def frame(sender: int, seq: int = 1, data: Buffer = b"") -> PeerFrame:
 async def test_a_call_gets_a_response(wires: Wires) -> None:
     body, payload = await wires.brokers[1].network.call(2, Method.FORWARD, b"ask", [b"ab", b"cd"], timeout=TIMEOUT)
     assert (body, bytes(payload)) == (b"4:ask", b"abcd!")
-    assert wires.brokers[1].network.calls_in_flight == 0
+    assert len(wires.brokers[1].network._calls) == 0
 
 
 async def test_the_peers_typed_error_comes_back(wires: Wires) -> None:
@@ -146,7 +146,7 @@ async def test_nothing_is_sent_without_a_link(wires: Wires) -> None:
         with pytest.raises(BrokerUnreachable, match="nothing was sent"):
             await network.call(peer, 1, b"", timeout=TIMEOUT)
         assert not network.send_frame(peer, frame(1))
-    assert network.calls_in_flight == 0
+    assert len(network._calls) == 0
 
 
 async def test_a_disconnect_ends_calls_as_unknown_and_a_late_response_is_dropped(wires: Wires) -> None:
@@ -179,7 +179,7 @@ async def test_no_response_in_time(wires: Wires) -> None:
     wires.peers.muted.add((2, 1))
     with pytest.raises(RequestTimedOut, match="may have taken effect"):
         await wires.brokers[1].network.call(2, 1, b"", timeout=0.05)
-    assert wires.brokers[1].network.calls_in_flight == 0
+    assert len(wires.brokers[1].network._calls) == 0
     wires.peers.muted.clear()
     assert (await wires.brokers[1].network.call(2, 1, b"", timeout=TIMEOUT))[0] == b"1:"
 
@@ -190,7 +190,7 @@ async def test_too_much_unsent_is_busy(wires: Wires) -> None:
     assert not network.send_frame(2, frame(1))
     with pytest.raises(BrokerBusy, match="broker 2"):
         await network.call(2, 1, b"", timeout=TIMEOUT)
-    assert network.calls_in_flight == 0
+    assert len(network._calls) == 0
 
 
 async def test_an_unsendable_response_closes_the_link(wires: Wires) -> None:
@@ -218,11 +218,11 @@ async def test_a_cancelled_call_leaves_nothing(wires: Wires) -> None:
     network = wires.brokers[1].network
     call = asyncio.create_task(network.call(2, 1, b"", timeout=TIMEOUT))
     await asyncio.sleep(0)
-    assert network.calls_in_flight == 1
+    assert len(network._calls) == 1
     call.cancel()
     with pytest.raises(asyncio.CancelledError):
         await call
-    assert network.calls_in_flight == 0
+    assert len(network._calls) == 0
 
 
 async def test_a_stop_completes_calls_being_served(wires: Wires) -> None:

@@ -13,10 +13,10 @@ from flyq.storage.compaction.strategy import (
     expired_below,
     fits,
     marks_after,
-    marks_are_ordered,
     segments_to_compact,
 )
 from flyq.storage.files.log_types import SegmentInfo
+from tests.support.log_inspection import marks_are_ordered
 
 NOW = 1_000_000
 

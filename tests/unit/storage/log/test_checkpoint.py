@@ -13,6 +13,7 @@ from flyq.storage.log import transactions
 from flyq.storage.log.log import Log
 from flyq.storage.log.transactions import TransactionLoader
 from flyq.storage.tools.verify import verify
+from tests.support.log_inspection import aborted_ranges, replicated_state
 from tests.unit.storage.log_helpers import NOW, config, marker, new_log, put, reopen, transactional
 
 
@@ -75,7 +76,7 @@ def offsets(log: Log, suffix: str) -> list[int]:
 
 
 def state(log: Log) -> object:
-    return log.aborted_ranges(0, log.log_end_offset), dict(log.open_transactions), log.producers.replicated_state()
+    return aborted_ranges(log, 0, log.log_end_offset), dict(log.open_transactions), replicated_state(log.producers)
 
 
 def test_a_restart_replays_only_the_batches_after_the_checkpoint(log: Log, replayed: list[tuple[int, int]]) -> None:
@@ -122,7 +123,7 @@ def test_a_truncation_discards_a_waiting_snapshot(log: Log) -> None:
     log.truncate_to(1)
     put(log, *[marker(1, commit=True)] * 19)
     checkpoint(log)
-    assert not reopen(log).aborted_ranges(0, 20)
+    assert not aborted_ranges(reopen(log), 0, 20)
 
 
 def test_a_truncation_starts_from_the_checkpoint_and_keeps_it(log: Log, replayed: list[tuple[int, int]]) -> None:
@@ -138,7 +139,7 @@ def test_a_truncation_removes_the_files_beyond_it(log: Log) -> None:
     log.truncate_to(51, below_high_watermark=True)
     assert offsets(log, ".txn") == [0]
     put(log, *[marker(1, commit=True)] * 60)
-    assert len(reopen(log).aborted_ranges(0, 200)) == 25
+    assert len(aborted_ranges(reopen(log), 0, 200)) == 25
 
 
 @pytest.mark.parametrize("lost", [0, 40, 80])

@@ -30,6 +30,7 @@ from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log.log import Log
 from flyq.storage.producers.snapshot import snapshot_offsets
 from tests.support.clock import ManualClock
+from tests.support.log_inspection import made_repairs
 from tests.unit.storage.log_helpers import (
     IDENTITY,
     NOW,
@@ -52,7 +53,7 @@ def test_a_new_log_is_empty_and_durable(tmp_path: Any) -> None:
     assert log.size_bytes == 0 and len(log.segments) == 1 and not log.segments[0].sealed
     assert log.read(0, 100, FAR) == (b"", 0, 0)
     again = reopen(log)
-    assert again.log_end_offset == 0 and not again.report.made_repairs
+    assert again.log_end_offset == 0 and not made_repairs(again.report)
 
 
 def test_create_never_touches_an_existing_directory(tmp_path: Any) -> None:
@@ -407,7 +408,7 @@ def test_close_is_final_and_keeps_everything(tmp_path: Any) -> None:
         with pytest.raises(LogClosed):
             call()
     again = reopen(log, point=log.recovery_point)
-    assert again.report.scanned_bytes < 4096 and not again.report.made_repairs
+    assert again.report.scanned_bytes < 4096 and not made_repairs(again.report)
     check_dense(again)
 
 

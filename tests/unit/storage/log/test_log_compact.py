@@ -23,6 +23,7 @@ from flyq.storage.log.log import Log
 from flyq.storage.log.log_state import read_state
 from flyq.storage.segment.retention import segments_to_delete
 from tests.support.clock import ManualClock
+from tests.support.log_inspection import replicated_state
 from tests.support.sim_filesystem import SimFileSystem
 
 IDENTITY = PartitionIdentity("c1", 5, "t", 0)
@@ -177,12 +178,12 @@ def test_a_producers_last_five_batches_stay(log: Log) -> None:
     for number in range(8):
         append(log, b"k", b"%d" % number, pid=7, first=number)
     fill(log, 20)
-    known = log.producers.replicated_state()
+    known = replicated_state(log.producers)
     compact(log)
     pieces = b"".join(bytes(piece) for piece in log.stream_from_offset(0))
     left = [h.base_offset for _, h in iter_headers(pieces) if h.producer_id == 7]
     assert left == [3, 4, 5, 6, 7]
-    assert log.producers.replicated_state() == known
+    assert replicated_state(log.producers) == known
 
 
 def test_the_high_watermark_covers_the_compacted_part_at_start(log: Log, fs: SimFileSystem) -> None:

@@ -19,6 +19,7 @@ from flyq.storage.segment.retention import limits_within_segment
 from flyq.storage.tools.verify import verify
 from tests.support.clock import ManualClock
 from tests.support.kafka_batches import kafka_batch
+from tests.support.log_inspection import replicated_state
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 from tests.unit.storage.log_helpers import IDENTITY, NOW, everything, put
 
@@ -67,7 +68,7 @@ def trim(log):
 def contents(log):
     start = log.log_start_offset
     producers_at_start = [row[:2] + row[3:] for row in log.producer_rows(start - start % 2)]
-    return start, log.log_end_offset, everything(log), log.producers.replicated_state(), producers_at_start
+    return start, log.log_end_offset, everything(log), replicated_state(log.producers), producers_at_start
 
 
 def swap_files(fs):
@@ -92,14 +93,14 @@ def test_trimming_frees_space_and_changes_nothing_else(start, kafka):
 def test_producer_state_is_rebuilt_from_emptied_batches():
     fs, log = forty_batch_log()
     log.advance_log_start(79)
-    replicated_state = log.producers.replicated_state()
-    assert trim(log) and len(replicated_state) == 3
+    producers = replicated_state(log.producers)
+    assert trim(log) and len(producers) == 3
     log.close(True)
     snapshots = [name for name in fs.list_dir(DIRECTORY) if name.endswith(SNAPSHOT_SUFFIX)]
     assert snapshots
     for name in snapshots:
         fs.unlink(f"{DIRECTORY}/{name}")
-    assert opened(fs).producers.replicated_state() == replicated_state
+    assert replicated_state(opened(fs).producers) == producers
 
 
 def test_less_than_half_is_not_worth_a_rewrite():

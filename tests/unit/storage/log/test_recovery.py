@@ -15,6 +15,7 @@ from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log.log import Log
 from flyq.storage.segment.segment import Segment
 from tests.support.clock import ManualClock
+from tests.support.log_inspection import made_repairs
 from tests.support.sim_filesystem import SimFileSystem
 from tests.unit.storage.log_helpers import IDENTITY, check_dense, config, fill, new_log, reopen
 
@@ -47,7 +48,7 @@ def test_a_torn_tail_is_truncated_at_any_byte(tmp_path: Any, cut: int) -> None:
     os.truncate(last_file(log), size // 10 * 9 + cut)
     again = reopen(log)
     assert again.log_end_offset == 9
-    assert again.report.truncated_bytes == cut and again.report.made_repairs
+    assert again.report.truncated_bytes == cut and made_repairs(again.report)
     assert os.stat(last_file(log)).st_size == size // 10 * 9
     fill(again, 5)
     check_dense(again)
@@ -282,9 +283,9 @@ def test_a_lost_state_file_is_rebuilt_and_reported(tmp_path: Any) -> None:
     fill(log, 100)
     overwrite(f"{log.directory}/log.state", 20, b"\xff\xff")
     again = reopen(log)
-    assert again.report.made_repairs and "state file" in again.report.rebuilt[0]
+    assert made_repairs(again.report) and "state file" in again.report.rebuilt[0]
     check_dense(again)
-    assert not reopen(again).report.made_repairs
+    assert not made_repairs(reopen(again).report)
 
 
 @pytest.mark.parametrize("how", ["missing", "damaged"])

@@ -12,7 +12,6 @@ from flyq.model.errors import CorruptLog, FencedProducer, NotReady, UnknownProdu
 from flyq.model.limits import PRODUCER_EXPIRY_MS
 from flyq.records.builder import encode_batch
 from flyq.records.header import BatchHeader, iter_headers, parse_header
-from flyq.records.isolation.aborted_ranges import AbortedRange
 from flyq.records.isolation.transactions import OpenTransaction
 from flyq.records.markers import is_marker, is_transactional_data
 from flyq.records.reader import decode_records
@@ -25,6 +24,7 @@ from flyq.storage.log.transactions import TransactionLoader, decode_transactions
 from flyq.storage.producers.sequence_check import ResumingBatches
 from flyq.storage.tools.verify import verify
 from tests.support.clock import ManualClock
+from tests.support.log_inspection import AbortedRange, aborted_ranges, made_repairs
 from tests.unit.storage.log_helpers import (
     IDENTITY,
     NOW,
@@ -88,7 +88,7 @@ def check_fixture(log: Log) -> None:
     replicate(log)
     assert log.open_transactions == {3: OpenTransaction(5, 0, 1)}
     assert (log.has_transactions, log.last_stable_offset, committed(log)) == (True, 5, [b"b"])
-    assert log.aborted_ranges(0, 6) == [AbortedRange(1, 0, 3)]
+    assert aborted_ranges(log, 0, 6) == [AbortedRange(1, 0, 3)]
 
 
 def test_a_marker_counts_before_it_is_replicated_and_truncating_it_reopens_the_transaction(log: Log) -> None:
@@ -113,14 +113,14 @@ def test_retention_may_pass_an_open_transaction(log: Log) -> None:
     aborted = batches_of(log)[0][0]
     replicate(log, batch(), batch())
     log.advance_log_start(7)
-    assert (log.last_stable_offset, log.aborted_ranges(0, 8)) == (7, [])
+    assert (log.last_stable_offset, aborted_ranges(log, 0, 8)) == (7, [])
     with pytest.raises(NotReady):
         log.is_aborted(aborted)
 
 
 def test_a_reset_forgets_all_transactions(log: Log) -> None:
     log.reset_to(20)
-    assert (log.open_transactions, log.aborted_ranges(0, 30), files(log)) == ({}, [], [])
+    assert (log.open_transactions, aborted_ranges(log, 0, 30), files(log)) == ({}, [], [])
     assert not reopen(log).has_transactions
 
 
@@ -164,7 +164,7 @@ def test_a_clean_start_scans_neither_old_nor_new_segments(tmp_path: Path, monkey
     replicate(log, marker(1, commit=False))
     forbid_scans(monkeypatch)
     log = reopen(log, clean=True)
-    assert (log.aborted_ranges(0, 102), len(files(log))) == ([AbortedRange(1, 100, 101)], 2)
+    assert (aborted_ranges(log, 0, 102), len(files(log))) == ([AbortedRange(1, 100, 101)], 2)
 
 
 def test_the_first_transaction_is_found_below_the_recovery_point(tmp_path: Path) -> None:
@@ -172,7 +172,7 @@ def test_the_first_transaction_is_found_below_the_recovery_point(tmp_path: Path)
     replicate(log, transactional(1, b"a"), marker(1, commit=False))
     fill(log, 20)
     log.mark_flushed(log.sync())
-    assert reopen(log, point=log.recovery_point).aborted_ranges(0, 1) == [AbortedRange(1, 0, 1)]
+    assert aborted_ranges(reopen(log, point=log.recovery_point), 0, 1) == [AbortedRange(1, 0, 1)]
 
 
 DAMAGE: dict[str, Callable[[Path], object]] = {
@@ -193,7 +193,7 @@ def test_damaged_files_are_rebuilt(log: Log, pattern: str, damage: str) -> None:
     check_fixture(reopen(log))
     log = reopen(log)
     check_fixture(log)
-    assert not log.report.made_repairs
+    assert not made_repairs(log.report)
 
 
 def test_the_format_stays(tmp_path: Path) -> None:
@@ -327,7 +327,7 @@ def test_compaction_resolves_batches_and_later_expires_their_markers(tmp_path: P
     read_earlier = batches_of(log)[2][0]
     compact(log)
     assert not any(is_transactional_data(header) for header, _ in batches_of(log))
-    assert (committed(log), log.aborted_ranges(0, 4), log.tombstone_horizon) == ([b"kept"], [], 0)
+    assert (committed(log), aborted_ranges(log, 0, 4), log.tombstone_horizon) == ([b"kept"], [], 0)
     assert check(log, transactional(1, b"aborted", sequence=1)) == [2]
     with pytest.raises(NotReady):
         log.is_aborted(read_earlier)

@@ -16,6 +16,7 @@ from flyq.model.limits import PRODUCER_EXPIRY_MS
 from flyq.records.header import BatchHeader
 from flyq.storage.producers.sequence_check import NEW, check_sequences
 from flyq.storage.producers.state import SEQUENCES, ProducerTable
+from tests.support.log_inspection import replicated_state
 
 
 def header(pid: int, first: int, count: int = 1, epoch: int = 0) -> BatchHeader:
@@ -119,10 +120,10 @@ def test_several_batches_of_a_request(table: ProducerTable) -> None:
     ],
 )
 def test_one_bad_batch_refuses_all(table: ProducerTable, headers: list[BatchHeader], error: type[FlyqError]) -> None:
-    before = table.replicated_state()
+    before = replicated_state(table)
     with pytest.raises(error):
         check_batches(table, *headers)
-    assert table.replicated_state() == before
+    assert replicated_state(table) == before
 
 
 def test_producers_are_bounded(table: ProducerTable) -> None:

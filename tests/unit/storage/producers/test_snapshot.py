@@ -16,6 +16,7 @@ from flyq.storage.log.log import Log
 from flyq.storage.producers.snapshot import read_snapshot, snapshot_offsets, snapshot_path, write_snapshot
 from flyq.storage.producers.state import ProducerTable
 from tests.support.clock import ManualClock
+from tests.support.log_inspection import replicated_state
 from tests.support.sim_filesystem import SimFileSystem
 from tests.unit.storage.log_helpers import IDENTITY, NOW, batch, config, new_log, put, reopen
 
@@ -33,7 +34,7 @@ def offsets(log: Log) -> list[int]:
 def test_the_state_follows_appends(tmp_path: Path) -> None:
     log = new_log(tmp_path)
     put(log, numbered(0, 3), batch(2), numbered(3), numbered(0, pid=8, epoch=4))
-    assert log.producers.replicated_state() == {7: (0, ((0, 2, 0), (3, 3, 5))), 8: (4, ((0, 0, 6),))}
+    assert replicated_state(log.producers) == {7: (0, ((0, 2, 0), (3, 3, 5))), 8: (4, ((0, 0, 6),))}
 
 
 def test_a_follower_has_the_same_state(tmp_path: Path) -> None:
@@ -42,7 +43,7 @@ def test_a_follower_has_the_same_state(tmp_path: Path) -> None:
     data = b"".join(bytes(piece) for piece in leader.stream_from_offset(0))
     follower.prepare_append(len(data), NOW)
     follower.append_stamped(data, list(iter_headers(data)), NOW)
-    assert follower.producers.replicated_state() == leader.producers.replicated_state() != {}
+    assert replicated_state(follower.producers) == replicated_state(leader.producers) != {}
 
 
 def test_holes_and_emptied_batches(tmp_path: Path) -> None:
@@ -54,8 +55,8 @@ def test_holes_and_emptied_batches(tmp_path: Path) -> None:
     data = bytearray(hole + kept)
     log.prepare_append(len(data), NOW)
     log.append_stamped(data, [(0, parse_header(hole)), (len(hole), parse_header(kept))], NOW)
-    assert log.producers.replicated_state() == {7: (0, ((20, 29, 5),))}
-    assert reopen(log).producers.replicated_state() == log.producers.replicated_state()
+    assert replicated_state(log.producers) == {7: (0, ((20, 29, 5),))}
+    assert replicated_state(reopen(log).producers) == replicated_state(log.producers)
 
 
 def test_a_roll_writes_one_and_removes_those_below_the_log(tmp_path: Path) -> None:
@@ -77,7 +78,7 @@ def test_a_clean_close_saves_the_scan(tmp_path: Path) -> None:
     put(log, numbered(0), numbered(1))
     again = reopen(log, clean=True)
     assert offsets(again) == [2]
-    assert again.producers.replicated_state() == {7: (0, ((0, 0, 0), (1, 1, 1)))}
+    assert replicated_state(again.producers) == {7: (0, ((0, 0, 0), (1, 1, 1)))}
     path = Path(snapshot_path(log.directory, 2))
     before = path.stat().st_mtime_ns
     again.close(True)
@@ -103,7 +104,7 @@ def test_a_bad_snapshot_is_not_used(tmp_path: Path, how: str) -> None:
     put(log, numbered(0), numbered(1))
     log.roll()
     put(log, numbered(2))
-    state = log.producers.replicated_state()
+    state = replicated_state(log.producers)
     path = Path(snapshot_path(log.directory, 2))
     good = path.read_bytes()
     if how == "missing":
@@ -117,7 +118,7 @@ def test_a_bad_snapshot_is_not_used(tmp_path: Path, how: str) -> None:
     else:
         write_snapshot(fs, str(path), 2, [(1, 0, 0, b"short")])
     again = reopen(log)
-    assert again.producers.replicated_state() == state
+    assert replicated_state(again.producers) == state
     assert any("producer snapshot" in note for note in again.report.rebuilt) == (how != "missing")
 
 
@@ -127,15 +128,15 @@ def test_a_truncation_takes_the_state_back(tmp_path: Path) -> None:
     states = [{}]
     for first in range(6):
         put(log, numbered(first), numbered(first, pid=8, epoch=first))
-        states.append(log.producers.replicated_state())
+        states.append(replicated_state(log.producers))
         if first in (1, 3):
             log.roll()
     for count in (5, 4, 3, 1, 0):
         log.truncate_to(count * 2)
-        assert log.producers.replicated_state() == states[count]
+        assert replicated_state(log.producers) == states[count]
         assert all(offset <= count * 2 for offset in offsets(log))
         log = reopen(log)
-        assert log.producers.replicated_state() == states[count]
+        assert replicated_state(log.producers) == states[count]
 
 
 def test_a_reset_adopts_the_leaders_producer_state(tmp_path: Path) -> None:
@@ -144,12 +145,12 @@ def test_a_reset_adopts_the_leaders_producer_state(tmp_path: Path) -> None:
     put(leader, numbered(0), numbered(1), numbered(0, pid=9))
     put(follower, numbered(0, pid=5))
     follower.reset_to(2, producers=leader.producer_rows(2))
-    assert follower.producers.replicated_state() == {7: (0, ((0, 0, 0), (1, 1, 1)))}
+    assert replicated_state(follower.producers) == {7: (0, ((0, 0, 0), (1, 1, 1)))}
     again = reopen(follower)
-    assert again.producers.replicated_state() == follower.producers.replicated_state()
+    assert replicated_state(again.producers) == replicated_state(follower.producers)
     assert offsets(again) == [2]
     again.reset_to(0)
-    assert again.producers.replicated_state() == {} == reopen(again).producers.replicated_state()
+    assert replicated_state(again.producers) == {} == replicated_state(reopen(again).producers)
 
 
 def test_a_new_replica_gets_the_producer_state_at_the_log_start(tmp_path: Path) -> None:
@@ -157,15 +158,15 @@ def test_a_new_replica_gets_the_producer_state_at_the_log_start(tmp_path: Path) 
     may still be truncated, which must restore the earlier state."""
     leader, follower = new_log(tmp_path / "a"), new_log(tmp_path / "b")
     put(leader, numbered(0), numbered(1), numbered(0, pid=9))
-    stood = leader.producers.replicated_state()
+    stood = replicated_state(leader.producers)
     leader.roll()
     put(leader, *(numbered(first) for first in range(2, 7)), numbered(0, pid=9, epoch=1), numbered(0, pid=3))
     leader.high_watermark = 3
     leader.advance_log_start(3)
     leader.delete_segments(1)
     follower.reset_to(3, producers=leader.producer_rows(3))
-    assert follower.producers.replicated_state() == stood
-    assert reopen(follower).producers.replicated_state() == stood
+    assert replicated_state(follower.producers) == stood
+    assert replicated_state(reopen(follower).producers) == stood
 
 
 def test_idle_times_survive_a_restart(tmp_path: Path) -> None:
@@ -196,7 +197,7 @@ def test_a_full_disk_does_not_spoil_a_roll(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.undo()
     assert offsets(log) == []
     again = reopen(log)
-    assert again.producers.replicated_state() == {7: (0, ((0, 0, 0),))}
+    assert replicated_state(again.producers) == {7: (0, ((0, 0, 0),))}
     again.roll()
     assert offsets(again) == [1]
 
@@ -230,7 +231,7 @@ def test_the_format_stays(tmp_path: Path) -> None:
     assert (tmp_path / "x.psnap").read_bytes() == golden.read_bytes()
     loaded = ProducerTable()
     loaded.load(read_snapshot(OsFileSystem(), str(golden), 3000), 100)
-    assert loaded.replicated_state() == table.replicated_state()
+    assert replicated_state(loaded) == replicated_state(table)
 
 
 def test_a_snapshot_says_its_offset(tmp_path: Path) -> None:

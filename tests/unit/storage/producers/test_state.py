@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from flyq.model.limits import MAX_IDEMPOTENT_DELIVERY_MS, PRODUCER_EXPIRY_MS
 from flyq.storage.producers.state import SEQUENCES, WINDOW, ProducerTable
+from tests.support.log_inspection import replicated_state
 
 
 def filled(*batches: tuple[int, int, int, int, int], now_ms: int = 0, **kw: int) -> ProducerTable:
@@ -20,7 +21,7 @@ def filled(*batches: tuple[int, int, int, int, int], now_ms: int = 0, **kw: int)
 
 def test_the_last_five_batches_are_remembered() -> None:
     table = filled(*((7, 0, n * 2, 2, n * 10) for n in range(8)))
-    epoch, window = table.replicated_state()[7]
+    epoch, window = replicated_state(table)[7]
     assert epoch == 0 and len(window) == WINDOW
     assert window == tuple((n * 2, n * 2 + 1, n * 10) for n in range(3, 8))
     state = table.live(7, 0)
@@ -32,16 +33,16 @@ def test_the_last_five_batches_are_remembered() -> None:
 def test_sequences_wrap_to_zero() -> None:
     """P4."""
     table = filled((1, 0, SEQUENCES - 2, 2, 0), (1, 0, 0, 3, 2), (1, 0, 3, 1, 5))
-    assert table.replicated_state()[1][1] == ((SEQUENCES - 2, SEQUENCES - 1, 0), (0, 2, 2), (3, 3, 5))
+    assert replicated_state(table)[1][1] == ((SEQUENCES - 2, SEQUENCES - 1, 0), (0, 2, 2), (3, 3, 5))
     inside = filled((1, 0, SEQUENCES - 2, 4, 0))
-    assert inside.replicated_state()[1][1] == ((SEQUENCES - 2, 1, 0),), "a batch may go over the end"
+    assert replicated_state(inside)[1][1] == ((SEQUENCES - 2, 1, 0),), "a batch may go over the end"
 
 
 @pytest.mark.parametrize("batch", [(1, 1, 0, 1, 9), (1, 0, 5, 1, 9), (1, 0, 0, 1, 9)])
 def test_a_discontinuous_batch_starts_a_new_window(batch: tuple[int, int, int, int, int]) -> None:
     """A new epoch, and what a follower meets when a producer expired on its leader only."""
     table = filled((1, 0, 0, 2, 0), batch)
-    assert table.replicated_state()[1] == (batch[1], ((batch[2], batch[2], 9),))
+    assert replicated_state(table)[1] == (batch[1], ((batch[2], batch[2], 9),))
 
 
 def test_idle_producers_expire() -> None:
@@ -85,7 +86,7 @@ def test_a_snapshot_gives_the_same_state(batches: list[tuple[int, int, int, int,
         table.appended(pid, epoch, first, count - 1, base, now)
     loaded = ProducerTable()
     loaded.load(table.rows(now), later)
-    assert loaded.replicated_state() == table.replicated_state()
+    assert replicated_state(loaded) == replicated_state(table)
     assert list(loaded) == list(table), "the order of expiry"
     assert loaded.rows(later) == table.rows(now)
 
@@ -96,7 +97,7 @@ def test_producer_state_for_a_later_log_start() -> None:
     table = filled((1, 0, 0, 1, 0), (2, 3, 0, 1, 5), (2, 4, 0, 1, 20), (3, 0, 0, 1, 21))
     copy = ProducerTable()
     copy.load(table.rows_as_of(then, 0), 0)
-    assert copy.replicated_state() == {1: (0, ((0, 0, 0),)), 2: (3, ((0, 0, 5),))}
+    assert replicated_state(copy) == {1: (0, ((0, 0, 0),)), 2: (3, ((0, 0, 5),))}
 
 
 GOOD = b"\0\0\0\0\0\0\0\1" + bytes(8)
