@@ -58,11 +58,6 @@ class Lease:
         """Return whether the lease is valid, so that the broker may treat its metadata as current."""
         return now - self._last_acknowledged_sent_at < LEASE_SECONDS
 
-    @property
-    def next_due(self) -> float:
-        """When the next heartbeat is due."""
-        return self._next_heartbeat_at
-
 
 class EndlessLease(Lease):
     """The lease of a broker without peers. It never expires, because no other broker can lead."""

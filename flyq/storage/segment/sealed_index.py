@@ -73,10 +73,6 @@ class SealedIndex:
         """Return whether `locate` can run without disk I/O, apart from page faults."""
         return self._cache.peek(self._offset_token) is not None
 
-    def move(self, stem: str) -> None:
-        """Use a new path after the files were renamed."""
-        self._stem = stem
-
     def forget(self) -> None:
         """Drop the cached maps after the files were replaced or removed."""
         self._cache.forget(self._offset_token, self._time_token)
