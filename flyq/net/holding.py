@@ -140,7 +140,9 @@ class HoldingThrottle(ConnectionThrottle):
         if key == PRODUCE.key:
             self.refused_writes = 0
         rates = _RATES.get(key, ())
-        self._charge_request(now, rates, header.size)
+        # Nothing slows exempt requests, so their debt could grow without limit and stop all the others.
+        if key not in EXEMPT_APIS or not self.quota.wait(now, 0, OTHER_RATES):
+            self._charge_request(now, rates, header.size)
         self._wait_for_debt(now, rates)
 
     def charge_response(self, key: int, size: int) -> None:

@@ -22,12 +22,13 @@ from flyq.model.messages.core import (
     ProduceResponse,
 )
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.messages.share import ShareAcknowledgeRequest, ShareAcknowledgeResponse
 from flyq.model.security import Quota
 from flyq.net.client import ClientConnection
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol import apis
 from flyq.protocol.request import Reply, Request
-from flyq.security.quotas import Quotas
+from flyq.security.quotas import ClientQuota, Quotas
 from tests.support.frame_server import frame_server
 from tests.unit.net.test_server_connection import until
 
@@ -36,6 +37,7 @@ RESPONSES = {
     apis.METADATA: MetadataResponse("c", 0, None, [], []),
     apis.PRODUCE: ProduceResponse([]),
     apis.GROUP_HEARTBEAT: GroupHeartbeatResponse(),
+    apis.SHARE_ACKNOWLEDGE: ShareAcknowledgeResponse(),
 }
 
 
@@ -85,6 +87,11 @@ async def connected(broker: Broker, clients: int = 1) -> AsyncIterator[list[Clie
         finally:
             for client in found:
                 await client.aclose()
+
+
+def quota_of(broker: Broker) -> ClientQuota:
+    (connection,) = broker.registry.connections
+    return broker.quotas.client_quota(connection.peer)
 
 
 def produce(client: ClientConnection, size: int) -> asyncio.Future[object]:
@@ -279,7 +286,7 @@ async def test_requests_that_a_quota_does_not_measure_overtake_held_ones(limit: 
 async def test_only_a_heartbeat_overtakes_a_request_quota_and_a_login_overtakes_nothing() -> None:
     broker, heartbeat = Broker(requests_per_second=1), GroupHeartbeatRequest(b"g", b"m", 0, 1)
     async with connected(broker) as (client,):
-        await asyncio.gather(*(client.start_call(apis.GROUP_HEARTBEAT, heartbeat) for _ in range(100)))
+        quota_of(broker).received(0, asyncio.get_running_loop().time(), requests=100)
         held = [fetch(client), produce(client, 1), client.start_call(apis.METADATA, MetadataRequest())]
         await client.start_call(apis.GROUP_HEARTBEAT, heartbeat)
         held.append(client.start_call(apis.API_VERSIONS, apis.API_VERSIONS.request()))
@@ -287,6 +294,17 @@ async def test_only_a_heartbeat_overtakes_a_request_quota_and_a_login_overtakes_
         broker.set()
         await asyncio.gather(*held)
         assert broker.served[-4:] == ["fetch", "produce", "metadata", "api_versions"]
+
+
+async def test_heartbeats_and_renewals_use_up_a_request_quota_without_accumulating_debt() -> None:
+    broker, clock = Broker(requests_per_second=1), asyncio.get_running_loop().time
+    async with connected(broker) as (client,):
+        for _ in range(50):
+            began = clock()
+            await client.start_call(apis.GROUP_HEARTBEAT, GroupHeartbeatRequest(b"g", b"m", 0, 1))
+            await client.start_call(apis.SHARE_ACKNOWLEDGE, ShareAcknowledgeRequest(b"g", []))
+        assert quota_of(broker).wait(clock()) <= 1
+        assert quota_of(broker).wait(began) > 0 or clock() - began >= 1
 
 
 async def test_a_released_client_is_paused_only_if_it_only_writes() -> None:
