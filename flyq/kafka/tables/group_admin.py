@@ -87,7 +87,9 @@ class ConsumerMember(Message):
     member_type: Annotated[Int8, V(1)] = -1
 
 
-class ConsumerGroup(Message):
+class GroupSummary(Message):
+    """The first fields in the description of a consumer group or share group."""
+
     error_code: Int16 = 0
     error_message: str | None = None
     group_id: str = ""
@@ -95,6 +97,9 @@ class ConsumerGroup(Message):
     group_epoch: Int32 = 0
     assignment_epoch: Int32 = 0
     assignor_name: str = ""
+
+
+class ConsumerGroup(GroupSummary):
     members: Sequence[ConsumerMember] = ()
     authorized_operations: Int32 = -(2**31)
 

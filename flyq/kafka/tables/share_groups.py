@@ -8,7 +8,7 @@ from typing import Annotated
 from msgspec import field
 
 from flyq.kafka.codec import NO_UUID, Int16, Int32, Int64, Message, Uuid, V
-from flyq.kafka.tables.group_admin import Assignment
+from flyq.kafka.tables.group_admin import Assignment, GroupSummary
 
 
 class ShareGroupHeartbeatRequest(Message):
@@ -36,14 +36,7 @@ class ShareMember(Message):
     assignment: Assignment = field(default_factory=Assignment)
 
 
-class ShareGroup(Message):
-    error_code: Int16 = 0
-    error_message: str | None = None
-    group_id: str = ""
-    group_state: str = ""
-    group_epoch: Int32 = 0
-    assignment_epoch: Int32 = 0
-    assignor_name: str = ""
+class ShareGroup(GroupSummary):
     members: Sequence[ShareMember] = ()
     authorized_operations: Int32 = -(2**31)
 
