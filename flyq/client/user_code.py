@@ -8,11 +8,44 @@ import os
 import traceback
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
+from functools import partial
 from typing import Any
+
+from flyq.client.producer.misuse import misuse
+from flyq.model.errors import UsageError
+
+_GENERATOR = "the handler must not be a generator function, because a call would not run its body"
 
 
 class ExecutorFailed(Exception):
     """The executor could not run the function: it is shut down or broken, or could not pickle the call."""
+
+
+def refuse_generator(handler: Callable[..., Any]) -> Callable[..., Any]:
+    """Raise `UsageError` for a generator function, and otherwise return the handler to call.
+
+    A decorator may or may not run the generator that it wraps, so its results are checked instead.
+    """
+    function = handler.func if isinstance(handler, partial) else handler
+    bodies = function, type(function).__call__
+    if any(map(_is_generator_function, bodies)):
+        raise UsageError(_GENERATOR)
+    if not inspect.iscoroutinefunction(function) and any(_is_generator_function(inspect.unwrap(f)) for f in bodies):
+        return partial(_call_decorated, handler)
+    return handler
+
+
+def _is_generator_function(function: Any) -> bool:
+    if inspect.isgeneratorfunction(function):  # `types.coroutine` makes its result awaitable
+        return not getattr(getattr(function, "__code__", None), "co_flags", 0) & inspect.CO_ITERABLE_COROUTINE
+    return inspect.isasyncgenfunction(function)
+
+
+def _call_decorated(handler: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    result = handler(*args, **kwargs)
+    if inspect.isasyncgen(result) or (inspect.isgenerator(result) and not inspect.isawaitable(result)):
+        raise misuse(_GENERATOR)
+    return result
 
 
 async def call(function: Callable[..., Any], *args: Any) -> bool:

@@ -15,6 +15,7 @@ from flyq import codecs
 from flyq.cli.worker.options import WorkerOptions
 from flyq.client.retry import Retry
 from flyq.client.serialization import Deserializer
+from flyq.client.user_code import refuse_generator
 from flyq.model.errors import FlyqError, UsageError
 from flyq.model.nearest import did_you_mean
 
@@ -46,6 +47,7 @@ def load_application(options: WorkerOptions) -> Application:
     handler = _import_object("HANDLER", options.handler)
     takes_producer = _check_handler(options.handler, handler)
     is_async = _is_async(handler)
+    handler = refuse_generator(handler)  # before further wrappers hide a decorated one
     if takes_producer and not is_async:
         raise UsageError("only an async handler can take `producer`; in a plain function, use a flyq.sync producer")
     if options.transactional_id is not None and not takes_producer:

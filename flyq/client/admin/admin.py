@@ -380,6 +380,7 @@ class Admin:
             UnknownTopic: A topic does not exist.
             UnknownPartition: A partition does not exist.
             OffsetConflict: An offset was changed concurrently.
+            OffsetOutOfRange: The group is a queue, and an offset is beyond the end of its partition.
         """
         await self._groups.reset_group_offsets(group, offsets, dry_run=dry_run, timeout_ms=to_ms(timeout_ms))
 

@@ -9,6 +9,7 @@ import msgspec
 
 from flyq.client.admin.executor import GRACE_SECONDS, RequestExecutor
 from flyq.client.admin.topics import TopicAdmin, config_strings
+from flyq.client.cluster.leaders import list_offsets, raise_first_error
 from flyq.client.consumer.lag import Lag, OffsetLag, lag_of, measure_lag
 from flyq.client.group.offsets import as_commit_partition, as_offset, fetch_committed
 from flyq.client.records import OffsetAndMetadata
@@ -17,6 +18,7 @@ from flyq.model.errors import (
     FlyqError,
     InvalidRequest,
     NotAvailable,
+    OffsetOutOfRange,
     UsageError,
     error_from_code,
 )
@@ -24,7 +26,7 @@ from flyq.model.group_lag import backlog, queue_state
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST
 from flyq.model.messages import offset as o
-from flyq.model.messages.core import Result
+from flyq.model.messages.core import AT_LATEST, Result
 from flyq.protocol import apis
 from flyq.protocol.apis import Api, Q
 
@@ -185,7 +187,21 @@ class GroupAdmin:
             p = as_commit_partition((view.topic_id, tp[1]), offset, None)
             parts.append(o.ResetPartition(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata))
         request = o.ResetOffsetsRequest(id_bytes("group", group), parts, timeout_ms, dry_run)
+        positions = {TopicPartition(*tp): p.offset for tp, p in zip(offsets, parts, strict=True) if p.offset}
+        if positions and (await self.describe([request.group]))[request.group].share:
+            await self._check_within_logs(positions, timeout_ms)
         await self._write_or_raise(apis.RESET_OFFSETS, request, timeout_ms)
+
+    async def _check_within_logs(self, positions: Mapping[TopicPartition, int], timeout_ms: int) -> None:
+        """Refuse a queue's offset beyond the log. Unlike a consumer, a worker has no `auto_offset_reset` for it."""
+        queries = dict.fromkeys(positions, AT_LATEST)
+        ends = await list_offsets(self._cluster, queries, timeout=timeout_ms / 1000, read_uncommitted=True)
+        raise_first_error(ends)
+        for tp, end in ends.items():
+            if not isinstance(end, FlyqError) and positions[tp] > end.offset:
+                raise OffsetOutOfRange(
+                    f"{tp} ends at offset {end.offset}, so a queue at offset {positions[tp]} would skip future jobs"
+                )
 
     async def alter_group(
         self, group: GroupName, set: Mapping[str, Any] | None, remove: Iterable[str], *, timeout_ms: int

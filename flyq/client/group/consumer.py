@@ -46,6 +46,7 @@ from flyq.client.records import AnyRecord, ConsumerBatch, ConsumerRecord, Handle
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
 from flyq.client.settings import ConsumerSettings, GroupSettings
+from flyq.client.user_code import refuse_generator
 from flyq.model.errors import FlyqError, UndecodableRecord, UnknownTopic, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.records.type_variables import K, V
@@ -342,7 +343,7 @@ class GroupConsumer(Consumer[K, V]):
             self._deserializer,
         )
         self._session.finish()
-        self._runner = self._new_runner(handler, settings, exactly_once)
+        self._runner = self._new_runner(refuse_generator(handler), settings, exactly_once)
         self._offsets_for_transactions.in_run = True
         if dead_letter_topic is not None and self._discovery is not None and self._discovery.pattern is not None:
             self._discovery.excluded.add(dead_letter_topic)

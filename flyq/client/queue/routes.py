@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from math import inf
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.group.member import PartitionKey
 from flyq.client.queue.shared import Shared, is_fatal
+from flyq.host.clock import boot_time
 from flyq.model.errors import FlyqError, UnknownTopic
 
 _REFRESH_SECONDS = 5.0
 """No error announces a new partition, so the metadata is also refreshed periodically."""
 _MIN_REFRESH_SECONDS = 0.2
+_LEADERLESS_SECONDS = 5.0
+"""A partition is reported once it has had no leader for this long, which an election does not take."""
 
 
 class Routes:
@@ -26,6 +30,7 @@ class Routes:
         self._topics = topics
         self._is_stale = asyncio.Event()
         self._avoid: set[int] = set()
+        self._report_at: dict[PartitionKey, float] = {}  # of each partition without a leader; `inf` once reported
 
     def doubt(self, broker: int) -> None:
         """Ask another broker soon whether this one still leads its partitions."""
@@ -63,6 +68,20 @@ class Routes:
                 self._shared.fail(error)
         if None in leaders.values():
             self._is_stale.set()
+        self._report_leaderless(leaders, boot_time())
         if leaders != self.leaders:
             self.leaders = leaders
             self._shared.wake_driver()
+
+    def _report_leaderless(self, leaders: dict[PartitionKey, int | None], now: float) -> None:
+        """No fetch is sent for these partitions, so no error would explain why their jobs wait."""
+        before, emit = self._report_at, self._shared.emit
+        for broker in {leaders.get(key) for key, at in before.items() if at == inf} - {None}:
+            emit("fetch_recovered", f"broker {broker} serves jobs again", broker=broker)
+        self._report_at = {key: before.get(key, now + _LEADERLESS_SECONDS) for key in leaders if leaders[key] is None}
+        due = [key for key, at in self._report_at.items() if at <= now]
+        if due and (view := self._cluster.cache.topics.get(self.names[due[0][0]])) is not None:
+            self._report_at |= dict.fromkeys(due, inf)
+            scope = f" of {len(due)} partitions" if len(due) > 1 else ""
+            message = f"cannot fetch jobs{scope}: {view.no_leader_message(due[0][1])}"
+            emit("fetch_failed", message, broker=None, error="NotLeader")

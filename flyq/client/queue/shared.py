@@ -15,7 +15,13 @@ from flyq.client.queue.held_jobs import HeldJob, HeldJobs
 from flyq.model import errors
 from flyq.model.errors import FlyqError
 
-_FATAL_ERRORS = (errors.AuthenticationFailed, errors.InvalidRequest, errors.NotAuthorized, errors.WrongGroupType)
+_FATAL_ERRORS = (
+    errors.AuthenticationFailed,
+    errors.InternalTopic,
+    errors.InvalidRequest,
+    errors.NotAuthorized,
+    errors.WrongGroupType,
+)
 
 
 def is_fatal(error: FlyqError) -> bool:

@@ -24,6 +24,7 @@ from flyq.client.records import Handler
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
 from flyq.client.settings import ConsumerSettings, GroupSettings
+from flyq.client.user_code import refuse_generator
 from flyq.host.clock import boot_time
 from flyq.model.errors import ClientClosed, FlyqError, InvalidRecordState, RequestTimedOut, UsageError
 from flyq.model.limits import MAX_SUBSCRIBED_TOPICS
@@ -211,12 +212,13 @@ class Worker(Generic[K, V]):
             raise UsageError(
                 f"dead_letter_topic {dead_letter_topic!r} is read by this worker, so a failing job would never end"
             )
+        checked_handler = refuse_generator(handler)
         _check_handler(handler)
         seconds = to_ms(shutdown_timeout_ms) / 1000
         settings = RunSettings(
             concurrency, "", retry or Retry(), dead_letter_topic, seconds, handle_sigterm, executor, self._deserializer
         )
-        self._runner = JobRunner(self._cluster, self._session, handler, settings)
+        self._runner = JobRunner(self._cluster, self._session, checked_handler, settings)
         try:
             await self._runner.run()
         finally:
@@ -309,10 +311,7 @@ class _Jobs(AsyncIterator[Job[K, V]], Generic[K, V]):
 
 
 def _check_handler(handler: Handler[K, V]) -> None:
-    """Refuse a handler that would finish or fail every job without running."""
-    for function in (handler, type(handler).__call__):
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise UsageError("the handler must not be a generator function, because a call would not run its body")
+    """Refuse a handler that would fail every job without running."""
     try:
         signature = inspect.signature(handler, follow_wrapped=False)  # a decorator may supply arguments
     except (TypeError, ValueError):  # some built-in functions have no signature

@@ -19,7 +19,7 @@ from flyq.groups.share.partition import SharePartition
 from flyq.host.filesystem import Buffer
 from flyq.metadata.image.group_image import OFFSETS_TOPIC, GroupState
 from flyq.metadata.image.share_configs import ISOLATION, OFFSET_RESET
-from flyq.model.errors import FlyqError, InternalTopic, NotAvailable, NotReady, ShareSessionNotFound
+from flyq.model.errors import FlyqError, InternalTopic, NotAvailable, NotReady, OffsetOutOfRange, ShareSessionNotFound
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_FETCH_BYTES, MAX_UNFINISHED_RECORDS
 from flyq.model.messages.core import READ_COMMITTED, READ_UNCOMMITTED
@@ -115,6 +115,11 @@ class FetchPass:
             reset = self._group.configs.get(OFFSET_RESET, "latest" if self._is_kafka else "earliest")
             driver.start(key, message.member, partition, reset, self._reader.committed)
         elif not share.may_have_work(self._reader.end(partition), moment.wall_ms):
+            if share.next > partition.log_end_offset and not self._is_kafka:
+                raise OffsetOutOfRange(
+                    f"the group is at offset {share.next}, but the partition ends at {partition.log_end_offset}, so "
+                    "the next jobs will be skipped; reset the group's offsets"
+                )
             return None
         elif not driver.leader.lease.is_fresh(moment.now):
             driver.refresh(message.group)
