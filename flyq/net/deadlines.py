@@ -36,9 +36,8 @@ class Deadlines:
         self.failed_at: float | None = None
         """When the connection failed. It closes once its writes in flight have finished."""
 
-    @property
     def none_running(self) -> bool:
-        """Whether the connection is in no state that can time out."""
+        """Return whether the connection is in no state that can time out."""
         return (
             self.has_first_frame
             and self.frame_started_at is None

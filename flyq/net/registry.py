@@ -50,7 +50,6 @@ class TrackedConnection(ResponseBuffer, Protocol):
     closed: asyncio.Future[None]
     """Done when the connection has closed."""
 
-    @property
     def is_at_rest(self) -> bool:
         """Whether `check_deadlines` has nothing to do, provided that the session is valid and memory is not scarce."""
         ...
@@ -275,7 +274,7 @@ class ConnectionRegistry:
         requires_login, end_reason = self._session_policy.requires_login(), self._session_policy.end_reason
         for connection in self.connections:
             session = connection.peer.session
-            if not connection.is_at_rest or (requires_login if session is None else end_reason(session)):
+            if not connection.is_at_rest() or (requires_login if session is None else end_reason(session)):
                 yield connection
 
     def _begin_sweeping(self) -> None:

@@ -397,9 +397,8 @@ class BaseServerConnection(FrameConnection, Generic[T]):
             self._deadlines.paused_at = self._loop.time()  # the client is reading, although slowly
         self._unsent = unsent
 
-    @property
     def is_at_rest(self) -> bool:
-        return self._deadlines.none_running and not (self._waiting or self._has_acks0_writes)
+        return self._deadlines.none_running() and not (self._waiting or self._has_acks0_writes)
 
     def check_deadlines(self, now: float) -> None:
         deadlines = self._deadlines

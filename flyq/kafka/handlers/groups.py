@@ -138,7 +138,8 @@ def heartbeat(call: Call, reader: Reader) -> Result:
     instance = optional_bytes(reader.string()) if call.version >= 3 else None
     reader.tags()
     request = k.ClassicHeartbeatRequest(group_id(group), member.encode(), generation, instance)
-    return when_replied(call, call.check_and_execute(request), _heartbeat_response)
+    # Only the group id has a limit, which `group_id` has checked.
+    return when_replied(call, call.execute(request), _heartbeat_response)
 
 
 def _heartbeat_response(call: Call, _: object) -> Body:
