@@ -43,7 +43,7 @@ def _is_generator_function(function: Any) -> bool:
 
 def _call_decorated(handler: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     result = handler(*args, **kwargs)
-    if inspect.isasyncgen(result) or (inspect.isgenerator(result) and not inspect.isawaitable(result)):
+    if not inspect.isawaitable(result) and (inspect.isgenerator(result) or inspect.isasyncgen(result)):
         raise misuse(_GENERATOR)
     return result
 
