@@ -10,7 +10,9 @@ from tests.sim.raft.voter_mutants import BY_SCHEDULE, SCHEDULED
 
 @pytest.mark.parametrize("schedule", BY_SCHEDULE)
 def test_a_schedule_violates_nothing(schedule):
-    schedule()
+    checker = schedule().checker  # raises `Violation`
+    assert checker.acknowledged
+    assert checker.acknowledged == {index: checker.committed[index][2] for index in checker.acknowledged}
 
 
 @pytest.mark.parametrize("name", SCHEDULED)

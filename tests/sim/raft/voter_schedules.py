@@ -131,7 +131,7 @@ class Scripted(FaultyCluster):
         self.wait(lambda: all(node.machine.voters == self.checker.voters for node in self.nodes), "equal voters")
 
 
-def truncated_change() -> None:
+def truncated_change() -> Scripted:
     c = Scripted(3)
     node = c.nodes[0]
     c.only({1, 2})
@@ -141,17 +141,19 @@ def truncated_change() -> None:
     c.stop(node, power=False)
     c.run_for(5000)
     c.finish()
+    return c
 
 
-def voters_arrive_in_a_snapshot() -> None:
+def voters_arrive_in_a_snapshot() -> Scripted:
     c = Scripted(3, 1, snapshot_every=5)
     c.toggle(3)
     c.run_for(4000)
     c.wipe(1)
     c.finish()
+    return c
 
 
-def two_changes_at_once() -> None:
+def two_changes_at_once() -> Scripted:
     c = Scripted(3)
     c.only({1, 2})
     for toggled in ((0,), (1, 2), (1,), (2,)):
@@ -159,9 +161,10 @@ def two_changes_at_once() -> None:
     demand(0 in c.nodes[0].machine.voters, "V2: the leader removes itself")
     c.run_for(5000)
     c.finish()
+    return c
 
 
-def changes_in_two_terms() -> None:
+def changes_in_two_terms() -> Scripted:
     """Of four voters, one leader adds a node and the next removes one, which gives majorities that do not overlap."""
     c = Scripted(3, 3)
     c.toggle(3)
@@ -176,9 +179,10 @@ def changes_in_two_terms() -> None:
     c.only({0, 3, 4})
     c.run_for(8000)
     c.finish()
+    return c
 
 
-def dead_nodes() -> None:
+def dead_nodes() -> Scripted:
     c = Scripted(3, 2)
     c.only({0, 1, 2, 4})
     c.run_for(1000)
@@ -188,9 +192,10 @@ def dead_nodes() -> None:
     demand(not c.change(c.nodes[0], 1), "V3: a voter that the quorum needs is removed")
     c.toggle(2, 4)
     c.finish()
+    return c
 
 
-def only_the_removed_node_knows() -> None:
+def only_the_removed_node_knows() -> Scripted:
     c = Scripted(3, 1)
     c.toggle(3)
     c.only({0, 3}, {1, 2, 3})
@@ -198,9 +203,10 @@ def only_the_removed_node_knows() -> None:
     c.run_for(300)
     c.wipe(0)
     c.finish()
+    return c
 
 
-def abandoned_promotion() -> None:
+def abandoned_promotion() -> Scripted:
     """Only node 0 stores the promotion of node 3. The next leader replicates only to node 3, and dies."""
     c = Scripted(3, 1)
     c.idle = True
@@ -213,9 +219,10 @@ def abandoned_promotion() -> None:
     c.only({0, 2, 3})
     c.wait(lambda: c.checker.voters == (0, 1, 2, 3), "a leader")
     c.finish()
+    return c
 
 
-def first_change_lost_by_the_founder() -> None:
+def first_change_lost_by_the_founder() -> Scripted:
     c = Scripted(1, 1)
     c.nodes[0].writer_stuck_until = c.now + SECOND
     demand(c.change(c.nodes[0], 1), "refused")
@@ -223,17 +230,19 @@ def first_change_lost_by_the_founder() -> None:
     c.nodes[0].writing = []
     c.stop(c.nodes[0], power=True)
     c.finish()
+    return c
 
 
-def promoted_without_knowing() -> None:
+def promoted_without_knowing() -> Scripted:
     c = Scripted(1, 1)
     c.only()
     demand(c.change(c.nodes[0], 1), "refused")
     c.run_for(3000)
     c.finish()
+    return c
 
 
-def one_to_five_and_back() -> None:
+def one_to_five_and_back() -> Scripted:
     c = Scripted(1, 5)
     leader, step = c.nodes[0], c.step
 
@@ -245,9 +254,10 @@ def one_to_five_and_back() -> None:
     for number in (1, 2, 3, 4, 5) * 2:
         c.toggle(number)
     c.finish()
+    return c
 
 
-def forgotten_vote() -> None:
+def forgotten_vote() -> Scripted:
     """Node 4 votes for node 1 and loses its disk. Node 3 gets the same request much later."""
     c = Scripted(5)
     candidate, late = c.nodes[1], c.nodes[3]
@@ -270,9 +280,10 @@ def forgotten_vote() -> None:
     c.deliver_event(late, Received(1, candidate.process_id, request))
     c.run_for(5000)
     c.finish()
+    return c
 
 
-def promoted_observer_loses_its_disk() -> None:
+def promoted_observer_loses_its_disk() -> Scripted:
     c = Scripted(3, 1)
     c.toggle(3, 2)
     c.only({0, 3})
@@ -281,18 +292,20 @@ def promoted_observer_loses_its_disk() -> None:
     c.wipe(3)
     c.run_for(10_000)
     c.finish()
+    return c
 
 
-def idle_rejoin_with_one_of_five_down() -> None:
+def idle_rejoin_with_one_of_five_down() -> Scripted:
     c = Scripted(5)
     c.idle = True
     c.shut_down(3)
     c.wipe(4)
     c.wait(lambda: c.nodes[4].full_on_disk, "the rejoin")
     c.finish()
+    return c
 
 
-def sole_founder_reinstalled() -> None:
+def sole_founder_reinstalled() -> Scripted:
     c = Scripted(1, 2)
     c.toggle(1, 2)
     c.shut_down(1, 2)
@@ -304,9 +317,10 @@ def sole_founder_reinstalled() -> None:
     demand(c.superseded == {0}, "V8: a reinstalled founder keeps running")
     c.wipe(0)
     c.finish()
+    return c
 
 
-def founders_reinstalled_beside_an_observer() -> None:
+def founders_reinstalled_beside_an_observer() -> Scripted:
     c = Scripted(3, 2)
     c.toggle(3)
     c.transfer(3)
@@ -316,9 +330,10 @@ def founders_reinstalled_beside_an_observer() -> None:
     c.reinstall(c.nodes[1])
     c.run_for(10_000)
     c.finish()
+    return c
 
 
-def old_majority_returns() -> None:
+def old_majority_returns() -> Scripted:
     """Nodes 0 and 1 commit entries that survivor 2 lacks. They later meet only node 3, which has rejoined."""
     c = Scripted(3, 1)
     c.shut_down(2)
@@ -345,9 +360,10 @@ def old_majority_returns() -> None:
     c.run_for(4000)
     demand(c.superseded == {0, 1}, "V9: the old majority keeps running")
     demand(c.nodes[3].machine.term < 5000, "V9: a node of the old cluster is obeyed")
+    return c
 
 
-def two_survivors_recovered() -> None:
+def two_survivors_recovered() -> Scripted:
     c = Scripted(3)
     c.shut_down(0, 1, 2)
     c.recover(2)
@@ -363,9 +379,10 @@ def two_survivors_recovered() -> None:
     c.bring_up(1, 2)
     c.run_for(4000)
     demand(c.superseded == {2}, "V9: the earlier of two recoveries keeps running")
+    return c
 
 
-def stale_roster() -> None:
+def stale_roster() -> Scripted:
     """Node 3 is added while node 2 is cut off, and node 4 never is. Node 2 must then elect node 3."""
     c = Scripted(3, 2)
     for node in c.nodes:
@@ -376,9 +393,10 @@ def stale_roster() -> None:
     c.only({2, 3, 4})
     c.wait(lambda: c.nodes[2].machine.voters == (0, 2, 3), "node 2 to follow node 3")
     demand(all(b != 4 for _, b, _ in c.sent), "V10: a node outside the roster gets the log")
+    return c
 
 
-def older_release_rejoins() -> None:
+def older_release_rejoins() -> Scripted:
     c = Scripted(3, snapshot_every=5)
     c.wipe(2)
     c.wait(lambda: c.nodes[2].full_on_disk, "the rejoin")
@@ -386,3 +404,4 @@ def older_release_rejoins() -> None:
     demand(bool(chunks) and not any(chunk.voters for chunk in chunks), "V11: 0.3.0 cannot read the snapshot")
     c.deliver_event(c.nodes[1], Received(2, c.nodes[2].process_id, TermQuery(0, 77)))
     demand((1, 2, TermReply(c.nodes[1].disk.term, 77, False)) in c.sent, "V11: 0.3.0 cannot rejoin")
+    return c
