@@ -9,6 +9,7 @@ import pytest
 import flyq
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection, StorageSection
+from flyq.broker.services.coordination.offset_rewinder import OffsetRewinder
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.errors import LogTruncated, MetadataConflict
 from flyq.model.ids import TopicPartition
@@ -128,6 +129,27 @@ async def test_a_stopped_group_skips_nothing(site, with_epoch):
             async with site.client.consumer("t", group_id="g") as consumer:
                 assert await read(consumer, 15) == new
     assert site.truncations() == [4, 19]
+
+
+async def test_a_group_skips_nothing_if_the_first_leader_has_a_later_epoch_than_the_recovery(site, monkeypatch):
+    """That is always so after a forced recovery. Producers then fill the lost offsets before the first check ends."""
+    written, rewind = asyncio.Event(), OffsetRewinder._rewind
+
+    async def rewind_late(*arguments):
+        await written.wait()
+        return await rewind(*arguments)
+
+    monkeypatch.setattr(OffsetRewinder, "_rewind", rewind_late)
+    await site.write("lost", 10)
+    await site.commit("g", OffsetAndMetadata(10, "", -1))
+    await site.restart(lose=True)
+    await site.restart(lose=False)
+    new = await site.write("new", 15)
+    written.set()
+    async with asyncio.timeout(20):
+        await site.wait_for_lag(15)
+        async with site.client.consumer("t", group_id="g") as consumer:
+            assert await read(consumer, 15) == new
 
 
 async def test_offsets_outside_the_loss_stay(site):

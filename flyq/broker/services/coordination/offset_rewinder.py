@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
 
-from flyq.broker.services.context import ClusterContext, Partitions
+from flyq.broker.services.context import ClusterContext, Partitions, ServedPartition
 from flyq.broker.services.proposer import Proposer
 from flyq.broker.services.reads.divergence import divergence
 from flyq.metadata.commands.group_commands import Rewind, RewindOffsets
@@ -40,8 +40,8 @@ class OffsetRewinder:
         self._topics: Mapping[int, TopicState] | None = None
         self._recovered_partitions: dict[PartitionKey, PartitionState] = {}
         """The partitions that this broker leads and that have had at least one recovery."""
-        self._recovered_at: dict[tuple[PartitionKey, int], int] = {}
-        """Maps (partition, recovery epoch) to the metadata index at which this broker first saw that recovery."""
+        self._recovered_at: dict[tuple[PartitionKey, int], tuple[int, int]] = {}
+        """Maps (partition, recovery epoch) to the metadata index and leader epoch at which this broker first led it."""
         self._task = asyncio.get_running_loop().create_task(self._run(), name="flyq-offset-rewinder")
 
     async def stop(self) -> None:
@@ -89,14 +89,14 @@ class OffsetRewinder:
         previous, self._recovered_at = self._recovered_at, {}
         for key, state in self._recovered_partitions.items():
             recovery = key, state.recovery_epoch
-            if recovery in previous or state.leader_epoch == state.recovery_epoch:
-                self._recovered_at[recovery] = previous.get(recovery, image.index)
+            self._recovered_at[recovery] = previous.get(recovery, (image.index, state.leader_epoch))
 
     async def _rewind(self, key: PartitionKey, entries: Mapping[bytes, OffsetEntry]) -> bool:
         state = self._recovered_partitions[key]
-        recovered_at = self._recovered_at.get((key, state.recovery_epoch), 0)
+        index, first_epoch = self._recovered_at[key, state.recovery_epoch]
         with suppress(FlyqError):
             partition = self._partitions.get(state.id)
+            recovered_at = index if _is_first_leader(state, partition, first_epoch) else 0
             rewinds = []
             for group_id, entry in entries.items():
                 epoch = entry.leader_epoch
@@ -126,3 +126,13 @@ class OffsetRewinder:
         command = RewindOffsets(state.topic_id, state.partition, state.leader_epoch, rewinds)
         changed = (await self._proposer.propose(command, deadline=deadline))["changed"]
         return [rewind for rewind, applied in zip(rewinds, changed, strict=True) if applied]
+
+
+def _is_first_leader(state: PartitionState, partition: ServedPartition, epoch: int) -> bool:
+    """Return whether nothing was written between the recovery and `epoch`. A forced recovery has no leader (M17)."""
+    if epoch == state.recovery_epoch:
+        return True
+    epochs, end = partition.log.leader_epochs, partition.log_end_offset
+    return (
+        state.data_loss_possible and epochs.end_of(state.recovery_epoch - 1, end)[1] == epochs.end_of(epoch - 1, end)[1]
+    )
