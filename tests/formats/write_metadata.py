@@ -14,6 +14,7 @@ from flyq.metadata.commands.commands import (
     AbandonBrokers,
     AcknowledgeLoss,
     AddPartitions,
+    AdoptEpochs,
     AllocateProducerIds,
     AlterBrokerConfigs,
     AlterClusterConfigs,
@@ -377,6 +378,7 @@ def history_machine() -> MetadataMachine:
     return made
 
 
+ADOPT_EPOCHS = AdoptEpochs(3, [PartitionAtEpoch(7, 0, 30_002)])
 ABANDON_BROKERS = AbandonBrokers([2, 3], 10_000)
 ALTER_MANAGED = AlterManaged(b"bbbbbbbbaaaaaaaa", b"cccccccc")
 
@@ -417,6 +419,7 @@ def files() -> dict[str, bytes]:
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_7_COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_8_COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_9_COMMANDS.items()}
+    found["command_adopt_epochs"] = encode_command(ADOPT_EPOCHS)
     found["command_abandon_brokers"] = encode_command(ABANDON_BROKERS)
     found["command_alter_managed"] = encode_command(ALTER_MANAGED)
     found["metadata_snapshot_v9_managed"] = managed_machine().snapshot()

@@ -11,11 +11,20 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 
 from flyq.host.filesystem import FileSystem
-from flyq.metadata.commands.commands import MAX_PRODUCER_IDS_PER_BLOCK, AllocateProducerIds, encode_command
+from flyq.metadata.commands.commands import (
+    MAX_PARTITIONS_PER_COMMAND,
+    MAX_PRODUCER_IDS_PER_BLOCK,
+    AdoptEpochs,
+    AllocateProducerIds,
+    PartitionAtEpoch,
+    encode_command,
+)
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import CorruptState, FlyqError, OutcomeUnknown
+from flyq.model.feature_levels import VOTERS_LEVEL
 from flyq.model.limits import PRODUCER_NUMBER_BITS
 from flyq.raft.interfaces import Consensus
 from flyq.storage.datadir.directory import translate_os_errors
@@ -68,6 +77,7 @@ async def rollback_check(
         await asyncio.to_thread(_remove, fs, data_dir, METADATA_INDEX_FILE)
     if accepted:
         await _skip_producer_ids(logs, broker_id, consensus, image().producers.next_id)
+        await _adopt_epochs(logs, broker_id, consensus, image())
     yield
     if accepted:
         await asyncio.to_thread(_remove, fs, data_dir, ACCEPT_OLDER_FILE)
@@ -86,6 +96,23 @@ async def _skip_producer_ids(logs: LogManager, broker_id: int, consensus: Consen
     command = encode_command(AllocateProducerIds(broker_id, MAX_PRODUCER_IDS_PER_BLOCK))
     for _ in range(min(blocks, _MAX_SKIPPED_BLOCKS)):
         await _retry(lambda: consensus.propose(command))
+
+
+async def _adopt_epochs(logs: LogManager, broker_id: int, consensus: Consensus, image: MetadataImage) -> None:
+    """If this broker was recovered too, its sole replicas can be thousands of epochs ahead, and would stay offline."""
+    if image.feature_level < VOTERS_LEVEL:
+        return
+    ahead = [
+        PartitionAtEpoch(state.topic_id, state.partition, log.leader_epochs.latest)
+        for partition_id, log in logs.logs.items()
+        if (state := image.partition(partition_id)) is not None
+        and state.is_sole_replica(broker_id)
+        and state.recovery_epoch >= 0
+        and log.leader_epochs.latest > state.leader_epoch
+    ]
+    for start in range(0, len(ahead), MAX_PARTITIONS_PER_COMMAND):
+        command = AdoptEpochs(broker_id, ahead[start : start + MAX_PARTITIONS_PER_COMMAND])
+        await _retry(partial(consensus.propose, encode_command(command)))
 
 
 async def _retry(call: Callable[[], Awaitable[object]]) -> None:

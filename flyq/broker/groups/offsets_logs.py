@@ -140,7 +140,7 @@ class OffsetsLogs:
             self._update_leader_epoch(groups.topic_id, number)
             # The log holds only applied changes, so all of it is committed.
             log.raise_high_watermark(log.log_end_offset, max(log.leader_epochs.latest, 0))
-            if log.log_end_offset < groups.partitions[number].next_offset or log.log_start_offset > 0:
+            if not _is_current(log, groups.partitions[number]):
                 self._stale.add(number)
                 self.partitions[partition_id].rebuilding = True
         self._recovered_logs = {}
@@ -273,6 +273,13 @@ class OffsetsLogs:
             await asyncio.gather(task, return_exceptions=True)
         for partition in self.partitions.values():
             partition.close()
+
+
+def _is_current(log: Log, state: State) -> bool:
+    """A log that is long enough may still hold commits that a forced recovery lost. Those have other epochs (M17)."""
+    if log.log_start_offset > 0 or log.log_end_offset < state.next_offset:
+        return False
+    return not state.epochs or log.leader_epochs.latest == state.epochs[-1][0]
 
 
 def _pause_after(change: GroupsChanged) -> float:

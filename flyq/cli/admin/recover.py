@@ -41,8 +41,8 @@ def recover(path: str, lost: str | None, ignore_running: bool, dry_run: bool, ye
     flyq.toml or its data directory. No record is deleted, but whatever only the lost brokers had stored is lost, even
     if it was acknowledged. The command shows what is at risk before it asks for confirmation.
 
-    Stop all brokers first. If several survive, compare them with --dry-run, and recover only the one whose metadata
-    has the highest term and then index.
+    Stop all brokers and clients first. If several brokers survive, compare them with --dry-run, and recover only the
+    one whose metadata has the highest term and then index.
     """
     from flyq.app.new_broker import ConfigFile
     from flyq.app.recovery import recover_cluster, running_brokers
@@ -85,7 +85,7 @@ def _explain(plan: Recovery) -> None:
     )
     note(
         "flyq: warning: later changes may be lost, even if they were acknowledged: topics, settings, committed "
-        "offsets, transaction outcomes, and changes of users, passwords and ACLs"
+        "offsets, finished jobs, transaction outcomes, and changes of users, passwords and ACLs"
     )
     complete = sum(partition.state == "complete" for partition in plan.partitions)
     note(

@@ -32,6 +32,8 @@ MAX_BROKER_ID = 2**31 - 1
 MAX_PRODUCER_EPOCH = 32_767
 """The producer epoch is an i16 in the batch header."""
 MAX_PRODUCER_IDS_PER_BLOCK = 100_000
+MAX_SKIPPED_EPOCH = 2**30
+"""No command skips beyond this leader epoch, which leaves room for later elections in 32 bits."""
 MAX_PARTITIONS_PER_COMMAND = 5_000
 """Bounds the work of one command. Longer lists of partitions are split over several commands."""
 
@@ -202,6 +204,13 @@ class PartitionAtEpoch(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     leader_epoch: Epoch
 
 
+class AdoptEpochs(msgspec.Struct, frozen=True, tag="adopt-epochs", forbid_unknown_fields=True):
+    """M17: start a recovery epoch above the `leader_epoch` of each of a broker's sole replicas. Needs level 9."""
+
+    broker_id: BrokerId
+    partitions: Annotated[list[PartitionAtEpoch], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
+
+
 class Resign(msgspec.Struct, frozen=True, tag="resign", forbid_unknown_fields=True):
     """M4: resign as the leader of partitions that `broker_id` leads. Each is validated independently."""
 
@@ -347,6 +356,7 @@ Command: TypeAlias = (
     | DrainBroker
     | RemoveBroker
     | AbandonBrokers
+    | AdoptEpochs
     | AlterIsr
     | Resign
     | DropReplica

@@ -51,6 +51,7 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
         commands.DrainBroker: roster.drain_broker,
         commands.RemoveBroker: roster.remove_broker,
         commands.AbandonBrokers: lost_brokers.abandon_brokers,
+        commands.AdoptEpochs: partitions.adopt_epochs,
         commands.SetFeatureLevel: brokers.set_feature_level,
         commands.AlterIsr: partitions.alter_isr,
         commands.Resign: partitions.resign,

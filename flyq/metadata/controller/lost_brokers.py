@@ -6,18 +6,15 @@ from collections.abc import Iterable, Set
 
 from msgspec.structs import replace
 
-from flyq.metadata.commands.commands import AbandonBrokers, FenceBroker
+from flyq.metadata.commands.commands import MAX_SKIPPED_EPOCH, AbandonBrokers, FenceBroker
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.brokers import elect_unclean, feature_level_records, fence_broker
 from flyq.metadata.controller.decision import Decision, change_isr, changed_partitions
 from flyq.metadata.image.group_image import PartitionKey
 from flyq.metadata.image.image import MetadataImage, PartitionState
-from flyq.metadata.image.records import Record, RosterChanged
+from flyq.metadata.image.records import CoordinatorChange, CoordinatorsChanged, Record, RosterChanged
 from flyq.metadata.image.replay import replay_all
 from flyq.model.feature_levels import VOTERS_LEVEL
-
-_MAX_SKIPPED_EPOCH = 2**30
-"""Leaves room for later elections in a 32-bit epoch."""
 
 
 def abandon_brokers(image: MetadataImage, index: int, command: AbandonBrokers) -> Decision:
@@ -41,7 +38,17 @@ def abandon_brokers(image: MetadataImage, index: int, command: AbandonBrokers) -
     for topic in image.topics_by_id.values():
         states = [_skip_epochs(state, command.skipped_epochs, state.id not in committing) for state in topic.partitions]
         records += changed_partitions(topic, [_without(image, state, lost) for state in states])
+    if image.groups is not None:  # a broker that returns can then tell that its offsets logs have lost commits (O5)
+        changes = (
+            CoordinatorChange(p.number, p.coordinator, _later_epoch(p.leader_epoch, command.skipped_epochs))
+            for p in image.groups.partitions
+        )
+        records.append(CoordinatorsChanged(tuple(changes)))
     return tuple(records), Reply({})
+
+
+def _later_epoch(epoch: int, count: int) -> int:
+    return max(min(epoch + count, MAX_SKIPPED_EPOCH), epoch + 1)
 
 
 def _skip_epochs(state: PartitionState, count: int, start_recovery_epoch: bool) -> PartitionState:
@@ -50,7 +57,7 @@ def _skip_epochs(state: PartitionState, count: int, start_recovery_epoch: bool) 
     Even an in-sync replica may have left the ISR in that metadata. The recovery epoch lets replicas and consumers that
     are ahead of it go back (F5, C3), and aborts open transactions, which may have ended since (T11).
     """
-    epoch = max(min(state.leader_epoch + count, _MAX_SKIPPED_EPOCH), state.leader_epoch + 1)
+    epoch = _later_epoch(state.leader_epoch, count)
     recovery_epoch = epoch if start_recovery_epoch else state.recovery_epoch
     return replace(state, leader_epoch=epoch, partition_epoch=state.partition_epoch + 1, recovery_epoch=recovery_epoch)
 

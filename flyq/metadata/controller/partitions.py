@@ -12,7 +12,9 @@ from typing import TypeVar
 import msgspec
 
 from flyq.metadata.commands.commands import (
+    MAX_SKIPPED_EPOCH,
     AcknowledgeLoss,
+    AdoptEpochs,
     AlterIsr,
     DropReplica,
     ElectPreferred,
@@ -28,7 +30,7 @@ from flyq.metadata.controller.reassignments import complete_if_ready
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.metadata.image.records import PartitionsChanged, Record
 from flyq.model.errors import InvalidRequest, MetadataConflict, NotEnoughReplicas, UnknownTopicId
-from flyq.model.feature_levels import DATA_LOSS_LEVEL
+from flyq.model.feature_levels import DATA_LOSS_LEVEL, VOTERS_LEVEL
 from flyq.model.ids import PartitionId
 
 EntryT = TypeVar("EntryT", IsrProposal, PartitionAtEpoch)
@@ -153,6 +155,22 @@ def unclean_recover(image: MetadataImage, index: int, command: UncleanRecover) -
         )
     after = elect_unclean(partition, command.broker_id)
     return (PartitionsChanged(partition.topic_id, (after,)),), Reply({"leader_epoch": after.leader_epoch})
+
+
+def adopt_epochs(image: MetadataImage, index: int, command: AdoptEpochs) -> Decision:
+    """Pass the leader epochs that sole replicas reached under another forced recovery (M17)."""
+    if image.feature_level < VOTERS_LEVEL:
+        raise InvalidRequest(f"adopting leader epochs needs feature level {VOTERS_LEVEL}")
+
+    def transition(partition: PartitionState, min_insync: int, entry: PartitionAtEpoch) -> PartitionState:
+        epoch = entry.leader_epoch + 1
+        if not (partition.is_sole_replica(command.broker_id) and partition.leader_epoch < epoch <= MAX_SKIPPED_EPOCH):
+            return partition
+        return msgspec.structs.replace(
+            partition, leader_epoch=epoch, recovery_epoch=epoch, partition_epoch=partition.partition_epoch + 1
+        )
+
+    return _decide_each(image, command.partitions, transition)
 
 
 def acknowledge_loss(image: MetadataImage, index: int, command: AcknowledgeLoss) -> Decision:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from flyq import Client, OffsetAndMetadata
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import InvalidRequest, NotAvailable, RequestTimedOut, UnknownBroker
 from flyq.model.ids import TopicPartition
@@ -209,6 +210,89 @@ async def test_a_recovery_from_the_older_of_two_survivors(tmp_path: Path) -> Non
         await one.stop()
         async with asyncio.timeout(TIMEOUT), client.consumer("orders", auto_offset_reset="earliest") as consumer:
             assert sorted([(await consumer.getone()).value for _ in range(80)]) == [b"after"] * 40 + [b"before"] * 40
+
+
+async def run_jobs(client: Client, count: int) -> list[bytes]:
+    values = []
+    async with asyncio.timeout(TIMEOUT), client.worker("jobs", group_id="workers") as worker:
+        async for job in worker:
+            await job.accept()
+            values.append(job.record.value)
+            if len(values) == count:
+                break
+    return sorted(values)
+
+
+async def send(client: Client, topic: str, *values: bytes) -> None:
+    async with asyncio.timeout(TIMEOUT), client.producer() as producer:
+        for value in values:
+            await producer.send(topic, value)
+
+
+async def test_no_job_is_skipped_when_the_survivor_lacks_finished_ones(tmp_path: Path) -> None:
+    async with ProcessCluster(tmp_path / "new") as cluster:
+        one, two, three = cluster.nodes.values()
+        async with cluster.connect("", "") as client:
+            await client.admin.create_topics({"jobs": {"num_partitions": 1}})
+            await send(client, "jobs", b"done", b"next")
+            assert await run_jobs(client, 1) == [b"done"]
+            await cluster.in_sync()
+            await one.stop()
+            shutil.copytree(one.data, tmp_path / "copy")
+            await send(client, "jobs", b"lost", b"lost")
+            assert await run_jobs(client, 3) == [b"lost", b"lost", b"next"]
+            await one.start()
+            await cluster.in_sync()
+            await one.stop()
+        await asyncio.gather(two.kill(), three.kill())
+        # The metadata knows that four jobs are finished, but the replica has only two.
+        [replica] = one.data.glob("jobs*")
+        shutil.rmtree(replica)
+        for name in (replica.name, "checkpoint"):
+            (tmp_path / "copy" / name).rename(one.data / name)
+        await shell(cluster, "flyq admin raft recover new/1/data --yes")
+        await one.start()
+        client = await cluster.client()
+        await send(client, "jobs", b"a", b"b", b"c")
+        assert await run_jobs(client, 3) == [b"a", b"b", b"c"]
+
+
+async def test_a_second_recovered_survivor_keeps_its_sole_replica_but_not_its_commits(tmp_path: Path) -> None:
+    async def commit(client: Client, note: bytes) -> None:
+        await client.admin.reset_group_offsets("g", {TopicPartition("jobs", 0): OffsetAndMetadata(0, note.decode())})
+
+    async def has_logged(note: bytes) -> bool:
+        return any(note in path.read_bytes() for path in two.data.glob("__consumer_offsets*/*.log"))
+
+    async with ProcessCluster(tmp_path / "new") as cluster:
+        one, two, three = cluster.nodes.values()
+        async with cluster.connect("", "") as client:
+            await client.admin.create_topics({"jobs": {"num_partitions": 1, "replication_factor": 1}})
+            await client.admin.reassign_partitions({TopicPartition("jobs", 0): [2]})
+            await client.admin.wait_for_reassignments(timeout=TIMEOUT)
+            await commit(client, b"common commit")
+            await send(client, "jobs", b"before")
+        await three.stop()  # both others must store its fencing, and so everything before it
+        await asyncio.gather(one.kill(), two.kill())
+        await shell(cluster, "flyq admin raft recover new/2/data --lost 3 --yes")
+        await two.start()
+        async with cluster.connect("", "", two) as client:
+            await commit(client, b"lost commit")
+            await send(client, "jobs", b"between")
+        await cluster.until(lambda: has_logged(b"lost commit"), "the commit is logged")
+        await two.stop()
+
+        await shell(cluster, "flyq admin raft recover new/1/data --lost 3 --yes")
+        await one.start()
+        client = await cluster.client()
+        await commit(client, b"kept commit")
+        (two.data / "raft").rename(tmp_path / "raft")
+        (two.data / "metadata.accept-older").touch()
+        await two.start()
+        await send(client, "jobs", b"later")
+        assert await run_jobs(client, 3) == [b"before", b"between", b"later"]
+        await two.stop()
+        assert await has_logged(b"kept commit") and not await has_logged(b"lost commit")
 
 
 async def test_a_sole_founder_returns_after_a_recovery_from_its_observer(tmp_path: Path) -> None:

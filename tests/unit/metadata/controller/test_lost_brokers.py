@@ -2,7 +2,7 @@
 
 import pytest
 
-from flyq.metadata.commands.commands import AbandonBrokers, DrainBroker, RemoveBroker
+from flyq.metadata.commands.commands import AbandonBrokers, AdoptEpochs, DrainBroker, PartitionAtEpoch, RemoveBroker
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import UnknownBroker
 from tests.support.metadata_cluster import MetadataCluster
@@ -75,3 +75,14 @@ def test_a_pending_commit_in_a_topic_without_marker_history_is_kept():
     abandon(cluster, 2, 3)
     states = cluster.image.topics_by_id[cluster.topic_id].partitions
     assert [state.recovery_epoch > 0 for state in states] == [False, True, True]
+
+
+def test_only_a_sole_replica_that_is_ahead_raises_the_epoch():
+    cluster = MetadataCluster.at_level(9)
+    topic_id = cluster.create().topic_id
+    entries = [PartitionAtEpoch(topic_id, 0, epoch) for epoch in (5, 2**31 - 1, 30_000, 30_000)]
+    assert not any(cluster.do(AdoptEpochs(1, entries))["changed"])
+    abandon(cluster, 2, 3)
+    assert not any(cluster.do(AdoptEpochs(2, entries))["changed"])
+    assert cluster.do(AdoptEpochs(1, entries))["changed"] == [False, False, True, False]
+    assert cluster.state().leader_epoch == cluster.state().recovery_epoch == 30_001
