@@ -40,13 +40,19 @@ CUTS ?= 50
 ROUNDS ?= 50
 
 # Installing also compiles the accelerator, where a C compiler exists.
-BUILD_INPUTS := pyproject.toml $(shell find flyq -name '*.pyx' -o -name '*.pxd')
+BUILD_INPUTS := $(VENV)/.installed-build $(shell find flyq -name '*.pyx' -o -name '*.pxd')
+INSTALL := --no-print-directory -j2 install-accelerator install-packages
+
+# Most installed modules are never imported, so bytecode is written on first use.
+PIP_INSTALL := $(PY) -m pip install --quiet --disable-pip-version-check --no-compile
+unexport PYTHONDONTWRITEBYTECODE
 
 # The first interpreter that is new enough and can make virtual environments.
 FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 python3.15 python3 python; do \
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
 .PHONY: demo test test-slow test-pure lint docs kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions failover soak clean
+.PHONY: install-accelerator install-packages
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
@@ -59,7 +65,7 @@ test-slow: $(VENV)/.installed-test
 	$(PY) -m tests.run_all -m slow $(ARGS)
 
 test-pure: $(VENV)/.installed-test
-	FLYQ_NO_EXTENSIONS=1 $(PY) -m tests.run_all -m "not slow" tests/unit/client tests/unit/records tests/unit/protocol \
+	FLYQ_NO_EXTENSIONS=1 $(PY) -m tests.run_all -m "long or not slow" tests/unit/client tests/unit/records tests/unit/protocol \
 		tests/integration/test_client_*.py tests/integration/sync tests/integration/test_mixed_formats.py tests/integration/kafka/test_data.py $(ARGS)
 
 lint: $(VENV)/.installed-test
@@ -136,20 +142,31 @@ $(VENV)/bin/python:
 	echo "creating $(VENV) with $$python"; \
 	"$$python" -m venv $(VENV)
 
-$(VENV)/.installed-demo: $(BUILD_INPUTS) | $(VENV)/bin/python
-	$(PY) -m pip install --quiet --disable-pip-version-check -e '.[fast]'
+$(VENV)/.installed-build: pyproject.toml | $(VENV)/bin/python
+	$(PIP_INSTALL) editables $$($(PY) -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["build-system"]["requires"])' < $<)
 	@touch $@
 
-$(VENV)/.installed-test: $(BUILD_INPUTS) | $(VENV)/bin/python
-	$(PY) -m pip install --quiet --disable-pip-version-check -e '.[fast,dev]'
+# Installing takes two steps, which run at the same time. The accelerator is compiled only where it has changed.
+install-accelerator:
+	$(PY) tools/build_accelerator.py --optional
+
+install-packages:
+	FLYQ_NO_EXTENSIONS=1 $(PIP_INSTALL) --no-build-isolation -e '.[$(EXTRAS)]'
+
+$(VENV)/.installed-demo: $(BUILD_INPUTS)
+	@$(MAKE) $(INSTALL) EXTRAS=fast
+	@touch $@
+
+$(VENV)/.installed-test: $(BUILD_INPUTS)
+	@$(MAKE) $(INSTALL) EXTRAS=fast,dev
 	@touch $@ $(VENV)/.installed-demo
 
-$(VENV)/.installed-docs: $(BUILD_INPUTS) | $(VENV)/bin/python
-	$(PY) -m pip install --quiet --disable-pip-version-check -e '.[docs]'
+$(VENV)/.installed-docs: $(BUILD_INPUTS)
+	@$(MAKE) $(INSTALL) EXTRAS=docs
 	@touch $@
 
 $(VENV)/.installed-fuzz: $(VENV)/.installed-test
-	$(PY) -m pip install --quiet --disable-pip-version-check -e '.[fuzz]'
+	@$(MAKE) $(INSTALL) EXTRAS=fuzz
 	@touch $@
 
 clean:

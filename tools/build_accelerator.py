@@ -1,7 +1,7 @@
 """Compile the package's `.pyx` files.
 
 As a Hatch build hook, this falls back to a pure Python wheel if compilation fails. As a script, it builds in place and
-fails on errors; `--output DIR` writes the modules below DIR instead.
+fails on errors, unless `--optional` is given; `--output DIR` writes the modules below DIR instead.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import os
 import shutil
+import sys
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -37,6 +38,19 @@ def compile_modules(work: Path) -> dict[Path, Path]:
     return {Path(path): Path(path).relative_to(work / "lib") for path in command.get_outputs()}
 
 
+def compile_if_possible(work: Path) -> dict[Path, Path]:
+    """Like `compile_modules`, but return no modules if the accelerator is turned off or the C compiler fails."""
+    from setuptools.errors import CCompilerError, ExecError, PlatformError
+
+    if os.environ.get("FLYQ_NO_EXTENSIONS", "") not in ("", "0"):
+        return {}
+    try:
+        return compile_modules(work)
+    except (CCompilerError, ExecError, PlatformError, OSError) as error:
+        print(f"building FlyQ without its accelerator: {error}", file=sys.stderr)
+        return {}
+
+
 def install(modules: dict[Path, Path], root: Path) -> None:
     """Copy built modules below `root`."""
     for built, relative in modules.items():
@@ -50,19 +64,11 @@ class AcceleratorHook(BuildHookInterface):
     """Add the compiled modules to a wheel, or to the source tree for an editable install."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        from setuptools.errors import CCompilerError, ExecError, PlatformError
-
         self._work = tempfile.TemporaryDirectory(prefix="flyq-build-")
-        if os.environ.get("FLYQ_NO_EXTENSIONS", "") not in ("", "0"):
-            return
-        try:
-            modules = compile_modules(Path(self._work.name))
-        except (CCompilerError, ExecError, PlatformError, OSError) as error:
-            self.app.display_warning(f"building FlyQ without its accelerator: {error}")
-            return
+        modules = compile_if_possible(Path(self._work.name))
         if version == "editable":
             install(modules, ROOT)
-        else:
+        elif modules:
             build_data.update(pure_python=False, infer_tag=True)
             build_data["force_include"].update({str(built): str(relative) for built, relative in modules.items()})
 
@@ -73,5 +79,7 @@ class AcceleratorHook(BuildHookInterface):
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--output", type=lambda text: Path(text).resolve(), metavar="DIR")
-    output = parser.parse_args().output
-    install(compile_modules(output / "build" if output else Path("build/accelerator")), output or ROOT)
+    parser.add_argument("--optional", action="store_true")
+    options = parser.parse_args()
+    build, output = compile_if_possible if options.optional else compile_modules, options.output
+    install(build(output / "build" if output else Path("build/accelerator")), output or ROOT)
