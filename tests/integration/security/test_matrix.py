@@ -74,7 +74,8 @@ async def outcome_of(send: Callable[[], Awaitable[Message]]) -> str:
 
 
 @pytest.mark.parametrize("entry_point", ["password", "token"])
-async def test_every_api(secure: Any, entry_point: str) -> None:
+async def test_every_api(secure: Any, entry_point: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flyq.model.limits.HELLO_TIMEOUT_MS", 600_000)  # one connection never logs in
     async with secure.connect() as client:
         await client.admin.create_topics(["orders"])
         topic_id = (await client.admin.describe_topics(["orders"]))["orders"].topic_id
