@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import ast
 import gc
+import os
 import signal
 import sys
 from collections.abc import Generator
-from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from flyq.host import ports
 from flyq.testing import pytest_plugin
-from tests.support import skips
+from tests.support import collection, skips
+from tests.support.failures import FailurePrinter
 from tests.support.port_rotation import PortRotation
 from tests.support.seed import SEED
 
@@ -55,20 +56,13 @@ def pytest_configure(config: pytest.Config) -> None:
         size = 10_000 // worker["workercount"]
         ports.LOWEST = 10_000 + size * int(worker["workerid"].removeprefix("gw"))
         ports.HIGHEST = ports.LOWEST + size
+    elif os.environ.get("CI"):
+        config.pluginmanager.register(FailurePrinter(config))
     ports._random = PortRotation()
+    config.pluginmanager.register(collection)
     config.pluginmanager.register(skips)
     if not config.pluginmanager.is_registered(pytest_plugin):  # the installed FlyQ may lack the entry point
         config.pluginmanager.register(pytest_plugin)
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the tests listed in slow.txt, before `-m` selects by marker."""
-    rules = [line for line in Path(__file__).with_name("slow.txt").read_text().splitlines() if line[:1] not in "#"]
-    for item in items:
-        matching = [rule for rule in rules if item.nodeid.startswith(f"tests/{rule.lstrip('!')}")]
-        if item.get_closest_marker("privileged") or (matching and not matching[-1].startswith("!")):
-            item.add_marker("slow")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -77,9 +71,3 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
     report = yield
     report.sections = [(name, text.encode(errors="backslashreplace").decode()) for name, text in report.sections]
     return report
-
-
-def pytest_collection_finish() -> None:
-    """Exclude the collected tests, which live until the end, from garbage collection."""
-    gc.collect()
-    gc.freeze()

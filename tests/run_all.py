@@ -1,7 +1,6 @@
 """`make test`: run pytest in parallel with the given arguments; `-n 0` runs it in one process.
 
-The workers and the hundreds of subprocesses that tests start share a bytecode cache in the virtual environment, even
-if the environment forbids writing bytecode next to the sources.
+The workers and the hundreds of subprocesses that tests start cache their bytecode, even if the environment forbids it.
 """
 
 import os
@@ -13,7 +12,7 @@ WORKERS = min(2 * (os.cpu_count() or 1), 8)
 
 
 def main(arguments: list[str]) -> int:
-    environment = {**os.environ, "PYTHONPYCACHEPREFIX": os.path.join(sys.prefix, "pycache")}
+    environment = dict(os.environ)
     environment.pop("PYTHONDONTWRITEBYTECODE", None)
     parallel = ["-n", str(WORKERS), "--dist", "loadfile"]
     return subprocess.call([sys.executable, "-m", "pytest", *parallel, *arguments], env=environment)

@@ -41,9 +41,10 @@ def used_names() -> set[str]:
     """Constants of `reasons` that the program reads."""
     found: set[str] = set()
     for path in (ROOT / "flyq").rglob("*.py"):
-        if path.name == "reasons.py":
+        text = path.read_text()
+        if path.name == "reasons.py" or "reasons" not in text:
             continue
-        tree = ast.parse(path.read_text())
+        tree = ast.parse(text)
         attributes = {node.attr for node in ast.walk(tree) if isinstance(node, ast.Attribute)}
         imported = {
             alias.name

@@ -43,6 +43,6 @@ def test_newest_python(tmp_path):
 
     run(conda.program("python"), "-m", "venv", tmp_path / "venv")
     run(python, "-m", "pip", "install", "--no-compile", "-e", ".[fast]", *PACKAGES)
-    options = ["-m", "not slow", "--tb=short", f"--basetemp={tmp_path}/tests"]
+    options = ["-m", "long or not slow", "--tb=short", f"--basetemp={tmp_path}/tests"]
     summary = run(python, "-c", MAIN, ports.LOWEST, ports.HIGHEST, *options, *TESTS).splitlines()[-1]
     assert "passed" in summary and "skipped" not in summary

@@ -56,7 +56,7 @@ def fuzz(target: Target, seed: int, inputs: int | None, seconds: float) -> None:
 def build_and_run(library: str, arguments: list[str]) -> int:
     """Run this module again, on a copy of the package with instrumented modules."""
     with tempfile.TemporaryDirectory(prefix="flyq-asan-") as work:
-        shutil.copytree(ROOT / "flyq", Path(work, "flyq"), ignore=shutil.ignore_patterns("*.so"))
+        shutil.copytree(ROOT / "flyq", Path(work, "flyq"), ignore=shutil.ignore_patterns("*.so", "*.pyc.*"))
         build = [sys.executable, ROOT / "tools/build_accelerator.py", "--output", work]
         subprocess.run(build, env=os.environ | {"CC": "gcc", "CFLAGS": CFLAGS}, check=True)
         environment = os.environ | {

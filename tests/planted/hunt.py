@@ -58,7 +58,7 @@ def hunt(breakage: Breakage, copy: Path, first: int, seconds: float, seeds: int 
 def copy_source(changed: Mapping[str, str], copy: Path) -> None:
     """Copy the source to `copy`, and overwrite the files in `changed`."""
     for part in ("flyq", "tests/sim"):
-        shutil.copytree(ROOT / part, copy / part)
+        shutil.copytree(ROOT / part, copy / part, ignore=shutil.ignore_patterns("*.pyc.*"))  # still being written
     for file, text in changed.items():
         (copy / file).write_text(text)
 

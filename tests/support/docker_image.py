@@ -6,7 +6,6 @@ The build uses a directory of wheels and a base image unpacked from Debian's pac
 from __future__ import annotations
 
 import fcntl
-import os
 import shutil
 import subprocess
 import sys
@@ -78,8 +77,7 @@ def _fill_wheels(base: Path) -> None:
     with tempfile.TemporaryDirectory(dir=WHEELS.parent) as directory:
         command = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--python-version", version]
         listed = [part for path in _REQUIREMENTS for part in ("-r", str(path))]
-        env = {**os.environ, "PYTHONPYCACHEPREFIX": ""}  # Use the bytecode installed with pip.
-        subprocess.run([*command, "-d", directory, *listed], env=env, check=True)
+        subprocess.run([*command, "-d", directory, *listed], check=True)
         Path(directory, stamp.name).write_text(wanted)
         shutil.rmtree(WHEELS, ignore_errors=True)
         shutil.copytree(directory, WHEELS)
