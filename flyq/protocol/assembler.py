@@ -20,6 +20,7 @@ from flyq.protocol.budget import RECEIVE_BUFFER, ByteBudget
 from flyq.protocol.frame import FRAME_SIZE, FrameHeader, check_frame_crc, parse_frame_header
 
 if accelerator.ENABLED:
+    from flyq.host import _compiled
     from flyq.protocol import _assembler
 
 __all__ = ["RECEIVE_BUFFER", "ByteBudget", "Frame", "FrameAssembler"]
@@ -187,7 +188,8 @@ class FrameAssembler:
 
     def _begin(self, size: int, start: Buffer) -> None:
         self._charged_bytes = size
-        self._view = memoryview(bytearray(size))
+        # The frame is returned only once every byte has been received, so the buffer need not be cleared.
+        self._view = memoryview(_compiled.uninitialized(size) if accelerator.ENABLED else bytearray(size))
         self._filled = len(start)
         self._view[: self._filled] = start
 
