@@ -262,7 +262,7 @@ class FetchState:
         self.buffered = 0
         self.read_uncommitted = settings.read_uncommitted
         self._settings = settings
-        self._full_at = settings.prefetch_bytes - (2 * _RUN_BYTES if settings.prefetch_bytes >= 16 * _RUN_BYTES else 0)
+        self._full_at = settings.prefetch_bytes - (3 * _RUN_BYTES if settings.prefetch_bytes >= 16 * _RUN_BYTES else 0)
         """The buffer size at which fetching stops. A large buffer waits until `_room` allows a whole run, because
         filling the rest would take many small fetches."""
         self._backoff = backoff

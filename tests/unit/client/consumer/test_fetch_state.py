@@ -459,6 +459,6 @@ def test_a_full_default_buffer_is_refilled_with_whole_runs() -> None:
     fetch = machine(A, max_partition_fetch_bytes=1 << 26)
     while fetch.plan_fetches(0.0, leader):
         receive_frame(fetch, 1_000_000)
-    assert 28 << 20 <= fetch.buffered <= 32 << 20
+    assert 26 << 20 <= fetch.buffered <= 28 << 20
     assert fetch.take(state_of(fetch), len(state_of(fetch).ready[0])), "the consumer must be told to fetch again"
     assert start(fetch).request.max_bytes >= 2 << 20
