@@ -14,9 +14,9 @@
 #   make chaos            inject faults into three brokers under load            MINUTES=10 SEED= ARGS=--help
 #   make powercut         cut the whole cluster's power repeatedly               CUTS=50
 #   make corrupt          corrupt one broker's files repeatedly                  ROUNDS=50
-#   make bench            compare FlyQ with Kafka and update docs/benchmarks     ARGS=--full
+#   make bench            compare FlyQ with Kafka and update docs/benchmarks     ARGS=--help
 #   make bench-compare    compare two commits, interleaved                       BASE= HEAD= RUNS=10 ARGS="-k fetch"
-#   make bench-transactions  measure transactions and update docs/benchmarks     ARGS=--list
+#   make bench-transactions  measure transactions                                ARGS=--list
 #   make failover         measure failover time                                  RUNS=200
 #   make soak             check for leaks and lost records under sustained load  MINUTES=60
 #   make clean            remove .venv, caches, the manual and other build output
@@ -119,7 +119,7 @@ corrupt: $(VENV)/.installed-test
 	$(PY) -m tests.chaos corrupt --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 bench: $(VENV)/.installed-test
-	$(PY) -m bench $(ARGS)
+	$(PY) -m bench.published $(ARGS)
 
 bench-compare: $(VENV)/.installed-test
 	$(PY) -m bench.compare_commits $(BASE) $(if $(HEAD),--head $(HEAD)) $(if $(RUNS),--runs $(RUNS)) $(ARGS)

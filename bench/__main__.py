@@ -1,4 +1,4 @@
-"""`python -m bench`, which `make bench` runs: the rows for one busy client, and then those for many small ones."""
+"""`python -m bench`: the unpublished rows for one busy client, and then those for many small ones."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ PARTITIONS = 100
 RATE = 200.0
 SURROUNDING_ACKS = 40
 """The acknowledgements to wait for before and after a fault, so that the gap has a start and an end."""
-RESULTS_FILE = Path(__file__).parent / "results" / "failover.json"
+RESULTS_FILE = Path(__file__).parents[1] / "build" / "bench" / "failover.json"
 
 
 class GapSummary(NamedTuple):
@@ -139,7 +139,7 @@ def _network_namespaces(enabled: bool) -> Iterator[Network | None]:
 
 @contextlib.asynccontextmanager
 async def _cluster(directory: Path, network: Network | None) -> AsyncIterator[ProcessCluster]:
-    cluster = ProcessCluster(directory) if network is None else NetnsCluster(directory, network)
+    cluster = ProcessCluster(directory, shim=False) if network is None else NetnsCluster(directory, network)
     async with cluster:
         yield cluster
 
@@ -197,7 +197,7 @@ def arguments() -> argparse.ArgumentParser:
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=KINDS, help="faults to inject  [all]")
     parser.add_argument("--partitions", type=int, default=PARTITIONS, help="number of partitions  [100]")
     parser.add_argument("--directory", type=Path, help="data directory, on the disk to measure  [temporary]")
-    parser.add_argument("--output", type=Path, default=RESULTS_FILE, help="results  [bench/results/failover.json]")
+    parser.add_argument("--output", type=Path, default=RESULTS_FILE, help="results  [build/bench/failover.json]")
     return parser
 
 

@@ -14,6 +14,7 @@ from bench.stats import percentile
 from flyq.version import __version__
 
 _PACKAGES = ("uvloop", "cbor2", "msgspec", "fastcrc", "aiohttp", "cramjam")
+_MEASURED_CODE = ("flyq", "bench", "pyproject.toml", ":!bench/results")
 
 
 def describe_machine(directory: Path) -> dict[str, Any]:
@@ -32,7 +33,7 @@ def describe_machine(directory: Path) -> dict[str, Any]:
 
 def describe_versions() -> dict[str, str]:
     """Return the versions of Python, FlyQ and its dependencies; `-` means not installed."""
-    versions = {"python": platform.python_version(), "flyq": __version__, "commit": _commit()}
+    versions = {"python": platform.python_version(), "flyq": __version__, "commit": measured_commit()}
     for name in _PACKAGES:
         try:
             versions[name] = importlib.metadata.version(name)
@@ -78,8 +79,11 @@ def _filesystem(directory: Path) -> str:
     return filesystem
 
 
-def _commit() -> str:
-    """Return the current commit, with `+` if `flyq/` has uncommitted changes, or `-` outside a repository."""
+def measured_commit() -> str:
+    """Return the last commit that changed the measured code, with `+` if that code has uncommitted changes.
+
+    Returns `-` outside a repository.
+    """
     root = Path(__file__).parents[1]
 
     def git(*arguments: str) -> str:
@@ -88,7 +92,7 @@ def _commit() -> str:
         ).stdout.strip()
 
     try:
-        changed = git("status", "--porcelain", "--untracked-files=no", "--", "flyq")
-        return git("rev-parse", "--short=12", "HEAD") + ("+" if changed else "")
+        changed = git("--no-optional-locks", "status", "--porcelain", "--", *_MEASURED_CODE)
+        return git("log", "-1", "--format=%H", "--", *_MEASURED_CODE)[:12] + ("+" if changed else "")
     except (OSError, subprocess.SubprocessError):
         return "-"

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import signal
 import time
+from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO
 
@@ -17,14 +18,26 @@ def cpu_seconds(pid: int) -> float:
     return time.clock_gettime(~pid << 3 | 2)  # what clock_getcpuclockid(3) returns on Linux
 
 
-def compiler_seconds(pid: int) -> float:
-    """Return the CPU time of a JVM's just-in-time compiler threads, or 0 for another kind of process."""
-    nanoseconds = 0
-    for thread in Path(f"/proc/{pid}/task").iterdir():
-        with contextlib.suppress(OSError):  # the thread has ended
-            if "CompilerThre" in (thread / "comm").read_text():
-                nanoseconds += int((thread / "schedstat").read_text().split()[0])
-    return nanoseconds / 1e9
+class CompilerClock:
+    """The CPU time of the just-in-time compiler threads of JVMs. It stays 0 for other kinds of process."""
+
+    def __init__(self, pids: Iterable[int]) -> None:
+        self._nanoseconds: dict[Path, int] = {}
+        for thread in (thread for pid in pids for thread in Path(f"/proc/{pid}/task").iterdir()):
+            with contextlib.suppress(OSError):  # the thread has ended
+                if "CompilerThre" in (thread / "comm").read_text():
+                    self._nanoseconds[thread / "schedstat"] = 0
+        self._initial = self._read()
+
+    def _read(self) -> int:
+        for path in self._nanoseconds:
+            with contextlib.suppress(OSError):
+                self._nanoseconds[path] = int(path.read_text().split()[0])
+        return sum(self._nanoseconds.values())
+
+    def seconds(self) -> float:
+        """Return the CPU time since the clock was created."""
+        return (self._read() - self._initial) / 1e9
 
 
 def memory_mib(pid: int, field: str = "VmRSS") -> float:

@@ -18,7 +18,7 @@ import msgspec
 
 from bench.fleet.job import Job, Outcome
 from bench.options import Options
-from bench.process import Child, compiler_seconds, cpu_seconds
+from bench.process import Child, CompilerClock, cpu_seconds
 from bench.systems.programs import built, need_program
 
 FRANZ_GO = "franz-go"
@@ -79,11 +79,11 @@ class Clients:
     async def run(self, broker_pids: Sequence[int]) -> Timed:
         """Run the timed section and the checks. Raises `RuntimeError` if a process fails."""
         pids = [*broker_pids, *(child.pid for child in self._children)]
-        compiled = sum(map(compiler_seconds, broker_pids))
+        compilers = CompilerClock(broker_pids)
         begin, before = perf_counter(), [cpu_seconds(pid) for pid in pids]
         await self._continue_until("done")
         seconds, used = perf_counter() - begin, [cpu_seconds(pid) - old for pid, old in zip(pids, before, strict=True)]
-        compiled = sum(map(compiler_seconds, broker_pids)) - compiled
+        compiled = compilers.seconds()
         await self._continue_until("checked")
         return Timed(self._total(), seconds, used[: len(broker_pids)], compiled, sum(used[len(broker_pids) :]))
 

@@ -31,7 +31,7 @@ _WORKLOADS = {
 }
 """Each workload's label and metric."""
 _MAIN = {
-    ("produce-100", 12): 0.6,
+    ("produce-100", 12): 0.8,
     ("commit-50", 12): 0.5,
     ("replay-4", 12): 0.85,
     ("follow-20-500", 12): 1.5,

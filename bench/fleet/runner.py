@@ -70,7 +70,7 @@ class FleetRunner(Runner):
             for samples in active.values():
                 await samples.aclose()
         for system in failed:
-            await self._stop(system)  # the next group gets new brokers without leftover data
+            await self.stop(system)  # the next group gets new brokers without leftover data
 
     async def _samples(self, row: Row) -> AsyncGenerator[Sample, None]:
         brokers, options = await self._brokers(row.system), self._options

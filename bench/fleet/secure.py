@@ -29,7 +29,7 @@ _GRANTS = (("topic", "read"), ("topic", "write"), ("group", "read"))
 
 @asynccontextmanager
 async def secure_flyq(options: Options) -> AsyncIterator[FlyqCluster]:
-    """Start a cluster with the defaults of `flyq new-cluster`."""
+    """Start a cluster with the defaults of `flyq admin cluster init`."""
     async with running_cluster(options._replace(peer_tls=True, security=True)) as cluster:
         async with cluster.connect() as client:
             await client.admin.create_user(USER, PASSWORD)

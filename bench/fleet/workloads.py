@@ -19,7 +19,7 @@ from bench.headline.brokers import Topic
 from bench.headline.meter import Sample, verify
 from bench.headline.plan import Row
 from bench.options import Options
-from bench.process import count_sockets, cpu_seconds, memory_mib
+from bench.process import CompilerClock, count_sockets, cpu_seconds, memory_mib
 from bench.stats import latency_ms
 from bench.systems.system import System
 
@@ -73,6 +73,7 @@ async def measure_workload(row: Row, topic: Topic, options: Options) -> Sample:
         "broker_cpu": sum(timed.broker_cpu) / outcome.operations * 1e6,
         "client_cpu": timed.client_cpu / outcome.operations * 1e6,
         "compiling": timed.compiler_cpu / sum(timed.broker_cpu),
+        "compiler_cores": timed.compiler_cpu / timed.seconds,
         "core_share": 100 * max(timed.broker_cpu) / timed.seconds,
     }
 
@@ -101,12 +102,14 @@ class MemoryGrowth:
 
 
 async def _idle_share(pids: Sequence[int], options: Options) -> Sample:
+    """Measure the busiest broker. The time that a JVM spends compiling is not a lasting cost, so it is excluded."""
     async with profiling(options, pids[0]):
+        compilers = CompilerClock(pids)
         begin, before = time.perf_counter(), [cpu_seconds(pid) for pid in pids]
         await asyncio.sleep(_IDLE_RUN_FACTOR * options.seconds)
         used = max(cpu_seconds(pid) - earlier for pid, earlier in zip(pids, before, strict=True))
-        seconds = time.perf_counter() - begin
-    return {"seconds": seconds, "core_share": 100 * used / seconds}
+        seconds, compiled = time.perf_counter() - begin, compilers.seconds()
+    return {"seconds": seconds, "core_share": 100 * (used - compiled) / seconds, "compiler_cores": compiled / seconds}
 
 
 async def measure_idle_consumers(row: Row, topic: Topic, options: Options) -> Sample:

@@ -1,4 +1,4 @@
-"""`python -m bench.headline`: measure, save the results and update docs/benchmarks."""
+"""`python -m bench.headline`: measure the selected rows and print their tables."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from contextlib import aclosing
 from bench.headline.command import Suite, exit_with
 from bench.headline.meter import Sample
 from bench.headline.plan import KAFKA_CLIENTS, Row, make_targets, schedule
-from bench.headline.report import details, target_tables, write_pages
+from bench.headline.report import details, target_tables
 from bench.headline.runner import Runner
 from bench.options import Options
 
@@ -56,7 +56,6 @@ SUITE = Suite(
     make_targets,
     measure,
     tables=lambda results, targets: f"{details(results)}\n\n{target_tables(results, targets)}",
-    write_pages=write_pages,
     seconds=5,
 )
 

@@ -36,20 +36,19 @@ Measure = Callable[[Sequence[Row], Options, float, Callable[[Row, Sample | str],
 
 
 class Suite(NamedTuple):
-    """A set of rows with its own results file and pages. `targets` takes the value of `--full`."""
+    """A set of rows with its own results file. `targets` takes the value of `--full`."""
 
     name: str
     description: str
     targets: Callable[[bool], Sequence[Target]]
     measure: Measure
     tables: Callable[[Results, Sequence[Target]], str]
-    write_pages: Callable[[Results, Path], None]
     seconds: float
     """The default duration of a run."""
 
     @property
     def results_file(self) -> Path:
-        return ROOT / "bench" / "results" / f"{self.name}.json"
+        return ROOT / "build" / "bench" / f"{self.name}.json"
 
 
 def positive(number_type: Callable[[str], float]) -> Callable[[str], float]:
@@ -63,7 +62,7 @@ def positive(number_type: Callable[[str], float]) -> Callable[[str], float]:
 
 
 def command_line(argv: Sequence[str], module: str) -> str:
-    """Return the command to publish with the results, without local paths."""
+    """Return the command to save with the results, without local paths."""
     words, kept = iter(argv), []
     for word in words:
         if word in _LOCAL_OPTIONS:
@@ -89,11 +88,11 @@ def arguments(module: str, suites: Sequence[Suite]) -> argparse.ArgumentParser:
     add("--seconds", type=positive(float), help=f"duration of a run  [{seconds}]")
     add("--minutes", type=positive(float), help="time limit of each suite  [15; none with --full]")
     add("--directory", type=Path, help="data directory, on the disk to measure  [temporary]")
-    add("--output", type=Path, help="results file; leaves the docs unchanged  [bench/results/SUITE.json]")
+    add("--output", type=Path, help="results file  [build/bench/SUITE.json]")
     if any(suite.name == "fleet" for suite in suites):
         add("--profiler", metavar="COMMAND", help="run this while a fleet row is timed; {pid} is the first broker's")
     parser.set_defaults(profiler="")
-    add("--report", action="store_true", help="only regenerate the tables from the saved results")
+    add("--report", action="store_true", help="only print the tables of the saved results")
     return parser
 
 
@@ -163,8 +162,6 @@ def run_suite(args: argparse.Namespace, command: str, suite: Suite, rows: Sequen
         return 2
     if not args.report:
         run(args, command, suite, rows, results, output)
-    if output == suite.results_file:
-        suite.write_pages(results, ROOT / "docs" / "benchmarks")
     print(suite.tables(results, [target for target in suite.targets(args.full) if target.row in rows]))
     completed = {name for name, row in results.rows.items() if row.session == len(results.sessions) and not row.errors}
     if not args.report and (missing := [str(row) for row in rows if str(row) not in completed]):

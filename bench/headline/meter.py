@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 
 from bench.headline.records import CHUNK, SHAPES, Record, make_chunks
-from bench.process import cpu_seconds, memory_mib
+from bench.process import CompilerClock, cpu_seconds, memory_mib
 
 Sample = dict[str, float]
 """The metrics of one run."""
@@ -42,17 +42,19 @@ class Meter:
     def __init__(self, job: Job) -> None:
         self._job = job
         self._chunks = make_chunks(job.shape) if job.action == "produce" else []
-        self._start_times = (0.0, 0.0, 0.0)
-        self._totals = [0.0, 0.0, 0.0]
+        self._start_times = (0.0, 0.0, 0.0, 0.0)
+        self._totals = [0.0, 0.0, 0.0, 0.0]
+        self._compilers = CompilerClock(job.broker_pids)
         self._deadline = 0.0
         self._records = 0
         gc.freeze()  # an application would not keep the pregenerated records for the collector to scan
         Path("/proc/self/clear_refs").write_text("5")  # resets the peak resident size
         self._initial_memory = memory_mib(os.getpid())
 
-    def _clocks(self) -> tuple[float, float, float]:
-        """Return the wall time, this process's CPU time and the brokers' CPU time."""
-        return time.perf_counter(), time.process_time(), sum(map(cpu_seconds, self._job.broker_pids))
+    def _clocks(self) -> tuple[float, float, float, float]:
+        """Return the wall time, and the CPU time of this process, the brokers and their JIT compilers."""
+        brokers = sum(map(cpu_seconds, self._job.broker_pids))
+        return time.perf_counter(), time.process_time(), brokers, self._compilers.seconds()
 
     def start(self) -> None:
         self._start_times = self._clocks()
@@ -94,13 +96,14 @@ class Meter:
         return min(count + CHUNK, self._job.records)
 
     def sample(self) -> Sample:
-        seconds, client, broker = self._totals
+        seconds, client, broker, compilers = self._totals
         return {
             "records": self._records,
             "seconds": seconds,
             "rate": self._records / seconds,
             "client_cpu": client / self._records * 1e6,
             "broker_cpu": broker / self._records * 1e6,
+            "compiler_cores": compilers / seconds,
             "memory": memory_mib(os.getpid(), "VmHWM") - self._initial_memory,
         }
 

@@ -84,9 +84,9 @@ _CALLS = {
     "send": ("produce", "`await send`", 3.0),
     "send_many": ("produce", "`send_many`, 50 in flight", 3.0),
     "serial-send_many": ("produce", "`send_many`, one in flight", 3.0),
-    "sync-send": ("produce", "sync `send`", 3.0),
-    "async-for": ("consume", "`async for`", 2.0),
-    "sync-for": ("consume", "sync `for`", 2.0),
+    "sync-send": ("produce", "sync `send`", 2.5),
+    "async-for": ("consume", "`async for`", 2.2),
+    "sync-for": ("consume", "sync `for`", 2.2),
     "run": ("consume", "`run`, key order", 0.5),
 }
 _BASIC_CALLS = ("send", "async-for")

@@ -10,6 +10,7 @@ import traceback
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
+from typing import TypeVar
 
 from bench.flyq_cluster import FlyqCluster, produce_first_record, running_cluster
 from bench.headline import broker_only, latency
@@ -20,7 +21,7 @@ from bench.headline.pool import BrokerPool
 from bench.headline.records import SHAPES
 from bench.headline.release import release_latency
 from bench.options import Options
-from bench.process import cpu_seconds, memory_mib
+from bench.process import CompilerClock, cpu_seconds, memory_mib
 from bench.stats import latency_ms
 from bench.systems import SYSTEMS
 from bench.systems.system import System, prepared
@@ -29,6 +30,8 @@ from flyq import connect
 _PROBE_INTERVAL_SECONDS = 0.02
 _IDLE_SECONDS = 2.0
 """The time from a broker's first record until its memory is measured."""
+
+RunnerT = TypeVar("RunnerT", bound="Runner")
 
 
 class Runner:
@@ -44,8 +47,14 @@ class Runner:
         self.setup_seconds = 0.0
         """Time spent starting and warming up brokers, which a repetition does not need again."""
 
+    def sharing_brokers(self, runner_type: type[RunnerT], seconds: float) -> RunnerT:
+        """Return a runner for other workloads on this one's brokers. Only this one needs to be closed."""
+        other = runner_type(self._options._replace(seconds=seconds), self._report)
+        other._pools, other._pids = self._pools, self._pids
+        return other
+
     async def aclose(self) -> None:
-        await asyncio.gather(*map(self._stop, list(self._pools)))
+        await asyncio.gather(*map(self.stop, list(self._pools)))
 
     async def run(self, group: Sequence[Row]) -> None:
         """Measure each row once and report its sample or its error."""
@@ -56,12 +65,12 @@ class Runner:
                     if source.action == "produce":
                         await self._measure_throughput(source, pending)
                     else:
-                        self._report(source, await self._measure_in_process(source))
+                        self._report(source, await self.measure_once(source))
             except Exception as error:
                 reason = log_failure(error)
                 for row in pending:
                     self._report(row, reason)
-                await self._stop(source.system)  # the next row gets new brokers without leftover data
+                await self.stop(source.system)  # the next row gets new brokers without leftover data
 
     def _time_limit(self, source: Row, rows: int) -> float:
         """Return the seconds after which rows with one source count as hung, including the start of their brokers."""
@@ -108,8 +117,8 @@ class Runner:
             async with latency.background(probe()):
                 return await run_client(row, topic, self._options) | latency_ms(times)
 
-    async def _measure_in_process(self, row: Row) -> Sample:
-        """Measure a row that needs no client process."""
+    async def measure_once(self, row: Row) -> Sample:
+        """Measure a row that does not share its topic with others."""
         if row.action == "start":
             return await self._measure_startup(row)
         if row.action == "broker-16KiB":
@@ -139,7 +148,9 @@ class Runner:
             async with brokers.temporary_topic(1, row.setup.durability) as other_topic:
                 await self._wait_until_idle()
                 receiver = functools.partial(brokers.receiver, other_topic) if end_to_end else None
-                return await latency.measure_latency(brokers.sender(other_topic), receiver, records)
+                compilers, begin = CompilerClock(brokers.pids), time.perf_counter()
+                sample = await latency.measure_latency(brokers.sender(other_topic), receiver, records)
+                return sample | {"compiler_cores": compilers.seconds() / (time.perf_counter() - begin)}
         async with temporary_topic(brokers, row.setup) as topic:
             await self._wait_until_idle()
             receiver = functools.partial(latency.flyq_receiver, brokers.address, topic.name) if end_to_end else None
@@ -212,7 +223,7 @@ class Runner:
         self._warmed_up.add("zstd")
         self.setup_seconds += time.monotonic() - begin
 
-    async def _stop(self, system: str) -> None:
+    async def stop(self, system: str) -> None:
         self._pids.pop(system, None)
         try:
             await self._pools[system].aclose()

@@ -40,7 +40,9 @@ async def measure(
     await alternate_workloads(QueueRunner, rows, options, deadline, report)
 
 
-class _QuickKafka(Kafka):
+class QuickKafka(Kafka):
+    """Kafka that lets share consumers join quickly."""
+
     def configure(self, node: int, properties: dict[str, object]) -> None:
         """Shorten the wait for the first assignment, which is not timed."""
         properties["group.share.min.heartbeat.interval.ms"] = 500
@@ -53,13 +55,13 @@ class QueueRunner(Runner):
         return 3 * (self._options.seconds + _CLIENT_SECONDS)
 
     def _system_type(self, system: str) -> type[System]:
-        return _QuickKafka
+        return QuickKafka
 
     async def _warm_up(self, kafka: System) -> None:
         for _ in range(0 if self._options.smoke else _WARM_UP_RUNS):
             await self._drain(KAFKA_BACKLOG, kafka, 4)
 
-    async def _measure_in_process(self, row: Row) -> Sample:
+    async def measure_once(self, row: Row) -> Sample:
         if row.action == "start":
             return await self._measure_startup(row)
         if row.client == "celery":

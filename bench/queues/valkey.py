@@ -15,7 +15,7 @@ CELERY = "celery[redis]==5.7.0"
 VALKEY = "valkey-server=9.1.0"
 
 
-def _server_program() -> str:
+def server_program() -> str:
     def fetch(directory: Path) -> None:
         if shutil.which("micromamba") is None:
             raise Unavailable("found no `valkey-server`, `redis-server` or `micromamba`; install one of them")
@@ -31,7 +31,7 @@ async def running_valkey(directory: Path) -> AsyncIterator[tuple[str, int]]:
     """Yield the address and process ID of a new server. Raises `Unavailable`."""
     [port] = free_ports(1)
     options = "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--dir", str(directory)
-    child = await Child.start(_server_program(), *options, log=directory / "valkey.log")
+    child = await Child.start(server_program(), *options, log=directory / "valkey.log")
     try:
         while "Ready to accept connections" not in await child.read_line("", 60):
             pass

@@ -44,7 +44,7 @@ class TransactionRunner(Runner):
     def _time_limit(self, source: Row, rows: int) -> float:
         return 3 * (self._options.seconds + _CLIENT_SECONDS)
 
-    async def _measure_in_process(self, row: Row) -> Sample:
+    async def measure_once(self, row: Row) -> Sample:
         if row.action == "start":
             return await self._measure_startup(row)
         brokers = await self._brokers(row.system)

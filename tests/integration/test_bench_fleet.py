@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -11,7 +10,7 @@ import msgspec
 import pytest
 
 import flyq
-from bench.fleet.__main__ import SUITE, write_page
+from bench.fleet.__main__ import SUITE
 from bench.fleet.clients import NATIVE, ready_clients
 from bench.fleet.job import Job
 from bench.fleet.plan import is_idle, make_targets, schedule
@@ -74,13 +73,11 @@ def test_a_pattern_selects_rows_from_any_suite(capsys: pytest.CaptureFixture[str
     assert "--output needs the rows of one suite" in capsys.readouterr().err
 
 
-def test_the_page_lists_every_target(tmp_path: Path) -> None:
-    shutil.copy(ROOT / "docs" / "benchmarks" / "fleet.md", tmp_path)
+def test_the_tables_list_every_target(tmp_path: Path) -> None:
     results = Results([Session("bench", describe_machine(tmp_path), {})])
     sizes = {"small_size": 2500, "large_size": 10_000, "small_kib": 17, "large_kib": 16, "memory": 220}
     results.add(TARGETS[-1].row, {"seconds": 10, "core_share": 25} | sizes)
-    write_page(results, tmp_path)
-    page = (tmp_path / "fleet.md").read_text()
-    assert "| 25% | 20% | 1 | 1.25 | ≤ 1 | **missed** |" in page
-    assert "| 0 to 2,500 | 17 | 2,500 to 10,000 | 16 | 220 |" in page
-    assert page.count("| not measured |") == len(TARGETS) - 1
+    tables = SUITE.tables(results, TARGETS)
+    assert "| 25% | 20% | 1 | 1.25 | ≤ 1 | **missed** |" in tables
+    assert "| 0 to 2,500 | 17 | 2,500 to 10,000 | 16 | 220 |" in tables
+    assert tables.count("| not measured |") == len(TARGETS) - 1

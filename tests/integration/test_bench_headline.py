@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -10,9 +9,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from bench.headline.__main__ import SUITE
 from bench.headline.plan import NATIVE, Row, Setup, Target, make_targets, schedule, select
-from bench.headline.report import Results, RowResult, Session, target_line, write_pages
-from bench.machine import describe_machine
+from bench.headline.report import Results, RowResult, Session, target_line
 
 ROOT = Path(__file__).parents[2]
 TARGETS = make_targets(full=False)
@@ -103,14 +102,11 @@ def test_a_session_is_dropped_when_its_last_row_is_replaced() -> None:
     assert [results.rows[str(row)].session for row in (KAFKA, OWN)] == [1, 2]
 
 
-def test_the_pages_list_every_target(tmp_path: Path) -> None:
-    shutil.copytree(ROOT / "docs" / "benchmarks", tmp_path, dirs_exist_ok=True)
-    results = Results([Session("bench", describe_machine(tmp_path), {"commit": "abc123"})])
+def test_the_tables_list_every_target() -> None:
+    results = Results([Session("bench", {}, {})])
     results.add(OWN, {"rate": 1_234_568, "client_cpu": 0.5, "broker_cpu": 0.25})
     results.add(KAFKA, {"rate": 308_642})
-    write_pages(results, tmp_path)
-    summary = (tmp_path / "summary.md").read_text()
-    assert "| 1n-os-12p | 1,230,000 | 309,000 | 1 / 1 | 4.00 | ≥ 3 | met |" in summary
-    assert "Measured at commit abc123." in summary
-    assert summary.count("| not measured |") == len(TARGETS) - 1
-    assert "| 0.5 | 0.25 |" in (tmp_path / "results.md").read_text()
+    tables = SUITE.tables(results, TARGETS)
+    assert "| 1n-os-12p | 1,230,000 | 309,000 | 1 / 1 | 4.00 | ≥ 3 | met |" in tables
+    assert tables.count("| not measured |") == len(TARGETS) - 1
+    assert "| 0.5 | 0.25 |" in tables

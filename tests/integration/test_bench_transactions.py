@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import sys
 from pathlib import Path
 
@@ -11,10 +10,9 @@ import pytest
 
 import flyq
 from bench.headline.meter import Sample
-from bench.headline.report import Results, Session, replace_generated
-from bench.machine import describe_machine
+from bench.headline.report import Results, Session
 from bench.process import Child
-from bench.transactions.__main__ import BEGIN_MARKER, PAGE, tables
+from bench.transactions.__main__ import tables
 from bench.transactions.job import CopyJob, input_records, verify_copy
 from bench.transactions.plan import KAFKA_SINGLE
 from flyq.testing import FlyqBroker
@@ -37,8 +35,6 @@ async def test_a_run_is_verified_and_reported(flyq_broker: FlyqBroker, tmp_path:
     with pytest.raises(RuntimeError, match="1 records are missing and 1 extra"):
         verify_copy(job, [4], [4], [records[0], *records[:3]])
 
-    results, page = Results([Session("command", describe_machine(tmp_path), {})]), tmp_path / PAGE.name
+    results = Results([Session("command", {}, {})])
     results.add(KAFKA_SINGLE, sample)
-    shutil.copy(PAGE, page)
-    replace_generated(page, tables(results), BEGIN_MARKER)
-    assert page.read_text().count(f"`{KAFKA_SINGLE}`") == 2
+    assert tables(results).count(f"`{KAFKA_SINGLE}`") == 2

@@ -150,5 +150,9 @@ func follow(number int, result *outcome, begin func() time.Time) func() {
 			result.Operations++
 		})
 	}
-	return nil
+	return func() { // leaves the group, so that its session does not expire during a later run
+		limited, cancel := context.WithTimeout(ctx, 3*time.Second)
+		defer cancel()
+		_ = client.LeaveGroupContext(limited)
+	}
 }

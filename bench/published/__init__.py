@@ -1,0 +1,1 @@
+"""The benchmark behind the manual's results page: `make bench`."""

@@ -1,0 +1,79 @@
+"""The generated parts of the results page and the README. `tools/write_docs.py` writes them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from bench.headline import report
+from bench.headline.plan import Row
+from bench.headline.report import cell
+from bench.published.chart import draw
+from bench.published.comparison import compare
+from bench.published.plan import LINES, SECTIONS, Line, Section
+from bench.published.results import Results
+from bench.source_tree import ROOT
+from bench.table import markdown_table
+
+RESULTS_FILE = ROOT / "bench" / "results" / "published.json"
+_PAGE = "docs/benchmarks/results.md"
+_UNITS = report.UNITS | {"rate": "/s", "core_share": "% of a core", "kill": " ms", "pause": " ms", "planned": " ms"}
+
+
+def load(path: Path = RESULTS_FILE) -> Results:
+    """Read results for publication. Raises `ValueError` if they are refused."""
+    results = msgspec.json.decode(path.read_bytes(), type=Results)
+    if reasons := results.refusals():
+        raise ValueError(f"{path.name} cannot be published: {'; '.join(reasons)}")
+    return results
+
+
+def _figure(results: Results, row: Row, metric: str, spread: bool) -> str:
+    if not (figure := results.figure(row, metric)):
+        return "too few valid runs"
+    median = cell(figure.median, _UNITS[metric])
+    return f"{median}<br><small>{cell(figure.low)}–{cell(figure.high)}</small>" if spread else median
+
+
+def _cells(results: Results, line: Line, spread: bool) -> list[str]:
+    cells = [_figure(results, row, line.metric, spread) for row in reversed(line.rows)]
+    if comparison := compare(results, line):
+        note = "<br><small>ranges overlap</small>" if comparison.overlaps else ""
+        return [*cells, comparison.text + note]
+    return [*cells, ""] if line.reference else cells
+
+
+def table(section: Section, results: Results) -> str:
+    header = ["Workload", "FlyQ", *((section.other, "FlyQ compared") if section.other else ())]
+    return markdown_table(header, [[line.label, *_cells(results, line, True)] for line in section.lines], {1, 2})
+
+
+def headlines(results: Results) -> str:
+    rows = [[line.headline, *_cells(results, line, False)] for line in LINES if line.headline]
+    return markdown_table(("One broker", "FlyQ", "Kafka", "FlyQ compared"), rows, {1, 2})
+
+
+def environment(results: Results) -> str:
+    machine, versions = results.machine, results.versions
+    others = ", ".join(f"{name} {versions[name.lower()]}" for name in ("Kafka", "Java", "confluent-kafka", "Celery"))
+    return (
+        f"FlyQ {versions['flyq']} at commit `{versions['commit']}`, with its accelerator and uvloop, on Python "
+        f"{versions['python']}. {others}.\n{machine['cores']} cores of {machine['cpu']}, "
+        f"{machine['memory_mib'] / 1024:.0f} GiB of memory, {machine['system'].partition('-')[0]}, and "
+        f"{machine['filesystem']} on a disk that flushes in {machine['fdatasync_ms']:.2g} ms."
+    )
+
+
+def _from_file(render: Callable[[Results], str]) -> Callable[[], str]:
+    return lambda: render(load())
+
+
+FILES = {"docs/benchmarks/results.svg": _from_file(draw)}
+PARTS = {
+    "benchmark headlines": ("README.md", _from_file(headlines)),
+    "benchmark environment": (_PAGE, _from_file(environment)),
+    **{f"benchmark: {section.title}": (_PAGE, _from_file(partial(table, section))) for section in SECTIONS},
+}

@@ -1,0 +1,167 @@
+"""The lines of the results page, and the order in which their rows are measured."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from bench.fleet.clients import FRANZ_GO
+from bench.fleet.plan import SECURE
+from bench.headline.plan import Row, Setup
+from bench.queues.plan import KAFKA_BACKLOG
+from bench.transactions.plan import KAFKA_PIPELINE
+
+
+class Line(NamedTuple):
+    """A metric of FlyQ and of the system that it is compared with. Lines with a `headline` are also in the README."""
+
+    label: str
+    row: Row
+    reference: Row | None = None
+    metric: str = "rate"
+    headline: str = ""
+
+    @property
+    def rows(self) -> tuple[Row, ...]:
+        return (self.reference, self.row) if self.reference else (self.row,)
+
+
+class Section(NamedTuple):
+    """One table. `other` names the system of its references."""
+
+    title: str
+    other: str
+    lines: tuple[Line, ...]
+
+
+class Group(NamedTuple):
+    """Rows that alternate. All durations are in seconds."""
+
+    rows: tuple[Row, ...]
+    estimate: float
+    """The expected duration of the warm-up and all runs, on two cores."""
+    warm_up: float = 0
+    """How long Kafka repeats the workload before a run can count."""
+    seconds: float = 3
+    """The length of a run."""
+    optional: bool = False
+    """Whether earlier groups may use this group's time to repeat their runs."""
+
+
+def _python(label: str, action: str, client: str, setup: Setup, headline: str = "") -> Line:
+    # With the default linger, small batches overload three JVMs that share the cores.
+    kafka_client = "linger-confluent" if setup.nodes > 1 and action == "produce" else "confluent"
+    return Line(label, Row(setup, action, "flyq", client), Row(setup, action, "kafka", kafka_client), "rate", headline)
+
+
+def _on_both(label: str, row: Row, metric: str = "rate", headline: str = "") -> Line:
+    return Line(label, row, row._replace(system="kafka"), metric, headline)
+
+
+def _fleet(action: str, setup: Setup) -> Row:
+    return Row(setup, action, "flyq", FRANZ_GO)
+
+
+def _worker(label: str, action: str, client: str) -> Line:
+    celery = Row(Setup(partitions=1), action, "valkey", "celery")
+    return Line(label, Row(_QUEUE, action, "flyq", client), celery)
+
+
+_ONE, _ONE_FSYNC, _THREE, _THREE_FSYNC = Setup(1), Setup(1, "fsync"), Setup(3), Setup(3, "fsync")
+_QUEUE = Setup(1, "fsync", 1)
+_START = Row(Setup(partitions=1), "start", "flyq")
+_LATENCY = _START._replace(action="paced-end-to-end")
+_FAILOVER = Row(Setup(3, "fsync", 100), "failover", "flyq")
+
+_FLYQ_CLIENT = (
+    _python("Produce, `await send`", "produce", "send", _ONE, "Produce from one Python process"),
+    _python("Produce, synchronous `send`", "produce", "sync-send", _ONE),
+    _python("Produce with fsync", "produce", "send", _ONE_FSYNC, "The same with fsync"),
+    _python("Consume, `async for`", "consume", "async-for", _ONE, "Consume in one Python process"),
+    _python("Consume, synchronous `for`", "consume", "sync-for", _ONE),
+    Line("Copy a topic exactly once", Row(_ONE, "pipeline", "flyq", "exactly-once"), KAFKA_PIPELINE),
+    _python("Three brokers: produce", "produce", "send", _THREE),
+    _python("Three brokers: produce with fsync", "produce", "send", _THREE_FSYNC),
+    _python("Three brokers: consume with fsync", "consume", "async-for", _THREE_FSYNC),
+    _on_both("Delivery time, median", _LATENCY, "p50"),
+    _on_both("Delivery time, 99th percentile", _LATENCY, "p99"),
+)
+_CONFLUENT = (
+    _python("Produce", "produce", "confluent", _ONE),
+    _python("Consume", "consume", "confluent", _ONE),
+    Line("Share consumer on a backlog", Row(_QUEUE, "backlog", "flyq", "confluent"), KAFKA_BACKLOG),
+)
+_PRODUCERS, _COMMITS = "100 producers, one record at a time", "50 groups committing offsets"
+_SMALL_CLIENTS = (
+    _on_both(_PRODUCERS, _fleet("produce-100", _ONE), headline=_PRODUCERS),
+    _on_both("100 producers with fsync", _fleet("produce-100", _ONE_FSYNC)),
+    _on_both(_COMMITS, _fleet("commit-50", _ONE), headline=f"{_COMMITS} (only FlyQ flushes them)"),
+    _on_both("4 readers replaying 10 kB records", _fleet("replay-4", _ONE)),
+    _on_both("Delivery time to 20 groups, median", _fleet("follow-20-500", _ONE), "p50"),
+    _on_both("Broker CPU for 2,000 idle consumers", _fleet("idle-2000-500", _ONE), "core_share"),
+)
+_QUEUES = (
+    _worker("64 jobs at a time, asyncio", "concurrent", "async"),
+    _worker("64 jobs at a time, threads", "concurrent", "sync"),
+    _worker("One job at a time, asyncio", "solo", "async"),
+    _worker("One job at a time, synchronous", "solo", "sync"),
+)
+_STARTUP, _MEMORY = "Start to the first acknowledged record", "Memory of an idle broker"
+_FOOTPRINT = (_on_both(_STARTUP, _START, "seconds", _STARTUP), _on_both(_MEMORY, _START, "memory", _MEMORY))
+_CLUSTER = (
+    Line("Job start after its write is acknowledged, median", Row(Setup(3, "fsync", 3), "paced", "flyq"), None, "p50"),
+    Line(_MEMORY, _START._replace(setup=Setup(3, partitions=1)), None, "memory"),
+    Line(_PRODUCERS, _fleet("produce-100", _THREE_FSYNC)),
+    Line("The same with TLS, logins and ACLs", _fleet("produce-100", _THREE_FSYNC._replace(shape=SECURE))),
+    Line("Pause in writes when the leader is killed", _FAILOVER, None, "kill"),
+    Line("Pause in writes when the leader hangs", _FAILOVER, None, "pause"),
+    Line("Pause in writes when the leader restarts cleanly", _FAILOVER, None, "planned"),
+)
+SECTIONS = (
+    Section("FlyQ's Python client", "Kafka", _FLYQ_CLIENT),
+    Section("confluent-kafka on both brokers", "Kafka", _CONFLUENT),
+    Section("Many small clients", "Kafka", _SMALL_CLIENTS),
+    Section("Work queues", "Celery", _QUEUES),
+    Section("Startup and memory", "Kafka", _FOOTPRINT),
+    Section("A FlyQ cluster", "", _CLUSTER),
+)
+LINES = tuple(line for section in SECTIONS for line in section.lines)
+ROWS = tuple(dict.fromkeys(row for line in LINES for row in line.rows))
+
+
+def _rows(prefix: str, action: str) -> tuple[Row, ...]:
+    """Return the rows of an action's lines whose setup starts with `prefix`. The reference comes first."""
+    lines = [line for line in LINES if line.row.action == action and str(line.row).startswith(prefix)]
+    return tuple(dict.fromkeys(row for line in lines for row in line.rows))
+
+
+NEW_JVM_WARM_UP = {1: 35, 3: 70}
+"""The minimum warm-up of the first workload on new JVMs, by cluster size."""
+
+STAGES = (
+    (
+        # Workloads with many requests come first, because they warm up the code that all requests share.
+        Group(_rows("1n-os", "produce-100"), 75, warm_up=35),
+        Group(_rows("1n-fsync", "produce-100"), 35, warm_up=6),
+        Group(_rows("1n", "commit-50"), 45, warm_up=15),
+        Group(_rows("1n", "follow-20-500"), 40, warm_up=15, seconds=2),
+        Group(_rows("1n", "replay-4"), 40, warm_up=8, seconds=2),
+        Group(_rows("1n", "paced-end-to-end"), 40, warm_up=8),
+        Group(_rows("1n-os", "produce"), 100, warm_up=20),
+        Group(_rows("1n-fsync", "produce"), 50, warm_up=8),
+        Group(_rows("1n", "consume"), 95, warm_up=8),
+        Group(_rows("1n", "pipeline"), 70, warm_up=20),
+        Group(_rows("1n", "backlog"), 80, warm_up=35, seconds=2),
+        Group(_rows("1n", "idle-2000-500"), 185, warm_up=15, seconds=2),
+    ),
+    (Group(_rows("1n", "start"), 35),),
+    (Group(_rows("1n", "concurrent"), 45, seconds=2), Group(_rows("1n", "solo"), 45, seconds=2)),
+    (Group(_rows("3n", "start"), 20), Group(_rows("3n", "paced"), 20)),
+    (
+        Group(_rows("3n-os", "produce"), 150, warm_up=70),
+        Group(_rows("3n-fsync", "produce"), 65, warm_up=12),
+        Group(_rows("3n", "consume"), 65, warm_up=8),
+    ),
+    (Group(_rows("3n", "failover"), 50, optional=True),),
+    (Group(_rows("3n", "produce-100"), 45, optional=True),),
+)
+"""The groups of a stage share their brokers."""

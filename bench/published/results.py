@@ -1,0 +1,98 @@
+"""The recorded runs, and the rules that decide which of them may be published."""
+
+from __future__ import annotations
+
+import statistics
+from collections import Counter
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+import msgspec
+
+from bench.headline.meter import Sample
+from bench.headline.plan import Row
+
+RUNS = 3
+MAX_OTHER_CORES = 0.15
+"""The CPU use of other processes, averaged over a run, above which the machine was busy."""
+MAX_COMPILER_CORES = {1: 0.15, 3: 0.3}
+"""The CPU use of all JIT compilers in the timed section above which the JVMs were cold, by cluster size."""
+
+FAILED, WARM_UP, BUSY, COLD = "failed", "warm-up", "busy machine", "cold JVM"
+
+
+class Run(msgspec.Struct, omit_defaults=True):
+    """One attempt to measure a row. For `commit`, see `measured_commit`."""
+
+    commit: str
+    sample: Sample
+    other_cores: float
+    warm_up: bool = False
+    smoke: bool = False
+    error: str = ""
+
+
+class Figure(NamedTuple):
+    """A metric over the runs that count."""
+
+    median: float
+    low: float
+    high: float
+
+
+def needs_warm_jvm(row: Row) -> bool:
+    return row.system == "kafka" and row.action != "start"
+
+
+def rejection(row: Row, run: Run) -> str:
+    """Return why a run does not count, or an empty string. The measured speed plays no part."""
+    if run.error:
+        return FAILED
+    if run.warm_up:
+        return WARM_UP
+    if run.other_cores > MAX_OTHER_CORES:
+        return BUSY
+    if needs_warm_jvm(row) and run.sample.get("compiler_cores", float("inf")) > MAX_COMPILER_CORES[row.setup.nodes]:
+        return COLD
+    return ""
+
+
+class Results(msgspec.Struct):
+    """Every attempt, including the rejected ones, by row name and in order."""
+
+    machine: dict[str, Any]
+    versions: dict[str, str]
+    runs: dict[str, list[Run]] = {}
+
+    def add(self, row: Row, run: Run) -> None:
+        self.runs.setdefault(str(row), []).append(run)
+
+    def samples(self, row: Row) -> list[Sample]:
+        """Return the samples that count. After a resumption, the latest ones alternated with the row's reference."""
+        return [run.sample for run in self.runs.get(str(row), []) if not run.smoke and not rejection(row, run)][-RUNS:]
+
+    def missing_rounds(self, rows: Iterable[Row]) -> int:
+        return RUNS - min(len(self.samples(row)) for row in rows)
+
+    def figure(self, row: Row, metric: str) -> Figure | None:
+        """Return None if too few runs count."""
+        values = [sample[metric] for sample in self.samples(row)]
+        return Figure(statistics.median(values), min(values), max(values)) if len(values) >= RUNS else None
+
+    def refusals(self, required: Iterable[Row] = ()) -> list[str]:
+        """Return the reasons not to publish these results. Each row in `required` must have a figure."""
+        runs = [run for runs in self.runs.values() for run in runs]
+        commits = sorted({self.versions["commit"], *(run.commit for run in runs)})
+        checks = {
+            f"the runs are from several commits: {', '.join(commits)}": len(commits) > 1,
+            "the measured code is not committed": any(commit.endswith(("+", "-")) for commit in commits),
+            "the results include smoke runs": any(run.smoke for run in runs),
+            "the accelerator is off": self.versions["accelerator"] != "on",
+        }
+        reasons = [reason for reason, applies in checks.items() if applies]
+        for row in required:
+            if (count := len(self.samples(row))) < RUNS:
+                rejected = Counter(rejection(row, run) for run in self.runs.get(str(row), []))
+                causes = "".join(f"; {cause}: {number}" for cause, number in rejected.items() if cause)
+                reasons.append(f"{row} has {count} of {RUNS} runs{causes}")
+        return reasons
