@@ -22,6 +22,7 @@ from flyq.model.errors import OK_CODE, FlyqError, InvalidRecordState, NotLeader,
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB, MAX_COMMAND_BYTES
 from flyq.model.messages.share import RENEW, Acknowledgement, Acquired, SessionLocks
+from flyq.model.share_runs import Run
 from flyq.model.token_bucket import TokenBucket
 
 CHECKPOINT_SECONDS = 0.1
@@ -210,6 +211,14 @@ class ShareLeader:
             share.expire(now)
             share.review_limits()
         return share
+
+    def dead_records(self, share: SharePartition, most: int) -> Run | None:
+        """Like `SharePartition.dead_records`, but None if they have left the log; `tick` finishes those (Q9).
+
+        Their offsets may have been reused after an unclean recovery, which the log can no longer show.
+        """
+        dead = share.dead_records(most)
+        return None if dead is None or dead.first < self._logs.start(self._state(share)) else dead
 
     def unload(self, share: SharePartition) -> None:
         """Free the state of a group without members, if the metadata has all of it and nothing is left to do."""

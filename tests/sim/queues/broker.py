@@ -233,7 +233,7 @@ class Broker(Process):
         for key in list(self.leader.shares):
             if (share := self.leader.tick(key, self.now)) is None or share in self._copying:
                 continue
-            if (dead := share.dead_records(3)) is not None:
+            if (dead := self.leader.dead_records(share, 3)) is not None:
                 self._copy(share, dead)
             elif not len(self.world.members(self.applied)):
                 self.leader.unload(share)

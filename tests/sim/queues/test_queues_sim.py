@@ -24,6 +24,10 @@ def test_no_rule_is_violated(seed: int) -> None:
     assert run_seed(seed).steps >= STEPS  # a violation raises
 
 
+def test_no_dead_letter_is_written_for_an_offset_that_was_reused_and_removed() -> None:
+    assert run_seed(921150224).steps >= STEPS
+
+
 def test_the_same_seed_gives_the_same_trace() -> None:
     first, second, other = (repr(run_seed(seed).trace) for seed in (4711, 4711, 4712))
     assert first == second != other

@@ -68,7 +68,7 @@ class Upkeep:
         for key in [key for key, share in leader.shares.items() if full or share.runs]:
             if (share := leader.tick(key, now)) is None:
                 continue
-            if share.dead_records(1) is not None:
+            if leader.dead_records(share, 1) is not None:
                 self._driver.spawn(share, partial(self._finish_dead, share, writer))
             elif full and not self.has_members(key[0]):
                 leader.unload(share)
@@ -117,7 +117,7 @@ class Upkeep:
 
     async def _finish_dead(self, share: SharePartition, writer: DeadLetterWriter | None) -> None:
         failures, most = 0, DEAD_LETTERS_PER_WRITE
-        while self._is_current(share) and (dead := share.dead_records(most)) is not None:
+        while self._is_current(share) and (dead := self._leader.dead_records(share, most)) is not None:
             try:
                 count, outcome = await self._copy_or_drop(share, dead, writer)
             except FlyqError as error:
