@@ -244,6 +244,8 @@ async def test_a_commit_past_the_end_is_refused(broker: FakeBroker, groups: Fake
         for wrong in ("x", None, 1.5, True, -1, 2**62):
             with pytest.raises(e.UsageError, match=r"offset must be a.* integer|offsets must be .* OffsetAndMetadata"):
                 await consumer.commit({PLACES[0]: wrong})  # type: ignore[dict-item]
+        with pytest.raises(e.UsageError, match="metadata must be a string, not bytes"):
+            await consumer.commit({PLACES[0]: flyq.OffsetAndMetadata(15, b"x")})
         with pytest.raises(e.UsageError, match=r"retry must be Retry \| None, not int"):
             await consumer.run(print, retry=3)  # type: ignore[arg-type]
 

@@ -145,6 +145,8 @@ def checked_offset(offset: object) -> OffsetAndMetadata:
         raise UsageError(f"offset must be an integer or an OffsetAndMetadata, not {offset!r}")
     if type(found.offset) is not int or not 0 <= found.offset < _OFFSET_LIMIT:
         raise UsageError(f"offset must be a non-negative integer below 2^62, not {found.offset!r}")
+    if not isinstance(found.metadata, str):
+        raise UsageError(f"offset metadata must be a string, not {type(found.metadata).__name__}")
     return found
 
 
