@@ -491,11 +491,17 @@ class Storm:
                     producing = asyncio.create_task(self.produce(producer))
                     for _ in range(rounds):
                         await self.trouble()
+                    while self.count_delivered() <= 20:  # a busy machine needs more rounds
+                        await self.clear_faults()
+                        await self.trouble()
                     await self.clear_faults()
                     self.stopping = True
                     await producing
                     await producer.flush(20_000)
                 await self.check(consuming)
+
+    def count_delivered(self) -> int:
+        return sum(each.done and not each.exception() for sent in self.sent.values() for _, each in sent)
 
     async def produce(self, producer: Any) -> None:
         number = 0
