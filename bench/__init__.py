@@ -1,1 +1,1 @@
-"""FlyQ's benchmarks; see docs/benchmarks/method.md."""
+"""FlyQ's benchmarks; see docs/internals/benchmarking.md."""

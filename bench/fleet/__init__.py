@@ -1,1 +1,1 @@
-"""Many small clients on FlyQ and Kafka; see docs/benchmarks/fleet.md."""
+"""Many small clients on FlyQ and Kafka; see docs/internals/benchmarking.md."""

@@ -1,4 +1,4 @@
 """Check three brokers for resource growth during an hour at half load.
 
-Run `python -m bench.soak`; see docs/benchmarks/soak.md.
+Run `python -m bench.soak`; see the manual's soak test page.
 """

@@ -2,7 +2,7 @@
 
 Three brokers use default settings and peer TLS. A producer with acks=all measures its maximum rate of 1 KiB records,
 then writes at half that rate. A standalone consumer and a group of three each read every record. See
-docs/benchmarks/soak.md for the pass criteria.
+the manual's soak test page for the pass criteria.
 """
 
 from __future__ import annotations
