@@ -174,7 +174,7 @@ def values_schema() -> str:
         storage=section(size={**QUANTITY, "type": "string"}, className=OPTIONAL_NAME),
         config=broker_config(),
         kafka=section(enabled=BOOLEAN),
-        tls=section({"caKeyOnVolumes": BOOLEAN}, existingSecret=OPTIONAL_NAME),
+        tls=section({"caKeyOnVolumes": choice("auto", True, False)}, existingSecret=OPTIONAL_NAME),
         external=section(
             {"loadBalancerSourceRanges": array(CIDR)},
             enabled=BOOLEAN, type=choice("LoadBalancer", "NodePort", "ClusterIP"),

@@ -132,6 +132,13 @@ def test_scaling_restarts_no_pod_and_only_the_founders_are_in_an_immutable_field
     assert "PodDisruptionBudget/flyq" in three and "PodDisruptionBudget/flyq" not in one
 
 
+def test_the_pods_decide_where_the_ca_key_is_kept_unless_the_value_is_set() -> None:
+    for value, setting in (("auto", None), (True, True), (False, False)):
+        (container,) = pod_of(render({"tls": {"caKeyOnVolumes": value}}))["spec"]["containers"]
+        env = {variable["name"]: variable.get("value", "") for variable in container["env"]}
+        assert read_pod(env | {"POD_NAME": "flyq-0"}).release.ca_key_on_volumes is setting
+
+
 def test_a_stuck_pod_can_be_replaced_without_waiting_for_the_grace_period() -> None:
     spec = render({})["StatefulSet/flyq"]["spec"]
     pod = spec["template"]["spec"]

@@ -41,8 +41,9 @@ tls:
   # A Secret with tls.crt, tls.key and, unless its CA is public, ca.crt. Clients then see this certificate instead of one
   # from the cluster's own CA. It must cover *.NAME-headless.NAMESPACE.svc.cluster.local and NAME.NAMESPACE.svc.cluster.local.
   existingSecret: ""
-  # With false, only the Secret NAME-cluster has the key of the cluster's own CA, and deleting that Secret loses the key.
-  caKeyOnVolumes: true
+  # Whether every volume has the key of the cluster's own CA, besides the Secret NAME-cluster. auto means false, unless
+  # FlyQ 0.3.0 created the cluster: a rollback to that release needs the key there.
+  caKeyOnVolumes: auto
 
 # A second listener, with a Service for each broker, for clients outside Kubernetes.
 external:

@@ -21,7 +21,9 @@ from flyq.app.kubernetes.state import Cluster, Volume
 from flyq.app.kubernetes.volume import disk_id, write_volume
 from flyq.app.new_cluster import FIRST_USER
 from flyq.host.filesystem import FileSystem
-from flyq.model.errors import NotReady
+from flyq.model.errors import NotReady, UsageError
+from flyq.security.tls.certificates import split_bundle
+from flyq.security.tls.replacement import Authority, take_step
 
 _log = logging.getLogger("flyq.broker")
 
@@ -36,7 +38,9 @@ async def find_or_found(api: Api, pod: Pod, ask_volume: AskVolume, now: datetime
         # A cluster that has grown may survive only on the volumes of pods that are not founders.
         count = max(release.voters, await _wanted_voters(api))
         others = [ordinal for ordinal in range(count) if ordinal != pod.ordinal]
-        state.check_may_found(pod, dict(zip(others, await asyncio.gather(*map(ask_volume, others)), strict=True)))
+        volumes = dict(zip(others, await asyncio.gather(*map(ask_volume, others)), strict=True))
+        state.check_enough_pods(release, await api.read_rollout(), volumes)
+        state.check_may_found(pod, volumes)
         if await api.read_secret(release.secret("admin")) is None:
             credentials = {"username": FIRST_USER.encode(), "password": secrets.token_hex(24).encode()}
             await api.create_secret(release.secret("admin"), credentials)
@@ -97,29 +101,42 @@ async def update_cluster(api: Api, release: Release, before: Cluster, after: Clu
     await _publish_authority(api, release, after)
 
 
-async def restore_secrets(api: Api, pod: Pod, volume: Volume) -> Cluster:
+async def restore_secrets(api: Api, pod: Pod, volume: Volume, last_read: Cluster | None = None) -> Cluster:
     """Rewrite deleted or outdated cluster and CA Secrets, and return the current cluster.
 
+    `last_read` is the previous result, which can have the CA's key even if the volume does not.
     Raises `ConfigError` if the cluster Secret names another cluster.
     """
-    name = pod.release.secret("cluster")
+    name, known = pod.release.secret("cluster"), state.newest(volume.cluster, last_read or volume.cluster)
     secret = await api.read_secret(name)
     if secret is None:
         # An observer's volume may be left over from an earlier cluster whose voters' volumes were deleted.
         if volume.broker_id in volume.cluster.voter_ids:
-            await api.create_secret(name, state.encode_cluster(pod.release, volume.cluster, restored=True))
+            await api.create_secret(name, state.encode_cluster(pod.release, known, restored=True))
             _log.warning("Secret %s was missing, and was written again from this broker's volume", name)
         secret = await _read(api, name)
     found = state.decode_cluster(pod.release, secret.data)
     state.check_same_cluster(pod, volume, found)
-    cluster = state.newest(volume.cluster, found)
+    # A key that an operator has removed from a current Secret must be forgotten.
+    cluster = state.newest(known if known.revision > found.revision else volume.cluster, found)
     if cluster.revision > found.revision:
         await api.add_to_secret(name, secret.version, state.encode_cluster(pod.release, cluster))
         _log.warning("Secret %s was outdated, and was written again from this broker's volume", name)
-    elif state.has_second_key(pod.release, secret.data):
+    elif state.is_key_misplaced(pod.release, secret.data):
         await api.add_to_secret(name, secret.version, state.encode_cluster(pod.release, found))
     await _publish_authority(api, pod.release, cluster)
     return cluster
+
+
+async def reset_authority(api: Api, pod: Pod, volume: Volume, now: datetime.datetime) -> None:
+    """Replace a CA whose key is lost in one step, without any running broker. Raises `UsageError` if it is not lost."""
+    cluster = await restore_secrets(api, pod, volume)
+    if cluster.authority_key:
+        raise UsageError("the CA's key is not lost; use `flyq kubernetes replace-ca`, which keeps clients connected")
+    authority = Authority(split_bundle(cluster.ca.trusted)[0], b"")
+    for step in ("trust", "switch", "finish"):
+        authority = take_step(authority, step, cluster.cluster_id, now)
+    await update_cluster(api, pod.release, cluster, cluster.with_ca(authority))
 
 
 async def _publish_authority(api: Api, release: Release, cluster: Cluster) -> None:

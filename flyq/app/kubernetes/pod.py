@@ -51,6 +51,7 @@ class Release(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="c
         dns_cache_seconds: How long a replaced pod's name may still resolve to its old address.
         rack_label: The node label that gives a broker's rack; empty to use the pod's own zone label.
         ca_key_on_volumes: Whether volumes keep the CA's key, so that a deleted Secret can be recreated with it.
+            None leaves that to `Cluster.key_on_volumes`.
         config: Broker settings by section, as in `flyq.toml`.
         bind: The address to listen on; empty for all addresses.
     """
@@ -73,7 +74,7 @@ class Release(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="c
     account_directory: str = "/var/run/secrets/kubernetes.io/serviceaccount"
     dns_cache_seconds: int = 0
     rack_label: str = ""
-    ca_key_on_volumes: bool = True
+    ca_key_on_volumes: bool | None = None
 
     def secret(self, kind: Literal["cluster", "admin", "authority", "metrics"]) -> str:
         return f"{self.name}-{kind}"

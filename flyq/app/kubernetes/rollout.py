@@ -112,6 +112,11 @@ def reason_to_stay(
         return ""
     if broker_id in surplus_brokers(image, pod.release, rollout):
         count = sum(1 for _ in _partitions(image, broker_id))
+        if (needed := max((len(p.original) for p in _partitions(image, broker_id)), default=0)) > rollout.replicas:
+            return (
+                f"the cluster was scaled down to {rollout.replicas} broker(s), but a partition of this broker has "
+                f"{needed} replicas; lower its replication factor, or undo the scale-down or `helm rollback`"
+            )
         return f"the cluster was scaled down, and this broker has not been removed yet; it has {count} replica(s)"
     updating = pod.revision and rollout.revision not in ("", pod.revision)
     if reason := (_update_blocker if updating else _eviction_blocker)(image, voters, broker_id):

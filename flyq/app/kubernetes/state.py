@@ -14,6 +14,7 @@ from collections.abc import Mapping
 import msgspec
 from msgspec.structs import replace
 
+from flyq.app.kubernetes.api import Rollout
 from flyq.app.kubernetes.pod import Pod, Release
 from flyq.app.new_cluster import FIRST_USER
 from flyq.model.errors import ConfigError, CorruptState, NotReady
@@ -36,6 +37,7 @@ class Cluster(msgspec.Struct, frozen=True):
         current_voters: The voters as the controller last recorded them, or () if they never changed. During a change,
             this has both the old and the new ones.
         revision: Counts the changes. The highest wins, so an outdated volume or Secret cannot bring back an old CA.
+        key_on_volumes: The default for the CA's key. True if 0.3.0 created the cluster, because a rollback needs it.
     """
 
     cluster_id: str
@@ -46,6 +48,7 @@ class Cluster(msgspec.Struct, frozen=True):
     authority_pending: str = ""
     current_voters: tuple[int, ...] = ()
     revision: int = 0
+    key_on_volumes: bool = True
 
     @property
     def voter_ids(self) -> tuple[int, ...]:
@@ -67,8 +70,11 @@ class Cluster(msgspec.Struct, frozen=True):
         trusted, key, pending = map(bytes.decode, authority)
         return replace(self, authority_certificate=trusted, authority_key=key, authority_pending=pending)
 
+    def copies_key(self, release: Release) -> bool:
+        return self.key_on_volumes if release.ca_key_on_volumes is None else release.ca_key_on_volumes
+
     def for_volume(self, release: Release) -> Cluster:
-        return self if release.ca_key_on_volumes else self.with_ca(self.ca.without_keys())
+        return self if self.copies_key(release) else self.with_ca(self.ca.without_keys())
 
 
 class Volume(msgspec.Struct, frozen=True):
@@ -99,7 +105,9 @@ def new_cluster(voters: int, password: str, now: datetime.datetime) -> Cluster:
     cluster_id = secrets.token_hex(8)
     authority = create_authority(cluster_id, now)
     first_user = write_verifier(FIRST_USER, *new_credentials(password))
-    return Cluster(cluster_id, voters, authority.certificate.decode(), authority.key.decode(), first_user)
+    return Cluster(
+        cluster_id, voters, authority.certificate.decode(), authority.key.decode(), first_user, key_on_volumes=False
+    )
 
 
 def disk_key(broker_id: int) -> str:
@@ -111,7 +119,7 @@ def encode_cluster(release: Release, cluster: Cluster, *, restored: bool = False
     disks = {disk_key(voter): b"unknown" for voter in range(1, cluster.voters + 1) if restored}
     # The key is a separate entry, so that an operator can remove it. After a rollback, release 0.3.0 needs it in
     # the JSON document, from which it copies it to empty volumes.
-    document = msgspec.json.encode(cluster if release.ca_key_on_volumes else replace(cluster, authority_key=""))
+    document = msgspec.json.encode(cluster if cluster.copies_key(release) else replace(cluster, authority_key=""))
     return {CLUSTER_KEY: document, AUTHORITY_KEY: cluster.authority_key.encode(), **disks}
 
 
@@ -130,9 +138,12 @@ def decode_cluster(release: Release, data: Mapping[str, bytes]) -> Cluster:
     return cluster
 
 
-def has_second_key(release: Release, data: Mapping[str, bytes]) -> bool:
-    """Return whether the cluster Secret has a copy of the CA's key that `release` does not want."""
-    return not release.ca_key_on_volumes and bool(decode_cluster(release, {**data, AUTHORITY_KEY: b""}).authority_key)
+def is_key_misplaced(release: Release, data: Mapping[str, bytes]) -> bool:
+    """Return whether the cluster Secret's document has an unwanted copy of the CA's key, or lacks a wanted one."""
+    cluster = decode_cluster(release, {**data, AUTHORITY_KEY: b""})
+    return cluster.copies_key(release) != bool(cluster.authority_key) and bool(
+        decode_cluster(release, data).authority_key
+    )
 
 
 def admin_password(release: Release, data: Mapping[str, bytes] | None) -> str:
@@ -168,6 +179,20 @@ def check_may_found(pod: Pod, volumes: Mapping[int, str | None]) -> None:
         raise NotReady(
             f"{missing}, and a new cluster is founded only when every voter has reported an empty volume; waiting for "
             f"{', '.join(unknown)} on port {release.ports.probes}. If this lasts, see {MANUAL}#installing"
+        )
+
+
+def check_enough_pods(release: Release, rollout: Rollout | None, volumes: Mapping[int, str | None]) -> None:
+    """Raise `ConfigError` if a new cluster would wait for founders that the StatefulSet will never start.
+
+    The chart cannot refuse these values, because they are right for a cluster that has shrunk.
+    """
+    if rollout is None or not 0 < rollout.voters <= rollout.replicas < release.voters:
+        return
+    if all(volumes.get(ordinal, "") == "" for ordinal in range(rollout.replicas)):
+        raise ConfigError(
+            f"a new cluster cannot be created with initialVoters={release.voters} and replicas={rollout.replicas}; "
+            "uninstall the release, and install it without initialVoters"
         )
 
 

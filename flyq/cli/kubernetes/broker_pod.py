@@ -67,6 +67,7 @@ class BrokerPod:
         run_files.user_settings(pod)
         self._volume = self._saved_volume = read_volume(fs, pod)
         self._claim = ClaimCheck(api, fs, pod, partial(probes.ask_voter, pod.release))
+        self._last_read: Cluster | None = None
         self._broker: Broker | None = None
         self._client: ClientSection | None = None
         self._client_inputs = "", 0
@@ -253,7 +254,7 @@ class BrokerPod:
 
     async def _check_secrets(self, broker: Broker) -> None:
         assert self._volume is not None
-        cluster = await founding.restore_secrets(self._api, self._pod, self._volume)
+        cluster = self._last_read = await founding.restore_secrets(self._api, self._pod, self._volume, self._last_read)
         if broker.is_open:  # a broker that is starting could read a certificate and a key that do not match
             await self._adopt(self._volume, cluster)
         await self._load_password(self._volume.cluster)

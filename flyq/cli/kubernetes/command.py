@@ -18,6 +18,7 @@ _SUBCOMMANDS = {
     "serve": (f"{__name__}:serve", "Run the broker of a StatefulSet pod."),
     "job": (f"{__name__}:job", "Wait for the cluster, then pass the arguments to flyq admin."),
     "replace-ca": ("flyq.cli.kubernetes.replace_ca:replace_ca", "Replace the cluster's CA, from any broker's pod."),
+    "reset-ca": ("flyq.cli.kubernetes.replace_ca:reset_ca", "Create a new CA if pods cannot start without a lost key."),
     "recover": ("flyq.cli.kubernetes.force:recover", "Continue from this pod after most voters lost their volumes."),
 }
 

@@ -52,7 +52,7 @@ async def shrink(admin: Admin, surplus: Sequence[int]) -> None:
     except InvalidReplicationFactor as error:
         raise InvalidReplicationFactor(
             f"the scale-down cannot finish, and writes may fail once its pods stop: {error.message}. To cancel it, "
-            "raise `replicas` again"
+            "raise `replicas` again, or undo the `helm rollback` that lowered it. Keep the volumes of those pods"
         ) from None
     await admin.reassign_partitions(plan)
     for broker_id in surplus:

@@ -1,4 +1,4 @@
-"""`flyq kubernetes replace-ca`: records a step in the cluster Secret, from which the pods apply it."""
+"""`flyq kubernetes replace-ca` and `reset-ca` change the cluster Secret, from which the pods take the CA."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ import click
 from flyq.app.kubernetes import founding
 from flyq.app.kubernetes.api import HttpApi
 from flyq.app.kubernetes.pod import read_pod
+from flyq.app.kubernetes.volume import read_volume
 from flyq.cli.admin.replace_ca import Survey, describe_behind, plan_step, print_status, step_options, survey_brokers
 from flyq.cli.common.exit_codes import EXIT_CODES
+from flyq.cli.common.options import confirm, yes_option
 from flyq.cli.common.output import note
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.runtime import Target, run_async, utc_now
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.model.errors import RequestTimedOut
+from flyq.model.errors import RequestTimedOut, UsageError
 from flyq.security.tls.replacement import Authority, Step
 
 if TYPE_CHECKING:
@@ -52,6 +54,22 @@ def replace_ca(
     run_async(founding.update_cluster(api, release, cluster, cluster.with_ca(after)))
     print_status(after, target.run(_wait_until_applied, after, skip), form)
     note(f"next: {_NEXT[step].format(release.secret('authority'))}")
+
+
+@click.command("reset-ca", epilog=EXIT_CODES)
+@yes_option
+def reset_ca(yes: bool) -> None:
+    """Create a new CA if pods cannot start without a lost key.
+
+    Run it in a voter's pod that has its volume. No broker needs to be running, and no record is lost. Clients cannot
+    connect until they have the new CA, so prefer replace-ca while the cluster is available.
+    """
+    fs, pod = OsFileSystem(), read_pod(os.environ)
+    if (volume := read_volume(fs, pod)) is None:
+        raise UsageError(f"the volume of {pod.name} is empty; run this command in a pod that has kept its volume")
+    confirm("Stop trusting the current CA? Clients cannot connect until they have the new one.", yes=yes)
+    run_async(founding.reset_authority(HttpApi(pod.release, os.environ, fs), pod, volume, utc_now()))
+    print(f"the CA was replaced; give ca.crt of Secret {pod.release.secret('authority')} to every client")
 
 
 async def _wait_until_applied(client: Client, authority: Authority, skip: Collection[int]) -> Survey:

@@ -255,8 +255,11 @@ async def test_lost_volumes_and_a_lost_secret_never_found_a_second_cluster(pods:
     pods.wipe(0)
     del pods.api.secrets["q-cluster"]
     await pods.start(0, 1, 2)
-    await pods.ready(0, 1, 2)
+    await pods.logged(0, "cannot read the CA's ca.key")
     assert pods.api.secrets["q-cluster"].data["cluster.json"] == founded
+    code, output = await pods.execute(1, "reset-ca", "--yes")
+    assert code == 0, output
+    await pods.ready(0, 1, 2)
 
     async def first_is_in_sync() -> bool:
         async with pods.connect() as client:
@@ -476,7 +479,6 @@ async def test_an_observer_recovers_a_lost_volume_and_is_the_first_to_get_anothe
 
 
 async def test_the_ca_is_replaced_without_its_key_and_a_pod_that_was_down_catches_up(pods: Pods) -> None:
-    pods.settings["caKeyOnVolumes"] = False
     await pods.start(0, 1, 2)
     await pods.ready(0, 1, 2)
     await pods.write(3)

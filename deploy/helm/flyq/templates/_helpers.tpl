@@ -88,7 +88,7 @@ app.kubernetes.io/component: broker
   "dnsCacheSeconds" (ternary .Values.dnsCacheSeconds 30 (hasKey .Values "dnsCacheSeconds") | int)
   "rackLabel" (.Values.rackNodeLabel | default "")
 -}}
-{{- if not (dig "caKeyOnVolumes" true .Values.tls) }}{{ $_ := set $settings "caKeyOnVolumes" false }}{{ end -}}
+{{- if kindIs "bool" .Values.tls.caKeyOnVolumes }}{{ $_ := set $settings "caKeyOnVolumes" .Values.tls.caKeyOnVolumes }}{{ end -}}
 {{- with .Values.external }}{{ if .enabled -}}
 {{- $directory := ternary "/etc/flyq/external-tls" "" (ne .existingSecret "") -}}
 {{- $_ := set $settings "external" (dict "type" .type "host" .host "port" (int .port) "kafkaPort" (int .kafkaPort) "tlsDirectory" $directory) -}}

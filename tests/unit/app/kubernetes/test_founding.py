@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import datetime
+import json
 import random
 import shutil
 from collections.abc import Mapping
@@ -14,12 +15,20 @@ from msgspec.structs import replace
 
 from flyq.app.kubernetes import state
 from flyq.app.kubernetes.api import Rollout, Secret
-from flyq.app.kubernetes.founding import find_or_found, prepare_voter, restore_secrets, update_cluster, voter_ordinals
+from flyq.app.kubernetes.founding import (
+    find_or_found,
+    prepare_voter,
+    read_cluster,
+    reset_authority,
+    restore_secrets,
+    update_cluster,
+    voter_ordinals,
+)
 from flyq.app.kubernetes.pod import Pod, Release
 from flyq.app.kubernetes.state import Volume
 from flyq.app.kubernetes.volume import read_volume
 from flyq.host.temporary import UnflushedFileSystem
-from flyq.model.errors import ConfigError, CorruptState, NotAvailable, NotReady
+from flyq.model.errors import ConfigError, CorruptState, NotAvailable, NotReady, UsageError
 from flyq.security.tls.replacement import take_step
 from tests.support.kubernetes_api import MemoryApi
 
@@ -121,7 +130,7 @@ async def test_racing_pods_with_a_failing_api_found_one_cluster(tmp_path: Path, 
     site = Site(tmp_path, FaultyApi(seed))
     volumes = await site.start_all()
     assert {volume.cluster for volume in volumes} == {
-        state.decode_cluster(site.pod(0).release, site.api.secrets["q-cluster"].data)
+        replace(state.decode_cluster(site.pod(0).release, site.api.secrets["q-cluster"].data), authority_key="")
     }
     assert [volume.broker_id for volume in volumes] == [1, 2, 3]
     assert all(map(site.may_vote, range(3)))
@@ -230,22 +239,23 @@ async def test_an_emptied_data_directory_is_a_lost_disk(tmp_path: Path) -> None:
 async def test_neither_an_outdated_secret_nor_an_outdated_volume_brings_back_the_old_ca(tmp_path: Path) -> None:
     site = Site(tmp_path, voters=1)
     old, pod = await site.start(0), site.pod(0)
-    outdated, cluster = dict(site.api.secrets), old.cluster
+    outdated, cluster = dict(site.api.secrets), await read_cluster(site.api, pod.release)
     for step in ("trust", "switch", "finish"):
         await update_cluster(site.api, pod.release, cluster, cluster.with_ca(take_step(cluster.ca, step, "c", NOW)))
         cluster = await restore_secrets(site.api, pod, old)
     with pytest.raises(NotReady, match="concurrently"):
         await update_cluster(site.api, pod.release, old.cluster, cluster)
     site.api.secrets = outdated
-    for volume in (Volume(cluster, 1), old):
-        assert await restore_secrets(site.api, pod, volume) == cluster
+    for volume, last_read in ((Volume(cluster.for_volume(pod.release), 1), cluster), (old, None)):
+        assert await restore_secrets(site.api, pod, volume, last_read) == cluster
         assert old.cluster.ca.trusted not in site.api.secrets["q-authority"].data["ca.crt"]
 
 
 async def test_the_founder_of_a_cluster_that_has_grown_never_continues_alone(tmp_path: Path) -> None:
     site = Site(tmp_path, voters=1)
     snapshot, pod = await site.start(0), site.pod(0)
-    await update_cluster(site.api, pod.release, snapshot.cluster, replace(snapshot.cluster, current_voters=(1, 3, 102)))
+    cluster = await read_cluster(site.api, pod.release)
+    await update_cluster(site.api, pod.release, cluster, replace(cluster, current_voters=(1, 3, 102)))
     assert await voter_ordinals(site.api, pod, snapshot) == {0, 1, 2}
     other = await site.start(1)
     assert other.broker_id == 102 and not site.may_vote(1)
@@ -261,10 +271,45 @@ async def test_the_founder_of_a_cluster_that_has_grown_never_continues_alone(tmp
 
 
 async def test_the_ca_key_stays_where_an_earlier_release_reads_it_unless_it_must_be_removable(tmp_path: Path) -> None:
+    site, fields = (
+        Site(tmp_path, voters=1),
+        ("cluster_id", "voters", "authority_certificate", "authority_key", "first_user"),
+    )
+    cluster, pod = state.new_cluster(1, "a long password", NOW), site.pod(0)
+    document = json.dumps({field: getattr(cluster, field) for field in fields})  # as release 0.3.0 wrote it
+    site.api.put("q-cluster", {"cluster.json": document.encode()})
+    volume = await site.start(0)
+    for setting, copied in ((None, True), (False, False), (True, True)):
+        pod = replace(pod, release=replace(pod.release, ca_key_on_volumes=setting))
+        volume = Volume((await restore_secrets(site.api, pod, volume)).for_volume(pod.release), 1)
+        assert bool(volume.cluster.authority_key) == copied
+        assert (b"PRIVATE KEY" in site.api.secrets["q-cluster"].data["cluster.json"]) == copied
+
+
+async def test_only_a_running_pod_can_restore_the_ca_key_of_a_new_cluster(tmp_path: Path) -> None:
     site = Site(tmp_path, voters=1)
     volume, pod = await site.start(0), site.pod(0)
-    document = site.api.secrets["q-cluster"].data["cluster.json"]
-    assert b"PRIVATE KEY" in document
-    site.api.put("q-cluster", {"cluster.json": document})  # as release 0.3.0 wrote it
-    await restore_secrets(site.api, replace(pod, release=replace(pod.release, ca_key_on_volumes=False)), volume)
-    assert [key for key, value in site.api.secrets["q-cluster"].data.items() if b"PRIVATE KEY" in value] == ["ca.key"]
+    assert not volume.cluster.authority_key
+    first = await restore_secrets(site.api, pod, volume)
+    site.api.secrets.clear()
+    assert first.authority_key and await restore_secrets(site.api, pod, volume, first) == first
+    with pytest.raises(UsageError, match="is not lost"):
+        await reset_authority(site.api, pod, volume, NOW)
+
+    site.api.put("q-cluster", {**site.api.secrets["q-cluster"].data, "ca.key": b""})  # removed on purpose
+    assert not (await restore_secrets(site.api, pod, volume, first)).authority_key
+    site.api.secrets.clear()
+    await reset_authority(site.api, pod, volume, NOW)
+    second = await restore_secrets(site.api, pod, volume)
+    assert second.authority_key and first.ca.trusted not in second.ca.trusted
+
+
+async def test_more_founders_than_pods_are_refused_only_for_a_new_cluster(tmp_path: Path) -> None:
+    site = Site(tmp_path, voters=5)
+    site.api.rollout, site.silent = Rollout(3, "r1", 3), {3, 4}
+    with pytest.raises(ConfigError, match="initialVoters=5 and replicas=3"):
+        await site.start(0)
+    site.silent.add(1)  # its volume may belong to a cluster that has shrunk
+    with pytest.raises(NotReady):
+        await site.start(0)
+    assert not site.api.secrets

@@ -16,7 +16,7 @@ from flyq.app.kubernetes.rollout import (
     target_voters,
     wrongly_draining,
 )
-from flyq.metadata.commands.commands import AddBroker, BrokerEndpoint, DrainBroker, RegisterBroker
+from flyq.metadata.commands.commands import AddBroker, BrokerEndpoint, CreateTopic, DrainBroker, RegisterBroker
 from tests.support.metadata_cluster import MetadataCluster
 
 RELEASE = Release("q", "n", 3, "q-{ordinal}.test")
@@ -153,3 +153,9 @@ def test_the_first_pods_get_the_votes_once_all_of_them_run() -> None:
     for broker_id in (4, 102, 203):
         cluster.do(DrainBroker(broker_id, True))
     assert wrongly_draining(cluster.image, RELEASE, Rollout(4, "r", 3)) == [203]
+
+
+def test_a_surplus_broker_names_a_replication_factor_that_blocks_the_scale_down() -> None:
+    cluster = with_observers({4: "q-3.test"})
+    cluster.do(CreateTopic("t", 1, 4, {}))
+    assert "down to 3 broker(s), but a partition of this broker has 4" in stays(cluster, 4, Rollout(3, "old"))
