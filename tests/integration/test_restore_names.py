@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from functools import partial
 
 import aiohttp
 import pytest
@@ -14,12 +15,14 @@ from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore import RestoreRun
+from flyq.client.cluster.leaders import request_leaders
 from flyq.model.messages.backup import RestoreTopicRequest
 from flyq.model.messages.core import NewTopic
 from flyq.model.messages.security import AclInfo
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
 from tests.support.backups import ORDERS, broker, contents, produce, restore
+from tests.support.client_transactions import until
 
 
 class Interrupted(Exception):
@@ -181,6 +184,28 @@ async def test_kept_records_do_not_expire_and_a_change_of_their_acls_is_reported
     assert f"other ACLs apply to {kept.name} than to orders; check who can access it" in plan.warnings
     [warning] = await client.admin.restore_backup(path, ["orders"], replace=True)
     assert "was already restored from this backup" in warning
+
+
+async def test_a_restore_waits_for_a_transaction_that_outlasts_its_requests(client, path, caplog, monkeypatch) -> None:
+    call_leader = Remote.call_leader
+
+    async def timing_out_early(self, topic, api, request, *payload):
+        with monkeypatch.context() as patch:
+            if api is apis.EXPORT_RECORDS and request.frozen and "the restore waits" not in caplog.text:
+                patch.setattr("flyq.client.backup.remote.request_leaders", partial(request_leaders, timeout=0.1))
+            return await call_leader(self, topic, api, request, *payload)
+
+    await recreate(client, "")
+    monkeypatch.setattr(Remote, "call_leader", timing_out_early)
+    monkeypatch.setattr("flyq.client.backup.remote.CONCURRENCY", 1)
+    async with client.producer(transactional_id="t") as producer, producer.transaction():
+        await (await producer.send("orders", b"", key=b"late", partition=0))
+        restoring = asyncio.create_task(client.admin.restore_backup(path, ["orders"], replace=True))
+        await until(lambda: restoring.done() or "open transaction of 't'" in caplog.text)
+    await restoring
+    [kept] = await kept_topics(client)
+    assert [key for _, key in await keys(client, kept)] == [b"late"]
+    await produce(client, "z")
 
 
 async def test_a_transaction_that_commits_after_the_freeze_is_kept(client, path, monkeypatch) -> None:

@@ -6,6 +6,8 @@ So the topic is first frozen (closed to clients), then copied, and then replaced
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from collections.abc import AsyncIterator
 
 from msgspec.structs import replace
@@ -13,15 +15,20 @@ from msgspec.structs import replace
 from flyq.client.backup.cut import PartitionCut
 from flyq.client.backup.remote import Remote, for_each
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import MetadataConflict, TopicExists
+from flyq.model.errors import MetadataConflict, NotReady, RequestTimedOut, TopicExists
 from flyq.model.limits import MAX_TOPIC_NAME
 from flyq.model.messages import backup as b
 from flyq.model.messages.core import NewTopic
+from flyq.model.messages.transaction import DescribeTransactionsRequest, TransactionInfo
+from flyq.model.names import group_text
 from flyq.protocol import apis
 from flyq.records.builder import hole_batch
 from flyq.records.header import iter_headers
 from flyq.records.markers import is_marker
 
+_log = logging.getLogger("flyq.backup")  # commands hide the messages of `flyq.client`
+
+_POLL_SECONDS = 0.5
 _LATEST_CUT = 2**63 - 1
 """A Raft index so high that every committed transaction is kept. A frozen partition is read only once none is open."""
 MAX_HOLE_OFFSETS = 2**31 - 1
@@ -84,7 +91,11 @@ class SetAside:
         # Partitions can be added until the freeze.
         frozen = next((topic for topic in (await remote.metadata()).topics if topic.topic_id == topic_id), self._topic)
         self._kept, numbers = replace(self._kept, partitions=frozen.partitions), range(frozen.partitions)
-        await for_each(numbers, lambda number: self._read(number, 0, max_bytes=1))
+        try:
+            await for_each(numbers, lambda number: self._read(number, 0, max_bytes=1))
+        except (NotReady, RequestTimedOut):  # a transaction can outlast a request, and the topic is already closed
+            await self._wait_for_transactions()
+            await for_each(numbers, lambda number: self._read(number, 0, max_bytes=1))
         if any(log.log_start_offset < log.log_end_offset for log in self._logs.values()):
             created, _ = await remote.call(apis.RESTORE_TOPIC, b.RestoreTopicRequest(self._kept, self._marker))
             cluster = await remote.metadata()  # so that the client knows the new topic
@@ -93,6 +104,32 @@ class SetAside:
             await remote.call(apis.RESTORE_TOPIC, b.RestoreTopicRequest(self._kept, self._marker, created.topic_id))
             self.kept_as = self._kept.name
         return b.ReplacedTopic(self._topic.topic_id, sum(log.leader_epoch for log in self._logs.values()))
+
+    async def _wait_for_transactions(self) -> None:
+        """Wait until the topic's open transactions end or time out. Later ones cannot write to it."""
+        blocking = await self._open_transactions()
+        for info in blocking.values():
+            _log.warning(
+                "topic %s is closed, and the restore waits up to %d s for the open transaction of %r; "
+                "`flyq admin transactions abort` ends it sooner",
+                self._topic.name, max(1, (info.timeout_ms - info.age_ms) // 1000), group_text(info.transactional_id),
+            )  # fmt: skip
+        while blocking:
+            await asyncio.sleep(_POLL_SECONDS)
+            blocking = {key: info for key, info in (await self._open_transactions()).items() if key in blocking}
+
+    async def _open_transactions(self) -> dict[tuple[bytes, int], TransactionInfo]:
+        """Return the open transactions that include the topic, by transactional id and start time."""
+        found, after = {}, b""
+        while True:
+            request = DescribeTransactionsRequest(after=after, active_only=True)
+            page, _ = await self._remote.call(apis.DESCRIBE_TRANSACTIONS, request)
+            for info in page.transactions:
+                if info.started_ms >= 0 and any(name == self._topic.name for name, _ in info.partitions):
+                    found[info.transactional_id, info.started_ms] = info
+            if not page.more:
+                return found
+            after = page.transactions[-1].transactional_id
 
     async def _read(self, number: int, offset: int, max_bytes: int = 1 << 20) -> memoryview:
         request = b.ExportRecordsRequest(self._topic.topic_id, number, offset, max_bytes, frozen=True)
