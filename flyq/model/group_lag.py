@@ -50,6 +50,10 @@ class LagSearch:
         self.lag = 0 if self.done else offsets_behind(self.offset, start, end)
         self.offset, self.undecided = max(self.offset, start), self.undecided and self.lag > 0
 
+    def unreadable(self, start: int, end: int) -> None:
+        """Count the lag from the log's range, because damage made the first fetch fail."""
+        self.start, self.end, self.lag, self.done = start, end, offsets_behind(self.offset, start, end), True
+
     def fetched(self, result: FetchResult) -> None:
         """Count the lag from the first successful result."""
         if self.lag is None:

@@ -16,14 +16,14 @@ import msgspec
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
+from flyq.client.cluster.leaders import LeaderRef, list_offsets, raise_first_error, request_leaders
 from flyq.client.consumer.decode import check, to_records
 from flyq.host.clock import SystemClock
-from flyq.model.errors import CorruptBatch, FlyqError, OffsetOutOfRange, UnsupportedCodec
+from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, OffsetOutOfRange, UnsupportedCodec
 from flyq.model.group_lag import LagSearch, lag_seconds
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB
-from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResponse, FetchResult
+from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, FetchPartition, FetchRequest, FetchResponse, FetchResult
 from flyq.model.messages.history import JobCounts
 from flyq.protocol import apis
 from flyq.records.header import iter_headers
@@ -80,6 +80,7 @@ class OffsetLag(msgspec.Struct, frozen=True):
 
     `lag` counts offsets. `next_timestamp_ms` is the timestamp of the first record at or after the offset, or None
     at the end of the log or if it is unknown. `undecided` means that an open transaction keeps that record unreadable.
+    `damage` is the error with which the leader failed to read it.
     """
 
     start: int
@@ -87,6 +88,7 @@ class OffsetLag(msgspec.Struct, frozen=True):
     lag: int
     next_timestamp_ms: int | None = None
     undecided: bool = False
+    damage: FlyqError | None = None
 
 
 async def measure_lag(
@@ -109,10 +111,26 @@ async def measure_lag(
         query = _LagQuery(cluster, searches, times, uncommitted)
         await query.run(deadline)
         results.update(query.errors)
+    damage = {tp: error for tp, error in results.items() if isinstance(error, CorruptLog | CorruptBatch)}
+    if uncounted := {tp: searches[tp] for tp in damage if searches[tp].lag is None}:
+        await _count_without_reading(cluster, uncounted, timeout)
     for tp, search in searches.items():
         if search.lag is not None:
-            results[tp] = OffsetLag(search.start, search.end, search.lag, search.timestamp_ms, search.undecided)
+            results[tp] = OffsetLag(
+                search.start, search.end, search.lag, search.timestamp_ms, search.undecided, damage.get(tp)
+            )
     return results
+
+
+async def _count_without_reading(
+    cluster: Cluster, searches: Mapping[TopicPartition, LagSearch], timeout: float
+) -> None:
+    starts = await list_offsets(cluster, dict.fromkeys(searches, AT_EARLIEST), timeout=timeout / 2)
+    ends = await list_offsets(cluster, dict.fromkeys(searches, AT_LATEST), timeout=timeout / 2, read_uncommitted=True)
+    for tp, search in searches.items():
+        start, end = starts[tp], ends[tp]
+        if not isinstance(start, FlyqError) and not isinstance(end, FlyqError):
+            search.unreadable(start.offset, end.offset)
 
 
 class _LagQuery:

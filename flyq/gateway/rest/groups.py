@@ -17,7 +17,7 @@ from flyq.broker.monitoring.lag import MAX_EMPTY_BATCHES
 from flyq.gateway.dispatcher import RequestDispatcher
 from flyq.gateway.responses import json_response
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
-from flyq.model.errors import CorruptBatch, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
+from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
 from flyq.model.group_lag import (
     LagSearch,
     backlog,
@@ -133,7 +133,7 @@ class RestGroups:
                 "offsets": offsets,
                 "lag": sum(row["lag"] for row in offsets) if lag_is_known else None,
                 "lag_seconds": max((row["lag_seconds"] or 0.0 for row in offsets), default=0.0)
-                if lag_is_known
+                if lag_is_known and not any("reason" in row for row in offsets)
                 else None,
                 "trend": group_lag.trend if group_lag.partitions >= len(offsets) else [],
                 "trend_ms": trend_ms,
@@ -213,6 +213,8 @@ class RestGroups:
                 details = result.details or {}
                 search.out_of_range(int(details.get("start", 0)), int(details.get("end", 0)))
             elif result.error:
+                if result.error in (CorruptLog.code, CorruptBatch.code) and search.lag is None:
+                    await self._count_without_reading(request, entry, search)
                 return result.message
             else:
                 search.fetched(result)
@@ -225,6 +227,17 @@ class RestGroups:
             if search.done:
                 return ""
         return "too many empty batches after the committed offset"
+
+    async def _count_without_reading(
+        self, request: web.Request, entry: o.CommittedPartition, search: LagSearch
+    ) -> None:
+        queries = [m.OffsetQuery(entry.topic_id, entry.partition, at) for at in (m.AT_EARLIEST, m.AT_LATEST)]
+        found, _ = await self._dispatch(
+            request, apis.LIST_OFFSETS, m.ListOffsetsRequest(queries, read_uncommitted=True)
+        )
+        start, end = found.partitions
+        if not (start.error or end.error):
+            search.unreadable(start.offset, end.offset)
 
 
 def _summary(listing: o.GroupListing) -> dict[str, Any]:

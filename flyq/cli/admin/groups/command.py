@@ -178,7 +178,9 @@ async def describe(client: Client, names: tuple[str, ...], members: bool, offset
         if index:
             print()
         emit_table(rows, columns)
-    for row in _flatten(queues, "offsets"):
+    for row in _flatten(documents, "offsets"):
+        if row["error"] is not None:
+            note(f"flyq: warning: {row['group']} in {row['topic']}-{row['partition']}: {row['error']['message']}")
         if "jobs" in row and row["jobs"]["at_limit"]:
             note(f"flyq: warning: {row['group']} in {row['topic']}-{row['partition']}: {QUEUE_LIMIT_TEXT}")
     return results.report_errors()

@@ -143,6 +143,7 @@ def offset_rows(info: GroupInfo, names: Mapping[int, str], lags: GroupLags, now_
         entry, owner = entries.get(tp), owners.get(tp)
         measured = lags.get((info.group, tp))
         offset_lag = measured if isinstance(measured, OffsetLag) else None
+        error = measured.damage if isinstance(measured, OffsetLag) else measured
         records = jobs = seconds = None
         if entry is not None and offset_lag is not None:
             records, jobs = backlog(offset_lag.lag, offset_lag.end, queue_state(info.share, entry.share))
@@ -159,7 +160,7 @@ def offset_rows(info: GroupInfo, names: Mapping[int, str], lags: GroupLags, now_
                 "metadata": None if entry is None else id_text(entry.metadata),
                 "member": None if owner is None else member_text(owner.member),
                 "client_id": None if owner is None else owner.client_id,
-                "error": error_document(measured) if isinstance(measured, FlyqError) else None,
+                "error": None if error is None else error_document(error),
                 **jobs_field(jobs),
             }
         )
