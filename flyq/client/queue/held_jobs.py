@@ -192,6 +192,8 @@ class HeldJobs:
         """Announce or return the suspect, if that is due. Return whether other jobs may now be able to start."""
         if self.suspect is None:
             return False
+        if self._gate.stage is Stage.CLEARED and self.suspect not in self.running and self.suspect not in self.waiting:
+            self._gate.enter(Stage.FINISHED, now)
         # A loop may need further jobs before it acknowledges any, so it cannot be kept waiting indefinitely.
         is_released = not self.max_deliveries and self._gate.limit_isolation(self.lock_seconds, now)
         if self._gate.may_announce(self.free, len(self.running)):
@@ -199,7 +201,7 @@ class HeldJobs:
         elif self._gate.must_return(now):
             self._return_suspect(self.suspect)
             return True
-        return is_released
+        return is_released or self._gate.limit_confirmation(now)
 
     def _announce(self, job: HeldJob, now: float) -> None:
         self._gate.enter(Stage.ANNOUNCED, now)

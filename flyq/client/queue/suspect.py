@@ -21,6 +21,8 @@ class Stage(Enum):
     """Its `START` awaits confirmation."""
     CLEARED = auto()
     """It may run."""
+    FINISHED = auto()
+    """Its outcome awaits confirmation."""
 
 
 class SuspectGate:
@@ -56,6 +58,13 @@ class SuspectGate:
             return False
         self.must_run_alone = False
         return True
+
+    def limit_confirmation(self, now: float) -> bool:
+        """Let other jobs run if a finished suspect's outcome stays unconfirmed. Return whether that is new."""
+        if self.stage is not Stage.FINISHED or not self.must_run_alone:
+            return False
+        self.must_run_alone = now < self.since + _MAX_CONFIRMATION_SECONDS
+        return not self.must_run_alone
 
     @property
     def is_pending(self) -> bool:

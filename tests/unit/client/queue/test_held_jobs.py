@@ -101,6 +101,17 @@ def test_the_last_attempt_of_a_suspect_runs_alone(attempts: int | None) -> None:
     assert jobs.take(0)
 
 
+def test_an_unconfirmed_last_attempt_only_delays_other_partitions() -> None:
+    jobs = holding(8, job(0, 5, suspect=True))
+    confirm(jobs)
+    suspect = jobs.take(0)
+    assert [jobs.review_suspect(now) or jobs.demand(now) for now in (0, 100)] == [0, 0], "it is still running"
+    jobs.finish(Outcome(suspect, ACCEPT), 100)
+    assert [jobs.review_suspect(now) or jobs.demand(now) for now in (100, 129)] == [0, 0]
+    assert jobs.review_suspect(130) and jobs.demand(130)
+    assert confirm(jobs, 131) == [(0, ACCEPT)] and jobs.suspect is None
+
+
 def test_a_job_gets_three_deliveries_whatever_its_attempts() -> None:
     assert [holding(1, attempts=1).is_exhausted(job(0, count)) for count in (3, 4)] == [False, True]
 
