@@ -11,6 +11,7 @@ from concurrent.futures import Executor
 from functools import partial
 from typing import Any
 
+from flyq.client.coroutines import run_returned
 from flyq.client.producer.misuse import misuse
 from flyq.model.errors import UsageError
 
@@ -57,7 +58,8 @@ async def call(function: Callable[..., Any], *args: Any) -> bool:
     try:
         result = function(*args)
         if inspect.isawaitable(result):
-            await result
+            if (result := await result) is not None:
+                await run_returned(result)
             return True
     except asyncio.CancelledError as error:
         task = asyncio.current_task()
@@ -84,7 +86,7 @@ async def call_in(executor: Executor, function: Callable[..., Any], *args: Any) 
     if isinstance(outcome, BaseException):  # SystemExit would stop the event loop
         raise RuntimeError(f"a call in a worker thread raised {outcome!r}") from outcome
     if outcome is not None:
-        await outcome  # the plain function returned a coroutine, which must still be run
+        await run_returned(outcome)  # the plain function returned a coroutine, which must still be run
 
 
 def _call_and_capture(

@@ -81,3 +81,10 @@ def describe_waiting(letters: WaitingDeadLetters) -> str:
     if letters.waiting == 1:
         return f"1 dead letter has been waiting for {age}"
     return f"{letters.waiting:,} dead letters are waiting, the oldest for {age}"
+
+
+def compaction_warning(topic: str) -> str:
+    return (
+        f"dead-letter topic {topic!r} is compacted, so it keeps only the last dead letter of each key and refuses "
+        "those without a key; use a topic with cleanup.policy=delete"
+    )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Generator, Mapping
 from contextlib import closing
 from functools import partial
@@ -11,6 +12,7 @@ from flyq.broker.services.context import ClusterContext, ServedPartition
 from flyq.broker.services.reads.visible_reads import await_read
 from flyq.host.filesystem import Buffer
 from flyq.metadata.image.share_configs import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC
+from flyq.model.dead_letters import compaction_warning
 from flyq.model.errors import InvalidConfig, NotReady, RecordTooLarge, UnknownTopic, error_from_code
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB, MAX_BATCH_BYTES, MIB
@@ -26,6 +28,8 @@ from flyq.records.formats.compression import codec_number
 from flyq.records.header import iter_headers
 from flyq.records.message import Headers
 from flyq.records.reader import record_offsets
+
+_log = logging.getLogger("flyq.broker")
 
 _READ_BYTES = 64 * KIB
 _BATCH_BYTES = MIB
@@ -43,6 +47,7 @@ class DeadLetterProducer:
         self._context = context
         self._handle = handle
         self._peer = Peer(principal=DEAD_LETTER_WRITER)
+        self._reported_compacted: set[int] = set()
 
     async def write(
         self,
@@ -87,6 +92,9 @@ class DeadLetterProducer:
             raise InvalidConfig(f"topic {name} needs errors.deadletterqueue.group.enable=true")
         if name == source.topic:
             raise InvalidConfig(f"the group reads {name}, so {DEAD_LETTER_TOPIC} must name another topic")
+        if config.compacts and topic.topic_id not in self._reported_compacted:  # Kafka allows such a topic
+            self._reported_compacted = {topic.topic_id, *filter(image.topic_by_id, self._reported_compacted)}
+            _log.warning("%s", compaction_warning(name), extra={"fields": {"event": "dead_letters_compacted"}})
         return PartitionId(topic.topic_id, source.id.partition % len(topic.partitions)), config.max_message_bytes
 
     async def _produce(self, name: str, target: PartitionId, batch: bytearray) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from flyq.client.coroutines import run_returned
 from flyq.client.producer.batch import Delivery
 from flyq.client.producer.producer import Producer
 from flyq.client.producer.results import SendResults
@@ -13,7 +14,7 @@ from flyq.client.producer.results import SendResults
 async def call_and_confirm(handler: Callable[..., Awaitable[Any]], record: Any, *, producer: Producer) -> None:
     """Call the handler, and wait for its deliveries. Raises the handler's error, or that of a failed delivery."""
     recording = _RecordingProducer(producer)
-    await handler(record, producer=recording)
+    await run_returned(await handler(record, producer=recording))
     for delivery in recording.deliveries:
         await delivery
     for results in recording.results:

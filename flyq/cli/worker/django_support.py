@@ -9,6 +9,8 @@ import django
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django import db
 
+from flyq.client.coroutines import run_returned
+
 
 def set_up() -> None:
     django.setup()
@@ -39,7 +41,7 @@ def wrap_async(handler: Callable[..., Any]) -> Callable[..., Any]:
     async def call(record: Any, **arguments: Any) -> None:
         async with ThreadSensitiveContext():  # type: ignore[no-untyped-call, unused-ignore]
             try:
-                await handler(record, **arguments)
+                await run_returned(await handler(record, **arguments))
             finally:
                 await sync_to_async(db.connections.close_all)()
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from flyq.cli.common.http_server import Page
+from flyq.client.coroutines import run_returned
 from flyq.host.clock import boot_time
 from flyq.telemetry.catalogue import COUNTER, GAUGE, HISTOGRAM, Metric
 from flyq.telemetry.exposition import Snapshot, render
@@ -66,7 +67,7 @@ class CallMeter:
         async def call_async(record: Any) -> None:
             call, outcome = self._begin(), "error"
             try:
-                await handler(record)
+                await run_returned(await handler(record))
                 outcome = "ok"
             finally:
                 self._end(call, record.topic, outcome)

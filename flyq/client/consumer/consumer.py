@@ -661,7 +661,8 @@ class Consumer(Generic[K, V]):
 
         Args:
             handler: A coroutine function or a plain function. Without `executor`, a plain function blocks the event
-                loop and handles one record at a time.
+                loop and handles one record at a time. If a coroutine function returns a coroutine, that is awaited
+                too; a task or future that it returns is not.
             concurrency: The maximum number of records in flight.
             ordering: `"key"` or `"partition"`: which records are handled one at a time, in order.
             retry: When to call a handler again after it raised. The default is `Retry()`.

@@ -6,14 +6,20 @@ import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
+from math import inf
 
 from flyq.client import tracing
 from flyq.client.cluster.cluster import Cluster
+from flyq.client.events import log
 from flyq.client.producer.producer import Producer
 from flyq.client.records import ConsumerRecord, RecordMetadata
 from flyq.client.settings import ProducerSettings
-from flyq.model.errors import FlyqError, RecordTooLarge, UnknownTopic
+from flyq.host.clock import boot_time
+from flyq.model.dead_letters import compaction_warning
+from flyq.model.errors import FlyqError, InvalidConfig, RecordTooLarge, UnknownTopic
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
+from flyq.model.messages.core import DescribeTopicsRequest, DescribeTopicsResponse
+from flyq.protocol import apis
 from flyq.records.message import Headers
 
 HEADERS = (
@@ -28,6 +34,7 @@ HEADERS = (
 )
 """The headers that a dead letter gains. If they do not all fit, the last ones are omitted."""
 
+_POLICY_CHECK_SECONDS = 60.0
 _MAX_ERROR_LENGTH = 1_000
 _MAX_TRACEBACK_BYTES = 4_096
 _SHORT_TRACEBACK_BYTES = 512
@@ -41,7 +48,9 @@ Write = Callable[..., Awaitable[RecordMetadata]]
 class DeadLetters:
     """Writes failed records to `topic`. If `topic` is None, `send` raises the handler's error instead."""
 
-    def __init__(self, cluster: Cluster, topic: str | None, group_id: bytes) -> None:
+    def __init__(self, cluster: Cluster, topic: str | None, group_id: bytes, *, refuse_compacted: bool = False) -> None:
+        self._refuse_compacted = refuse_compacted
+        self._policy_checked_at = -inf
         self._group_id = group_id
         self._cluster = cluster
         self._topic = topic
@@ -62,12 +71,31 @@ class DeadLetters:
             raise UnknownTopic(f"dead-letter topic {self._topic!r} does not exist; create it first", error.details)
         if error is not None and not error.retriable:
             raise type(error)(f"dead-letter topic {self._topic!r} cannot be used: {error.message}", error.details)
+        await self._check_cleanup_policy(self._topic)
+
+    async def _check_cleanup_policy(self, topic: str) -> None:
+        """Warn of a compacted topic or, with `refuse_compacted`, raise `InvalidConfig`."""
+        if boot_time() < self._policy_checked_at + _POLICY_CHECK_SECONDS:
+            return
+        request = DescribeTopicsRequest([topic])
+        try:
+            response = await self._cluster.request_any_broker(apis.DESCRIBE_TOPICS, request, DescribeTopicsResponse)
+        except FlyqError:
+            return  # the next dead letter repeats the check
+        policies = (each.configs.get("cleanup.policy") for each in response.topics)
+        if any(policy is not None and "compact" in policy.value for policy in policies):
+            if self._refuse_compacted:
+                raise InvalidConfig(compaction_warning(topic))
+            log.warning("%s", compaction_warning(topic))
+        self._policy_checked_at = boot_time()
 
     async def send(self, record: ConsumerRecord, attempts: int, error: Exception) -> None:
         """Write the record to the dead-letter topic, and wait until all in-sync replicas have it.
 
         Raises the error of a failed write, or `error` if no topic is configured. The record then stays unprocessed.
         """
+        if self._topic is not None:
+            await self._check_cleanup_policy(self._topic)
         report = await self.write(record, attempts, error, None)
         report()
 

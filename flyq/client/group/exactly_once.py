@@ -21,6 +21,7 @@ from typing import Any, ParamSpec, TypeVar
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.throttling import throttled_until, wait_for_quota
+from flyq.client.coroutines import run_returned
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.outputs import Limits, Output, Outputs, OutputTracker, RecordOutput
 from flyq.client.group.pacing import Pacing
@@ -112,7 +113,8 @@ class ExactlyOnceRunner(Runner):
         try:
             result = self._handler(record)
             if type(result) is CoroutineType or (result is not None and inspect.isawaitable(result)):
-                await result
+                if (result := await result) is not None:
+                    await run_returned(result)
             elif self._warn_if_not_async:
                 self._warn_not_async()
         finally:

@@ -48,6 +48,8 @@ class RunSettings(NamedTuple):
 class HandlerRun(ABC):
     """One call of `run`. A subclass gets the records, schedules them and records their outcomes."""
 
+    _REFUSES_COMPACTED_DEAD_LETTERS = False
+
     def __init__(self, cluster: Cluster, group_id: bytes, handler: Handler[Any, Any], settings: RunSettings) -> None:
         if type(settings.concurrency) is not int or settings.concurrency < 1:
             raise UsageError(f"concurrency must be a positive integer, not {settings.concurrency!r}")
@@ -65,7 +67,9 @@ class HandlerRun(ABC):
         self._cluster = cluster
         self._handler = handler
         self._settings = settings
-        self._dead_letters = DeadLetters(cluster, settings.dead_letter_topic, group_id)
+        self._dead_letters = DeadLetters(
+            cluster, settings.dead_letter_topic, group_id, refuse_compacted=self._REFUSES_COMPACTED_DEAD_LETTERS
+        )
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
         self._context = copy_context()

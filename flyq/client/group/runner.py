@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 
 from flyq.client import user_code
 from flyq.client.cluster.cluster import Cluster
+from flyq.client.coroutines import run_returned
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.handling import HandlerRun
 from flyq.client.group.handling import RunSettings as RunSettings
@@ -244,7 +245,8 @@ class Runner(HandlerRun):
             owned.highest_started = record.offset
             result = handler(record)
             if type(result) is CoroutineType or (result is not None and inspect.isawaitable(result)):
-                await result
+                if (result := await result) is not None:
+                    await run_returned(result)
                 if current.registered is not None:
                     return False
             elif self._warn_if_not_async:

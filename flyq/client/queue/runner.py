@@ -34,6 +34,8 @@ class _Slot:
 
 
 class JobRunner(HandlerRun):
+    _REFUSES_COMPACTED_DEAD_LETTERS = True
+
     def __init__(
         self, cluster: Cluster, session: WorkerSession, handler: Handler[Any, Any], settings: RunSettings
     ) -> None:

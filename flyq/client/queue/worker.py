@@ -201,6 +201,7 @@ class Worker(Generic[K, V]):
         Raises:
             HandlerFailed: A dead letter could not be written, or the executor failed. The job stays in the queue.
             UnknownTopic: The dead-letter topic does not exist, or a topic was deleted.
+            InvalidConfig: The dead-letter topic is compacted.
             NotAuthorized: The user may no longer read the group or a topic.
             CorruptBatch: A batch is corrupt or exceeds `max_decompressed_bytes`.
             UsageError: An argument is invalid, or the worker is already in use.

@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from flyq.client.coroutines import run_returned
 from flyq.client.records import AnyRecord, Handler
 
 if TYPE_CHECKING:
@@ -41,7 +42,7 @@ class AttemptSpans:
         with tracer.process(record, self._group_id, self._client_id, attempt, self._failed.pop(key, None)) as context:
             try:
                 if inspect.isawaitable(result := handler(record)):
-                    await result
+                    await run_returned(await result)
                 else:
                     self._on_plain_call()
             except BaseException:

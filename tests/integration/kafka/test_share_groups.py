@@ -15,7 +15,15 @@ from confluent_kafka import AcknowledgeType, ShareConsumer
 import flyq
 from flyq.kafka.errors import Code
 from flyq.kafka.tables.share_fetch import ACCEPT, REJECT, RELEASE
-from flyq.kafka.tables.share_groups import DescribeShareGroupOffsetsRequest, GroupQuery, ShareGroupDescribeRequest
+from flyq.kafka.tables.share_groups import (
+    AlterShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsRequest,
+    GroupQuery,
+    ShareGroupDescribeRequest,
+    StartOffset,
+    TopicStartOffsets,
+)
+from tests.support.client_transactions import until
 from tests.support.cluster import TIMEOUT
 from tests.support.kafka import KafkaCluster, RawClient, kafka_broker, raw_client
 from tests.support.kafka_batches import kafka_records
@@ -87,6 +95,29 @@ async def test_dead_records_wait_until_their_topic_accepts_them(queue: Queue, ca
     await client.admin.alter_configs("dlq", {"max.message.bytes": "30000"})
     await member.wait_for_start_offset(3)
     assert [letter.value for letter in await dead_letters(member.client)] == [*values[::2], values[1]]
+
+
+async def test_a_compacted_dead_letter_topic_is_reported_once(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
+    client, member = queue
+    configs = ACCEPTS_DEAD_LETTERS | {"cleanup.policy": "compact"}
+    await client.admin.create_topics({"dlq": {"num_partitions": 1, "configs": configs}})
+    for offset in range(2):
+        await client.producer().send_and_wait("t", b"v", key=b"k")
+        await member.take()
+        await member.acknowledge((offset, offset, REJECT))
+        await member.wait_for_start_offset(offset + 1)
+    assert caplog.text.count("'dlq' is compacted") == 1
+
+
+async def test_an_offset_beyond_the_log_is_kept_and_reported(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
+    raw = queue[1].client
+    await raw.call(queue[1].heartbeat(-1))
+    await raw.call(AlterShareGroupOffsetsRequest("g", [TopicStartOffsets("t", [StartOffset(0, 2)])]))
+    member = await joined(raw)
+    assert not acquired(await member.fetch())
+    await until(lambda: "the next 2 records will be skipped" in caplog.text)
+    await raw.call(produce_request(batch(b"a", b"b", b"c")))
+    assert acquired(await member.take()) == {2: 1}
 
 
 async def test_a_throttled_fetch_still_acknowledges(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:

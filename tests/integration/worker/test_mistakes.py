@@ -11,6 +11,7 @@ import pytest
 
 from flyq import Client, ConsumerRecord, Retry, TopicPartition
 from flyq import errors as e
+from flyq.cli.worker.deliveries import call_and_confirm
 from flyq.testing import FlyqBroker
 from tests.support.client_transactions import until
 from tests.support.queue_workers import working
@@ -72,3 +73,56 @@ async def test_a_generator_finishes_no_record(client: Client, flyq_broker: FlyqB
         await until(lambda: seen)
     await running
     assert not await flyq_broker.aio.read_records("dead")
+
+
+@pytest.mark.parametrize("kind", ["worker", "consumer", "exactly once", "executor", "command"])
+async def test_a_returned_coroutine_is_run(client: Client, flyq_broker: FlyqBroker, kind: str) -> None:
+    async def process(record: ConsumerRecord) -> Any:
+        await asyncio.sleep(0)
+        seen.append(record.value)
+        if record.value == b"bad":
+            raise ValueError
+        return asyncio.Future()  # stands for a background task, which is not awaited
+
+    async def handle(record: ConsumerRecord, producer: Any = None) -> Any:
+        return process(record)
+
+    seen: list[bytes] = []
+    producer, handler, options = client.producer(), handle, {}
+    for value in (b"good", b"bad"):
+        await producer.send_and_wait("jobs", value)
+    join = client.worker if kind in ("worker", "executor") else partial(client.consumer, auto_offset_reset="earliest")
+    with ThreadPoolExecutor(1) as pool:
+        if kind == "executor":
+            handler, options = decorated(handle), {"executor": pool}
+        elif kind == "command":
+            handler = partial(call_and_confirm, handle, producer=producer)
+        elif kind == "exactly once":
+            options = {"exactly_once": client.producer(transactional_id="t")}
+        async with asyncio.TaskGroup() as tasks, join("jobs", group_id="g") as reader:
+            tasks.create_task(reader.run(handler, dead_letter_topic="dead", retry=Retry(2), concurrency=1, **options))
+            await until(lambda: client.events.counts["dead_letter"] and b"good" in seen)
+    assert sorted(seen) == [b"bad", b"bad", b"good"]
+    assert [letter.value for letter in await flyq_broker.aio.read_records("dead")] == [b"bad"]
+
+
+async def test_a_compacted_dead_letter_topic(
+    client: Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def compact_and_fail(record: ConsumerRecord) -> None:
+        await client.admin.alter_configs("dead", {"cleanup.policy": "compact"})
+        raise ValueError
+
+    monkeypatch.setattr("flyq.client.group.dead_letters._POLICY_CHECK_SECONDS", 0)
+    await client.producer().send_and_wait("jobs", b"v", key=b"k")
+    async with client.worker("jobs", group_id="g") as worker, asyncio.timeout(HANG_SECONDS):
+        for error in (e.HandlerFailed, e.InvalidConfig):  # during a run, and at the start of the next
+            with pytest.raises(error, match="is compacted"):
+                await worker.run(compact_and_fail, dead_letter_topic="dead", retry=Retry(1))
+    assert (await client.admin.group_lag("g"))[JOBS].records == 1
+    caplog.clear()
+    consumer = client.consumer("jobs", group_id="c", auto_offset_reset="earliest")
+    async with asyncio.TaskGroup() as tasks, consumer:
+        tasks.create_task(consumer.run(compact_and_fail, dead_letter_topic="dead", retry=Retry(1)))
+        await until(lambda: client.events.counts["dead_letter"])
+    assert "'dead' is compacted" in caplog.text

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TypeAlias
+from weakref import WeakSet
 
 from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.queues.driver import ShareDriver
@@ -54,6 +55,7 @@ class Upkeep:
     def __init__(self, context: LogContext, driver: ShareDriver) -> None:
         self._context, self._driver, self._leader = context, driver, driver.leader
         self._dropped: Counter[ShareKey] = Counter()
+        self._position_checked: WeakSet[SharePartition] = WeakSet()
         self.needs_scan = False
         self.dormant: set[ShareKey] = set()
         self.report: Callable[[str, str], None] = lambda text, topic: None
@@ -68,6 +70,8 @@ class Upkeep:
         for key in [key for key, share in leader.shares.items() if full or share.runs]:
             if (share := leader.tick(key, now)) is None:
                 continue
+            if full and share not in self._position_checked:
+                self._check_position(share)
             if leader.dead_records(share, 1) is not None:
                 self._driver.spawn(share, partial(self._finish_dead, share, writer))
             elif full and not self.has_members(key[0]):
@@ -82,6 +86,17 @@ class Upkeep:
             for key in [key for key in self._driver.start_errors if not self.has_members(key[0])]:
                 del self._driver.start_errors[key]
         self._driver.execute_outputs()
+
+    def _check_position(self, share: SharePartition) -> None:
+        """Report a reset beyond the log. As in Kafka, the offset stays, and share consumers get no error."""
+        with suppress(FlyqError):
+            partition = self._context.partitions.get(PartitionId(*share.key[1:]))
+            if partition.leader_epoch != share.leader_epoch:
+                return
+            self._position_checked.add(share)
+            if (skipped := share.next - partition.log_end_offset) > 0:
+                text = f"offset {share.next} is beyond the log, so the next {skipped:,} records will be skipped"
+                self._warn(share.key, f"{text}; reset the group's offsets", "share_offset_beyond_log")
 
     def has_members(self, group_id: bytes) -> bool:
         return (group := self._group(group_id)) is not None and len(group.members) > 0
