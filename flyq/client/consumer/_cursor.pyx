@@ -47,7 +47,12 @@ cdef class Cursor:
     cdef double until, report_at
 
     def __cinit__(self, records, Py_ssize_t at, member=None, view=None, double until=0.0):
-        self.records = records.iterate_from(at) if type(records) is RecordSequence else iter(records[at:])
+        if type(records) is RecordSequence:
+            self.records = records.iterate_from(at)
+        else:
+            # Start the list's iterator at `at`. A slice would be slow where each record needs a new cursor.
+            self.records = iter(records)
+            self.records.__setstate__(at)
         self.at, self.end = at, len(records)
         self.member, self.view, self.until = member, view, until
 

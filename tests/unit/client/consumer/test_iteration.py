@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import weakref
 from collections.abc import AsyncGenerator
 
@@ -99,3 +100,13 @@ async def test_returned_records_are_freed(run):
     await anext(records)
     await records.aclose()
     assert [reference() for reference in references] == [None] * 3
+
+
+def test_the_compiled_cursor_does_not_copy_its_records():
+    compiled = pytest.importorskip("flyq.client.consumer._cursor")
+    records = [{1}, {2}, last := {3}]
+    before = sys.getrefcount(last)
+    cursors = [compiled.Cursor(records, at) for at in range(4)]
+    after = sys.getrefcount(last)
+    assert after == before
+    assert list(map(list, cursors)) == [records[at:] for at in range(4)]
