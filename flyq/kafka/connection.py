@@ -292,7 +292,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
             except QuotaExceeded as error:
                 exchange.call, result = None, error
         code = 0
-        if type(result) is not list and isinstance(result, Exception):
+        if isinstance(result, Exception):
             code = result.code if isinstance(result, FlyqError) else FlyqError.code
             if (body := self._error_response(exchange, result)) is None:
                 self._handle(Event.REFUSE)

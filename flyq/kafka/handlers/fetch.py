@@ -57,13 +57,13 @@ def fetch(call: Call, reader: Reader) -> Result:
         return _skip(call, session_id, incremental)
     wanted: list[Any] = []
     forget: list[Any] = []
-    for _ in range(count) if (count := reader.count()) else ():
+    for _ in range(reader.count()):
         topic = _read_topic(call, reader, wanted)
         if len(topic) > _MAX_SESSION_NAME:
             if incremental:
                 return _refuse(call, e.FetchSessionNotFound())
             epoch = m.NO_SESSION
-    for _ in range(count) if incremental and (count := reader.count()) else ():
+    for _ in range(reader.count() if incremental else 0):
         topic = reader.name() if by_name else bytes(reader.take(16))
         numbers = INT32.iter_unpack(reader.take(4 * partition_count(reader)))
         forget += [m.KafkaFetchPartition(m.NO_TOPIC_ID, number, topic=topic) for (number,) in numbers]
