@@ -10,6 +10,7 @@ from tests.support import conda
 from tests.support.commands import ROOT, environment
 
 TESTS = [
+    "tests/unit/client/consumer/test_iteration.py",
     "tests/integration/test_client_consumer.py",
     "tests/integration/test_client_group_runs.py",
     "tests/integration/test_client_mid_batch.py",
