@@ -87,6 +87,7 @@ backup:
   # An s3://, gs:// or az:// URL, or a directory under /backup if existingClaim is set.
   location: ""
   # --keep and --keep-for, such as 14 and 30d. With neither, the retention stored in the location applies.
+  # With either, the last backup before a topic's deletion or a data loss expires like the others.
   keep: 0
   keepFor: ""
   # A backup that runs longer fails, so that it cannot block the next ones. 0 means no limit.

@@ -1,4 +1,4 @@
-"""Refuse a voter list that was edited by hand: majorities of two different lists need not overlap (RF21)."""
+"""Refuse a list of founders that was edited by hand: majorities of two different lists need not overlap (RF21)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ACCEPT_VOTERS_FILE = "accept-voters"
 
 
 class VoterCheck:
-    """Compares the voter list from `cluster.brokers` with the data directory's `voters` file.
+    """Compares the founders from `cluster.brokers` with the data directory's `voters` file.
 
     If that file is missing, the list is compared with the brokers that are registered in the metadata.
     """
@@ -29,15 +29,15 @@ class VoterCheck:
         self._accept_path = f"{data_dir}/{ACCEPT_VOTERS_FILE}"
         self._stored = False
         self.confirmed = False
-        """Whether the voter list is trusted. Until then, pass each new metadata image to `check_image`."""
+        """Whether the list is trusted. Until then, pass each new metadata image to `check_image`."""
 
     def check_directory(self) -> None:
-        """Raise `ConfigError` if the directory belongs to another voter set. Call this before Raft starts. Blocks."""
+        """Raise `ConfigError` if the directory has other founders. Call this before Raft starts. Blocks."""
         fs, raft_dir = self._fs, f"{self._data_dir}/raft"
         with translate_os_errors("reading the voter set", self._data_dir):
             stored = read_voters(fs, self._data_dir)
             if stored is not None and stored.voters != self._voters:
-                raise self._error(f"{self._data_dir} belongs to the voters {list(stored.voters)}")
+                raise self._error(f"{self._data_dir} belongs to a cluster founded by {list(stored.voters)}")
             self._stored = stored is not None
             self.confirmed = self._stored or fs.exists(self._accept_path)
             if self.confirmed or self._broker_id not in self._voters or not is_full_member(fs, raft_dir):
@@ -47,13 +47,13 @@ class VoterCheck:
             except CorruptState:
                 return  # Raft reports the corruption when it starts, and says how to repair it
         self.check_image(image)
-        # If two or more listed voters have never registered, the list may have been extended by hand.
+        # If two or more listed founders have never registered, the list may have been extended by hand.
         if 0 < len(image.brokers) <= len(self._voters) - 2:
             raise self._mismatch_error(image)
         self.confirmed = True
 
     def check_image(self, image: MetadataImage) -> None:
-        """Raise `ConfigError` if an unconfirmed list lacks a registered voter."""
+        """Raise `ConfigError` if an unconfirmed list lacks a registered founder."""
         # The brokers in `roster.added` joined as observers, so the list need not name them.
         if not self.confirmed and image.brokers.keys() - image.roster.added - set(self._voters):
             raise self._mismatch_error(image)
@@ -74,8 +74,8 @@ class VoterCheck:
 
     def _error(self, conflict: str, advice: str = "") -> ConfigError:
         return ConfigError(
-            f"cluster.brokers names the voters {list(self._voters)}, but {conflict}. Editing the list can lose data: "
-            f"restore it, and use `flyq admin brokers add` and `flyq admin raft voters set`{advice}"
+            f"cluster.brokers names the founding brokers {list(self._voters)}, but {conflict}. Editing the list can "
+            f"lose data: restore it, and use `flyq admin brokers add` and `flyq admin raft voters set`{advice}"
         )
 
 

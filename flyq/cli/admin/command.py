@@ -8,7 +8,7 @@ from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.lazy import LazyGroup
 
 SUBCOMMANDS = {
-    "apply": ("flyq.cli.admin.apply.command:apply", "Make topics, users, ACLs and quotas match a TOML or JSON file."),
+    "apply": ("flyq.cli.admin.apply.command:apply", "Make topics, users, ACLs and quotas match a file."),
     "export": ("flyq.cli.admin.apply.command:export", "Write topics, users, ACLs and quotas as a file for `apply`."),
     "topics": ("flyq.cli.admin.topics:topics", "Manage topics."),
     "partitions": ("flyq.cli.admin.partitions:partitions", "Inspect partitions, elect leaders and delete records."),
@@ -16,7 +16,7 @@ SUBCOMMANDS = {
     "compaction": ("flyq.cli.admin.compaction:compaction", "Inspect and run log compaction."),
     "indexes": ("flyq.cli.admin.indexes:indexes", "Inspect, verify and rebuild indexes."),
     "brokers": ("flyq.cli.admin.brokers:brokers", "List, add, replace and remove brokers."),
-    "groups": ("flyq.cli.admin.groups.command:groups", "Manage consumer groups and their offsets."),
+    "groups": ("flyq.cli.admin.groups.command:groups", "Manage consumer groups, queues and their offsets."),
     "transactions": ("flyq.cli.admin.transactions:transactions", "Inspect and abort transactions."),
     "configs": ("flyq.cli.admin.configs:configs", "Manage topic configuration and cluster-wide defaults."),
     "cluster": ("flyq.cli.admin.cluster:cluster", "Create, describe and check a cluster."),
@@ -27,7 +27,7 @@ SUBCOMMANDS = {
     "tokens": ("flyq.cli.admin.tokens:tokens", "Manage API tokens."),
     "acls": ("flyq.cli.admin.acls:acls", "Manage access control lists (ACLs)."),
     "quotas": ("flyq.cli.admin.quotas:quotas", "Manage quotas for users, client ids and addresses."),
-    "raft": ("flyq.cli.admin.raft:raft", "Inspect the metadata quorum and move its leader."),
+    "raft": ("flyq.cli.admin.raft:raft", "Inspect, change and recover the metadata quorum."),
 }
 
 

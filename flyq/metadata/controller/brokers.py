@@ -74,7 +74,7 @@ def _check_registration(image: MetadataImage, command: RegisterBroker, registere
     check_not_removed(image, command.broker_id)
     if len({*image.brokers, command.broker_id} - image.roster.added) > MAX_VOTERS:
         raise InvalidRequest(
-            f"cannot register broker {command.broker_id}: a cluster can have at most {MAX_VOTERS} voters"
+            f"cannot register broker {command.broker_id}: a cluster can have at most {MAX_VOTERS} founding brokers"
         )
     if command.rack is not None and not (command.rack.isascii() and command.rack.isprintable()):
         raise InvalidRequest("a rack name must contain only printable ASCII characters")
