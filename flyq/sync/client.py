@@ -21,6 +21,7 @@ from flyq.client import api
 from flyq.client.arguments import checked, topic_names
 from flyq.client.consumer.consumer import Consumer as AsyncConsumer
 from flyq.client.events import Notifier, OnState
+from flyq.client.group.consumer import GroupConsumer
 from flyq.client.listener import Listener
 from flyq.client.options import Acks, AutoOffsetReset, Compression, IsolationLevel
 from flyq.client.producer.producer import Producer as AsyncProducer
@@ -132,6 +133,7 @@ class Client:
     def close(self) -> None:
         """Flush and close producers, close consumers, then disconnect. Each step may take `close_timeout_ms`.
 
+        Workers, and consumers in `run`, close first, so that their handlers can still send.
         A forked child closes only the connections that it opened.
         """
         if self._background is None:
@@ -353,8 +355,15 @@ class ClientCloser:
 
         Closing the connections needs no time of its own, because the end of the process closes them.
         """
-        steps = 4 if self._inner._workers else 2  # workers first wait for their handlers, and for confirmation
-        return steps * self._inner.settings.close_timeout_ms / 1000
+        first = self._with_handlers()
+        steps = 4 if first else 2  # these also wait for confirmation, and leave their groups
+        handlers = max((runner.shutdown_seconds for each in first if (runner := each._runner) is not None), default=0)
+        return handlers + steps * self._inner.settings.close_timeout_ms / 1000
+
+    def _with_handlers(self) -> list[AsyncWorker | GroupConsumer]:
+        """Return the workers, and the consumers in `run`."""
+        in_groups = (each for each in self._inner._consumers if isinstance(each, GroupConsumer))
+        return [*self._inner._workers, *(each for each in in_groups if each._runner is not None)]
 
     async def finish(self) -> None:
         """Close the producers and the client. Runs in the background event loop; repeated calls are harmless."""
@@ -362,8 +371,8 @@ class ClientCloser:
         if client is not None:
             client._closed = True
         try:
-            # Running jobs may still send records.
-            await asyncio.gather(*(worker.aclose() for worker in self._inner._workers))
+            # Running handlers may still send records. Other consumers close last, to commit after the flush.
+            await asyncio.gather(*(each.aclose() for each in self._with_handlers()))
             await asyncio.gather(*(inbox.finish() for inbox in self._inboxes))
             await self._inner.aclose()
         finally:

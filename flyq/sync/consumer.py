@@ -100,6 +100,7 @@ class Consumer(Generic[K, V]):
     def close(self) -> None:
         """Stop reading. A group consumer makes its final automatic commit and leaves within `close_timeout_ms`.
 
+        If `run` is active with a `shutdown_timeout_ms` above the default, its handlers get that time first.
         Iteration in another thread ends, and other calls in progress raise `ClientClosed`. In a forked child, this does
         nothing to an inherited consumer.
         """

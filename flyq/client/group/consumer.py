@@ -23,6 +23,7 @@ from flyq.client.consumer.discovery import TopicDiscovery
 from flyq.client.consumer.fetch_state import Reset
 from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.pending_records import Chunk, PollBuffer
+from flyq.client.events import log
 from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.exactly_once import ExactlyOnceRunner
 from flyq.client.group.heartbeats import Heartbeats
@@ -53,6 +54,7 @@ from flyq.records.type_variables import K, V
 
 _RECHECK_SECONDS = 0.05
 """The longest wait, in seconds, before checking again whether a partition is allowed to deliver records."""
+_DEFAULT_SHUTDOWN_SECONDS = 5.0
 
 _Records = dict[TopicPartition, list[AnyRecord]]
 
@@ -141,6 +143,7 @@ class GroupConsumer(Consumer[K, V]):
     async def aclose(self) -> None:
         """Auto-commit processed records, leave the group and close, within `close_timeout_ms`.
 
+        If `run` is active with a `shutdown_timeout_ms` above the default, its handlers get that time first.
         Unlike a normal exit from the context manager, this does not mark the last returned records as processed.
         """
         self._cluster.check_loop()
@@ -149,9 +152,15 @@ class GroupConsumer(Consumer[K, V]):
         await asyncio.shield(self._closing)
 
     async def _close(self) -> None:
-        deadline = self._loop.time() + self._cluster.settings.close_timeout_ms / 1000
+        close_seconds = self._cluster.settings.close_timeout_ms / 1000
+        deadline = self._loop.time() + close_seconds
         if self._runner is not None:
+            # Only a timeout that the application has raised takes precedence over `close_timeout_ms`. A handler that
+            # closes its own consumer would wait for itself.
+            if self._runner.shutdown_seconds > _DEFAULT_SHUTDOWN_SECONDS and not self._runner.is_called_by_handler():
+                deadline += self._runner.shutdown_seconds
             await self._runner.stop(deadline)
+            deadline = min(deadline, self._loop.time() + close_seconds)
         session, fetcher = self._group_session, self._fetcher
         self._closed = True
         self._stop_discovery()
@@ -238,6 +247,8 @@ class GroupConsumer(Consumer[K, V]):
             self._record_seek(*targets)
 
     def _record_seek(self, *partitions: TopicPartition) -> None:
+        if self._runner is None:
+            self._session.restore_auto_commits()
         assignments = self._session.assignments
         for tp in partitions:
             owned = assignments.by_tp.get(tp)
@@ -347,6 +358,12 @@ class GroupConsumer(Consumer[K, V]):
         self._offsets_for_transactions.in_run = True
         if dead_letter_topic is not None and self._discovery is not None and self._discovery.pattern is not None:
             self._discovery.excluded.add(dead_letter_topic)
+        elif dead_letter_topic in (self._topics or {tp.topic for tp in self.assignment}):
+            log.warning(
+                "dead_letter_topic %r is read by this consumer, so a record that always fails is written to it again "
+                "without end; use another topic",
+                dead_letter_topic,
+            )
         self._set_skip_deserialization(True)
         try:
             await self._runner.run()
@@ -459,6 +476,8 @@ class GroupConsumer(Consumer[K, V]):
     def _on_poll(self) -> None:
         if self._runner is not None:
             raise UsageError("cannot read records while run() is active")
+        if not self.group.enable_auto_commit:
+            self._session.restore_auto_commits()
         self._session.finish()
         self._offsets_for_transactions.rewound = False
         self._offsets_for_transactions.returned = None

@@ -93,7 +93,6 @@ class ExactlyOnceRunner(Runner):
         self._commit_waiters: list[tuple[asyncio.Future[None], float]] = []
         """The callers of `_commit_now`, each with the time by which it wants to continue."""
         self._commit_task: asyncio.Task[None] | None = None
-        self._auto_committed = session.auto_commits
 
     # -- handlers --------------------------------------------------------------------------------------------
 
@@ -205,7 +204,7 @@ class ExactlyOnceRunner(Runner):
         self._producer.stop_run = self.stop
         self._producer.on_stray_send = partial(self._call_in_loop, self._on_stray_send)
         self._session.share_connections(self._producer.settings.transaction_timeout_ms / 1000, self._has_work)
-        self._set_auto_commits(True)  # so that a commit is requested before a revoked partition is released
+        self._session.set_auto_commits(True)  # so that a commit is requested before a revoked partition is released
         self._session.committer.redirect = self._commit_now
         self._commit_task = self._cluster.spawn(self._commit_loop(), "flyq-exactly-once")
         self._commit_task.add_done_callback(self._on_commits_ended)
@@ -449,7 +448,7 @@ class ExactlyOnceRunner(Runner):
             self._restore_consumer()
         self._session.committer.redirect = self._producer.stop_run = self._producer.on_stray_send = None
         self._session.share_connections(self._producer.settings.transaction_timeout_ms / 1000)
-        self._set_auto_commits(self._auto_committed)
+        self._session.restore_auto_commits()
 
     def _restore_consumer(self) -> None:
         fatal = self._producer.driver.state.fatal

@@ -18,7 +18,7 @@ from flyq.client import tracing, user_code
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import Notifier, log
 from flyq.client.group.dead_letters import DeadLetters
-from flyq.client.producer.misuse import affects_every_record, stop_current_run
+from flyq.client.producer.misuse import affects_every_record, stop_current_run, with_causes
 from flyq.client.records import ConsumerRecord, Handler
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
@@ -128,6 +128,14 @@ class HandlerRun(ABC):
         if self._error is not None:
             raise self._error
 
+    @property
+    def shutdown_seconds(self) -> float:
+        return self._settings.shutdown_seconds
+
+    def is_called_by_handler(self) -> bool:
+        """Whether the caller is one of this run's handlers, or a task that one of them started."""
+        return stop_current_run.get() == self._on_lost_output
+
     async def stop(self, deadline: float | None) -> None:
         """Stop the run and wait for it to end. At `deadline` (event loop time), cancel the remaining handlers."""
         self._stopping.set()
@@ -217,7 +225,8 @@ class HandlerRun(ABC):
         """
         undecodable = isinstance(error, UndecodableRecord) and error.record is record
         if undecodable or not self._settings.retry.may_follow(attempt, error):
-            if affects_every_record(error):
+            closed = self._stopping.is_set() and any(isinstance(cause, ClientClosed) for cause in with_causes(error))
+            if closed or affects_every_record(error):
                 raise error
             return None
         with self._spans.after_failure(record):

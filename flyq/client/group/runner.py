@@ -105,13 +105,8 @@ class Runner(HandlerRun):
     # -- lifecycle -------------------------------------------------------------------------------------------
 
     def _begin_run(self) -> None:
-        self._set_auto_commits(True)
+        self._session.set_auto_commits(True)
         self._session.start_committing()
-
-    def _set_auto_commits(self, enabled: bool) -> None:
-        self._session.auto_commits = enabled
-        if self._session.rebalance is not None:
-            self._session.rebalance.auto_commits = enabled
 
     def _abort(self) -> None:
         if self._recheck_timer is not None:
@@ -148,6 +143,9 @@ class Runner(HandlerRun):
                 await self._session.commit_processed()
         except (TimeoutError, ClientClosed):
             pass  # the commit is retried when the consumer closes, and any failure is reported then
+        # If the commit failed, auto-commit stays on to retry it, until the application reads or seeks.
+        if not self._session.assignments.offsets_to_commit():
+            self._session.restore_auto_commits()
 
     # -- hooks for exactly-once runs -------------------------------------------------------------------------
 

@@ -309,6 +309,15 @@ class GroupSession:
         if for_good:
             self._fetcher.changed()
 
+    def set_auto_commits(self, enabled: bool) -> None:
+        self.auto_commits = enabled
+        if self.rebalance is not None:
+            self.rebalance.auto_commits = enabled
+
+    def restore_auto_commits(self) -> None:
+        """Return to `enable_auto_commit`, which `run` overrides."""
+        self.set_auto_commits(self._group.enable_auto_commit)
+
     def start_committing(self) -> None:
         if self._timer is None and self.auto_commits:
             self._timer = self._cluster.spawn(self._auto_commit_loop(), "flyq-auto-commit")
@@ -316,7 +325,7 @@ class GroupSession:
     async def _auto_commit_loop(self) -> None:
         while True:
             await asyncio.sleep(self._group.auto_commit_interval_ms / 1000)
-            if self.committer.redirect is not None:
+            if self.committer.redirect is not None or not self.auto_commits:
                 continue
             try:
                 await self.commit_processed()

@@ -72,6 +72,12 @@ class Group:
         self.runner._dead_letters.send = self.dead_letter
         self.run = asyncio.create_task(self.runner.run())
 
+    def set_auto_commits(self, enabled: bool) -> None:
+        pass
+
+    def restore_auto_commits(self) -> None:
+        pass
+
     def start_committing(self) -> None:
         """`step` commits."""
 
