@@ -338,6 +338,7 @@ class ClientCloser:
         self._inner = inner
         self._background = background
         self._inboxes: list[Inbox] = []
+        self._closing: asyncio.Task[None] | None = None
 
     def add(self, inbox: Inbox) -> None:
         """Register a new producer's inbox (its queue of records), and drop the inboxes that have closed."""
@@ -370,6 +371,11 @@ class ClientCloser:
         client = self._client()
         if client is not None:
             client._closed = True
+        if self._closing is None or self._closing.done():
+            self._closing = asyncio.create_task(self._close())
+        await asyncio.shield(self._closing)  # Ctrl-C or a timeout must not skip the flush
+
+    async def _close(self) -> None:
         try:
             # Running handlers may still send records. Other consumers close last, to commit after the flush.
             await asyncio.gather(*(each.aclose() for each in self._with_handlers()))

@@ -90,6 +90,31 @@ async def test_closing_a_sync_client_writes_no_dead_letter(
     assert (await client.admin.group_lag("g"))[JOBS].records == int(new_producer)
 
 
+async def test_an_interrupted_sync_close_still_flushes(client: Client, flyq_broker: FlyqBroker) -> None:
+    def work() -> int:
+        def handle(record: ConsumerRecord) -> None:
+            started.set()
+            interrupted.wait(HANG_SECONDS)
+
+        started, interrupted = threading.Event(), threading.Event()
+        with flyq.sync.connect(flyq_broker.bootstrap_servers, close_timeout_ms=HANG_SECONDS * 1000) as blocking:
+            delivery = blocking.producer(linger_ms=60_000, delivery_timeout_ms=LONG_MS).send("out", b"v")
+            consumer = blocking.consumer("jobs", **GROUP)
+            running = threading.Thread(target=lambda: consumer.run(handle, shutdown_timeout_ms=LONG_MS))
+            running.start()
+            assert started.wait(HANG_SECONDS)
+            while not consumer._inner._closing:
+                with pytest.raises(TimeoutError), flyq.sync.timeout(0.05):
+                    blocking.close()
+            interrupted.set()
+            running.join()
+            with flyq.sync.timeout(30):  # less than the linger
+                return delivery.result().offset
+
+    await client.admin.create_topics(["out"])
+    assert await asyncio.to_thread(work) == 0
+
+
 @pytest.mark.parametrize("options", [{}, {"shutdown_timeout_ms": LONG_MS}])
 async def test_closing_waits_for_a_raised_shutdown_timeout(flyq_broker: FlyqBroker, options: dict[str, Any]) -> None:
     async def handle(record: ConsumerRecord) -> None:
