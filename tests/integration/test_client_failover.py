@@ -72,6 +72,22 @@ async def test_the_client_goes_to_leaders_itself(cluster: FakeCluster, client: C
         assert all(not hello.forward for hello in broker.seen(apis.API_VERSIONS))
 
 
+async def test_a_paused_leader_that_had_the_newest_metadata(cluster: FakeCluster) -> None:
+    cluster.brokers[1].index += 1
+    events = Events()
+    client = flyq.connect(cluster.brokers[1].address, request_timeout_ms=LONG_MS, on_state=events)
+    async with client, client.producer(delivery_timeout_ms=2 * LONG_MS) as producer:
+        await producer.send_and_wait("t", b"before", partition=0)
+        others = {broker: len(broker.seen(apis.METADATA)) for broker in (cluster.brokers[2], cluster.brokers[3])}
+        cluster.pause(1)
+        delivery = await producer.send("t", b"after", partition=0)
+        for broker, count in others.items():
+            await broker.until(lambda broker=broker, count=count: len(broker.seen(apis.METADATA)) > count + 1)
+        assert not events.of("metadata_failed"), "the others are asked again before the paused broker times out"
+        cluster.fail_over(1)
+        assert (await delivery).offset == 1
+
+
 async def test_a_killed_leader(cluster: FakeCluster) -> None:
     settings = {**SETTINGS, "request_timeout_ms": LONG_MS}  # nothing here should wait for a response that never comes
     async with flyq.connect(cluster.bootstrap, **settings) as client, client.producer() as producer:

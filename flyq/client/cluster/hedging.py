@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
@@ -12,7 +13,7 @@ T = TypeVar("T")
 
 
 class AllFailed(Exception):
-    """Every attempt failed. `errors` is in order of failure."""
+    """Every attempt failed. `errors` has the first error of each, in order of failure."""
 
     def __init__(self, errors: list[FlyqError]) -> None:
         super().__init__("; ".join(error.message for error in errors))
@@ -36,27 +37,34 @@ def broker_errors(errors: Sequence[FlyqError]) -> list[FlyqError]:
 async def hedge(attempts: Iterable[Callable[[], Awaitable[T]]], hedge_delay: float) -> T:
     """Return the first successful result and cancel the other attempts.
 
-    An attempt still pending after `hedge_delay` seconds continues concurrently with the next. Raises `AllFailed` if all
-    raise a `FlyqError`; any other exception propagates immediately.
+    An attempt still pending after `hedge_delay` seconds continues concurrently with the next. Once all have started,
+    those that failed with a retriable error are repeated at that interval, because the pending ones may hang.
+
+    Raises `AllFailed` once each has raised a `FlyqError`; any other exception propagates immediately.
     """
-    remaining = list(reversed(list(attempts)))
-    running: set[asyncio.Future[T]] = set()
-    errors: list[FlyqError] = []
+    calls = list(attempts)
+    unstarted = deque(range(len(calls)))
+    retriable: deque[int] = deque()
+    running: dict[asyncio.Future[T], int] = {}
+    done: set[asyncio.Future[T]] = set()
+    errors: dict[int, FlyqError] = {}
     try:
-        while remaining or running:
-            if remaining:
-                running.add(asyncio.ensure_future(remaining.pop()()))
-            timeout = hedge_delay if remaining else None
+        while len(errors) < len(calls):
+            if unstarted or (retriable and not done):
+                number = (unstarted or retriable).popleft()
+                running[asyncio.ensure_future(calls[number]())] = number
+            timeout = hedge_delay if unstarted or retriable else None
             done, _ = await asyncio.wait(running, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
-            for task in done:
-                running.discard(task)
-                error = task.exception()
+            outcomes = [(running.pop(task), task, task.exception()) for task in done]
+            for number, task, error in outcomes:
                 if error is None:
                     return task.result()
                 if not isinstance(error, FlyqError):
                     raise error
-                errors.append(error)
-        raise AllFailed(errors)
+                errors.setdefault(number, error)
+                if (error.error if isinstance(error, RequestFailed) else error).retriable:
+                    retriable.append(number)
+        raise AllFailed(list(errors.values()))
     finally:
         for task in running:
             task.cancel()

@@ -87,7 +87,7 @@ class NewLeaderBackoff:
 
 
 class _LostLeader:
-    """A partition that waits for a new leader. `broker` and `epoch` are those of the failed leader."""
+    """A partition that waits for a new leader. `broker` and `epoch` are those of the latest failed leader."""
 
     __slots__ = ("broker", "callbacks", "epoch", "expires_at", "failed_at", "next_poll_at")
 
@@ -97,7 +97,8 @@ class _LostLeader:
         self.next_poll_at = next_poll_at
         self.failed_at = failed_at
         self.expires_at = next_poll_at + _WATCH_EXPIRY_SECONDS
-        self.callbacks: dict[Callable[[], None], None] = {}
+        self.callbacks: dict[Callable[[], None], int] = {}
+        """Each with the leader epoch that it reported."""
 
 
 class LeaderWatch:
@@ -124,25 +125,23 @@ class LeaderWatch:
         """
         now = self._loop.time()
         entry = self.lost_leaders.get(tp)
-        if entry is None or entry.epoch < epoch:
+        if entry is None or (entry.epoch < epoch and entry.callbacks.keys() == {callback}):
             entry = self.lost_leaders[tp] = _LostLeader(broker, epoch, now + after, now)
+        elif entry.epoch < epoch:
+            entry.broker, entry.epoch, entry.failed_at = broker, epoch, now
         entry.next_poll_at = min(entry.next_poll_at, now + after)
         entry.expires_at = now + after + _WATCH_EXPIRY_SECONDS
-        entry.callbacks[callback] = None
+        entry.callbacks[callback] = max(epoch, entry.callbacks.get(callback, epoch))
         self._schedule_changed.set()
         if self._task is None:
             self._task = self._cluster.spawn(self._run(), "flyq-leader-watch")
 
-    def stop_watching(self, tp: TopicPartition, callback: Callable[[], None] | None = None) -> None:
-        """Stop watching a partition. If `callback` is given, remove it, and stop only if no other callback remains.
-
-        The call is cheap when no partition is watched.
-        """
+    def stop_watching(self, tp: TopicPartition, callback: Callable[[], None]) -> None:
+        """Remove a callback, and stop watching the partition if no other remains. Cheap if none is watched."""
         entry = self.lost_leaders.get(tp) if self.lost_leaders else None
         if entry is not None:
-            if callback is not None:
-                entry.callbacks.pop(callback, None)
-            if callback is None or not entry.callbacks:
+            entry.callbacks.pop(callback, None)
+            if not entry.callbacks:
                 del self.lost_leaders[tp]
 
     async def _run(self) -> None:
@@ -179,10 +178,12 @@ class LeaderWatch:
         for tp, entry in due.items():
             if self.lost_leaders.get(tp) is not entry:
                 continue
-            if self.has_newer_leader(tp, entry.epoch):
-                del self.lost_leaders[tp]
-                callbacks |= entry.callbacks
-            elif entry.expires_at <= now or self._cluster.cache.leader(tp.topic, tp.partition) is None:
+            for callback, epoch in list(entry.callbacks.items()):
+                if self.has_newer_leader(tp, epoch):
+                    callbacks[callback] = None
+                    del entry.callbacks[callback]
+            is_deleted = self._cluster.cache.leader(tp.topic, tp.partition) is None
+            if not entry.callbacks or entry.expires_at <= now or is_deleted:
                 del self.lost_leaders[tp]
             else:
                 delay = self._cluster.backoff.delay(attempt)

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from flyq.client.cluster.hedging import AllFailed, hedge
-from flyq.model.errors import BrokerUnreachable
+from flyq.client.cluster.hedging import AllFailed, RequestFailed, hedge
+from flyq.model.errors import AuthenticationFailed, BrokerUnreachable, FlyqError, NotReady
 
 
 class Attempts:
@@ -54,11 +54,41 @@ async def test_a_slow_attempt_may_still_win() -> None:
     attempts = Attempts("fs")
 
     async def slow() -> int:
-        await asyncio.sleep(0.05)
+        await attempts.all_begun.wait()
         return 9
 
     assert await hedge([slow, *attempts.all], 0.01) == 9
-    assert attempts.begun == [0, 1] and attempts.cancelled == [1]
+    assert attempts.begun[:2] == [0, 1] and attempts.cancelled == [1]
+
+
+@pytest.mark.parametrize("error", [BrokerUnreachable(), RequestFailed(NotReady())])
+async def test_only_temporary_failures_are_retried_while_an_attempt_hangs(error: FlyqError) -> None:
+    silent, calls = Attempts("s"), []
+
+    async def wrong_password() -> int:
+        calls.append("login")
+        raise AuthenticationFailed
+
+    async def lagging() -> int:
+        calls.append("request")
+        if calls.count("request") < 3:
+            raise error
+        return 9
+
+    assert await asyncio.wait_for(hedge([wrong_password, lagging, *silent.all], 0.01), 5) == 9
+    assert calls == ["login", *["request"] * 3] and silent.begun == silent.cancelled == [0]
+
+
+async def test_a_retry_does_not_delay_the_failure() -> None:
+    retry, first = Attempts("s"), Attempts("f")
+
+    async def fails_late() -> int:
+        await retry.all_begun.wait()
+        raise BrokerUnreachable("late")
+
+    with pytest.raises(AllFailed, match="way 0; late"):
+        await asyncio.wait_for(hedge([lambda: (retry if first.begun else first).all[0](), fails_late], 0.01), 5)
+    assert retry.cancelled == [0]
 
 
 async def test_total_failure_names_each_attempt() -> None:

@@ -76,7 +76,7 @@ async def test_polling_stops_when_the_leader_recovers() -> None:
     cluster.watch.report_failed_leader(TP, 1, 5, cluster.notify, after=10.0)
     await asyncio.sleep(0.01)
     assert cluster.requests == []
-    cluster.watch.stop_watching(TP)
+    cluster.watch.stop_watching(TP, cluster.notify)
     cluster.watch._schedule_changed.set()
     await cluster.ended()
     assert cluster.requests == [] and not cluster.notified.is_set()
@@ -98,6 +98,18 @@ async def test_a_cancelled_waiter_does_not_cancel_the_others() -> None:
     cluster.watch.stop_watching(TP, cluster.notify)
     await cluster.ended()
     assert other.is_set() and not cluster.notified.is_set()
+
+
+@pytest.mark.parametrize("epochs", [(5, 6), (6, 5)])
+async def test_each_waiter_learns_of_the_leader_after_its_own(epochs: tuple[int, int]) -> None:
+    cluster, notified = Cluster((2, 6)), {5: asyncio.Event(), 6: asyncio.Event()}
+    for epoch in epochs:
+        cluster.watch.report_failed_leader(TP, epoch - 4, epoch, notified[epoch].set)
+    await asyncio.wait_for(notified[5].wait(), 5)
+    assert not notified[6].is_set()
+    cluster.responses = [(1, 7)]
+    await cluster.ended()
+    assert notified[6].is_set()
 
 
 async def test_a_deleted_topic_is_not_watched() -> None:
