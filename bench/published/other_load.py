@@ -1,4 +1,4 @@
-"""The CPU use of processes outside the benchmark. The load average cannot show it, because the benchmark raises it."""
+"""The CPU use of other processes and virtual machines. The load average would include the benchmark's own."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+_STAT = Path("/proc/stat")
 _KERNEL_THREAD = 0x00200000
 """PF_KTHREAD. Kernel threads do the benchmark's own network and disk work."""
 
@@ -43,11 +44,18 @@ def outside(processes: Mapping[int, Process], root: int) -> dict[int, Process]:
     return {pid: process for pid, process in processes.items() if pid not in own}
 
 
+def stolen_share(before: str, after: str) -> float:
+    """Return the share of all CPU time that a hypervisor withheld between two readings of proc_stat(5)."""
+    ticks = [int(new) - int(old) for old, new in zip(before.split()[1:9], after.split()[1:9], strict=True)]
+    return ticks[-1] / max(sum(ticks), 1)
+
+
 class OtherLoad:
     """Measures from its creation."""
 
     def __init__(self) -> None:
         self._begin, self._before = time.monotonic(), self._read()
+        self._stat = _STAT.read_text()
 
     @staticmethod
     def _read() -> Counter[str]:
@@ -56,6 +64,9 @@ class OtherLoad:
 
     def cores(self) -> float:
         return max(self._read().total() - self._before.total(), 0) / (time.monotonic() - self._begin)
+
+    def steal(self) -> float:
+        return stolen_share(self._stat, _STAT.read_text())
 
     def busiest(self) -> list[str]:
         return [name for name, _ in (self._read() - self._before).most_common(3)]

@@ -15,6 +15,8 @@ from bench.headline.plan import Row
 RUNS = 3
 MAX_OTHER_CORES = 0.15
 """The CPU use of other processes, averaged over a run, above which the machine was busy."""
+MAX_STEAL = 0.1
+"""The share of CPU time, withheld from a virtual machine during a run, above which its host was busy."""
 MAX_COMPILER_CORES = {1: 0.15, 3: 0.3}
 """The CPU use of all JIT compilers in the timed section above which the JVMs were cold, by cluster size."""
 
@@ -30,6 +32,7 @@ class Run(msgspec.Struct, omit_defaults=True):
     warm_up: bool = False
     smoke: bool = False
     error: str = ""
+    steal: float = 0
 
 
 class Figure(NamedTuple):
@@ -50,7 +53,7 @@ def rejection(row: Row, run: Run) -> str:
         return FAILED
     if run.warm_up:
         return WARM_UP
-    if run.other_cores > MAX_OTHER_CORES:
+    if run.other_cores > MAX_OTHER_CORES or run.steal > MAX_STEAL:
         return BUSY
     if needs_warm_jvm(row) and run.sample.get("compiler_cores", float("inf")) > MAX_COMPILER_CORES[row.setup.nodes]:
         return COLD

@@ -97,9 +97,9 @@ class Session:
         except Exception as error:
             del self._prepared[row]
             return Run(measured_commit(), {}, 0, smoke=self._options.smoke, error=log_failure(error))
-        other_cores, warm_up = round(load.cores(), 3), self._warm_up_left[row] > 0
+        other_cores, steal, warm_up = round(load.cores(), 3), round(load.steal(), 3), self._warm_up_left[row] > 0
         self._warm_up_left[row] -= time.monotonic() - begin
-        return Run(measured_commit(), sample, other_cores, warm_up, self._options.smoke)
+        return Run(measured_commit(), sample, other_cores, warm_up, self._options.smoke, steal=steal)
 
     async def _next_sample(self, row: Row) -> Sample:
         async with asyncio.timeout(self._hung_seconds):
@@ -122,7 +122,8 @@ class Session:
         shown |= {"compiler_cores"} if needs_warm_jvm(row) else set()
         figures = [f"{metric} {format_number(value)}" for metric, value in run.sample.items() if metric in shown]
         verdict = f"({reason}) {run.error}" if reason else ""
-        self._log("  ".join([str(row), *figures, f"other_cores {run.other_cores:.2f}", verdict]).strip())
+        load = f"other_cores {run.other_cores:.2f}  steal {run.steal:.2f}"
+        self._log("  ".join([str(row), *figures, load, verdict]).strip())
 
     async def _wait_until_quiet(self) -> None:
         while not self._options.smoke:

@@ -20,7 +20,7 @@ from bench.published import __main__ as command
 from bench.published import page, session
 from bench.published.chart import draw
 from bench.published.comparison import compare
-from bench.published.other_load import OtherLoad, Process, outside, read_processes
+from bench.published.other_load import OtherLoad, Process, outside, read_processes, stolen_share
 from bench.published.plan import LINES, ROWS, SECTIONS, STAGES, Group
 from bench.published.results import BUSY, COLD, WARM_UP, Figure, Results, Run, rejection
 from bench.published.turns import Turns, allowance
@@ -47,6 +47,7 @@ def make_results(own: Iterable[float] = (), kafka: Iterable[float] = ()) -> Resu
         ({"warm_up": True}, "2 of 3 runs; warm-up: 1"),
         ({"other_cores": 0.2}, "2 of 3 runs; busy machine: 1"),
         ({"sample": {"rate": 1, "compiler_cores": 0.2}}, "2 of 3 runs; cold JVM: 1"),
+        ({"steal": 0.2}, "2 of 3 runs; busy machine: 1"),
         ({"sample": {"rate": 1}}, "2 of 3 runs; cold JVM: 1"),
         ({"smoke": True}, "smoke runs"),
         ({"commit": "def"}, "several commits: abc, def"),
@@ -125,6 +126,7 @@ async def test_a_session_survives_a_failing_row_and_resumes(tmp_path: Path, monk
 
     monkeypatch.setattr(Workloads, "samples", samples)
     monkeypatch.setattr(OtherLoad, "cores", lambda self: 0)
+    monkeypatch.setattr(OtherLoad, "steal", lambda self: 0)
     monkeypatch.setattr(session, "_QUIET_SECONDS", 0)
     monkeypatch.setitem(session.NEW_JVM_WARM_UP, 1, 1e-9)
     saved = await measure(make_results())
@@ -142,6 +144,11 @@ def test_only_processes_outside_the_benchmark_count_as_load() -> None:
     before, own, after = sum(os.times()[:4]), read_processes()[os.getpid()], sum(os.times()[:4])
     assert own.parent == os.getppid()
     assert before - 0.001 <= own.seconds <= after + 0.001
+
+
+def test_steal_time_is_a_share_of_all_cpu_time() -> None:
+    before, after = "cpu  1 1 1 1 1 1 1 1 1 1\ncpu0 5", "cpu  41 1 11 21 1 1 6 26 31 1\ncpu0 9"
+    assert (stolen_share(before, after), stolen_share(after, after)) == (0.25, 0)
 
 
 @pytest.mark.parametrize(("metric", "text"), [("rate", "2.0× slower"), ("p50", "2.0× faster"), ("memory", "2.0× less")])
