@@ -168,22 +168,9 @@ class GroupMember:
 
     # -- for the application --------------------------------------------------------------------------------
 
-    def may_deliver(self, partition: PartitionKey, now: float) -> bool:
-        """Whether a record of the partition may be delivered now. Check this before each record (O3)."""
-        active = partition in self.owned and partition not in self.releasing
-        return active and self.state is State.MEMBER and self.holds_lease(now)
-
-    def holds_session(self, now: float) -> bool:
-        """Whether the session is still valid, so that the member still owns its partitions."""
-        return self.state in (State.MEMBER, State.LEAVING) and now < self._session_until
-
-    def holds_lease(self, now: float) -> bool:
-        """Whether the session and the static lease are both valid. For a dynamic member, this is `holds_session`."""
-        return self.holds_session(now) and now < self._lease_until
-
     @property
     def delivers_until(self) -> float:
-        """When the session or the lease expires, unless a heartbeat succeeds first."""
+        """When the session or the lease expires, unless a heartbeat succeeds first. No record may follow (O3)."""
         is_member = self.state in (State.MEMBER, State.LEAVING)
         return min(self._session_until, self._lease_until) if is_member else float("-inf")
 

@@ -21,6 +21,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import OffsetConflict
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from tests.sim.groups.broker import partition_exists
+from tests.support.group_member import holds_session, may_deliver
 
 if TYPE_CHECKING:
     from tests.sim.groups.world import World
@@ -164,7 +165,7 @@ class Consumer:
         key = world.rng.choice(ready)
         position = self.positions[key]
         for _ in range(world.rng.randint(1, 4)):
-            if not self.member.may_deliver(key, world.now):
+            if not may_deliver(self.member, key, world.now):
                 return
             assert position.next is not None
             world.oracle.delivered(self, key, position.next)
@@ -212,7 +213,7 @@ class Consumer:
         """Commit the current positions unless a commit is in flight, then release revoked partitions."""
         now = self.world.now
         uncommitted = self.uncommitted()
-        if self.commit is None and uncommitted and self.member.holds_session(now):
+        if self.commit is None and uncommitted and holds_session(self.member, now):
             member, epoch, seq = self.member.next_commit_identity()
             offsets = [CommittedOffset(*key, offset, 1, b"") for key, offset in uncommitted.items()]
             self.commit = Commit(self.group, member, epoch, seq, self.world.wall_ms(), offsets)

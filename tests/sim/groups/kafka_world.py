@@ -149,7 +149,7 @@ class KafkaOracle(Oracle):
             self._no_kafka_owner(client, key)
             for native in self.world.consumers:
                 if not native.dead and native.group == client.group and native.member.state is State.MEMBER:
-                    owns = key in native.member.owned and native.member.holds_lease(self.world.now)
+                    owns = key in native.member.owned and self.world.now < native.member.delivers_until
                     require(not owns, "two owners:", key, client.member_id, native.member.member_id)
 
     def _check_single_owner(self, consumer: Any, key: Any, action: str) -> None:

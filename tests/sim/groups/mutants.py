@@ -144,8 +144,7 @@ def o3_session_starts_at_the_response() -> Patches:
 @mutant
 def o3_session_expiry_is_ignored() -> Patches:
     """O3: a member delivers records after its session expires, until the coordinator rejects it."""
-    yield GroupMember, "holds_session", lambda self, now: bool(self.owned)
-    yield GroupMember, "holds_lease", lambda self, now: bool(self.owned)
+    yield GroupMember, "delivers_until", property(lambda self: float("inf" if self.owned else "-inf"))
     yield GroupMember, "tick", _without_session(GroupMember.tick)
 
 
@@ -449,7 +448,7 @@ def o7_sessions_never_expire() -> Patches:
 @mutant
 def o4_static_member_ignores_its_lease() -> Patches:
     """O4: a static member delivers records until its session expires."""
-    yield GroupMember, "holds_lease", GroupMember.holds_session
+    yield GroupMember, "delivers_until", property(lambda self: self._session_until)
 
 
 @mutant

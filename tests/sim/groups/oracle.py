@@ -265,7 +265,7 @@ class Oracle:
         for other in self.world.consumers:
             if other is not consumer and not other.dead and other.group == consumer.group:
                 is_member = other.member.state is State.MEMBER  # a leaving member has released its partitions
-                owns = is_member and key in other.member.owned and other.member.holds_lease(self.world.now)
+                owns = is_member and key in other.member.owned and self.world.now < other.member.delivers_until
                 require(
                     not owns, f"two owners ({action}):", key, consumer.member.member_id, "and", other.member.member_id
                 )

@@ -10,6 +10,7 @@ import pytest
 from flyq.client.group.member import Assigned, FindCoordinator, GroupMember, Lost, Rejected, Revoked, Send, State
 from flyq.model.errors import FencedMember, GroupFull, LeaseExpired, NotAuthorized, NotCoordinator, UnknownMember
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from tests.support.group_member import holds_session, may_deliver
 
 A, B, C = (4, 0), (4, 1), (4, 2)
 
@@ -58,8 +59,8 @@ def test_join_adopt_and_hand_out() -> None:
     again = bench.sent()  # at once: what it owns in this epoch is waited for
     assert again.epoch == 5
     assert bench.respond(again, 6, A, B) == [Assigned((A, B), 6)]
-    assert bench.member.may_deliver(A, bench.now)
-    assert not bench.member.may_deliver(C, bench.now)
+    assert may_deliver(bench.member, A, bench.now)
+    assert not may_deliver(bench.member, C, bench.now)
     assert bench.sent().owned == [A, B]
     assert bench.tick(0.5) == []
     assert bench.member.next_commit_identity() == (b"m1", 6, 1)
@@ -69,7 +70,7 @@ def test_join_adopt_and_hand_out() -> None:
 def test_o4_within_an_epoch_the_assignment_only_shrinks() -> None:
     bench = joined(A, B)
     assert bench.respond(bench.sent(), 6, A, C) == [Revoked((B,))]
-    assert not bench.member.may_deliver(B, bench.now)
+    assert not may_deliver(bench.member, B, bench.now)
     assert bench.member.owned == {A, B}
     assert bench.respond(bench.sent(3.1), 6, A, B) == []  # it is being released all the same
     bench.member.released([B], bench.now)
@@ -96,10 +97,10 @@ def test_o3_the_session_counts_from_the_heartbeat_send_time() -> None:
     request = bench.sent()
     bench.now += 4
     bench.respond(request, 6, A)
-    assert bench.member.holds_session(bench.now + 5.9)
-    assert not bench.member.holds_session(bench.now + 6)
+    assert holds_session(bench.member, bench.now + 5.9)
+    assert not holds_session(bench.member, bench.now + 6)
     bench.now += 6
-    assert not bench.member.may_deliver(A, bench.now)
+    assert not may_deliver(bench.member, A, bench.now)
     lost, leave, new = bench.tick()
     assert (leave.request.member, leave.request.epoch) == (b"m1", -1)
     assert isinstance(lost, Lost)
@@ -218,14 +219,14 @@ def test_subscriptions_travel_with_every_heartbeat() -> None:
 
 def test_a_static_member_pauses_without_its_lease_and_keeps_its_partitions() -> None:
     bench = joined(A, instance=b"i")
-    assert bench.member.may_deliver(A, bench.now + 5.9)
+    assert may_deliver(bench.member, A, bench.now + 5.9)
     late = bench.sent()
     bench.tick(7)
-    assert not bench.member.may_deliver(A, bench.now)
+    assert not may_deliver(bench.member, A, bench.now)
     assert bench.respond(late, 7, A, B) == []
-    assert not bench.member.may_deliver(A, bench.now)
+    assert not may_deliver(bench.member, A, bench.now)
     assert bench.respond(bench.sent(), 7, A, B) == [Assigned((B,), 7)]
-    assert bench.member.may_deliver(A, bench.now)
+    assert may_deliver(bench.member, A, bench.now)
 
 
 @pytest.mark.parametrize("confirmation", [None, UnknownMember])
