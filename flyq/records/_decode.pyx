@@ -14,6 +14,8 @@ from cpython.unicode cimport PyUnicode_DecodeUTF8
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp
 
+from flyq.host._prefetch cimport PREFETCH
+
 from fastcrc.crc32 import iscsi
 
 from flyq.model import limits
@@ -35,6 +37,8 @@ cdef enum:
     CBOR_NULL = 0xF6
     CACHED_NAMES = 16
     SMALL_BATCH = 512
+    CACHE_LINE = 64
+    RECORDS_AHEAD = 3
     MIN_COST = 1024  # the least that one decompression counts towards `max_decompressed`, for its fixed cost
 
 cdef object crc32c = iscsi
@@ -174,6 +178,14 @@ cdef inline object to_bytes(Span s):
     return None if s.at == NULL else PyBytes_FromStringAndSize(<const char*>s.at, s.end - s.at)
 
 
+cdef inline void prefetch_span(Span s) noexcept:
+    cdef Py_ssize_t line
+    if s.at != NULL:
+        for line in range(min((s.end - s.at) // CACHE_LINE + 1, 8)):
+            PREFETCH(s.at + line * CACHE_LINE)
+        PREFETCH(s.end)
+
+
 @cython.final
 @cython.no_gc_clear
 cdef class RecordSequence:
@@ -299,6 +311,7 @@ cdef class RecordSequence:
                 if not read_pair(s, &name, &value):
                     return False
                 self.name(j, &name)  # validates UTF-8
+            e[i].headers.end = s.at
         return True
 
     cdef inline object name(self, size_t index, const Span* s):
@@ -327,9 +340,19 @@ cdef class RecordSequence:
             PyTuple_SET_ITEM(result, i, pair)
         return result
 
+    cdef inline void prefetch_after(self, Py_ssize_t i) noexcept:
+        """The batches have left the CPU's cache since they were validated. Load the records that are needed next."""
+        if i + 2 * RECORDS_AHEAD < self.count:
+            PREFETCH(&self.entries[i + 2 * RECORDS_AHEAD])
+            PREFETCH(&self.entries[i + 2 * RECORDS_AHEAD].epoch)
+            prefetch_span(self.entries[i + RECORDS_AHEAD].key)
+            prefetch_span(self.entries[i + RECORDS_AHEAD].value)
+            prefetch_span(self.entries[i + RECORDS_AHEAD].headers)
+
     cdef object record(self, Py_ssize_t i):
         if not 0 <= i < self.count:
             raise IndexError("record index out of range")
+        self.prefetch_after(i)
         cdef Entry e = self.entries[i]
         if e.timestamp != self.timestamp_value:
             self.timestamp = e.timestamp

@@ -14,6 +14,8 @@ from cpython.unicode cimport PyUnicode_AsUTF8AndSize
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
+from flyq.host._prefetch cimport PREFETCH
+
 from types import MemberDescriptorType
 
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
@@ -26,11 +28,6 @@ cdef extern from *:
     #include <time.h>
     #define MEMBER_OFFSET(descriptor) (((PyMemberDescrObject *)(descriptor))->d_member->offset)
     #define ALLOCATE(type) (((PyTypeObject *)(type))->tp_alloc((PyTypeObject *)(type), 0))
-    #ifdef __GNUC__
-    #define PREFETCH(address) __builtin_prefetch(address)
-    #else
-    #define PREFETCH(address)
-    #endif
     static inline int64_t wall_ms(void) {
         struct timespec now;
         timespec_get(&now, TIME_UTC);
@@ -39,7 +36,6 @@ cdef extern from *:
     """
     Py_ssize_t MEMBER_OFFSET(object descriptor)
     object ALLOCATE(object type)
-    void PREFETCH(const void* address)
     int64_t wall_ms()
     Py_ssize_t Py_REFCNT(object instance)
     int PyByteArray_Resize(object array, Py_ssize_t size) except -1
