@@ -21,6 +21,7 @@ from bench.headline import report
 from bench.headline.command import positive
 from bench.machine import describe_machine, describe_versions, measured_commit
 from bench.options import Options
+from bench.published.idle_polling import idle_polling
 from bench.published.page import RESULTS_FILE
 from bench.published.plan import ROWS, STAGES, Group
 from bench.published.results import Results
@@ -44,7 +45,7 @@ def arguments() -> argparse.ArgumentParser:
     add("--smoke", action="store_true", help="run each row once and briefly; never publishes")
     add("--report", action="store_true", help="publish the saved runs without measuring")
     add("--partial", action="store_true", help="publish even if rows lack valid runs; those rows get no figure")
-    add("--minutes", type=positive(float), default=27, help="time limit, excluding downloads  [27]")
+    add("--minutes", type=positive(float), default=45, help="time limit, excluding downloads  [45]")
     add("--directory", type=Path, help="data directory, on the disk to measure  [temporary]")
     add("--results", type=Path, help="the file of saved runs  [build/bench/COMMIT.json]")
     return parser
@@ -87,7 +88,7 @@ def measure(args: argparse.Namespace, stages: Sequence[Sequence[Group]], path: P
                 raise ValueError(f"the runs in {path} differ in {', '.join(changed)}; choose a new file with --results")
             if reasons := results.refusals():
                 raise ValueError("; ".join(reasons))
-        with asyncio.Runner(loop_factory=loop_factory()) as runner:
+        with idle_polling(), asyncio.Runner(loop_factory=loop_factory()) as runner:
             runner.run(Session(results, path, options, 60 * args.minutes).measure(stages))
     return results
 

@@ -134,7 +134,7 @@ def _rows(prefix: str, action: str) -> tuple[Row, ...]:
     return tuple(dict.fromkeys(row for line in lines for row in line.rows))
 
 
-NEW_JVM_WARM_UP = {1: 35, 3: 70}
+NEW_JVM_WARM_UP = {1: 35, 3: 150}
 """The minimum warm-up of the first workload on new JVMs, by cluster size."""
 
 STAGES = (
@@ -149,15 +149,15 @@ STAGES = (
         Group(_rows("1n-os", "produce"), 100, warm_up=20),
         Group(_rows("1n-fsync", "produce"), 50, warm_up=8),
         Group(_rows("1n", "consume"), 95, warm_up=8),
-        Group(_rows("1n", "pipeline"), 70, warm_up=20),
+        Group(_rows("1n", "pipeline"), 100, warm_up=20),
         Group(_rows("1n", "backlog"), 80, warm_up=35, seconds=2),
-        Group(_rows("1n", "idle-2000-500"), 185, warm_up=15, seconds=2),
+        Group(_rows("1n", "idle-2000-500"), 340, warm_up=15, seconds=2),
     ),
     (Group(_rows("1n", "start"), 35),),
     (Group(_rows("1n", "concurrent"), 45, seconds=2), Group(_rows("1n", "solo"), 45, seconds=2)),
     (Group(_rows("3n", "start"), 20), Group(_rows("3n", "paced"), 20)),
     (
-        Group(_rows("3n-os", "produce"), 150, warm_up=70),
+        Group(_rows("3n-os", "produce"), 230, warm_up=150),
         Group(_rows("3n-fsync", "produce"), 65, warm_up=12),
         Group(_rows("3n", "consume"), 65, warm_up=8),
     ),

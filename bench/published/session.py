@@ -17,12 +17,12 @@ from bench.machine import measured_commit
 from bench.options import Options
 from bench.published.other_load import OtherLoad
 from bench.published.plan import LINES, NEW_JVM_WARM_UP, Group
-from bench.published.results import BUSY, COLD, MAX_OTHER_CORES, Results, Run, needs_warm_jvm, rejection
+from bench.published.results import BUSY, COLD, MAX_OTHER_CORES, MAX_STEAL, Results, Run, needs_warm_jvm, rejection
 from bench.published.turns import Turns, allowance
 from bench.published.workloads import Workloads
 from bench.table import format_number
 
-_HUNG_SECONDS = 75
+_HUNG_SECONDS = 150
 _SMOKE_HUNG_SECONDS = 400
 """A smoke run must also work on a busy machine."""
 _SMOKE_SECONDS = 0.1
@@ -129,9 +129,12 @@ class Session:
         while not self._options.smoke:
             load = OtherLoad()
             await asyncio.sleep(_QUIET_SECONDS)
-            if (cores := load.cores()) <= MAX_OTHER_CORES:
+            if (cores := load.cores()) > MAX_OTHER_CORES:
+                self._log(f"waiting, because other processes use {cores:.0%} of a core: {', '.join(load.busiest())}")
+            elif (steal := load.steal()) > MAX_STEAL:
+                self._log(f"waiting, because the hypervisor withholds {steal:.0%} of the CPU time")
+            else:
                 return
-            self._log(f"waiting, because other processes use {cores:.0%} of a core: {', '.join(load.busiest())}")
 
     def _log(self, text: str) -> None:
         print(f"{(time.monotonic() - self._begin) / 60:5.2f} min  {text}", file=sys.stderr, flush=True)

@@ -20,6 +20,7 @@ from bench.published import __main__ as command
 from bench.published import page, session
 from bench.published.chart import draw
 from bench.published.comparison import compare
+from bench.published.idle_polling import idle_polling
 from bench.published.other_load import OtherLoad, Process, outside, read_processes, stolen_share
 from bench.published.plan import LINES, ROWS, SECTIONS, STAGES, Group
 from bench.published.results import BUSY, COLD, WARM_UP, Figure, Results, Run, rejection
@@ -144,6 +145,13 @@ def test_only_processes_outside_the_benchmark_count_as_load() -> None:
     before, own, after = sum(os.times()[:4]), read_processes()[os.getpid()], sum(os.times()[:4])
     assert own.parent == os.getppid()
     assert before - 0.001 <= own.seconds <= after + 0.001
+
+
+def test_idle_polling_has_the_lowest_priority_on_each_core_and_ends() -> None:
+    with idle_polling() as pids:
+        assert [os.sched_getaffinity(pid) for pid in pids] == [{core} for core in sorted(os.sched_getaffinity(0))]
+        assert set(map(os.sched_getscheduler, pids)) == {os.SCHED_IDLE}
+    assert not read_processes().keys() & pids
 
 
 def test_steal_time_is_a_share_of_all_cpu_time() -> None:
