@@ -88,6 +88,17 @@ async def test_a_paused_leader_that_had_the_newest_metadata(cluster: FakeCluster
         assert (await delivery).offset == 1
 
 
+async def test_a_broker_that_timed_out_is_chosen_last(cluster: FakeCluster, client: Client) -> None:
+    brokers, everyone = client._cluster, frozenset(cluster.brokers)
+    for broker_id in everyone:
+        await brokers.connection(broker_id)
+    frozen = await brokers.any_connection(everyone)
+    cluster.pause(frozen.hello.broker_id)
+    with pytest.raises(e.RequestTimedOut):
+        await brokers.request(frozen, apis.METADATA, m.MetadataRequest(), m.MetadataResponse)
+    assert frozen not in [await brokers.any_connection(everyone) for _ in range(20)]
+
+
 async def test_a_killed_leader(cluster: FakeCluster) -> None:
     settings = {**SETTINGS, "request_timeout_ms": LONG_MS}  # nothing here should wait for a response that never comes
     async with flyq.connect(cluster.bootstrap, **settings) as client, client.producer() as producer:

@@ -191,9 +191,12 @@ class Cluster:
         last error from a broker that was reached, or otherwise the same errors as `any_connection`.
         """
         self.check_open()
+        opened: dict[object, Connection] = {}  # so that a repeated attempt at a bootstrap address needs no new login
 
         async def send(get_connection: Callable[[], Awaitable[Connection]]) -> M:
-            connection = await get_connection()
+            connection = opened.get(get_connection)
+            if connection is None or not _is_usable(connection):
+                connection = opened[get_connection] = await get_connection()
             broker = connection.hello.broker_id
             self._selector.record_request(broker, self._loop.time())
             try:
@@ -369,6 +372,7 @@ class Cluster:
             async with asyncio.timeout(seconds):
                 result, payload = await connection.start_call(api, message)
         except TimeoutError:
+            self._selector.record_request(connection.hello.broker_id, self._loop.time() - seconds)
             raise RequestTimedOut(
                 f"broker {connection.hello.broker_id} did not respond to {api.name} within {seconds:g} s"
             ) from None

@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 class AllFailed(Exception):
-    """Every attempt failed. `errors` has the first error of each, in order of failure."""
+    """Every attempt failed. `errors` has the latest error of each, in order of failure."""
 
     def __init__(self, errors: list[FlyqError]) -> None:
         super().__init__("; ".join(error.message for error in errors))
@@ -34,6 +34,10 @@ def broker_errors(errors: Sequence[FlyqError]) -> list[FlyqError]:
     return request_errors or [error for error in errors if isinstance(error, AuthenticationFailed)]
 
 
+def _is_retriable(error: FlyqError) -> bool:
+    return (error.error if isinstance(error, RequestFailed) else error).retriable
+
+
 async def hedge(attempts: Iterable[Callable[[], Awaitable[T]]], hedge_delay: float) -> T:
     """Return the first successful result and cancel the other attempts.
 
@@ -49,8 +53,9 @@ async def hedge(attempts: Iterable[Callable[[], Awaitable[T]]], hedge_delay: flo
     done: set[asyncio.Future[T]] = set()
     errors: dict[int, FlyqError] = {}
     try:
-        while len(errors) < len(calls):
-            if unstarted or (retriable and not done):
+        # A definite refusal must not be reported while a repeated write may still be applied.
+        while len(errors) < len(calls) or (running and not all(map(_is_retriable, errors.values()))):
+            if unstarted or (retriable and not done and len(errors) < len(calls)):
                 number = (unstarted or retriable).popleft()
                 running[asyncio.ensure_future(calls[number]())] = number
             timeout = hedge_delay if unstarted or retriable else None
@@ -61,8 +66,9 @@ async def hedge(attempts: Iterable[Callable[[], Awaitable[T]]], hedge_delay: flo
                     return task.result()
                 if not isinstance(error, FlyqError):
                     raise error
-                errors.setdefault(number, error)
-                if (error.error if isinstance(error, RequestFailed) else error).retriable:
+                errors.pop(number, None)
+                errors[number] = error
+                if _is_retriable(error):
                     retriable.append(number)
         raise AllFailed(list(errors.values()))
     finally:

@@ -91,6 +91,24 @@ async def test_a_retry_does_not_delay_the_failure() -> None:
     assert retry.cancelled == [0]
 
 
+async def test_a_refusal_waits_for_the_outcome_of_a_retry() -> None:
+    first, retried, refused = Attempts("f"), asyncio.Event(), asyncio.Event()
+
+    async def refuses() -> int:
+        await retried.wait()
+        refused.set()
+        raise AuthenticationFailed
+
+    async def succeeds_later() -> int:
+        retried.set()
+        await refused.wait()
+        for _ in range(10):
+            await asyncio.sleep(0)
+        return 9
+
+    assert await hedge([lambda: succeeds_later() if first.begun else first.all[0](), refuses], 0.01) == 9
+
+
 async def test_total_failure_names_each_attempt() -> None:
     with pytest.raises(AllFailed) as caught:
         await hedge(Attempts("ff").all, 1)
