@@ -11,7 +11,7 @@ from typing import NamedTuple
 from bench.headline.records import SHAPES
 from flyq import Client
 
-KAFKA_CLIENTS = ("confluent", "aiokafka")
+KAFKA_CLIENTS = ("confluent", "linger-confluent", "aiokafka")
 
 
 class Setup(NamedTuple):

@@ -48,8 +48,8 @@ class Group(NamedTuple):
 
 
 def _python(label: str, action: str, client: str, setup: Setup, headline: str = "") -> Line:
-    # With the default linger, small batches overload three JVMs that share the cores.
-    kafka_client = "linger-confluent" if setup.nodes > 1 and action == "produce" else "confluent"
+    # FlyQ's client is compared with confluent-kafka at its fastest, which needs a longer linger than the default.
+    kafka_client = "linger-confluent" if action == "produce" and client != "confluent" else "confluent"
     return Line(label, Row(setup, action, "flyq", client), Row(setup, action, "kafka", kafka_client), "rate", headline)
 
 
@@ -81,7 +81,7 @@ _FLYQ_CLIENT = (
     Line("Copy a topic exactly once", Row(_ONE, "pipeline", "flyq", "exactly-once"), KAFKA_PIPELINE),
     _python("Three brokers: produce", "produce", "send", _THREE),
     _python("Three brokers: produce with fsync", "produce", "send", _THREE_FSYNC),
-    _python("Three brokers: consume with fsync", "consume", "async-for", _THREE_FSYNC),
+    _python("Three brokers: consume", "consume", "async-for", _THREE_FSYNC),
     _on_both("Delivery time, median", _LATENCY, "p50"),
     _on_both("Delivery time, 99th percentile", _LATENCY, "p99"),
 )
@@ -146,7 +146,7 @@ STAGES = (
         Group(_rows("1n", "follow-20-500"), 40, warm_up=15, seconds=2),
         Group(_rows("1n", "replay-4"), 40, warm_up=8, seconds=2),
         Group(_rows("1n", "paced-end-to-end"), 40, warm_up=8),
-        Group(_rows("1n-os", "produce"), 100, warm_up=20),
+        Group(_rows("1n-os", "produce"), 135, warm_up=20),
         Group(_rows("1n-fsync", "produce"), 50, warm_up=8),
         Group(_rows("1n", "consume"), 95, warm_up=8),
         Group(_rows("1n", "pipeline"), 100, warm_up=20),

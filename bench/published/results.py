@@ -47,6 +47,10 @@ def needs_warm_jvm(row: Row) -> bool:
     return row.system == "kafka" and row.action != "start"
 
 
+def is_compiling(row: Row, sample: Sample) -> bool:
+    return needs_warm_jvm(row) and sample.get("compiler_cores", float("inf")) > MAX_COMPILER_CORES[row.setup.nodes]
+
+
 def rejection(row: Row, run: Run) -> str:
     """Return why a run does not count, or an empty string. The measured speed plays no part."""
     if run.error:
@@ -55,7 +59,7 @@ def rejection(row: Row, run: Run) -> str:
         return WARM_UP
     if run.other_cores > MAX_OTHER_CORES or run.steal > MAX_STEAL:
         return BUSY
-    if needs_warm_jvm(row) and run.sample.get("compiler_cores", float("inf")) > MAX_COMPILER_CORES[row.setup.nodes]:
+    if is_compiling(row, run.sample):
         return COLD
     return ""
 
@@ -69,6 +73,11 @@ class Results(msgspec.Struct):
 
     def add(self, row: Row, run: Run) -> None:
         self.runs.setdefault(str(row), []).append(run)
+
+    def is_first_warm_run(self, row: Row, sample: Sample) -> bool:
+        """Whether the JVMs were compiling until this run, which may therefore be only a pause in their work."""
+        runs = self.runs.get(str(row))
+        return bool(runs and is_compiling(row, runs[-1].sample) and not is_compiling(row, sample))
 
     def samples(self, row: Row) -> list[Sample]:
         """Return the samples that count. After a resumption, the latest ones alternated with the row's reference."""

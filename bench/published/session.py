@@ -97,7 +97,8 @@ class Session:
         except Exception as error:
             del self._prepared[row]
             return Run(measured_commit(), {}, 0, smoke=self._options.smoke, error=log_failure(error))
-        other_cores, steal, warm_up = round(load.cores(), 3), round(load.steal(), 3), self._warm_up_left[row] > 0
+        other_cores, steal = round(load.cores(), 3), round(load.steal(), 3)
+        warm_up = self._warm_up_left[row] > 0 or self._results.is_first_warm_run(row, sample)
         self._warm_up_left[row] -= time.monotonic() - begin
         return Run(measured_commit(), sample, other_cores, warm_up, self._options.smoke, steal=steal)
 

@@ -51,7 +51,8 @@ class Workloads(Runner):
         options = self._options
         if producer.setup.nodes > 1:  # replicated writes are slower, and a short topic would mostly time new groups
             options = options._replace(seconds=2 * options.seconds)
-            producer = producer._replace(client="linger-confluent") if producer.system == "kafka" else producer
+        if producer.client == "confluent":  # larger batches are faster to read
+            producer = producer._replace(client="linger-confluent")
         await run_client(producer, topic, options)
 
     async def _run_clients(self, row: Row, topic: Topic) -> Sample:

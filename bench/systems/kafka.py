@@ -25,6 +25,8 @@ JVM_OPTIONS = (
 """The defaults of kafka-server-start.sh."""
 _TIMEOUT_SECONDS = 30
 _POLL_SECONDS = 0.1
+_QUICK_RECONNECT = {"reconnect.backoff.max.ms": 100}
+"""The default of 10 s would inflate the startup time."""
 
 
 def server_properties(node: int, ports: list[tuple[int, int]], data: Path) -> dict[str, object]:
@@ -93,7 +95,7 @@ class Kafka(System):
         """Return an admin client. Keep a reference until its futures are done, or they never complete."""
         from confluent_kafka.admin import AdminClient
 
-        return AdminClient({"bootstrap.servers": ",".join(self.addresses), "log_level": 0})
+        return AdminClient({"bootstrap.servers": ",".join(self.addresses), "log_level": 0} | _QUICK_RECONNECT)
 
     async def create_topic(self, topic: Topic, durability: str) -> None:
         from confluent_kafka.admin import NewTopic
@@ -149,10 +151,9 @@ class Kafka(System):
             "acks": "all",
             "linger.ms": 0,  # librdkafka recommends these two for low latency
             "socket.nagle.disable": True,
-            "reconnect.backoff.max.ms": 100,  # the default of 10 s would inflate the startup time
             "log_level": 0,
         }
-        producer = Producer(settings)
+        producer = Producer(settings | _QUICK_RECONNECT)
         producer.list_topics(topic.name, timeout=_TIMEOUT_SECONDS)
 
         def send(value: bytes, on_delivery: DeliveryCallback) -> None:
@@ -178,6 +179,7 @@ class Kafka(System):
             "bootstrap.servers": ",".join(self.addresses),
             "group.id": "bench",
             "enable.auto.commit": False,
+            "socket.nagle.disable": True,
             "fetch.queue.backoff.ms": 0,  # by default, librdkafka pauses when its prefetch queue is full
         }
         with closing(Consumer(settings)) as consumer:

@@ -16,6 +16,7 @@ from bench.transactions.plan import COMMIT_SECONDS
 
 _TIMEOUT_SECONDS = 60
 _LOW_LATENCY = {"linger.ms": 0, "socket.nagle.disable": True, "retry.backoff.ms": 1}
+_THROUGHPUT = {"delivery.report.only.error": True, "retry.backoff.ms": 1}
 
 
 def measure(job: CopyJob, meter: Meter) -> Sample:
@@ -61,7 +62,7 @@ def _produce(producer: Any, topic: str, key: bytes, value: bytes, headers: Any) 
 def _copy(job: CopyJob, name: str, meter: Meter, durations: list[float]) -> tuple[int, int]:
     """Copy the input in transactions. Returns the number of records, and the sum of the committed offsets."""
     single = job.action == "single"
-    producer = _producer(job, {"transactional.id": name} | (_LOW_LATENCY if single else {}))
+    producer = _producer(job, {"transactional.id": name} | (_LOW_LATENCY if single else _THROUGHPUT))
     producer.init_transactions(_TIMEOUT_SECONDS)
 
     def transaction(limit: int) -> int:

@@ -71,6 +71,14 @@ def test_a_figure_needs_three_runs_and_ignores_rejected_ones() -> None:
     assert results.figure(OWN, "rate") == Figure(20, 10, 90)
 
 
+def test_a_jvm_must_be_warm_in_two_consecutive_runs() -> None:
+    results, cold, warm = make_results(), {"compiler_cores": 1}, {"compiler_cores": 0}
+    results.add(KAFKA, make_run(sample=cold))
+    assert results.is_first_warm_run(KAFKA, warm) and not results.is_first_warm_run(KAFKA, cold)
+    results.add(KAFKA, make_run(sample=warm))
+    assert not results.is_first_warm_run(KAFKA, warm)
+
+
 def test_refused_results_are_neither_saved_nor_rendered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(command, "RESULTS_FILE", tmp_path / "published.json")
     results, path = make_results([1, 2, 3]), tmp_path / "runs.json"
