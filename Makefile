@@ -14,7 +14,7 @@
 #   make chaos            inject faults into three brokers under load            MINUTES=10 SEED= ARGS=--help
 #   make powercut         cut the whole cluster's power repeatedly               CUTS=50
 #   make corrupt          corrupt one broker's files repeatedly                  ROUNDS=50
-#   make bench            compare FlyQ with Kafka and save the valid results     ARGS=--help
+#   make bench            compare FlyQ with Kafka and update docs/benchmarks     ARGS=--help
 #   make bench-compare    compare two commits, interleaved                       BASE= HEAD= RUNS=10 ARGS="-k fetch"
 #   make bench-transactions  measure transactions                                ARGS=--list
 #   make failover         measure failover time                                  RUNS=200

@@ -21,6 +21,7 @@ if __name__ == "__main__":
 import click  # noqa: E402
 import msgspec  # noqa: E402
 
+from bench.published import page as benchmarks  # noqa: E402
 from flyq import plugins  # noqa: E402
 from flyq.app.config import KEYS, BrokerConfig, ClientSection  # noqa: E402
 from flyq.app.config_listeners import LISTENER_KEYS  # noqa: E402
@@ -176,7 +177,7 @@ def runbook() -> str:
 
 COMMAND_PAGES = command_pages()
 
-FILES: dict[str, Callable[[], str]] = {"flyq/gateway/ui/runbook.json": runbook, **write_chart.FILES}
+FILES: dict[str, Callable[[], str]] = {"flyq/gateway/ui/runbook.json": runbook, **write_chart.FILES, **benchmarks.FILES}
 """Files that are generated whole."""
 
 PARTS: dict[str, tuple[str, Callable[[], str]]] = {
@@ -191,6 +192,7 @@ PARTS: dict[str, tuple[str, Callable[[], str]]] = {
     "metrics": ("docs/reference/metrics.md", metrics),
     "worker metrics": ("docs/reference/workers.md", lambda: metrics({"Metrics": worker.METRICS})),
     "exporter metrics": ("docs/reference/exporter.md", lambda: metrics(exporter.SECTIONS)),
+    **benchmarks.PARTS,
 }
 
 
