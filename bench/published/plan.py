@@ -48,8 +48,8 @@ class Group(NamedTuple):
 
 
 def _python(label: str, action: str, client: str, setup: Setup, headline: str = "") -> Line:
-    # FlyQ's client is compared with confluent-kafka at its fastest, which needs a longer linger than the default.
-    kafka_client = "linger-confluent" if action == "produce" and client != "confluent" else "confluent"
+    # With the default linger, small batches slow Kafka down if it flushes or replicates them.
+    kafka_client = "linger-confluent" if action == "produce" and setup != _ONE else "confluent"
     return Line(label, Row(setup, action, "flyq", client), Row(setup, action, "kafka", kafka_client), "rate", headline)
 
 
@@ -146,7 +146,7 @@ STAGES = (
         Group(_rows("1n", "follow-20-500"), 40, warm_up=15, seconds=2),
         Group(_rows("1n", "replay-4"), 40, warm_up=8, seconds=2),
         Group(_rows("1n", "paced-end-to-end"), 40, warm_up=8),
-        Group(_rows("1n-os", "produce"), 135, warm_up=20),
+        Group(_rows("1n-os", "produce"), 100, warm_up=20),
         Group(_rows("1n-fsync", "produce"), 50, warm_up=8),
         Group(_rows("1n", "consume"), 95, warm_up=8),
         Group(_rows("1n", "pipeline"), 100, warm_up=20),
