@@ -292,7 +292,7 @@ async def test_a_missing_leader_error_names_the_reason(cluster: FakeCluster) -> 
     async with flyq.connect(cluster.bootstrap, **SETTINGS) as client:
         cluster.lead(0, 0)
         async with client.producer(delivery_timeout_ms=300) as producer:
-            with pytest.raises(e.DeliveryTimeout, match="t-0 has no leader: nobody may lead") as caught:
+            with pytest.raises(e.DeliveryTimeout, match="t-0 has no leader: no replica is eligible") as caught:
                 await producer.send_and_wait("t", b"a", partition=0)
             assert caught.value.details["outcome"] == "not written"
 

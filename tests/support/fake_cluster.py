@@ -97,7 +97,7 @@ class ClusterBroker(FakeBroker):
         for part in info.partitions:
             leader, part.leader_epoch = self.leadership(info.topic_id, part.partition)
             part.leader = leader or None
-            part.why = "" if leader else "nobody may lead"
+            part.why = "" if leader else "no replica is eligible"
         return info
 
     def _log(self, ref: m.PartitionRef) -> FakeLog:

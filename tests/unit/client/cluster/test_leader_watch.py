@@ -149,7 +149,7 @@ def test_hints_bring_addresses() -> None:
     cache = MetadataCache()
     info = TopicInfo(name="t", topic_id=1, partitions=[PartitionInfo(0, 1, 5, [1], [1])])
     cache.apply(MetadataResponse("c", 1, 1, [BrokerInfo(1, "h", 1)], [info]))
-    assert not cache.apply_leader_hint("t", 0, {"leader": 2, "leader_epoch": 6}), "nobody knows where it is"
+    assert not cache.apply_leader_hint("t", 0, {"leader": 2, "leader_epoch": 6}), "its address is unknown"
     for details in ({"leader": "2", "leader_epoch": 6}, {"leader": 2}, {"leader": None, "leader_epoch": 6}):
         assert not cache.apply_leader_hint("t", 0, details)
     assert not cache.apply_leader_hint("t", 0, {"leader": 2, "leader_epoch": 6, "host": "h2", "port": 99_999})
