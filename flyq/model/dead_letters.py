@@ -2,6 +2,8 @@
 
 In each partition, the group `DEAD_LETTER_GROUP` commits the offset of the first waiting letter. The commit's metadata
 holds a bitmap of the settled offsets after it.
+
+A replay can be *addressed* to some groups, with one `REPLAY_HEADER` for each. Handlers of other groups skip it.
 """
 
 from __future__ import annotations
@@ -9,6 +11,7 @@ from __future__ import annotations
 import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Iterable
+from hashlib import blake2b
 from typing import NamedTuple
 
 from flyq.model.errors import InvalidRequest
@@ -20,6 +23,8 @@ DEAD_LETTER_GROUP = b"flyq-dead-letters"
 FLYQ_PREFIX, KAFKA_PREFIX = "flyq-", "__dlq.errors."
 ORIGIN_HEADERS = (f"{FLYQ_PREFIX}topic", f"{KAFKA_PREFIX}topic")
 """A record with one of these headers is a dead letter. The second is that of KIP-1191."""
+REPLAY_HEADER = f"{FLYQ_PREFIX}replay-for"
+"""Its value is the record's fingerprint, a space and a group ID."""
 
 _FORMAT = b"settled1"
 
@@ -64,6 +69,43 @@ def decode_settled(offset: int, metadata: bytes) -> Settled:
         raise InvalidRequest(
             f"an offset of the group {DEAD_LETTER_GROUP.decode()} has unknown metadata; upgrade FlyQ, or reset it"
         ) from None
+
+
+def fingerprint(topic: str, timestamp: int | None, key: bytes | None, value: bytes | None) -> bytes:
+    """Return 16 hexadecimal digits that distinguish a record from those that have a copy of its headers."""
+    digest = blake2b(b"%b %d" % (topic.encode(), -1 if timestamp is None else timestamp), digest_size=8)
+    for field in (key, value):
+        digest.update(b" %d " % (-1 if field is None else len(field)))
+        digest.update(field or b"")
+    return digest.hexdigest().encode()
+
+
+def replay_headers(
+    groups: Iterable[bytes], topic: str, timestamp: int | None, key: bytes | None, value: bytes | None
+) -> list[tuple[str, bytes]]:
+    """Return the headers that address a record to `groups`. `timestamp` is None if the broker will set it."""
+    prefix = fingerprint(topic, timestamp, key, value) + b" "
+    return [(REPLAY_HEADER, prefix + group) for group in groups]
+
+
+def skips_replay(
+    group: bytes,
+    headers: Iterable[tuple[str, bytes | None]],
+    topic: str,
+    timestamp: int,
+    key: bytes | None,
+    value: bytes | None,
+) -> bool:
+    """Return whether a record is a replay for other groups only. `key` and `value` are the bytes before decoding.
+
+    Headers that were copied from another record, as to a handler's output or a dead letter, have no effect.
+    """
+    addresses = [text.partition(b" ") for name, text in headers if name == REPLAY_HEADER and text]
+    if not addresses:
+        return False
+    own = fingerprint(topic, timestamp, key, value), fingerprint(topic, None, key, value)
+    groups = [name for prefix, _, name in addresses if prefix in own]
+    return bool(groups) and group not in groups
 
 
 def merge_waiting(parts: Iterable[WaitingDeadLetters]) -> list[WaitingDeadLetters]:
