@@ -10,12 +10,13 @@ import click
 
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.group_names import group_bytes
-from flyq.cli.common.http_server import listen_address, serve_pages
+from flyq.cli.common.http_server import listen_address
 from flyq.cli.common.options import target_options, usage_errors
+from flyq.cli.common.probes import serve_probes
 from flyq.cli.common.runtime import run_async
 from flyq.cli.worker.options import WorkerOptions, log
 from flyq.cli.worker.process import WorkerProcess
-from flyq.cli.worker.status import Status, pages
+from flyq.cli.worker.status import Status, probes
 from flyq.cli.worker.supervisor import Supervisor
 from flyq.client.cluster.bootstrap import Address
 from flyq.model.errors import UsageError
@@ -132,8 +133,6 @@ async def _serve(
     run: Callable[[], Awaitable[int | None]],
     statuses: Callable[[], Sequence[Status]],
 ) -> int | None:
-    if address is None:
-        return await run()
-    async with serve_pages(address, pages(group_text(options.group), options.handler_timeout_ms / 1000, statuses)):
-        log.info("serving /livez, /readyz and /metrics at http://%s", address)
+    timeout = options.handler_timeout_ms / 1000
+    async with serve_probes(address, probes(group_text(options.group), timeout, statuses), log):
         return await run()

@@ -19,7 +19,7 @@ def set_up() -> None:
 def wrap_plain(handler: Callable[..., Any]) -> Callable[..., Any]:
     """Return a handler that keeps its thread's connections for `CONN_MAX_AGE`, while they work."""
 
-    def call(record: Any) -> Any:
+    def call(record: Any, **arguments: Any) -> Any:
         db.reset_queries()
         db.close_old_connections()
         # After a database restart, every thread has a broken connection. Without this check, a record could use up its
@@ -28,7 +28,7 @@ def wrap_plain(handler: Callable[..., Any]) -> Callable[..., Any]:
             if connection.connection is not None and not connection.is_usable():
                 connection.close()
         try:
-            return handler(record)
+            return handler(record, **arguments)
         finally:
             db.close_old_connections()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from typing import NamedTuple
 
+from flyq.cli.common.logs import configure_logging
 from flyq.cli.common.runtime import Target
 from flyq.client.options import AutoOffsetReset, Ordering
 
@@ -43,11 +44,4 @@ class WorkerOptions(NamedTuple):
         return self.shutdown_timeout_ms / 1000 + _CLOSE_SECONDS
 
     def configure_logging(self) -> None:
-        """Log to standard error, unless the application has configured the root logger."""
-        level = self.log_level.upper()
-        logging.basicConfig(level=level, format="%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s")
-        ours = logging.getLogger("flyq")
-        if ours.level == logging.NOTSET:
-            ours.setLevel(level)
-        # By default, `dictConfig` disables every logger that already exists, which would hide failed records.
-        log.disabled = logging.getLogger("flyq.client").disabled = False
+        configure_logging(self.log_level)

@@ -1,4 +1,4 @@
-"""Measures a worker process, and renders the probes and metrics of one or more processes."""
+"""Measures a worker process, and computes the probes and metrics of one or more processes."""
 
 from __future__ import annotations
 
@@ -6,11 +6,10 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from flyq.cli.common.http_server import Page
+from flyq.cli.common.probes import Probes, Samples
 from flyq.client.coroutines import run_returned
 from flyq.host.clock import boot_time
 from flyq.telemetry.catalogue import COUNTER, GAUGE, HISTOGRAM, Metric
-from flyq.telemetry.exposition import Snapshot, render
 from flyq.telemetry.metrics import HistogramCell
 
 _BOUNDS = (0.001, 0.005, 0.025, 0.1, 0.25, 1.0, 2.5, 10.0, 60.0, 300.0, 3600.0)
@@ -45,6 +44,8 @@ class Status(NamedTuple):
     calls: Mapping[tuple[str, str], tuple[Sequence[float], Sequence[int], float]] = {}
     events: Mapping[str, int] = {}
     restarts: int = 0
+    failure: str | None = None
+    """Why the process needs a restart. It fails `/livez`."""
 
 
 class CallMeter:
@@ -93,26 +94,27 @@ class CallMeter:
             return Status(boot_time(), ready, len(self._started), oldest, calls, dict(events))
 
 
-def pages(group: str, timeout: float, statuses: Callable[[], Sequence[Status]]) -> dict[str, Callable[[], Page]]:
-    """Return the pages of `--listen`. `timeout` is the number of seconds after which a handler counts as stuck."""
-    return {
-        "/livez": lambda: liveness(statuses(), boot_time(), timeout),
-        "/readyz": lambda: Page(b"ok\n") if all(s.ready for s in statuses()) else Page(b"not ready\n", status=503),
-        "/metrics": lambda: _metrics(group, statuses(), boot_time()),
-    }
+def probes(group: str, timeout: float, statuses: Callable[[], Sequence[Status]]) -> Probes:
+    """Return the probes of `--listen`. `timeout` is the number of seconds after which a handler counts as stuck."""
+    return Probes(
+        failure=lambda: liveness_failure(statuses(), boot_time(), timeout),
+        is_ready=lambda: all(status.ready for status in statuses()),
+        samples=lambda: _samples(group, statuses(), boot_time()),
+    )
 
 
-def liveness(statuses: Sequence[Status], now: float, timeout: float) -> Page:
-    """Fail only for what a restart can fix, and so not for a broker outage."""
+def liveness_failure(statuses: Sequence[Status], now: float, timeout: float) -> str | None:
     for number, status in enumerate(statuses):
+        if status.failure is not None:
+            return f"process {number}: {status.failure}"
         if now - status.taken_at > timeout:
-            return Page(b"process %d has not responded for %d s\n" % (number, now - status.taken_at), status=503)
+            return f"process {number} has not responded for {int(now - status.taken_at)} s"
         if status.oldest_start is not None and status.taken_at - status.oldest_start > timeout:
-            return Page(b"a handler of process %d has run for %d s\n" % (number, now - status.oldest_start), status=503)
-    return Page(b"ok\n")
+            return f"a handler of process {number} has run for {int(now - status.oldest_start)} s"
+    return None
 
 
-def _metrics(group: str, statuses: Sequence[Status], now: float) -> Page:
+def _samples(group: str, statuses: Sequence[Status], now: float) -> Samples:
     samples: dict[Metric, list[tuple[tuple[str, ...], Any]]] = {metric: [] for metric in METRICS}
     for number, status in enumerate(statuses):
         process = (group, str(number))
@@ -121,4 +123,4 @@ def _metrics(group: str, statuses: Sequence[Status], now: float) -> Page:
         samples[_OLDEST].append((process, 0 if status.oldest_start is None else now - status.oldest_start))
         samples[_EVENTS] += [((*process, kind), count) for kind, count in status.events.items()]
         samples[_RESTARTS].append((process, status.restarts))
-    return Page(*render(Snapshot(m.name, m.meaning, m.kind, m.labels, found) for m, found in samples.items()))
+    return samples
