@@ -26,7 +26,7 @@ from flyq.telemetry.catalogue import METRICS
 # FlyQ creates these objects, so their constructors are private.
 NO_CONSTRUCTOR = {
     *("Admin", "Client", "Connection", "Consumer", "Delivery", "GroupConsumer", "Producer", "SendResults"),
-    "Transaction",
+    *("Job", "Transaction", "Worker"),
 }
 NAME_ONLY = ("flyq.replica.partition.Partition", "flyq.testing.pytest_plugin.")
 SPECIAL_METHODS = {f"__{name}__" for name in ("aenter", "aiter", "await", "call", "enter", "getitem", "iter", "len")}

@@ -20,6 +20,7 @@ RELEASES = {
     "0.1.0": "bc789f83d479341dafe3b8af5cef83f9604a4964",
     "0.2.0": "c8ffd932d52587c30ff4dcc683cecb1eced34e09",
     "0.3.0": "7d6892e8d13e2134ef81e83194a3f3410c5bf388",
+    "0.4.0": "479ab3573ce7c556036cc8b300a15209e4cac5e9",
 }
 KAFKA_RELEASES = list(RELEASES)[1:]
 """The releases with the Kafka listener, reassignments, `cluster grow` and backups."""
