@@ -23,6 +23,11 @@ DEAD_LETTER_GROUP = b"flyq-dead-letters"
 FLYQ_PREFIX, KAFKA_PREFIX = "flyq-", "__dlq.errors."
 ORIGIN_HEADERS = (f"{FLYQ_PREFIX}topic", f"{KAFKA_PREFIX}topic")
 """A record with one of these headers is a dead letter. The second is that of KIP-1191."""
+LETTER_HEADERS = tuple(
+    FLYQ_PREFIX + name
+    for name in ("topic", "partition", "offset", "timestamp", "attempts", "error", "group", "traceback")
+)
+"""The headers that a handler's dead letter gains. If they do not all fit, the last ones are omitted."""
 REPLAY_HEADER = f"{FLYQ_PREFIX}replay-for"
 """Its value is the record's fingerprint, a space and a group ID."""
 

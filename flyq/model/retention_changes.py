@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from flyq.model.topic_config import FOREVER, TopicConfig, parse_topic_config
+from flyq.model.topic_config import parse_topic_config
 from flyq.model.units import format_size, short_seconds
 
 RETENTION_KEYS = (
@@ -37,7 +37,7 @@ def losses(before: Mapping[str, str], after: Mapping[str, str]) -> Iterator[str]
     old, new = parse_topic_config(before), parse_topic_config(after)
     if new.expiry_ms is not None and (old.expiry_ms is None or new.expiry_ms < old.expiry_ms):
         yield f"shorter retention can delete records older than {short_seconds(new.expiry_ms / 1000)}"
-    old_size, new_size = _size_limit(old), _size_limit(new)
+    old_size, new_size = old.size_limit, new.size_limit
     if new_size is not None and (old_size is None or new_size < old_size):
         yield f"a lower retention size can delete records beyond {format_size(new_size)} per partition"
     if new.deletes and new.retention_strategy not in (old.retention_strategy, "none"):
@@ -48,8 +48,3 @@ def losses(before: Mapping[str, str], after: Mapping[str, str]) -> Iterator[str]
         yield "a shorter min.compaction.lag.ms lets compaction delete newer records"
     if new.compacts and old.compacts and new.delete_retention_ms < old.delete_retention_ms:
         yield "a shorter delete.retention.ms can delete tombstones that consumers have not read"
-
-
-def _size_limit(config: TopicConfig) -> int | None:
-    limited = config.deletes and config.retention_bytes != FOREVER and config.retention_strategy != "none"
-    return config.retention_bytes if limited else None

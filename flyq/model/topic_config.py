@@ -106,6 +106,12 @@ class TopicConfig(msgspec.Struct, frozen=True, dict=True):
         expires = self.deletes and self.retention_ms != FOREVER and self.retention_strategy != "none"
         return self.retention_ms + self.share_delay_ms if expires else None
 
+    @property
+    def size_limit(self) -> int | None:
+        """The size of a partition beyond which retention deletes records, or None if there is no limit."""
+        limited = self.deletes and self.retention_bytes != FOREVER and self.retention_strategy != "none"
+        return self.retention_bytes if limited else None
+
     @cached_property
     def compacts(self) -> bool:
         """Whether compaction keeps only the latest record of each key (S8)."""

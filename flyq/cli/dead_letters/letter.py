@@ -7,9 +7,8 @@ from typing import Any, NamedTuple
 
 from flyq.cli.common.group_names import id_text
 from flyq.cli.common.record_format import record_document
-from flyq.client.group.dead_letters import HEADERS
 from flyq.client.records import ConsumerRecord
-from flyq.model.dead_letters import FLYQ_PREFIX, KAFKA_PREFIX, ORIGIN_HEADERS
+from flyq.model.dead_letters import FLYQ_PREFIX, KAFKA_PREFIX, LETTER_HEADERS, ORIGIN_HEADERS
 from flyq.records.message import Headers
 
 
@@ -68,7 +67,7 @@ class Letter(NamedTuple):
 
 def own_headers(record: ConsumerRecord) -> Headers:
     """Return the headers that the record had before it failed."""
-    return [pair for pair in record.headers if pair[0] not in HEADERS and not pair[0].startswith(KAFKA_PREFIX)]
+    return [pair for pair in record.headers if pair[0] not in LETTER_HEADERS and not pair[0].startswith(KAFKA_PREFIX)]
 
 
 def _text(value: bytes | None) -> str | None:

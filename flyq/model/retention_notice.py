@@ -1,0 +1,46 @@
+"""How close retention is to removing a waiting dead letter or an unfinished job."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Protocol
+
+from flyq.model.topic_config import TopicConfig
+
+NOTICE_RATIO = 0.5
+"""The Prometheus alerts FlyqDeadLettersExpiring and FlyqJobsExpiring have the same threshold."""
+
+
+class _Segment(Protocol):
+    @property
+    def base_offset(self) -> int: ...
+
+    @property
+    def next_offset(self) -> int: ...
+
+    @property
+    def size(self) -> int: ...
+
+
+def retention_ratio(config: TopicConfig, segments: Iterable[_Segment], offset: int, age_ms: float) -> float:
+    """Return the used fraction of `retention.ms` or `retention.bytes`, whichever is greater, for one record.
+
+    From 1 on, retention may remove the record. The records of a segment are assumed to be equal in size.
+    """
+    ratio = 0.0
+    if config.expiry_ms is not None:
+        ratio = max(0, age_ms - config.share_delay_ms) / max(1, config.retention_ms)
+    if config.size_limit is not None:
+        newer = (each for each in segments if each.next_offset > max(offset, each.base_offset))
+        size = sum(s.size * min(1, (s.next_offset - offset) / (s.next_offset - s.base_offset)) for s in newer)
+        ratio = max(ratio, size / max(1, config.size_limit))
+    return round(ratio, 4)
+
+
+def retention_notice(record: str, ratio: float) -> str:
+    """Return a warning about the oldest `record`, such as "unfinished job", or "" if none is due."""
+    if ratio >= 1:
+        return f"retention can remove the oldest {record} at any moment"
+    if ratio > NOTICE_RATIO:
+        return f"the oldest {record} has used {int(ratio * 100)}% of its topic's retention"
+    return ""
