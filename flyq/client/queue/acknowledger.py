@@ -71,10 +71,9 @@ class Acknowledger:
         self._check_in_flight(now)
         jobs, renewals = self._shared.jobs, []
         interval = 2 * _RETRY_SECONDS if self._renewal_failed else jobs.renewal_seconds
-        with self._shared.lock:
-            new = jobs.take_outcomes()
-            if now >= self._renewed_at + interval:
-                self._renewed_at, self._renewal_failed, renewals = now, False, jobs.renewable()
+        new = jobs.take_outcomes()
+        if now >= self._renewed_at + interval:
+            self._renewed_at, self._renewal_failed, renewals = now, False, jobs.renewable()
         if renewals:
             self._send([Outcome(job, RENEW) for job in renewals], 2 * _MAX_IN_FLIGHT, now)
         self._unsent += new
@@ -189,8 +188,7 @@ class Acknowledger:
             if connection.last_received == last_received:
                 connection.abort()  # its own heartbeats would find it dead only after the locks have ended
             raise
-        if response.lock_ms:
-            self._shared.jobs.lock_seconds = response.lock_ms / 1000
+        self._shared.jobs.set_lock_duration(response.lock_ms)
         return response
 
     def _on_error(self, broker: int, outcomes: list[Outcome], error: FlyqError) -> None:
@@ -229,13 +227,10 @@ class Acknowledger:
     def _settle(self, outcomes: list[Outcome], error: FlyqError | None) -> None:
         """Conclude outcomes, of which either all or none are renewals."""
         shared = self._shared
-        with shared.lock:
-            if outcomes and outcomes[0].action == RENEW:
-                outcomes = [outcome for outcome in outcomes if outcome.job in shared.jobs.running]
-            else:
-                shared.jobs.settled(outcomes, boot_time(), refused=error is not None)
-            if error is None:
-                shared.confirmed.update([outcome.action for outcome in outcomes])
+        if outcomes and outcomes[0].action == RENEW:
+            outcomes = [outcome for outcome in outcomes if shared.jobs.is_running(outcome.job)]
+        else:
+            shared.jobs.settled(outcomes, refused=error is not None)
         if error is not None:
             self._report_lost([outcome.job for outcome in outcomes if not outcome.job.is_lost], error.message)
         for outcome in outcomes:

@@ -80,17 +80,15 @@ class Driver:
             return
         self._is_woken = False
         shared, jobs, now = self._shared, self._shared.jobs, boot_time()
-        with shared.lock:
-            returned, overdue = jobs.return_unstarted(now), jobs.newly_overdue(now)
-            returned |= jobs.review_suspect(now)
-            interval = PREFETCH_SECONDS if jobs.running or jobs.unsettled else _IDLE_SECONDS
-        if returned:
+        has_changed, overdue = jobs.review(now)
+        interval = PREFETCH_SECONDS if jobs.running_count or jobs.unsettled else _IDLE_SECONDS
+        if has_changed:
             shared.notify()
         for job in overdue:
             shared.overdue(job)
         # Fetches end first, so that they do not get the returned jobs again.
         due = min(self._fetcher.step(now), self._acknowledger.step(now))
-        due = min(due, now + (_BUSY_SECONDS if jobs.waiting else interval))
+        due = min(due, now + (_BUSY_SECONDS if jobs.waiting_count else interval))
         while self._on_drained and not jobs.unsettled and not self._fetcher.has_open_fetches:
             shared.post(self._on_drained.popleft())
         if self._timer is None or due < self._timer_at:

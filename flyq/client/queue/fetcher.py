@@ -24,6 +24,7 @@ from flyq.client.queue.held_jobs import PREFETCH_SECONDS, START_SECONDS, HeldJob
 from flyq.client.queue.ranges import jobs_of
 from flyq.client.queue.routes import Routes
 from flyq.client.queue.shared import Shared, is_fatal
+from flyq.client.queue.shared_jobs import Wanted
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ConsumerSettings
 from flyq.host.clock import boot_time
@@ -100,10 +101,9 @@ class JobFetcher:
         """Start and end fetches, and return when to call this again."""
         if self._leaders is not self._routes.leaders or now >= self._regroup_at:
             self._regroup(now)
-        with self._shared.lock:
-            demand, has_enough = self._shared.jobs.demand(now), self._shared.jobs.has_enough
-        if demand and not has_enough and self._shared.member is not None:
-            self._start_fetches(demand, now)
+        wanted = self._shared.jobs.wanted(now)
+        if wanted.records and not wanted.has_enough and self._shared.member is not None:
+            self._start_fetches(wanted.records, now)
         for broker, leader in self._brokers.items():
             if leader.task is None:
                 continue
@@ -112,7 +112,7 @@ class JobFetcher:
                 self._routes.doubt(broker)
             if (fetch := leader.open) is not None:
                 self._renew_in_transit(broker, fetch, now)
-            if fetch is not None and not fetch.is_ending and self._is_outdated(fetch, leader, demand, now):
+            if fetch is not None and not fetch.is_ending and self._is_outdated(fetch, leader, wanted, now):
                 fetch.is_ending = True
                 request = ShareFetchRequest(fetch.request.group, fetch.request.member, [], max_records=0)
                 ended = fetch.connection.start_call(apis.SHARE_FETCH, request)
@@ -140,13 +140,13 @@ class JobFetcher:
                 turns -= leader.has_backlog
                 leader.started_at, leader.task = now, asyncio.create_task(self._fetch(broker, leader))
 
-    def _is_outdated(self, fetch: _Open, leader: _Leader, demand: int, now: float) -> bool:
-        jobs, request = self._shared.jobs, fetch.request
-        if not jobs.is_active or fetch.partitions is not leader.partitions or request.attempts != jobs.max_deliveries:
+    def _is_outdated(self, fetch: _Open, leader: _Leader, wanted: Wanted, now: float) -> bool:
+        request = fetch.request
+        if not wanted.is_active or fetch.partitions is not leader.partitions:
             return True
-        if request.has_suspect != (jobs.suspect is not None):
+        if (request.attempts, request.has_suspect) != (wanted.attempts, wanted.has_suspect):
             return True
-        return request.max_records > 2 * demand and now - fetch.sent_at >= PREFETCH_SECONDS
+        return request.max_records > 2 * wanted.records and now - fetch.sent_at >= PREFETCH_SECONDS
 
     def _regroup(self, now: float) -> None:
         """Group the partitions by leader, without those that are backing off."""
@@ -197,9 +197,8 @@ class JobFetcher:
 
     def _next_request(self, leader: _Leader, now: float) -> ShareFetchRequest | None:
         shared, jobs, partitions = self._shared, self._shared.jobs, leader.partitions
-        with shared.lock:
-            demand = jobs.demand(now)
-        if not demand or not partitions or shared.member is None:
+        wanted = jobs.wanted(now)
+        if not wanted.records or not partitions or shared.member is None:
             return None
         wait = 0 if leader.has_backlog else jobs.renewal_seconds
         if len(partitions) > MAX_PARTITIONS_PER_REQUEST:
@@ -214,19 +213,18 @@ class JobFetcher:
             shared.group,
             shared.member,
             partitions,
-            max_records=min(max(1, demand // sources), MAX_JOBS_PER_REQUEST),
+            max_records=min(max(1, wanted.records // sources), MAX_JOBS_PER_REQUEST),
             max_wait_ms=int(wait * 1000),
             max_bytes=min(leader.size.limit, _MAX_BYTES),
-            attempts=min(jobs.max_deliveries, 2**31 - 1),
-            has_suspect=jobs.suspect is not None,
+            attempts=wanted.attempts,
+            has_suspect=wanted.has_suspect,
             fetch_id=next(self._fetch_ids),
         )
 
     def _read(
         self, broker: int, request: ShareFetchRequest, response: ShareFetchResponse, payload: memoryview
     ) -> list[HeldJob]:
-        if response.lock_ms:
-            self._shared.jobs.lock_seconds = response.lock_ms / 1000
+        self._shared.jobs.set_lock_duration(response.lock_ms)
         jobs: list[HeldJob] = []
         failed = set()
         for result in response.partitions:
@@ -261,7 +259,7 @@ class JobFetcher:
             # The records must not use up their attempts, because no handler has seen them.
             offsets = (offset for run in result.acquired for offset in range(run.first, run.last + 1))
             unread = (ConsumerRecord(tp.topic, tp.partition, offset, -1, b"", b"") for offset in offsets)
-            self._give_back(jobs_of(key, result.acquired, unread))
+            self._shared.jobs.give_back(jobs_of(key, result.acquired, unread))
             self._shared.fail(type(error)(f"{tp}: {error.message}", error.details))
             raise
 
@@ -273,16 +271,10 @@ class JobFetcher:
             try:
                 jobs = await self._acknowledger.still_locked(broker, jobs)
             except FlyqError:
-                self._give_back(jobs)
+                shared.jobs.give_back(jobs)
                 raise
-        with shared.lock:
-            shared.jobs.received(jobs, boot_time())
+        shared.jobs.received(jobs)
         shared.notify()
-
-    def _give_back(self, jobs: list[HeldJob]) -> None:
-        with self._shared.lock:
-            for job in jobs:
-                self._shared.jobs.give_back(job)
 
     def _back_off(self, broker: int, keys: list[PartitionKey], error: FlyqError) -> None:
         now, self._regroup_at = boot_time(), 0.0

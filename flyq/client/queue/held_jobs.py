@@ -16,6 +16,7 @@ from flyq.client.queue.suspect import Stage, SuspectGate
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import FlyqError
 from flyq.model.messages.share import ACCEPT, RETURN, START
+from flyq.model.share_runs import MAX_DELIVERY_COUNT
 
 PREFETCH_SECONDS = 0.05
 """Beyond its free handlers, a worker fetches as many jobs as it has finished in this time."""
@@ -90,7 +91,7 @@ class HeldJobs:
 
     def resume(self, free: int, attempts: int | None) -> None:
         self.is_active, self.free = True, free
-        self.max_deliveries = 0 if attempts is None else max(attempts, MIN_DELIVERIES)
+        self.max_deliveries = 0 if attempts is None else min(max(attempts, MIN_DELIVERIES), MAX_DELIVERY_COUNT)
 
     def pause(self) -> None:
         """Start no more jobs, and return those that wait or still arrive."""

@@ -54,8 +54,7 @@ class WorkerSession:
 
     async def drain(self) -> None:
         """Stop fetching, return the jobs that have not started, and wait until all outcomes are stored."""
-        with self.shared.lock:
-            self.shared.jobs.pause()
+        self.shared.jobs.pause()
         if self._driving is None:
             return
         with suppress(TimeoutError):

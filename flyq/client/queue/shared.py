@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import threading
-from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from flyq.client.events import EventKind, Notifier
-from flyq.client.queue.held_jobs import HeldJob, HeldJobs
+from flyq.client.queue.held_jobs import HeldJob
+from flyq.client.queue.shared_jobs import SharedJobs
 from flyq.model import errors
 from flyq.model.errors import FlyqError
 
@@ -33,19 +32,15 @@ class Shared:
     """Created in the application's event loop, in which the callbacks run.
 
     Attributes:
-        jobs: Use it only while holding `lock`, and call `wake_driver` after a change.
-        confirmed: The number of stored outcomes, by action.
         on_change: Called when jobs have arrived or were returned, and when `error` is set.
         on_overdue: Called with a job that has exceeded the job timeout.
     """
 
     def __init__(self, group: bytes, job_seconds: float, events: Notifier) -> None:
         self.group = group
-        self.jobs = HeldJobs(job_seconds)
-        self.lock = threading.Lock()
+        self.jobs = SharedJobs(job_seconds, lambda: self.wake_driver())
         self.member: bytes | None = None
         self.error: FlyqError | None = None
-        self.confirmed: Counter[int] = Counter()
         self.wake_driver: Callable[[], None] = lambda: None
         self.on_change: Callable[[], None] = lambda: None
         self.on_overdue: Callable[[HeldJob], None] = lambda job: None

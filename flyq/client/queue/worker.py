@@ -15,7 +15,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import log
 from flyq.client.group.handling import RunSettings, name_of, position_of, report_abandoned
 from flyq.client.group.heartbeats import Heartbeats
-from flyq.client.queue.held_jobs import HeldJob, Outcome
+from flyq.client.queue.held_jobs import HeldJob
 from flyq.client.queue.job import Job
 from flyq.client.queue.runner import JobRunner
 from flyq.client.queue.session import WorkerSession
@@ -25,10 +25,9 @@ from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.client.user_code import refuse_generator
-from flyq.host.clock import boot_time
 from flyq.model.errors import ClientClosed, FlyqError, InvalidRecordState, RequestTimedOut, UsageError
 from flyq.model.limits import MAX_SUBSCRIBED_TOPICS
-from flyq.model.messages.share import ABANDON, ACCEPT, REJECT, RELEASE, RETURN
+from flyq.model.messages.share import ABANDON, RELEASE, RETURN
 from flyq.records.type_variables import K, V
 
 _OVERDUE = "the job was not acknowledged within job_timeout_ms, so it will be delivered again"
@@ -132,13 +131,12 @@ class Worker(Generic[K, V]):
             if self._runner is not None:
                 await self._runner.stop(None)
                 return
-            with self._shared.lock:
-                self._jobs.pause()
-                unfinished = list(self._jobs.running)
-                if action == RELEASE and len(unfinished) > 1:
-                    action = ABANDON  # any of them may be the cause, so they must be able to become suspects (Q6)
-                for job in unfinished:
-                    self._jobs.finish(Outcome(job, action), boot_time())
+            self._jobs.pause()
+            unfinished = self._jobs.running()
+            if action == RELEASE and len(unfinished) > 1:
+                action = ABANDON  # any of them may be the cause, so they must be able to become suspects (Q6)
+            for job in unfinished:
+                self._jobs.finish(job, action)
             if unfinished:
                 report_abandoned(self._cluster.events, [job.record for job in unfinished])
             await self._session.drain()
@@ -166,10 +164,7 @@ class Worker(Generic[K, V]):
             The jobs that are `prefetched`, `running` or `unconfirmed` now, and the confirmed totals `accepted`
             (including dead letters), `released`, `rejected` and `returned`.
         """
-        jobs, confirmed = self._jobs, self._shared.confirmed
-        actions = {"accepted": ACCEPT, "released": RELEASE, "rejected": REJECT, "returned": RETURN}
-        current = {"prefetched": len(jobs.waiting), "running": len(jobs.running), "unconfirmed": jobs.unsettled}
-        return current | {name: confirmed[action] for name, action in actions.items()}
+        return self._jobs.stats()
 
     # -- handlers --------------------------------------------------------------------------------------------
 
@@ -207,7 +202,7 @@ class Worker(Generic[K, V]):
             UsageError: An argument is invalid, or the worker is already in use.
         """
         self._check_idle()
-        if self._readers or self._jobs.running:
+        if self._readers or self._jobs.running_count:
             raise UsageError("run() cannot begin until iteration has ended and its jobs are acknowledged")
         if dead_letter_topic in self._topics:
             raise UsageError(
@@ -242,13 +237,11 @@ class Worker(Generic[K, V]):
             while self._closing is None:
                 shared.on_change, shared.on_overdue = self._changed.set, self._on_overdue
                 shared.raise_error()
-                with shared.lock:
-                    jobs.resume(self._readers, None)
-                    held = jobs.take(boot_time())
-                if held is not None:
-                    if self._warn_if_unacknowledged and len(jobs.running) >= _UNACKNOWLEDGED_JOBS:
+                jobs.resume(self._readers, None)
+                if (held := jobs.take()) is not None:
+                    if self._warn_if_unacknowledged and jobs.running_count >= _UNACKNOWLEDGED_JOBS:
                         self._warn_if_unacknowledged = False
-                        log.warning(_UNACKNOWLEDGED, len(jobs.running))
+                        log.warning(_UNACKNOWLEDGED, jobs.running_count)
                     return Job(held, self._deserializer, self._acknowledge)
                 shared.wake_driver()
                 self._changed.clear()
@@ -256,38 +249,28 @@ class Worker(Generic[K, V]):
             return None
         finally:
             self._readers -= 1
-            with shared.lock:
-                jobs.free = self._readers
-            shared.wake_driver()
+            jobs.set_free(self._readers)
 
     def _return_unseen(self, job: Job[K, V] | None) -> None:
         """Return a job that an interrupted call of `flyq.sync` took."""
-        with self._shared.lock:
-            if job is not None and job._held in self._jobs.running:
-                self._jobs.finish(Outcome(job._held, RETURN), boot_time())
-        self._shared.wake_driver()
+        if job is not None:
+            self._jobs.finish(job._held, RETURN)
 
     def _on_overdue(self, job: HeldJob) -> None:
-        if job in self._jobs.running:
-            with self._shared.lock:
-                self._jobs.finish(Outcome(job, RELEASE), boot_time())
-            self._shared.wake_driver()
+        if self._jobs.finish(job, RELEASE):
             self._cluster.events.emit(
                 "lock_lost", f"{name_of(job.record)}: {_OVERDUE}", records=[position_of(job.record)]
             )
 
     async def _acknowledge(self, job: HeldJob, action: int, delay_ms: int) -> None:
         self._check_open()
-        if job not in self._jobs.running:
+        confirmation: asyncio.Future[FlyqError | None] = asyncio.get_running_loop().create_future()
+        if not self._jobs.finish(job, action, delay_ms, lambda error: _resolve(confirmation, error)):
             if job.is_overdue:
                 raise InvalidRecordState(f"{name_of(job.record)}: {_OVERDUE}", position_of(job.record))
             raise UsageError(f"{name_of(job.record)} was already acknowledged")
-        confirmation: asyncio.Future[FlyqError | None] = asyncio.get_running_loop().create_future()
         self._warn_if_unacknowledged = False
         self._confirmations.add(confirmation)
-        with self._shared.lock:
-            self._jobs.finish(Outcome(job, action, delay_ms, lambda error: _resolve(confirmation, error)), boot_time())
-        self._shared.wake_driver()
         try:
             async with asyncio.timeout(self._cluster.settings.request_timeout_ms / 1000):
                 error = await confirmation

@@ -1,0 +1,222 @@
+"""Owns a worker's `HeldJobs`, which its event loop, handler threads and heartbeat thread all change.
+
+No one thread can own it: locks must be renewed while the event loop is blocked, and a round trip to another thread
+costs more than a short job.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from flyq.client.queue.held_jobs import HeldJob, HeldJobs, Outcome
+from flyq.host.clock import boot_time
+from flyq.model.errors import FlyqError
+from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RETURN
+
+_TOTALS = {"accepted": ACCEPT, "released": RELEASE, "rejected": REJECT, "returned": RETURN}
+
+
+@dataclass(slots=True)
+class Call:
+    """A task that awaits the handler of `job`. Until the call ends, `accept_and_take` may replace that job."""
+
+    job: HeldJob
+    task: asyncio.Task[Any]
+
+
+class Wanted(NamedTuple):
+    """What the worker's fetches should ask for."""
+
+    records: int
+    has_enough: bool
+    is_active: bool
+    attempts: int
+    has_suspect: bool
+
+
+class SharedJobs:
+    """Any thread may call any method, and each is atomic. Those without a docstring are as in `HeldJobs`."""
+
+    def __init__(self, job_seconds: float, wake_driver: Callable[[], None]) -> None:
+        self._jobs = HeldJobs(job_seconds)
+        self._lock = threading.Lock()
+        self._wake_driver = wake_driver
+        self._calls: dict[HeldJob, Call] = {}
+        self._confirmed: Counter[int] = Counter()
+
+    # -- single values, which need no lock -------------------------------------------------------------------
+
+    @property
+    def is_active(self) -> bool:
+        return self._jobs.is_active
+
+    @property
+    def waiting_count(self) -> int:
+        return len(self._jobs.waiting)
+
+    @property
+    def running_count(self) -> int:
+        return len(self._jobs.running)
+
+    @property
+    def unsettled(self) -> int:
+        return self._jobs.unsettled
+
+    @property
+    def renewal_seconds(self) -> float:
+        return self._jobs.renewal_seconds
+
+    def set_lock_duration(self, lock_ms: int) -> None:
+        """Use the `lock_ms` of a response, if it has one."""
+        if lock_ms:
+            self._jobs.lock_seconds = lock_ms / 1000
+
+    def is_exhausted(self, job: HeldJob) -> bool:
+        return self._jobs.is_exhausted(job)
+
+    # -- for the application ---------------------------------------------------------------------------------
+
+    def resume(self, free: int, attempts: int | None) -> None:
+        with self._lock:
+            self._jobs.resume(free, attempts)
+
+    def pause(self) -> None:
+        with self._lock:
+            self._jobs.pause()
+
+    def set_free(self, free: int) -> None:
+        """Set the number of idle handlers."""
+        with self._lock:
+            self._jobs.free = free
+        self._wake_driver()
+
+    def free_handler(self) -> None:
+        """Record that a handler which took a job is idle again. Call `startable` next."""
+        with self._lock:
+            self._jobs.free += 1
+
+    def startable(self) -> int:
+        with self._lock:
+            count = self._jobs.startable()
+        self._wake_unless_busy()
+        return count
+
+    def take(self) -> HeldJob | None:
+        with self._lock:
+            return self._jobs.take(boot_time())
+
+    def finish(
+        self, job: HeldJob, action: int, delay_ms: int = 0, on_settled: Callable[[FlyqError | None], None] | None = None
+    ) -> bool:
+        """Send a job's outcome. Return False, changing nothing, if the job is not running."""
+        with self._lock:
+            if job not in self._jobs.running:
+                return False
+            self._calls.pop(job, None)
+            self._jobs.finish(Outcome(job, action, delay_ms, on_settled), boot_time())
+        if on_settled is None:
+            self._wake_unless_busy()
+        else:
+            self._wake_driver()
+        return True
+
+    def forget(self, job: HeldJob) -> None:
+        with self._lock:
+            self._jobs.forget(job)
+
+    def restart_timeout(self, job: HeldJob) -> None:
+        with self._lock:
+            self._jobs.restart_timeout(job, boot_time())
+
+    def is_running(self, job: HeldJob) -> bool:
+        with self._lock:
+            return job in self._jobs.running
+
+    def running(self) -> list[HeldJob]:
+        with self._lock:
+            return list(self._jobs.running)
+
+    def stats(self) -> dict[str, int]:
+        """Return the result of `Worker.stats`."""
+        with self._lock:
+            current = {"prefetched": self.waiting_count, "running": self.running_count, "unconfirmed": self.unsettled}
+            return current | {name: self._confirmed[action] for name, action in _TOTALS.items()}
+
+    def _wake_unless_busy(self) -> None:
+        """While many jobs are waiting, the driver runs on a short timer."""
+        if not self._jobs.has_enough:
+            self._wake_driver()
+
+    # -- calls of the handler --------------------------------------------------------------------------------
+
+    def begin_call(self, job: HeldJob) -> Call:
+        """Record that the job's outcome depends on a handler which the current task awaits."""
+        task = asyncio.current_task()
+        assert task is not None
+        with self._lock:
+            call = self._calls[job] = Call(job, task)
+        return call
+
+    def accept_and_take(self, call: Call) -> bool:
+        """Accept the call's job and replace it with the next, if the call has not ended and an ordinary job waits."""
+        with self._lock:
+            if call.job not in self._calls or (following := self._jobs.accept_and_take(call.job, boot_time())) is None:
+                return False
+            self._calls[following], call.job = self._calls.pop(call.job), following
+        self._wake_unless_busy()
+        return True
+
+    def end_call(self, call: Call) -> bool:
+        """Make `call.job` final. Return whether the caller decides its outcome, because nothing else ended the call."""
+        with self._lock:
+            return self._calls.pop(call.job, None) is not None
+
+    def end_overdue_call(self, job: HeldJob) -> Call | None:
+        """End and return the job's call, if it is still overdue. The caller then decides its outcome."""
+        with self._lock:
+            if job not in self._jobs.running or not job.is_overdue:
+                return None
+            if (call := self._calls.pop(job, None)) is None:  # its dead letter is being written
+                self._jobs.restart_timeout(job, boot_time())
+            return call
+
+    # -- for the heartbeat thread ----------------------------------------------------------------------------
+
+    def review(self, now: float) -> tuple[bool, list[HeldJob]]:
+        """Apply all timers. Return whether the application must call `startable`, and the newly overdue jobs."""
+        with self._lock:
+            return self._jobs.return_unstarted(now) | self._jobs.review_suspect(now), self._jobs.newly_overdue(now)
+
+    def wanted(self, now: float) -> Wanted:
+        jobs = self._jobs
+        with self._lock:
+            has_suspect = jobs.suspect is not None
+            return Wanted(jobs.demand(now), jobs.has_enough, jobs.is_active, jobs.max_deliveries, has_suspect)
+
+    def received(self, jobs: list[HeldJob]) -> None:
+        with self._lock:
+            self._jobs.received(jobs, boot_time())
+
+    def give_back(self, jobs: list[HeldJob]) -> None:
+        with self._lock:
+            for job in jobs:
+                self._jobs.give_back(job)
+
+    def renewable(self) -> list[HeldJob]:
+        with self._lock:
+            return self._jobs.renewable()
+
+    def take_outcomes(self) -> list[Outcome]:
+        with self._lock:
+            return self._jobs.take_outcomes()
+
+    def settled(self, outcomes: list[Outcome], *, refused: bool) -> None:
+        with self._lock:
+            self._jobs.settled(outcomes, boot_time(), refused=refused)
+            if not refused:
+                self._confirmed.update([outcome.action for outcome in outcomes])
