@@ -10,7 +10,9 @@ import sys
 def main() -> None:
     """Run the command line; does not return."""
     if os.getpid() == 1:  # in a container, the kernel ignores SIGTERM for PID 1 unless it has a handler
-        signal.signal(signal.SIGTERM, lambda number, frame: os._exit(128 + number))
+        from flyq.host.signals import SignalHandler
+
+        SignalHandler(signal.SIGTERM, lambda: os._exit(128 + signal.SIGTERM))
     from flyq.cli.root import run
     from flyq.host.standard_streams import configure_output_encoding, occupy_standard_streams
 

@@ -34,12 +34,14 @@ class LoopOwner:
         self.thread: int | None = threading.get_ident()
         self.verified = False
         self._checks = 0
+        self._pid = os.getpid()
         self._loop = asyncio.get_running_loop()
         _owners.add(self)
 
     def check(self) -> None:
         """Raise `UsageError` unless the caller runs in the owning loop, or that loop is stopped but can run again."""
-        # This fast path avoids `check_loop`, which makes a system call.
+        if self._pid != os.getpid():  # C code forks without running `_after_fork`
+            self.thread = None
         if threading.get_ident() == self.thread and self._loop.is_running():
             self._checks += 1
             if self._checks == _CHECKS_PER_BURST:

@@ -24,7 +24,7 @@ class HostAddress(NamedTuple):
     sockaddr: tuple[Any, ...]
 
 
-_in_flight: dict[tuple[str, int], Future[list[HostAddress]]] = {}
+_in_flight: dict[tuple[str, int, int], Future[list[HostAddress]]] = {}
 _lock = ModuleLock()
 
 
@@ -38,7 +38,7 @@ async def look_up(host: str, port: int) -> list[HostAddress]:
 
 def _shared_lookup(host: str, port: int) -> Future[list[HostAddress]]:
     """Return the in-flight lookup for this host and port, starting one if needed."""
-    key = (host, port)
+    key = (host, port, os.getpid())  # a forked child does not inherit the lookup threads
     with _lock.get():
         future = _in_flight.get(key)
         if future is None:
@@ -50,9 +50,9 @@ def _shared_lookup(host: str, port: int) -> Future[list[HostAddress]]:
         return future
 
 
-def _run_lookup(key: tuple[str, int], future: Future[list[HostAddress]]) -> None:
+def _run_lookup(key: tuple[str, int, int], future: Future[list[HostAddress]]) -> None:
     try:
-        found = _getaddrinfo(*key)
+        found = _getaddrinfo(*key[:2])
     except Exception as error:  # a name that cannot be encoded is a UnicodeError
         failure = (
             error if isinstance(error, OSError) else socket.gaierror(socket.EAI_NONAME, f"invalid host name: {error}")
@@ -64,7 +64,7 @@ def _run_lookup(key: tuple[str, int], future: Future[list[HostAddress]]) -> None
         future.set_result(found)
 
 
-def _forget_lookup(key: tuple[str, int]) -> None:
+def _forget_lookup(key: tuple[str, int, int]) -> None:
     """Remove the in-flight entry, so that later callers start a new lookup."""
     with _lock.get():
         _in_flight.pop(key, None)
@@ -73,12 +73,3 @@ def _forget_lookup(key: tuple[str, int]) -> None:
 def _getaddrinfo(host: str, port: int, flags: int = 0) -> list[HostAddress]:
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)
     return list(dict.fromkeys(HostAddress(family, sockaddr) for family, _, _, _, sockaddr in found))
-
-
-def _after_fork() -> None:
-    """Reset the state in a forked child, which does not inherit the lookup threads."""
-    _in_flight.clear()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import atexit
 import os
-import signal
 import threading
 from asyncio import _get_running_loop
 from collections.abc import Callable, Coroutine
@@ -29,8 +28,6 @@ T = TypeVar("T")
 
 _EXIT_GRACE_SECONDS = 2.0
 """Seconds that interpreter exit may take beyond the longest `close_seconds` of the open clients."""
-_MAIN_THREAD_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM}
-"""Signals blocked in the loop thread, so that they interrupt the main thread, where Python runs signal handlers."""
 
 
 class Closable(Protocol):
@@ -49,7 +46,9 @@ class Background:
     """
 
     def __init__(self) -> None:
-        self.forked = False
+        self.fork_noticed = False
+        """A cheaper `forked` for per-record code. It may miss a fork by C code."""
+        self._pid = os.getpid()
         self.stopped = False
         self.open_clients: set[Closable] = set()
         self._gevent_thread = threading.get_native_id() if threads.are_greenlets() else None
@@ -58,6 +57,11 @@ class Background:
         self._thread.start()
         self.loop = created.result()
 
+    @property
+    def forked(self) -> bool:
+        """Whether the loop belongs to a parent process. C code, such as uWSGI, forks without running Python's hooks."""
+        return self.fork_noticed or self._pid != os.getpid()
+
     # -- calls --------------------------------------------------------------------------------------------
 
     def check(self) -> None:
@@ -65,13 +69,17 @@ class Background:
 
         Raises `ClientClosed` at interpreter exit, `ClientForked` after a fork, and `UsageError` inside an event loop.
         """
-        if self.stopped:
-            raise ClientClosed("the interpreter is shutting down")
         if self.forked:
             raise ClientForked(
                 "consumers, transactions and pending deliveries belong to the process that created them; create new "
                 "ones after the fork"
             )
+        self.check_thread()
+
+    def check_thread(self) -> None:
+        """Like `check`, for a caller that has just checked `forked`, which makes a system call."""
+        if self.stopped:
+            raise ClientClosed("the interpreter is shutting down")
         if _get_running_loop() is not None:
             raise_blocking_in_loop()
         if self._gevent_thread is not None and self._gevent_thread != threading.get_native_id():
@@ -108,8 +116,6 @@ class Background:
     # -- lifecycle ----------------------------------------------------------------------------------------
 
     def _run_loop(self, created: Future[asyncio.AbstractEventLoop]) -> None:
-        if self._gevent_thread is None:
-            signal.pthread_sigmask(signal.SIG_BLOCK, _MAIN_THREAD_SIGNALS)
         try:
             self.loop = threads.new_event_loop()
         except Exception as error:  # for example, no file descriptor is left
@@ -160,6 +166,8 @@ def current() -> Background:
     """Return the process's background loop, starting it on first use."""
     global _current
     with _start_lock.get():
+        if _current is not None and _current.forked:
+            _after_fork()
         if _current is None:
             _current = Background()
             at_child_exit(_at_exit)
@@ -177,7 +185,7 @@ def raise_blocking_in_loop() -> None:
 
 
 def _at_exit() -> None:
-    if _current is not None and not _current.stopped and _get_running_loop() is None:
+    if _current is not None and not _current.stopped and not _current.forked and _get_running_loop() is None:
         _current.shut_down()
 
 
@@ -185,7 +193,7 @@ def _after_fork() -> None:
     """Reset the state in a forked child, in which the loop does not run."""
     global _current
     if _current is not None:
-        _current.forked = True
+        _current.fork_noticed = True
         _inherited.append(_current)
         _current = None
 

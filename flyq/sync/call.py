@@ -14,6 +14,8 @@ T = TypeVar("T")
 
 _GRACE_SECONDS = 1.0
 """Seconds that a timed-out call waits for the loop to confirm whether the coroutine succeeded after all."""
+_SIGNAL_CHECK_SECONDS = 1.0
+"""Python runs signal handlers in the main thread, but does not wake it if the kernel gave the signal to another."""
 
 
 class Call(Generic[T]):
@@ -73,9 +75,8 @@ class Call(Generic[T]):
         `schedule` schedules a function in the loop. Raises `TimeoutError` when the caller's enclosing
         `with flyq.sync.timeout(...)` block expires. A `KeyboardInterrupt` propagates immediately.
         """
-        limit = seconds_left()
         try:
-            if not self._done.acquire(timeout=limit):
+            if not self._wait_until_done():
                 self._cancel_after_timeout(schedule)
         except BaseException:
             # Abandon the call after a timeout too, because an overloaded event loop may still produce a result.
@@ -87,6 +88,12 @@ class Call(Generic[T]):
             finally:
                 self._error = None  # break the reference cycle of the error, its traceback and this frame
         return self._result[0]
+
+    def _wait_until_done(self) -> bool:
+        while not self._done.acquire(timeout=seconds_left(_SIGNAL_CHECK_SECONDS)):
+            if seconds_left() == 0:
+                return False
+        return True
 
     def _cancel_after_timeout(self, schedule: Callable[[Callable[[], None]], None]) -> None:
         """Cancel a timed-out call and raise `TimeoutError`, unless the call has just succeeded."""

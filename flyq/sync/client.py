@@ -29,6 +29,7 @@ from flyq.client.queue.worker import Worker as AsyncWorker
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Deserializer, RecordSerializer, Serializer
 from flyq.client.settings import ClientSettings, ProducerSettings
+from flyq.host.threads import ModuleLock
 from flyq.model.errors import ClientClosed, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB
@@ -58,6 +59,7 @@ class Client:
         self._closer: ClientCloser | None = None
         self._connecting: asyncio.Task[Exception | None] | None = None
         self._closed = False
+        self._pid = os.getpid()
         _clients.add(self)
 
     def __enter__(self) -> Client:
@@ -89,6 +91,7 @@ class Client:
         self._ensure_connected()
 
     def _ensure_connected(self) -> Background:
+        self._notice_fork()
         background = self._background
         if background is not None:
             background.check()
@@ -101,6 +104,7 @@ class Client:
 
     async def _connect(self, background: Background) -> None:
         """Connect, unless connected. Concurrent callers share one attempt, which continues if they time out."""
+        self._notice_fork()
         if self._connecting is None:
             self._connecting = background.loop.create_task(self._try_to_connect(background), context=Context())
         if (error := await asyncio.shield(self._connecting)) is not None:
@@ -121,14 +125,20 @@ class Client:
             return ClientClosed("the client is closed")
         return None
 
+    def _notice_fork(self) -> None:
+        """Handle a fork by C code, after which `_after_fork` does not run."""
+        if self._pid != os.getpid():
+            with _fork_lock.get():
+                if self._pid != os.getpid():
+                    self._forget_connection()
+
     def _forget_connection(self) -> None:
         """In a forked child, leave the connections and the undelivered records to the parent."""
         if self._connecting is not None:
             _inherited.append((self._inner, self._connecting))
-            if self._closer is not None:
-                self._closer.disable_fast_paths()
             self._inner = self._factory()
             self._background = self._closer = self._connecting = None
+        self._pid = os.getpid()
 
     def close(self) -> None:
         """Flush and close producers, close consumers, then disconnect. Each step may take `close_timeout_ms`.
@@ -136,6 +146,7 @@ class Client:
         Workers, and consumers in `run`, close first, so that their handlers can still send.
         A forked child closes only the connections that it opened.
         """
+        self._notice_fork()
         if self._background is None:
             self._closed = True
         if self._background is not None and self._closer is not None:  # an attempt may just have succeeded
@@ -184,12 +195,14 @@ class Client:
         if self._closed:
             raise ClientClosed("the client is closed")
         producer: Producer[K, V] = Producer(self, settings, RecordSerializer.of(key_serializer, value_serializer))
+        self._notice_fork()
         if self._background is not None:
             self._background.run_function(producer._open)  # so that not even the first `send_nowait` blocks
         return producer
 
     def _open_producer(self, settings: ProducerSettings) -> tuple[AsyncProducer, Inbox]:
         """Runs in the background loop."""
+        self._notice_fork()
         if self._closed:
             raise ClientClosed("the client is closed")
         if self._background is None or self._closer is None:
@@ -344,12 +357,6 @@ class ClientCloser:
         """Register a new producer's inbox (its queue of records), and drop the inboxes that have closed."""
         self._inboxes = [*(existing for existing in self._inboxes if not existing.has_ended), inbox]
 
-    def disable_fast_paths(self) -> None:
-        """Make each producer's next send take the Python path, which notices a fork."""
-        for inbox in self._inboxes:
-            if inbox.handoff is not None:
-                inbox.handoff.now_ms = None
-
     @property
     def close_seconds(self) -> float:
         """The time to allow at exit: one `close_timeout_ms` to close all producers, then another for all consumers.
@@ -391,6 +398,7 @@ def _close_after_collection(background: Background, closer: ClientCloser) -> Non
 
 
 _clients: weakref.WeakSet[Client] = weakref.WeakSet()
+_fork_lock = ModuleLock()
 _inherited: list[object] = []
 """The parent's asyncio objects, whose finalizers must not run in a forked child."""
 

@@ -67,7 +67,7 @@ class BlockingWriter:
             if _wall_ms() != handoff.now_ms and self._inbox.waiting_bytes > _INBOX_THROTTLE_BYTES:
                 time.sleep(_PAUSE_SECONDS)
             handoff.now_ms = _wall_ms()
-        self.background.check()
+        self.background.check_thread()
         delivery = self._delivery(record)
         if self._inbox.has_room(delivery._size):
             self._inbox.put(delivery)
@@ -76,7 +76,7 @@ class BlockingWriter:
         return delivery
 
     def send_and_wait(self, record: Record) -> RecordMetadata:
-        self.background.check()
+        self.background.check_thread()
         delivery = self._delivery(record)
         done = threading.Lock()
         done.acquire()

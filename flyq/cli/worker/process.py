@@ -18,6 +18,7 @@ from flyq.cli.worker.options import WorkerOptions, log
 from flyq.cli.worker.status import CallMeter, Status
 from flyq.client.api import Client
 from flyq.client.events import KINDS, StateEvent
+from flyq.host.signals import SignalHandler
 from flyq.model.errors import FlyqError, HandlerFailed, UnknownTopic
 from flyq.sync.executor import DaemonExecutor
 
@@ -46,8 +47,8 @@ class WorkerProcess:
         """Handle records until `stop`, SIGTERM or SIGINT. Raises `FlyqError`."""
         loop = asyncio.get_running_loop()
         self._task = loop.create_task(self._work())
-        loop.add_signal_handler(signal.SIGTERM, self.stop)
-        loop.add_signal_handler(signal.SIGINT, self._interrupt)
+        SignalHandler(signal.SIGTERM, self.stop, loop)
+        SignalHandler(signal.SIGINT, self._interrupt, loop)
         await asyncio.wait([self._task])
         try:
             if not (self._stopping and self._task.cancelled()):

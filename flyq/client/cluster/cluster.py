@@ -78,8 +78,9 @@ class Cluster:
         self.events = events or Notifier()
         self.random = random or Random()
         self.backoff = Backoff(settings.retry_backoff_ms / 1000, settings.retry_backoff_max_ms / 1000, self.random)
-        self.spare_producer_ids: list[tuple[int, int]] = []
-        """Producer IDs and epochs that closed producers left for later producers to reuse."""
+        self.spare_producer_ids: dict[int, list[tuple[int, int]]] = {}
+        """Producer IDs and epochs that closed producers left for later producers to reuse, by process ID. If a forked
+        child used its parent's, brokers would discard new batches as duplicates."""
         self.on_replaced: set[Callable[[FlyqError], None]] = set()
         """Callbacks for when a different cluster is found at this cluster's addresses."""
         self._main_cache = main_cache

@@ -588,12 +588,29 @@ cdef class Block:
             release(&self.records[i])
 
 
+cdef extern from "<pthread.h>":
+    int pthread_atfork(void (*)() noexcept nogil, void (*)() noexcept nogil, void (*)() noexcept nogil)
+
+
+cdef int fork_depth = 0
+
+
+cdef void count_fork() noexcept nogil:
+    global fork_depth
+    fork_depth += 1
+
+
+if pthread_atfork(NULL, NULL, count_fork):  # unlike Python's hooks, this also runs when C code forks
+    raise MemoryError
+
+
 @cython.final
 cdef class Handoff:
     """The per-record work of the synchronous `Inbox`. `now_ms` works as in `Appender`."""
 
     cdef public object now_ms
     cdef readonly Py_ssize_t in_blocks  # the number of records
+    cdef int fork_depth  # in a child, `put` leaves every record to the Python code, which reconnects
     cdef object inbox, entries, push, popleft
     cdef Appender appender
     cdef Slot put_bytes, taken_bytes, awake, closed
@@ -602,6 +619,7 @@ cdef class Handoff:
 
     def __cinit__(self, inbox, type delivery not None, Appender appender not None):
         self.inbox, self.appender, self.entries = inbox, appender, inbox._entries
+        self.fork_depth = fork_depth
         self.push, self.popleft = self.entries.append, self.entries.popleft
         self.put_bytes, self.taken_bytes = slots(type(inbox), "_put_bytes _taken_bytes")
         self.awake, self.closed = slots(type(inbox), "_awake closed")
@@ -641,7 +659,7 @@ cdef class Handoff:
     def put(self, topic, value, key, headers, partition, timestamp, /):
         """Queue a record and return its delivery, or None. Any thread may call this."""
         cdef Checked record
-        if natural(self.now_ms) != wall_ms():
+        if natural(self.now_ms) != wall_ms() or self.fork_depth != fork_depth:
             return None
         if timestamp is None:
             timestamp = self.now_ms

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import weakref
 from collections.abc import Callable
 
 from flyq.client.cluster.cluster import Cluster
@@ -16,21 +15,6 @@ from flyq.client.producer.sequences import Identity, Sequencer
 from flyq.model.errors import ClientClosed, FlyqError, OutcomeUnknown
 from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.protocol import apis
-
-_clusters_with_spare_ids: weakref.WeakSet[Cluster] = weakref.WeakSet()
-
-
-def _after_fork() -> None:
-    """Drop the spare producer IDs in a forked child.
-
-    If parent and child used the same ID, brokers would discard new batches as duplicates.
-    """
-    for cluster in _clusters_with_spare_ids:
-        cluster.spare_producer_ids.clear()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
 
 
 class IdentitySource:
@@ -52,9 +36,8 @@ class IdentitySource:
         """Stop fetching, and make the producer ID available to the client's next producer."""
         if self._task is not None:
             self._task.cancel()
-        if (spare := self._sequencer.release()) is not None and self._pid == os.getpid():
-            self._cluster.spare_producer_ids.append(spare)
-            _clusters_with_spare_ids.add(self._cluster)
+        if (spare := self._sequencer.release()) is not None:
+            self._cluster.spare_producer_ids.setdefault(self._pid, []).append(spare)
 
     async def _fetch(self) -> None:
         """Fetch an identity, retrying indefinitely; waiting records fail at their own delivery timeout.
@@ -91,8 +74,8 @@ class IdentitySource:
     async def _request_identity(self, previous: Identity | None) -> Identity:
         # Reuse a closed producer's ID only as this producer's first identity. Needing another identity may mean that
         # the reused ID was fenced, and then the other spare IDs are probably fenced too.
-        if self._sequencer.identity is None and self._cluster.spare_producer_ids:
-            return Identity(*self._cluster.spare_producer_ids.pop())
+        if self._sequencer.identity is None and (spares := self._cluster.spare_producer_ids.get(os.getpid())):
+            return Identity(*spares.pop())
         request = InitProducerIdRequest() if previous is None else InitProducerIdRequest(*previous)
         response = await self._cluster.request_any_broker(apis.INIT_PRODUCER_ID, request, InitProducerIdResponse)
         return Identity(response.producer_id, response.producer_epoch)
