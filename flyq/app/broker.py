@@ -24,6 +24,7 @@ from flyq.host.clock import Clock, SystemClock
 from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
+from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import BrokerEndpoint
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import ConfigError, FlyqError
@@ -115,8 +116,8 @@ class Broker:
         )
         self._tls = self._tls_by_files.get(default_tls_files(config))
         if self._tls_by_files or self._peer_check.paths:
-            self._reload_task = asyncio.create_task(
-                reload_certificates(self._peer_check, self._tls_by_files.values()), name="flyq-certificate"
+            self._reload_task = start_loop(
+                "flyq-certificate", reload_certificates, self._peer_check, self._tls_by_files.values()
             )
         cluster = None if setup is None else create_cluster_parts(config, setup)
         core = self._core = BrokerCore(self._fs, self._clock, self._settings(setup), cluster)

@@ -48,6 +48,7 @@ from flyq.broker.telemetry import BrokerMetrics
 from flyq.broker.transactions.manager import TransactionManager
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
+from flyq.host.tasks import task_failures
 from flyq.metadata.commands.commands import AlterIsr, BrokerEndpoint, Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import BrokerShuttingDown, FlyqError, NotReady, StorageFailed
@@ -111,6 +112,7 @@ class BrokerCore:
         self.stopping = False
         self.failure: FlyqError | None = None
         self._failed: asyncio.Future[FlyqError] = asyncio.get_running_loop().create_future()
+        self._task_failures, self._loop_time = task_failures(), asyncio.get_running_loop().time
         self._workers = ThreadPoolExecutor(_WORKERS, thread_name_prefix="flyq-work")
         self._monitor_threads = ThreadPoolExecutor(_MONITOR_THREADS, thread_name_prefix="flyq-monitor")
         self._services: BrokerServices | None = None
@@ -506,6 +508,7 @@ class BrokerCore:
             disk_refusal=self._disk_reserve.refusal,
             disk_stalled=self._control_plane is not None and self._control_plane.disk_stalled(),
             slow_reads=self._control_plane is not None and self._control_plane.slow_reads(),
+            failing_tasks=self._task_failures.repeated(self._loop_time()),
             # `reachable`: clients on other machines can connect. `exposed`: they can do so without TLS.
             # `peers_exposed`: brokers on other machines can connect without TLS.
             warnings=warnings(

@@ -12,6 +12,7 @@ from flyq.broker.settings import BrokerSettings
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
+from flyq.host.tasks import reporting_failures, start_loop
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import Record
 from flyq.model.security import SecurityView
@@ -83,7 +84,7 @@ class SecurityServices:
         control_plane.add_listener(self._changed)
         self._audit_damage()
         resets = PasswordResets(self._fs, self._clock, settings, control_plane, self.audit)
-        self._resets = asyncio.create_task(resets.run(), name="flyq-password-reset")
+        self._resets = start_loop("flyq-password-reset", resets.run)
 
     async def stop(self) -> None:
         """Stop, and wait until the audit log is written."""
@@ -135,12 +136,13 @@ class SecurityServices:
 
     def _audit_damage(self) -> None:
         """Audit each damaged or offline partition once. This polls, because many components can find damage."""
-        health_facts = self._health_facts()
-        found = {
-            *health_facts.damaged,
-            *(f"{partition} is not served: {reason}" for partition, reason in health_facts.offline.items()),
-        }
-        for text in sorted(found - self._audited_damage):
-            self.audit(Event(DAMAGE, about=text))
-        self._audited_damage = found
+        with reporting_failures("flyq-damage-audit"):
+            health_facts = self._health_facts()
+            found = {
+                *health_facts.damaged,
+                *(f"{partition} is not served: {reason}" for partition, reason in health_facts.offline.items()),
+            }
+            for text in sorted(found - self._audited_damage):
+                self.audit(Event(DAMAGE, about=text))
+            self._audited_damage = found
         self._timer = asyncio.get_running_loop().call_later(_DAMAGE_POLL_SECONDS, self._audit_damage)

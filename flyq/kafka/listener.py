@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from flyq.host.tasks import start_loop
 from flyq.kafka.connection import ConnectionCounts, KafkaConnection
 from flyq.kafka.session import BoundPort, KafkaBroker
 from flyq.kafka.stalled_offsets import CHECK_SECONDS
@@ -59,7 +60,7 @@ class KafkaListener:
                 f"choose another with {self._setting}"
             ) from None
         if not self._ports:  # one task serves all listeners
-            self._tasks.add(asyncio.create_task(self._wake_silent_producers()))
+            self._tasks.add(start_loop("flyq-silent-producers", self._wake_silent_producers))
         self._ports[self._name] = BoundPort(host, self.port, self._tls is not None)
 
     async def _wake_silent_producers(self) -> None:

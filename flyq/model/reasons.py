@@ -46,6 +46,7 @@ FILESYSTEM = "filesystem"
 SLOW_FSYNC = "slow-fsync"
 SLOW_READS = "slow-reads"
 OPEN_FILES = "open-files"
+TASK_FAILING = "task-failing"  # a background task fails repeatedly
 LOOP_LAG = "event-loop-lag"
 COORDINATOR = "coordinator"
 CONSUMER_LAG = "consumer-lag"

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
+from flyq.host.tasks import reporting_failures
 from flyq.model import limits
 from flyq.model.errors import AuthenticationFailed, BrokerShuttingDown, FlyqError, NotAuthorized
 from flyq.model.messages.core import Message
@@ -284,5 +285,6 @@ class ConnectionRegistry:
     def _sweep(self) -> None:
         """Check all deadlines once a second, so that connections need no separate timers."""
         loop = asyncio.get_running_loop()
-        self.sweep(loop.time())
+        with reporting_failures("flyq-connection-deadlines"):
+            self.sweep(loop.time())
         self._sweeper = loop.call_later(1.0, self._sweep) if self.connections or self.slow_readers else None

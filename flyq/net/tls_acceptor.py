@@ -15,6 +15,7 @@ from ssl import SSLContext
 from typing import NamedTuple
 
 from flyq.host.descriptors import descriptor_budget
+from flyq.host.tasks import start_loop
 from flyq.model.limits import HANDSHAKE_TIMEOUT_MS, HANDSHAKES_PER_SECOND, KIB, MAX_HANDSHAKE_LOOP_FRACTION
 from flyq.net.listen import listen_addresses
 
@@ -83,29 +84,33 @@ class TlsAcceptor:
         self._queued = 0
         self._rate_limiter = limits.rate_limiter
         self._queue_advanced = asyncio.Event()
-        self._accepting = [self._loop.create_task(self._accept(sock), name="flyq-accept") for sock in listening]
+        self._accepting = [self._start_accepting(sock) for sock in listening]
 
     def close(self) -> None:
         """Stop accepting, and abort the handshakes in progress. Idempotent."""
         for task in (*self._accepting, *self._handshakes):
             task.cancel()
 
+    def _start_accepting(self, listening: socket.socket) -> asyncio.Task[None]:
+        task = start_loop("flyq-accept", self._accept, listening)
+        # Close the socket only after the event loop has stopped watching it.
+        task.add_done_callback(lambda _: listening.close())
+        return task
+
     async def _accept(self, listening: socket.socket) -> None:
         rate_limiter = HandshakeRateLimiter()
-        # This task closes the socket, so that it is closed only after the event loop has stopped watching it.
-        with listening:
-            while True:
-                while self._queued >= MAX_QUEUED_HANDSHAKES:
-                    self._queue_advanced.clear()
-                    await self._queue_advanced.wait()
-                try:
-                    accepted, _ = await self._loop.sock_accept(listening)
-                except OSError as error:
-                    _log.warning("cannot accept a connection: %s", error.strerror or error)
-                    await asyncio.sleep(_ACCEPT_RETRY_SECONDS)
-                    continue
-                self._start_handshake(accepted)
-                await asyncio.sleep(rate_limiter.take(self._loop.time(), 1 / HANDSHAKES_PER_SECOND))
+        while True:
+            while self._queued >= MAX_QUEUED_HANDSHAKES:
+                self._queue_advanced.clear()
+                await self._queue_advanced.wait()
+            try:
+                accepted, _ = await self._loop.sock_accept(listening)
+            except OSError as error:
+                _log.warning("cannot accept a connection: %s", error.strerror or error)
+                await asyncio.sleep(_ACCEPT_RETRY_SECONDS)
+                continue
+            self._start_handshake(accepted)
+            await asyncio.sleep(rate_limiter.take(self._loop.time(), 1 / HANDSHAKES_PER_SECOND))
 
     def _start_handshake(self, accepted: socket.socket) -> None:
         if len(self._handshakes) >= self._max_handshakes:

@@ -10,6 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 
+from flyq.host.tasks import report_failure
 from flyq.metadata.image.delta import Delta, merge_deltas
 from flyq.model.errors import (
     CorruptLog,
@@ -243,5 +244,5 @@ class DirectoryChangeQueue:
             self._on_fatal(error)
         except FlyqError as error:
             _log.error("cannot apply a metadata change: %s", error.message)
-        except Exception:  # a bug must not stop the changes that come after
-            _log.exception("cannot apply a metadata change")
+        except Exception as error:  # a bug must not stop the changes that come after
+            report_failure("flyq-deltas", error, "cannot apply a metadata change")

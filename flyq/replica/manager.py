@@ -15,6 +15,7 @@ from types import MappingProxyType
 
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
+from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.delta import Delta
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
@@ -232,11 +233,13 @@ class PartitionManager:
             await self._replace_damaged(partition_id)
         await self._create([p for p in assigned if p not in self.directory.online and p not in self.offline])
         self.indexer.start(lambda: self.partitions)
-        housekeeping_loop = run_housekeeping(self.context, self._housekeeping_seconds, self.housekeeping)
         self._tasks = [
-            self._loop.create_task(self._changes.run(), name="flyq-deltas"),
-            self._loop.create_task(housekeeping_loop, name="flyq-housekeeping"),
-            self._loop.create_task(self.scrubber.run(lambda: self.partitions), name="flyq-scrub"),
+            # A restart would skip the deltas that the task had taken from its queue.
+            start_loop("flyq-deltas", self._changes.run, on_failure=self.context.on_fatal),
+            start_loop(
+                "flyq-housekeeping", run_housekeeping, self.context, self._housekeeping_seconds, self.housekeeping
+            ),
+            start_loop("flyq-scrub", self.scrubber.run, lambda: self.partitions),
         ]
 
     async def _reconcile(

@@ -29,6 +29,7 @@ from flyq.broker.cluster.proposals import Proposals
 from flyq.broker.cluster.raft_view import ClusterRaftView
 from flyq.broker.cluster.registrar import BrokerRegistrar
 from flyq.broker.cluster.voter_check import VoterCheck
+from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import BrokerEndpoint, FenceBroker, encode_command
 from flyq.metadata.controller.roster import check_not_removed
 from flyq.metadata.image.image import MetadataImage
@@ -191,7 +192,7 @@ class ClusterControlPlane(ControlPlane):
         self._membership.start()
         self._metadata_check.start()
         self._addresses.start()
-        self._rejoin_task = asyncio.create_task(self._request_rejoin_entries(), name="flyq-rejoin")
+        self._rejoin_task = start_loop("flyq-rejoin", self._request_rejoin_entries)
 
     def _check_journal_exists(self) -> None:
         """A broker that has partitions, and has always been the only voter, must have a Raft journal. Blocks."""

@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Protocol
 
 from flyq.host.clock import Clock
+from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.raft.node import ClusterNode
@@ -57,7 +58,7 @@ class DiskMonitor:
 
     def start(self, replicas: Replicas, incarnation: int) -> None:
         """Begin to watch the disk."""
-        self._task = asyncio.get_running_loop().create_task(self._run(replicas, incarnation), name="flyq-disk-monitor")
+        self._task = start_loop("flyq-disk-monitor", self._run, replicas, incarnation)
 
     async def stop(self) -> None:
         """Stop watching, and wait briefly for a running probe. Idempotent."""

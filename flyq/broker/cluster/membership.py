@@ -17,6 +17,7 @@ from typing import Any, Protocol
 from flyq.broker.cluster.cluster_consensus import Calls
 from flyq.host.clock import Clock
 from flyq.host.filesystem import Buffer
+from flyq.host.tasks import reporting_failures
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.model import cbor
@@ -121,12 +122,11 @@ class Membership:
         now = self._clock.monotonic()
         if now - self._due >= LATE_SECONDS:
             self._grace_ends = now + GRACE_SECONDS
-        try:
+        with reporting_failures("flyq-membership"):
             self._send_heartbeat(now)
             self._check_sessions(now)
-        finally:
-            if not self._stopped:
-                self._schedule_tick(now)
+        if not self._stopped:
+            self._schedule_tick(now)
 
     # -- sending heartbeats ---------------------------------------------------------------------------------
 

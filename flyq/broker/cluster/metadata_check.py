@@ -19,6 +19,7 @@ import msgspec
 from flyq.broker.cluster.cluster_consensus import Calls
 from flyq.host.clock import Clock
 from flyq.host.filesystem import Buffer, FileSystem, write_durably
+from flyq.host.tasks import start_loop
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import Outcome
 from flyq.metadata.snapshot.checksum import ImageChecksum
@@ -116,7 +117,7 @@ class MetadataCheck:
 
     def start(self) -> None:
         """Begin to compare periodically."""
-        self._task = asyncio.get_running_loop().create_task(self._run(), name="flyq-metadata-check")
+        self._task = start_loop("flyq-metadata-check", self._run)
 
     async def stop(self) -> None:
         """Stop comparing. Calling this again has no effect."""

@@ -15,6 +15,7 @@ import msgspec
 
 from flyq.broker.cluster.cluster_consensus import Calls
 from flyq.host.filesystem import Buffer
+from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import BrokerId, RegisterBroker, decode_command
 from flyq.metadata.image.image import BrokerState, MetadataImage
 from flyq.model import cbor
@@ -77,7 +78,7 @@ class PeerAddresses:
                 transport.remove_peer(peer)
 
     def start(self) -> None:
-        self._task = asyncio.create_task(self._run(), name="flyq-discovery")
+        self._task = start_loop("flyq-discovery", self._run)
 
     async def stop(self) -> None:
         if self._task is not None:

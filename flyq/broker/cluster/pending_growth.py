@@ -8,6 +8,7 @@ import logging
 from flyq.broker.cluster.control_plane import ControlPlaneContext
 from flyq.broker.cluster.raft_view import ClusterRaftView
 from flyq.broker.cluster.voter_changer import commit
+from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import AddBroker, SetFeatureLevel
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import FlyqError
@@ -46,7 +47,7 @@ class PendingGrowth:
             stored = await asyncio.to_thread(read_voters, self._context.fs, self._context.data_dir)
         if stored is not None and stored.wanted:
             self._wanted = frozenset(stored.wanted)
-            self._task = asyncio.create_task(self._run(stored.voters), name="flyq-growth")
+            self._task = start_loop("flyq-growth", self._run, stored.voters)
             if self._wanted <= self._machine.image.brokers.keys() - self._machine.image.fenced:
                 await asyncio.wait([self._task], timeout=_STARTUP_WAIT_SECONDS)
 

@@ -19,6 +19,7 @@ from flyq.groups.expiry import expired
 from flyq.groups.members import Moment, Output, Propose, Token
 from flyq.groups.unused import should_keep_unused_groups
 from flyq.host.clock import Clock
+from flyq.host.tasks import reporting_failures
 from flyq.metadata.commands.commands import Command, SetFeatureLevel, encode_command
 from flyq.metadata.commands.group_commands import SetClassicGroup
 from flyq.metadata.image.delta import GroupsDelta, delta_between
@@ -194,14 +195,13 @@ class GroupDriver:
     # -- timers -------------------------------------------------------------------------------------------------
 
     def _tick(self) -> None:
-        try:
+        with reporting_failures("flyq-group-timers"):
             self.coordinator.tick(self._moment())
             self.classic.tick(self._moment())
             self._execute_outputs()
             self._expire()
-        finally:
-            if not self._stopped:
-                self._timer = self._loop.call_later(TICK_SECONDS, self._tick)
+        if not self._stopped:
+            self._timer = self._loop.call_later(TICK_SECONDS, self._tick)
 
     def _expire(self) -> None:
         """Periodically propose to remove expired offsets from the groups that this broker coordinates (O4)."""

@@ -15,6 +15,7 @@ from functools import partial
 from flyq.broker.groups.kafka_offsets_reader import KafkaOffsetsReader
 from flyq.broker.groups.offsets_partition import OffsetsPartition
 from flyq.groups.offsets_log import Step, batch_of, merged, next_step, rebuilt_batches
+from flyq.host.tasks import start_loop
 from flyq.metadata.image.delta import GroupsDelta
 from flyq.metadata.image.group_image import OFFSETS_TOPIC, GroupsImage
 from flyq.metadata.image.group_image import OffsetsPartition as State
@@ -79,7 +80,7 @@ class OffsetsLogs:
                 _log.warning("the offsets logs cannot be created yet: %s", error.message)
             if self._stale or self._queue or not self.partitions:
                 self._changed.set()
-        self._task = asyncio.get_running_loop().create_task(self._write_loop(), name="flyq-offsets")
+        self._task = start_loop("flyq-offsets", self._write_loop)
 
     def changed(self, after: MetadataImage, delta: GroupsDelta) -> None:
         """Queue the writes for a metadata change."""
@@ -190,6 +191,9 @@ class OffsetsLogs:
             except FlyqError as error:
                 _log.error("an offsets log could not be written: %s", error.message)
                 asyncio.get_running_loop().call_later(RETRY_SECONDS, self._changed.set)
+            except Exception:
+                self._changed.set()  # the restarted loop repeats the write
+                raise
 
     async def _write(self) -> None:
         groups = self._groups
@@ -211,7 +215,7 @@ class OffsetsLogs:
             self._queue.clear()
             try:
                 self._stale |= await self._context.run(self._append, groups.topic_id, changes)
-            except FlyqError:
+            except Exception:
                 self._stale.update(changes)
                 raise
             for number in changes:

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from itertools import count
 
 from flyq.host.pattern_worker import MATCH_TIMEOUT_SECONDS, MAX_NAMES, PatternProcess
+from flyq.host.tasks import report_failure
 from flyq.model.errors import BrokerBusy, InvalidPattern
 
 _log = logging.getLogger("flyq.broker")
@@ -116,6 +117,8 @@ class TopicPatterns:
         except (OSError, EOFError) as error:
             entry.is_slow = True
             _log.warning("the process that matches subscription patterns failed and will be restarted: %r", error)
+        except Exception as error:  # the next `match` continues
+            report_failure("flyq-topic-pattern", error)
         finally:
             del self._running[entry]
             if not self._running:

@@ -17,6 +17,7 @@ from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.broker.services.reads.visible_reads import Reader, read_visible
 from flyq.host.filesystem import Buffer
+from flyq.host.tasks import start_loop
 from flyq.metadata.image.group_image import OffsetEntry
 from flyq.model.dead_letters import DEAD_LETTER_GROUP, ORIGIN_HEADERS, decode_settled, merge_waiting
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, UnsupportedCodec
@@ -61,7 +62,7 @@ class DeadLetterMonitor:
 
     async def refresh(self) -> None:
         if self._task is None or self._task.done():
-            self._task = asyncio.get_running_loop().create_task(self._count_all(), name="flyq-dead-letters")
+            self._task = start_loop("flyq-dead-letters", self._count_all)
         await asyncio.wait([self._task], timeout=WAIT_SECONDS)
 
     def stop(self) -> None:

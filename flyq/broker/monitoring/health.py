@@ -63,6 +63,8 @@ class HealthFacts(msgspec.Struct, frozen=True):
     """Why the disk is full although it reports free space."""
     disk_stalled: bool = False
     slow_reads: bool = False
+    failing_tasks: Mapping[str, str] = {}
+    """The background tasks that fail repeatedly, each with the type of its last error."""
 
 
 def warnings(*, reachable: bool, exposed: bool, peers_exposed: bool, enforced: bool) -> list[str]:
@@ -134,6 +136,8 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
     for error in facts.removal_errors[:_MAX_LISTED]:
         found.append(Reason(reasons.REMOVAL_FAILED, f"cannot remove the data of a deleted or moved partition: {error}"))
     found += [Reason(reasons.PRODUCER_LIMIT, reason) for reason in facts.producer_limit_warnings[:_MAX_LISTED]]
+    for task, error in facts.failing_tasks.items():
+        found.append(Reason(reasons.TASK_FAILING, f"the background task {task} fails repeatedly with {error}"))
     if facts.slow_reads:
         found.append(Reason(reasons.SLOW_READS, "reads of records that are not in the page cache hang or are slow"))
     if facts.disk_refusal:

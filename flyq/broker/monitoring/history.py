@@ -13,6 +13,7 @@ from flyq.broker.monitoring.dead_letters import DeadLetterMonitor
 from flyq.broker.monitoring.lag import GroupLag, GroupPartition
 from flyq.broker.monitoring.recent_events import RecentEvents
 from flyq.broker.monitoring.recent_metrics import read_totals, sample
+from flyq.host.tasks import start_loop
 from flyq.model.errors import FlyqError
 from flyq.model.group_lag import total_jobs
 from flyq.model.messages.history import DescribeHistoryRequest, DescribeHistoryResponse, GroupTrend, SampleInfo
@@ -56,10 +57,9 @@ class History:
         self._tasks: tuple[asyncio.Task[None], ...] = ()
 
     def start(self) -> None:
-        loop = asyncio.get_running_loop()
         self._tasks = (
-            loop.create_task(self._take_samples(), name="flyq-history"),
-            loop.create_task(self._take_trends(), name="flyq-trends"),
+            start_loop("flyq-history", self._take_samples),
+            start_loop("flyq-trends", self._take_trends),
         )
 
     def stop(self) -> None:

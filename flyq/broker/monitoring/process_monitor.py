@@ -12,6 +12,7 @@ from flyq.broker.monitoring.slow_clients import SlowClientEvictor
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host import process
 from flyq.host.clock import stopwatch
+from flyq.host.tasks import reporting_failures
 from flyq.net.registry import ConnectionRegistry
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.telemetry.exposition import Snapshot
@@ -57,12 +58,13 @@ class ProcessMonitor:
 
     def _on_tick(self, due: float) -> None:
         now = self._loop.time()
-        self._metrics.loop_lag.observe(max(0.0, now - due))
-        self._slow_clients.evict_stalled(now)
-        # Start no new check while one is running, so that a hung disk blocks at most one worker.
-        if now >= self._disk_due and (self._disk_check is None or self._disk_check.done()):
-            self._disk_due = now + _DISK_CHECK_INTERVAL_SECONDS
-            self._disk_check = self._loop.run_in_executor(self._workers, self._read_disk_usage)
+        with reporting_failures("flyq-process-monitor"):
+            self._metrics.loop_lag.observe(max(0.0, now - due))
+            self._slow_clients.evict_stalled(now)
+            # Start no new check while one is running, so that a hung disk blocks at most one worker.
+            if now >= self._disk_due and (self._disk_check is None or self._disk_check.done()):
+                self._disk_due = now + _DISK_CHECK_INTERVAL_SECONDS
+                self._disk_check = self._loop.run_in_executor(self._workers, self._read_disk_usage)
         self._schedule_tick()
 
     def _on_gc(self, phase: str, info: dict[str, int]) -> None:

@@ -10,6 +10,7 @@ from functools import partial
 from flyq.broker.transactions.proposer import TransactionProposer
 from flyq.broker.transactions.timeouts import EXPIRY_INTERVAL_SECONDS, TransactionTimeouts
 from flyq.host.clock import Clock
+from flyq.host.tasks import reporting_failures
 from flyq.metadata.commands.transaction_commands import OperationResult, TimeOutTransaction
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import Record
@@ -65,10 +66,11 @@ class TimeoutDriver:
 
     def _tick(self) -> None:
         self._schedule()
-        for operation in self._timeouts.due(self._image, self._clock.monotonic(), self._clock.wall_ms()):
-            state = self._image.transactions.get(operation.transactional_id)
-            timed_out = state if isinstance(operation, TimeOutTransaction) else None
-            self._proposer.submit(operation).add_done_callback(partial(self._report, timed_out))
+        with reporting_failures("flyq-transaction-timeouts"):
+            for operation in self._timeouts.due(self._image, self._clock.monotonic(), self._clock.wall_ms()):
+                state = self._image.transactions.get(operation.transactional_id)
+                timed_out = state if isinstance(operation, TimeOutTransaction) else None
+                self._proposer.submit(operation).add_done_callback(partial(self._report, timed_out))
 
     def _report(self, timed_out: TransactionState | None, future: asyncio.Future[OperationResult]) -> None:
         """Record a timeout that took effect. A failed operation is proposed again by a later tick."""

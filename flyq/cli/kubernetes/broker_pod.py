@@ -29,6 +29,7 @@ from flyq.cli.serving import SIGNALS, create_broker, serve_until_stopped
 from flyq.client.admin.admin import Admin
 from flyq.host.clock import SystemClock
 from flyq.host.filesystem import FileSystem
+from flyq.host.tasks import report_failure, start_loop
 from flyq.model.errors import (
     AuthenticationFailed,
     BrokerUnreachable,
@@ -88,10 +89,12 @@ class BrokerPod:
             config = run_files.write_broker_files(self._fs, self._pod, volume, self._env, self._rack)
             broker = self._broker = create_broker(config)
             tasks = [
-                asyncio.create_task(self._repeat("status", _POLL_SECONDS, self._report_status)),
-                asyncio.create_task(self._repeat("Secrets", _SECRETS_SECONDS, partial(self._check_secrets, broker))),
-                asyncio.create_task(self._repeat("volume", _SCALE_SECONDS, partial(self._finish_claim_check, broker))),
-                asyncio.create_task(self._stop_for_recovery()),
+                start_loop("flyq-pod", self._repeat, "status", _POLL_SECONDS, self._report_status),
+                start_loop("flyq-pod", self._repeat, "Secrets", _SECRETS_SECONDS, partial(self._check_secrets, broker)),
+                start_loop(
+                    "flyq-pod", self._repeat, "volume", _SCALE_SECONDS, partial(self._finish_claim_check, broker)
+                ),
+                start_loop("flyq-pod-recovery", self._stop_for_recovery),
             ]
             stay = self._release.grace_seconds - _SHUTDOWN_SECONDS - config.broker.shutdown_timeout_ms / 1000
             try:
@@ -370,8 +373,8 @@ class BrokerPod:
             except FlyqError as error:
                 self._report(job, logging.WARNING, f"{job}: {error.message}")
                 pause = min(seconds, _SCALE_SECONDS)
-            except Exception:
-                _log.exception("%s failed", job)
+            except Exception as error:
+                report_failure("flyq-pod", error, job)
             await asyncio.sleep(pause)
 
     def _report(self, job: str, level: int, message: str) -> None:

@@ -24,6 +24,7 @@ from flyq.client.event_loop import check_loop
 from flyq.client.events import Notifier
 from flyq.client.retry import Backoff
 from flyq.client.settings import ClientSettings
+from flyq.host.tasks import start_loop
 from flyq.model.errors import (
     BrokerUnreachable,
     ClientClosed,
@@ -101,7 +102,7 @@ class Cluster:
     async def start(self) -> None:
         """Connect to one broker and discover the others. Raises `BrokerUnreachable`, listing every address tried."""
         await self.refresh(())
-        self.spawn(self._refresh_periodically(), "flyq-metadata")
+        self.own(start_loop("flyq-metadata", self._refresh_periodically))
 
     async def aclose(self) -> None:
         """Close all connections, within `close_timeout_ms`."""
@@ -125,9 +126,12 @@ class Cluster:
         self.events.emit("closed", "the client is closed")
 
     def spawn(self, work: Any, name: str) -> asyncio.Task[Any]:
-        """Start a background task that is cancelled when the client closes. Awaiting it raises its exception."""
+        """Start one operation, which is cancelled when the client closes. Awaiting it raises its exception."""
         # Not `create_task`: an eager task factory would run the work before the caller has stored the task.
-        task: asyncio.Task[Any] = asyncio.Task(work, loop=self._loop, name=name)
+        return self.own(asyncio.Task(work, loop=self._loop, name=name))
+
+    def own(self, task: asyncio.Task[Any]) -> asyncio.Task[Any]:
+        """Cancel `task` when the client closes, and return it."""
         self._tasks.add(task)
         task.add_done_callback(self._on_task_done)
         return task

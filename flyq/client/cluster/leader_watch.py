@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
 from flyq.client.cluster.metadata import MetadataCache
 from flyq.client.retry import Backoff
+from flyq.host.tasks import start_loop
 from flyq.model.errors import (
     BrokerShuttingDown,
     BrokerUnreachable,
@@ -57,7 +58,7 @@ class WatchedCluster(Protocol):
     cache: MetadataCache
     backoff: Backoff
 
-    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[Any]: ...
+    def own(self, task: asyncio.Task[Any]) -> asyncio.Task[Any]: ...
 
     async def refresh(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> None: ...
 
@@ -134,7 +135,7 @@ class LeaderWatch:
         entry.callbacks[callback] = max(epoch, entry.callbacks.get(callback, epoch))
         self._schedule_changed.set()
         if self._task is None:
-            self._task = self._cluster.spawn(self._run(), "flyq-leader-watch")
+            self._task = self._cluster.own(start_loop("flyq-leader-watch", self._run))
 
     def stop_watching(self, tp: TopicPartition, callback: Callable[[], None]) -> None:
         """Remove a callback, and stop watching the partition if no other remains. Cheap if none is watched."""
@@ -146,18 +147,16 @@ class LeaderWatch:
 
     async def _run(self) -> None:
         attempt = 0
-        try:
-            while self.lost_leaders:
-                now = self._loop.time()
-                wait = min(entry.next_poll_at for entry in self.lost_leaders.values()) - now
-                if wait > 0:
-                    self._schedule_changed.clear()
-                    await self._sleep(wait)
-                    continue
-                attempt += 1
-                await self._poll(attempt)
-        finally:
-            self._task = None
+        while self.lost_leaders:
+            now = self._loop.time()
+            wait = min(entry.next_poll_at for entry in self.lost_leaders.values()) - now
+            if wait > 0:
+                self._schedule_changed.clear()
+                await self._sleep(wait)
+                continue
+            attempt += 1
+            await self._poll(attempt)
+        self._task = None
 
     async def _sleep(self, seconds: float) -> None:
         try:

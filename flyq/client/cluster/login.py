@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from flyq.client.cluster.bootstrap import Address
 from flyq.client.cluster.connection import Connection, Connector
+from flyq.host.tasks import start_loop
 from flyq.model.errors import AuthenticationFailed, ConnectionLost, FlyqError, UsageError
 from flyq.model.messages.authenticate import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
 from flyq.net.client import ClientConnection
@@ -61,8 +62,8 @@ async def open_connection(
     except BaseException:
         connection.abort()
         raise
-    reauthentication = asyncio.get_running_loop().create_task(
-        _reauthenticate(connection, login, seconds, timeout), name="flyq-login"
+    reauthentication = start_loop(
+        "flyq-login", _reauthenticate, connection, login, seconds, timeout, on_failure=lambda _: connection.abort()
     )
     connection.closed.add_done_callback(lambda _: reauthentication.cancel())
     return connection

@@ -10,6 +10,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.events import log
 from flyq.host.name_pattern import NamePattern
+from flyq.host.tasks import start_loop
 from flyq.model.errors import FlyqError, NotAuthorized, UnknownTopic, UnknownTopicId, UsageError
 from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResponse, MetadataRequest, MetadataResponse
 from flyq.model.names import check_topic_name, is_internal
@@ -58,7 +59,7 @@ class TopicDiscovery:
 
     def start(self, on_change: Callable[[dict[str, TopicView]], None]) -> None:
         """Report the topics whenever they change."""
-        self._task = self._cluster.spawn(self._poll(on_change), "flyq-topic-discovery")
+        self._task = self._cluster.own(start_loop("flyq-topic-discovery", self._poll, on_change))
 
     def stop(self) -> None:
         if self._task is not None:
@@ -73,7 +74,11 @@ class TopicDiscovery:
             except FlyqError as error:
                 self._cluster.events.emit("metadata_failed", error.message, quiet=error.retriable)
             if self._topics != previous:
-                on_change(self._topics)
+                try:
+                    on_change(self._topics)
+                except Exception:
+                    self._topics = previous  # the restarted loop reports the change again
+                    raise
 
     async def _refresh(self) -> None:
         # The topic listing may come from a stale broker, so a topic that is missing from it is not dropped. A topic is

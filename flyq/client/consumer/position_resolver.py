@@ -9,6 +9,7 @@ from functools import partial
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leaders import list_offsets
 from flyq.client.consumer.fetch_state import FetchEntry, FetchState, PartitionState, Reset
+from flyq.host.tasks import report_failure, start_loop
 from flyq.model.errors import (
     FlyqError,
     OffsetOutOfRange,
@@ -49,7 +50,7 @@ class PositionResolver:
         self._on_change = on_change
         self._wakeup = asyncio.Event()
         self._stale_topics: set[str] = set()
-        self._task = cluster.spawn(self._run(), "flyq-consumer")
+        self._task = cluster.own(start_loop("flyq-consumer", self._run))
 
     def stop(self) -> None:
         self._task.cancel()
@@ -153,6 +154,10 @@ class PositionResolver:
                     needs_retry = True
             except FlyqError:
                 needs_retry = True  # `Cluster` has already reported the error as an event
+                self._stale_topics |= stale
+            except Exception as error:
+                report_failure("flyq-consumer", error)
+                needs_retry = True
                 self._stale_topics |= stale
             attempt = attempt + 1 if needs_retry else 0
             self._on_change()

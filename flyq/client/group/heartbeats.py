@@ -15,6 +15,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import Notifier
 from flyq.client.group.member import FindCoordinator, Send
 from flyq.client.group.membership import Membership
+from flyq.host.tasks import start_loop
 from flyq.host.threads import new_event_loop
 from flyq.model.errors import (
     BrokerUnreachable,
@@ -160,7 +161,7 @@ class _Driver:
 
     def begin(self, ended: Callable[[], None]) -> None:
         """Send heartbeats until the member has left its group or `end` is called, then call `ended`."""
-        self._spawn(self._drive()).add_done_callback(lambda _: ended())
+        self._track(start_loop("flyq-heartbeats", self._drive)).add_done_callback(lambda _: ended())
 
     def wake(self) -> None:
         self._woken.set()
@@ -169,8 +170,7 @@ class _Driver:
         for task in self._tasks:
             task.cancel()
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = self._loop.create_task(work)
+    def _track(self, task: asyncio.Task[None]) -> asyncio.Task[None]:
         self._tasks.add(task)
         task.add_done_callback(self._on_task_done)
         return task
@@ -197,7 +197,7 @@ class _Driver:
     def _execute(self, requests: list[Send | FindCoordinator]) -> None:
         for request in requests:
             if isinstance(request, Send):
-                self._spawn(self._send(request.request))
+                self._track(self._loop.create_task(self._send(request.request)))
             else:
                 self._start_lookup()
 
@@ -258,7 +258,7 @@ class _Driver:
 
     def _start_lookup(self) -> None:
         if self._lookup_task is None or self._lookup_task.done():
-            self._lookup_task = self._spawn(self._find_coordinator())
+            self._lookup_task = self._track(start_loop("flyq-find-coordinator", self._find_coordinator))
 
     async def _find_coordinator(self) -> None:
         """Look up the coordinator until it is found, at most once every `LOOKUP_INTERVAL_SECONDS`."""

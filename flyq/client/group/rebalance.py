@@ -35,6 +35,7 @@ from flyq.client.group.membership import (
 )
 from flyq.client.group.offsets import fetch_committed, set_position, store_start_offsets
 from flyq.client.settings import ConsumerSettings, GroupSettings
+from flyq.host.tasks import start_loop
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import AT_EARLIEST
@@ -181,7 +182,9 @@ class Rebalance:
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task that is cancelled when the consumer closes."""
-        task = self._cluster.spawn(work, "flyq-rebalance")
+        return self._track(self._cluster.spawn(work, "flyq-rebalance"))
+
+    def _track(self, task: asyncio.Task[None]) -> asyncio.Task[None]:
         self._tasks.add(task)
         task.add_done_callback(self._on_task_done)
         return task
@@ -201,7 +204,7 @@ class Rebalance:
         new = [AssignedPartition(key, serial) for key, serial in sorted(event.partitions.items())]
         for owned in new:
             self._assignments.add(owned)
-        self.spawn(self._initialize_partitions(new))
+        self._track(self._cluster.own(start_loop("flyq-assign", self._initialize_partitions, new)))
 
     async def _initialize_partitions(self, new: list[AssignedPartition]) -> None:
         """Fetch the committed offsets and start reading. Retry for as long as the partitions stay assigned."""
@@ -256,7 +259,7 @@ class Rebalance:
             without_offset := [owned for owned in new if found[owned.key].offset < 0]
         ):
             self._awaiting_start_offset.update(without_offset)
-            self.spawn(self._store_start_offsets(without_offset))
+            self._track(self._cluster.own(start_loop("flyq-start-offsets", self._store_start_offsets, without_offset)))
         self.notify_changed()
         if not new:
             return

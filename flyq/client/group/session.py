@@ -22,6 +22,7 @@ from flyq.client.group.membership import CommitIdentity, Event, Membership
 from flyq.client.group.offsets import fetch_committed, set_position, store_ends_as_start_offsets
 from flyq.client.group.rebalance import Rebalance
 from flyq.client.settings import ConsumerSettings, GroupSettings
+from flyq.host.tasks import start_loop
 from flyq.model.errors import ClientClosed, FlyqError, OffsetConflict, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_SUBSCRIBED_TOPICS
@@ -320,7 +321,7 @@ class GroupSession:
 
     def start_committing(self) -> None:
         if self._timer is None and self.auto_commits:
-            self._timer = self._cluster.spawn(self._auto_commit_loop(), "flyq-auto-commit")
+            self._timer = self._cluster.own(start_loop("flyq-auto-commit", self._auto_commit_loop))
 
     async def _auto_commit_loop(self) -> None:
         while True:

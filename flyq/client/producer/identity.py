@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.sequences import Identity, Sequencer
+from flyq.host.tasks import start_loop
 from flyq.model.errors import ClientClosed, FlyqError, OutcomeUnknown
 from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.protocol import apis
@@ -30,7 +31,7 @@ class IdentitySource:
     def fetch_soon(self) -> None:
         """Start fetching a producer ID or epoch in the background, unless a fetch is already running."""
         if self._task is None:
-            self._task = self._cluster.spawn(self._fetch(), "flyq-producer-id")
+            self._task = self._cluster.own(start_loop("flyq-producer-id", self._fetch, on_failure=self._on_change))
 
     def stop(self) -> None:
         """Stop fetching, and make the producer ID available to the client's next producer."""

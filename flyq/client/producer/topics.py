@@ -15,6 +15,7 @@ from flyq.client.cluster.metadata import TopicView
 from flyq.client.partitioner import DEFAULT_PARTITIONER, PARTITIONERS, Partitioner
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.queues import TopicQueues
+from flyq.host.tasks import reporting_failures
 from flyq.model.errors import DeliveryTimeout, FlyqError, UsageError
 
 _EVICTION_THRESHOLD = 1000
@@ -121,12 +122,13 @@ class Topics:
 
     def _refresh(self) -> None:
         self._timer = None
-        for name, queues in list(self.open.items()):
-            if not queues.recently_used and queues.is_idle:
-                self.close(name)
-            elif self._is_stale(name):
-                self._cluster.refresh_soon((name,))
-            queues.recently_used = False
+        with reporting_failures("flyq-producer-topics"):
+            for name, queues in list(self.open.items()):
+                if not queues.recently_used and queues.is_idle:
+                    self.close(name)
+                elif self._is_stale(name):
+                    self._cluster.refresh_soon((name,))
+                queues.recently_used = False
         self._schedule()
 
     def _changed(self, name: str) -> None:

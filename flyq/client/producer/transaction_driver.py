@@ -11,6 +11,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.producer.sequences import Identity
 from flyq.client.producer.transaction_state import TransactionState, is_temporary
+from flyq.host.tasks import start_loop
 from flyq.model.errors import (
     ClientClosed,
     FlyqError,
@@ -107,7 +108,13 @@ class TransactionDriver:
 
     def _start(self) -> None:
         if self._task is None and self.state.request is not None:
-            self._task = self._cluster.spawn(self._run(), "flyq-transaction")
+            self._task = self._cluster.own(start_loop("flyq-transaction", self._run, on_failure=self._fail))
+
+    def _fail(self, error: FlyqError) -> None:
+        if self.state.request is not None:
+            self.state.failed(RequestTimedOut())  # the request may have been sent
+        self.state.stop(error)
+        self._report_outcome()
 
     def _report_outcome(self) -> None:
         if self.state.outcome is not None and self._on_outcome is not None:

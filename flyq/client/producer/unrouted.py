@@ -15,6 +15,7 @@ from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import size_of
 from flyq.client.producer.queues import TopicQueues
 from flyq.client.producer.sender import Sender
+from flyq.host.tasks import start_loop
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, UsageError
 from flyq.records.builder import check_timestamp
 from flyq.records.message import Message, copy_headers
@@ -111,7 +112,9 @@ class Unrouted:
             # Make the producer pass the topic's later records to this class too, so that they stay in order.
             self._sender.topics.close(topic)
             self._pending[topic] = []
-            self._tasks[topic] = self._cluster.spawn(self._route(topic), f"flyq-route-{topic}")
+            self._tasks[topic] = self._cluster.own(
+                start_loop("flyq-route", self._route, topic, on_failure=lambda error: self._finish(topic, error))
+            )
         return self._pending[topic]
 
     async def _route(self, topic: str) -> None:

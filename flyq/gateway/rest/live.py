@@ -20,6 +20,7 @@ from flyq.gateway.dispatcher import number
 from flyq.gateway.quotas import metered
 from flyq.gateway.responses import error_response
 from flyq.gateway.upgrade import session_of
+from flyq.host.tasks import start_loop
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest
 from flyq.model.limits import KIB, MIB
 from flyq.model.security import Session
@@ -138,7 +139,7 @@ class _Stream:
         )
         response.force_close()
         await response.prepare(self._request)
-        pollers = [asyncio.ensure_future(self._poll(path_index)) for path_index in range(len(self._paths))]
+        pollers = [start_loop("flyq-live", self._poll, path_index) for path_index in range(len(self._paths))]
         try:
             await self._send(response)
         except TimeoutError:

@@ -14,13 +14,14 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from flyq.host.filesystem import Buffer
+from flyq.host.tasks import reporting_failures, start_loop
 from flyq.model.errors import ConfigError, FlyqError
 from flyq.model.limits import MAX_UNAUTHENTICATED_PEERS
 from flyq.net.dial import dial
@@ -190,12 +191,12 @@ class TlsTransport:
 
     def _start_peer_tasks(self, peer: int) -> None:
         if peer < self.identity.node_id:
-            self._spawn(self._dial_forever(peer))
+            self._track(start_loop("flyq-peer-dial", self._dial_forever, peer))
             return
         if self._on_refused is not None:
-            self._spawn(self._probe_forever(peer))
+            self._track(start_loop("flyq-peer-probe", self._probe_forever, peer))
         if self._announce:
-            self._spawn(self._announce_to(peer))
+            self._track(start_loop("flyq-peer-announce", self._announce_to, peer))
 
     async def stop(self) -> None:
         self._stopped = True
@@ -249,7 +250,7 @@ class TlsTransport:
             oldest, _ = self._unauthenticated.popitem(last=False)
             oldest.abort()
         self._unauthenticated[link] = None
-        self._spawn(self._run_accepted(link))
+        self._track(asyncio.create_task(self._run_accepted(link)))
 
     async def _run_accepted(self, link: Link) -> None:
         """Run an accepted connection from its handshake until it closes."""
@@ -458,17 +459,17 @@ class TlsTransport:
 
     def _tick(self) -> None:
         late = max(0.0, asyncio.get_running_loop().time() - self._tick_due)
-        recovery = self.recovery()
-        for link in list(self._links.values()):
-            if link.hello is not None and link.hello.recovery != recovery:  # this node has just adopted another
-                link.abort()
-                continue
-            link.round_trips.busy_seconds += late
-            link.keep_alive(check_timeout=late < STALL_SECONDS)
+        with reporting_failures("flyq-peer-keepalive"):
+            recovery = self.recovery()
+            for link in list(self._links.values()):
+                if link.hello is not None and link.hello.recovery != recovery:  # this node has just adopted another
+                    link.abort()
+                    continue
+                link.round_trips.busy_seconds += late
+                link.keep_alive(check_timeout=late < STALL_SECONDS)
         self._schedule_tick()
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
+    def _track(self, task: asyncio.Task[None]) -> None:
         self._tasks.add(task)
         task.add_done_callback(self._on_task_done)
 

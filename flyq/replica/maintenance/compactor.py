@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple, ParamSpec, TypeVar
 
+from flyq.host.tasks import report_failure, start_loop
 from flyq.model.errors import BrokerShuttingDown, CorruptLog, FlyqError, LogClosed, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
@@ -148,7 +149,7 @@ class Compactor:
             raise BrokerShuttingDown
         self._requested[partition.id] = partition
         if self._task is None or self._task.done():
-            self._task = self._loop.create_task(self._round(()), name="flyq-compaction")
+            self._task = start_loop("flyq-compaction", self._round, ())
         return self.history.of(partition.id).attempts + 1 + (self._current_partition == partition.id)
 
     def maybe_start_round(self, partitions: Collection[Partition]) -> None:
@@ -171,7 +172,7 @@ class Compactor:
         ]
         to_trim = [p for p in partitions if p.log.compaction.may_trim and p.id not in self._retry_at]
         if compactable or to_trim:
-            self._task = self._loop.create_task(self._round(compactable, to_trim), name="flyq-compaction")
+            self._task = start_loop("flyq-compaction", self._round, compactable, to_trim)
 
     async def idle(self) -> None:
         """Wait for the current round to end."""
@@ -246,7 +247,7 @@ class Compactor:
             _log.warning("compaction of %s failed: %s", name, error.message)
             reason = error.message
         except Exception as error:
-            _log.exception("compaction of %s failed", name)
+            report_failure("flyq-compaction", error, name)
             reason = repr(error)
         self._failed(partition, reason)
         self._retry_at[partition.id] = self._loop.time() + RETRY_SECONDS

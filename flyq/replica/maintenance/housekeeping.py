@@ -8,6 +8,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 
+from flyq.host.tasks import report_failure
 from flyq.model.errors import FlyqError, StorageFailed, StorageFull
 from flyq.replica.context import MAINTENANCE_THREADS, ReplicaContext
 from flyq.replica.partition import Partition
@@ -75,6 +76,7 @@ class LogMaintainer:
                 queue.clear()
                 queue.append(current)
                 return rest
+        task.result()
         return deque()
 
     async def _drain(self, queue: deque[Partition]) -> None:
@@ -93,8 +95,8 @@ async def _maintain(partition: Partition, context: ReplicaContext) -> None:
         context.on_fatal(error)
     except FlyqError as error:
         _log.warning("housekeeping of %s-%s failed: %s", partition.topic, partition.id.partition, error.message)
-    except Exception:
-        _log.exception("housekeeping of %s-%s failed", partition.topic, partition.id.partition)
+    except Exception as error:
+        report_failure("flyq-housekeeping", error, f"{partition.topic}-{partition.id.partition}")
 
 
 async def _checkpoint(context: ReplicaContext) -> None:

@@ -14,6 +14,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from flyq.host.filesystem import FileSystem
+from flyq.host.tasks import report_failure, start_loop
 from flyq.model.errors import CorruptLog, FlyqError, LogClosed
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import index_fields
@@ -77,7 +78,7 @@ class Indexer:
 
     def start(self, partitions: Callable[[], Iterable[Partition]]) -> None:
         """Index the partitions in the background until `stop` is called."""
-        self._task = self._loop.create_task(self._run(partitions), name="flyq-indexer")
+        self._task = start_loop("flyq-indexer", self._run, partitions)
 
     async def stop(self) -> None:
         """Abandon indexing and lookups. Unsaved index data can be rebuilt from the log."""
@@ -153,8 +154,8 @@ class Indexer:
             partition.report_corruption(error)
         except (FlyqError, OSError) as error:
             _log.warning("indexing of %s is paused for %.0f s: %s", name, RETRY_SECONDS, error)
-        except Exception:
-            _log.exception("indexing of %s failed", name)
+        except Exception as error:
+            report_failure("flyq-indexer", error, name)
         self._retry_at[partition.id] = self._loop.time() + RETRY_SECONDS
         return False
 

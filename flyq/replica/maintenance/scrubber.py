@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple, ParamSpec, TypeVar
 
 from flyq.host.filesystem import FileSystem
+from flyq.host.tasks import report_failure
 from flyq.model.errors import CorruptLog, CorruptState, FlyqError, LogClosed, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
@@ -72,8 +73,8 @@ class Scrubber:
             while True:
                 try:
                     verified = await self.round(partitions())
-                except Exception:
-                    _log.exception("a scrub round failed")
+                except Exception as error:
+                    report_failure("flyq-scrub", error)
                     verified = 0
                 if not verified:
                     await asyncio.sleep(pause)
@@ -127,8 +128,8 @@ class Scrubber:
             self._context.on_fatal(error)
         except FlyqError as error:
             _log.warning("scrub of %s-%d: %s", partition.topic, partition.id.partition, error.message)
-        except Exception:
-            _log.exception("scrub of %s-%d failed", partition.topic, partition.id.partition)
+        except Exception as error:
+            report_failure("flyq-scrub", error, f"{partition.topic}-{partition.id.partition}")
         return False
 
     # -- in the thread ----------------------------------------------------------------------------------------

@@ -11,6 +11,7 @@ from contextlib import suppress
 from flyq.broker.services.context import ClusterContext, Partitions, ServedPartition
 from flyq.broker.services.proposer import Proposer
 from flyq.broker.services.reads.divergence import divergence
+from flyq.host.tasks import start_loop
 from flyq.metadata.commands.group_commands import Rewind, RewindOffsets
 from flyq.metadata.image.group_image import OffsetEntry, PartitionKey
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
@@ -42,7 +43,7 @@ class OffsetRewinder:
         """The partitions that this broker leads and that have had at least one recovery."""
         self._recovered_at: dict[tuple[PartitionKey, int], tuple[int, int]] = {}
         """Maps (partition, recovery epoch) to the metadata index and leader epoch at which this broker first led it."""
-        self._task = asyncio.get_running_loop().create_task(self._run(), name="flyq-offset-rewinder")
+        self._task = start_loop("flyq-offset-rewinder", self._run)
 
     async def stop(self) -> None:
         """Stop checking. A proposal in flight may still be applied."""

@@ -16,6 +16,7 @@ from flyq.broker.services.queues.record_cache import RecordCache
 from flyq.broker.services.queues.upkeep import DeadLetterWriter, Upkeep
 from flyq.broker.services.reads.converter import Converter
 from flyq.groups.share.partition import SharePartition
+from flyq.host.tasks import reporting_failures
 from flyq.metadata.commands.commands import AlterIsr, Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import BrokerShuttingDown, FlyqError
@@ -111,12 +112,13 @@ class Queues:
         is_busy = self._driver.leader.shares or self._fetches or self.upkeep.needs_scan or self.upkeep.dormant
         if not full or self._sources.cache.expire() or is_busy:
             self._keep_ticking()
-        self.upkeep.tick(self.write_dead_letters, full=full)
-        for group, fetches in list(self._fetches.items()):
-            if not fetches.is_idle:
-                fetches.serve()
-            elif full and not self.upkeep.has_members(group):
-                self._fetches.pop(group).close()
+        with reporting_failures("flyq-queue-timers"):
+            self.upkeep.tick(self.write_dead_letters, full=full)
+            for group, fetches in list(self._fetches.items()):
+                if not fetches.is_idle:
+                    fetches.serve()
+                elif full and not self.upkeep.has_members(group):
+                    self._fetches.pop(group).close()
 
     async def hand_over(self) -> None:
         """Stop delivering and store every lock, so that the next leaders repeat no running job."""

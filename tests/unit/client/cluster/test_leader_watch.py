@@ -38,8 +38,8 @@ class Cluster:
             topics = [TopicInfo(name="t", topic_id=1, partitions=[PartitionInfo(0, *leader, [1, 2], [1])])]
         self.cache.apply(MetadataResponse("c", 1, 1, [BrokerInfo(1, "h", 1), BrokerInfo(2, "h", 2)], topics))
 
-    def spawn(self, work: Any, name: str) -> asyncio.Task[Any]:
-        self.tasks.append(asyncio.get_running_loop().create_task(work, name=name))
+    def own(self, task: asyncio.Task[Any]) -> asyncio.Task[Any]:
+        self.tasks.append(task)
         return self.tasks[-1]
 
     async def refresh(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> None:

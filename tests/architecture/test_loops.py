@@ -1,0 +1,84 @@
+"""Background loops start through `flyq.host.tasks.start_loop`, so that their failures are reported."""
+
+import ast
+
+import pytest
+
+BARE_STARTS = {"create_task", "ensure_future", "Task", "run_coroutine_threadsafe", "spawn", "_spawn"}
+
+SUPERVISED = {
+    "broker/groups/patterns.py: _catch_up",
+    "broker/services/admin/serving_wait.py: _wait_remote",
+    "broker/services/fetch/read_pass.py: read_to_records",
+    "cli/exporter/command.py: exporter.run",
+    "cli/kubernetes/broker_pod.py: _prepare",
+    "cli/perf.py: consumer.getone",
+    "cli/worker/process.py: _work",
+    "cli/worker/supervisor.py: _watch_files",
+    "cli/worker/supervisor.py: process.run",
+    "client/admin/executor.py: _wait_until_hung",
+    "client/group/committer.py: _send_loop",
+    "client/group/exactly_once.py: _commit_loop",
+    "client/group/handling.py: _finish",
+    "client/group/rebalance.py: _release",
+    "client/group/runner.py: _run_pass",
+    "host/tasks.py: _supervise",
+    "replica/maintenance/housekeeping.py: _drain",
+}
+"""Loops that belong to one call or command, which awaits the result or reports the error."""
+
+
+def last_name(node):
+    return getattr(node, "attr", None) or getattr(node, "id", None)
+
+
+def loops(tree):
+    """The names of the coroutine functions that await in a `while` loop or use `async for`."""
+    return {
+        function.name
+        for function in ast.walk(tree)
+        if isinstance(function, ast.AsyncFunctionDef)
+        for node in ast.walk(function)
+        if isinstance(node, ast.AsyncFor)
+        or (isinstance(node, ast.While) and any(isinstance(inner, ast.Await) for inner in ast.walk(node)))
+    }
+
+
+def bare_loops(tree, loops_elsewhere):
+    """The loops that a module starts as bare tasks. Functions of other modules and objects are matched by name."""
+    nodes, own_loops = list(ast.walk(tree)), loops(tree)
+    defined = {node.name for node in nodes if isinstance(node, ast.AsyncFunctionDef)}
+    assigned = {ast.unparse(node.targets[0]): node.value for node in nodes if isinstance(node, ast.Assign)}
+    for node in nodes:
+        if isinstance(node, ast.Call) and last_name(node.func) in BARE_STARTS and node.args:
+            work = assigned.get(ast.unparse(node.args[0]), node.args[0])
+            if isinstance(work, ast.Call):
+                called = ast.unparse(work.func).removeprefix("self.")
+                if last_name(work.func) in (own_loops if called in defined else loops_elsewhere):
+                    yield called
+
+
+def test_no_loop_runs_in_a_bare_task(modules):
+    all_loops = set().union(*(loops(module.tree) for module in modules.values())) - {"wait", "read"}  # also asyncio's
+    found = {
+        f"{path.removeprefix('flyq/')}: {name}"
+        for path, module in modules.items()
+        for name in bare_loops(module.tree, all_loops)
+    }
+    bare = sorted(found - SUPERVISED)
+    assert not bare, "start these with flyq.host.tasks.start_loop:\n" + "\n".join(bare)
+
+
+@pytest.mark.parametrize(
+    ("start", "expected"),
+    [
+        ("asyncio.create_task(self.poll())", ["poll"]),
+        ("work = poll(); asyncio.ensure_future(work)", ["poll"]),
+        ("cluster.spawn(other.run(), 'name')", ["other.run"]),
+        ("asyncio.create_task(self.run())", []),
+        ("start_loop('name', self.poll)", []),
+    ],
+)
+def test_bare_loops_are_recognized(start, expected):
+    source = f"async def poll():\n while True: await step()\nasync def run(): await step()\n{start}"
+    assert list(bare_loops(ast.parse(source), {"run"})) == expected
