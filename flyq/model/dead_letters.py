@@ -1,4 +1,4 @@
-"""Which dead letters are waiting, and which are *settled*: replayed or discarded.
+"""The headers of dead letters, which letters are waiting, and which are *settled*: replayed or discarded.
 
 In each partition, the group `DEAD_LETTER_GROUP` commits the offset of the first waiting letter. The commit's metadata
 holds a bitmap of the settled offsets after it.
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import zlib
 from base64 import b64decode, b64encode
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from hashlib import blake2b
 from typing import NamedTuple
 
@@ -32,6 +32,56 @@ REPLAY_HEADER = f"{FLYQ_PREFIX}replay-for"
 """Its value is the record's fingerprint, a space and a group ID."""
 
 _FORMAT = b"settled1"
+_MAX_ERROR_TYPE_LENGTH = 100
+
+
+class Failure(NamedTuple):
+    """What a dead letter's headers report. A field is None if its header is missing or malformed.
+
+    `by_broker` means that a broker wrote the letter for a share group, with the headers of KIP-1191.
+    """
+
+    source_topic: str | None
+    source_partition: int | None
+    source_offset: int | None
+    source_timestamp: int | None
+    group: bytes | None
+    attempts: int | None
+    error: str | None
+    traceback: str | None
+    by_broker: bool
+
+    @classmethod
+    def of(cls, headers: Sequence[tuple[str, bytes | None]]) -> Failure:
+        # A record that has failed in both ways has both kinds of headers. The later ones describe this failure.
+        origins = [name for name, _ in headers if name in ORIGIN_HEADERS]
+        by_broker = bool(origins) and origins[-1].startswith(KAFKA_PREFIX)
+        prefix = KAFKA_PREFIX if by_broker else FLYQ_PREFIX
+        found = {name.removeprefix(prefix): value for name, value in headers if name.startswith(prefix)}
+        return cls(
+            _text(found.get("topic")),
+            _number(found.get("partition")),
+            _number(found.get("offset")),
+            _number(found.get("timestamp")),
+            found.get("group"),
+            _number(found.get("delivery.count" if by_broker else "attempts")),
+            _text(found.get("message" if by_broker else "error")),
+            _text(found.get("traceback")),
+            by_broker,
+        )
+
+    @property
+    def error_type(self) -> str | None:
+        """The error up to its first colon, which for a handler is the name of the exception's class."""
+        return (self.error or "").partition(":")[0][:_MAX_ERROR_TYPE_LENGTH] or None
+
+
+def _text(value: bytes | None) -> str | None:
+    return value.decode(errors="replace") if value else None
+
+
+def _number(value: bytes | None) -> int | None:
+    return int(value) if value and value.isdigit() and len(value) < 19 else None
 
 
 class Settled(NamedTuple):

@@ -20,8 +20,9 @@ from flyq.cli.common.terminal import escape_line, escape_text
 from flyq.cli.common.topic_names import find_partitions
 from flyq.cli.consume.group import until_sigterm
 from flyq.cli.dead_letters.letter import Letter, LetterFilter, own_headers
-from flyq.cli.dead_letters.reading import content_of, read_one, scan, stored_state
-from flyq.cli.dead_letters.settling import Destination, Settler
+from flyq.cli.dead_letters.reading import content_of, groups_by_topic, read_one, scan, stored_state
+from flyq.cli.dead_letters.replays import Destination, Replay, failed_groups, other_groups
+from flyq.cli.dead_letters.settling import Settler
 from flyq.cli.produce.record_lines import parse_header
 from flyq.host.clock import SystemClock
 from flyq.model.dead_letters import Settled
@@ -64,6 +65,7 @@ def _filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
     @click.option("--source", metavar="TOPIC", help="Only records that came from this topic.")
     @click.option("-g", "--group", metavar="GROUP", help="Only records that failed in this group.")
     @click.option("--error", metavar="TEXT", help="Only records whose error contains TEXT.")
+    @click.option("--error-type", metavar="NAME", help="Only records whose exception has exactly this class name.")
     @key_option
     @headers_option
     @click.option("--since", metavar="TIME", help="Only records that failed at or after TIME, such as 2h.")
@@ -73,6 +75,7 @@ def _filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
         source: str | None,
         group: str | None,
         error: str | None,
+        error_type: str | None,
         key: str | None,
         headers: Sequence[str],
         since: str | None,
@@ -92,6 +95,7 @@ def _filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
             tuple(map(parse_header, headers)),
             None if since is None else parse_time_ms(since, now_ms),
             None if until is None else parse_time_ms(until, now_ms),
+            error_type,
         )
         return function(wanted=wanted, **others)
 
@@ -132,7 +136,7 @@ class _Selection:
 
     def __call__(self, letter: Letter) -> bool:
         self.waiting += 1
-        self.has_origins |= letter.source_topic is not None
+        self.has_origins |= letter.failure.source_topic is not None
         self.missing_ids.discard((letter.record.partition, letter.record.offset))
         if self.count == self._limit or not self._wanted.matches(letter):
             return False
@@ -183,17 +187,17 @@ def _print_letters(selection: _Selection) -> None:
 
 
 def _row(letter: Letter) -> dict[str, Any]:
-    source = letter.source_topic
-    if source is not None and letter.source_offset is not None:
-        source += f"-{letter.source_partition} offset {letter.source_offset}"
+    source = letter.failure.source_topic
+    if source is not None and letter.failure.source_offset is not None:
+        source += f"-{letter.failure.source_partition} offset {letter.failure.source_offset}"
     return {
         "id": letter.id,
         "age": short_seconds(age_seconds(letter.record.timestamp, SystemClock().wall_ms())),
         "source": source,
-        "group": None if letter.group is None else id_text(letter.group),
+        "group": None if letter.failure.group is None else id_text(letter.failure.group),
         "key": None if letter.record.key is None else id_text(letter.record.key),
-        "attempts": letter.attempts,
-        "error": letter.error,
+        "attempts": letter.failure.attempts,
+        "error": letter.failure.error,
     }
 
 
@@ -223,26 +227,30 @@ async def show(client: Client, topic: str, letter_id: str, form: str) -> None:
     fields += [("header", name.encode() + b"=" + (value or b"")) for name, value in own_headers(content)]
     for name, data in (*fields, ("key", content.key), ("value", content.value)):
         print(f"{name:<9}", "-" if data is None else escape_line(data).decode())
-    if letter.traceback is not None:
-        print("\n" + escape_text(letter.traceback.encode()).decode())
+    if letter.failure.traceback is not None:
+        print("\n" + escape_text(letter.failure.traceback.encode()).decode())
 
 
 @dead_letters.command(epilog=EXIT_CODES)
 @click.option("--to", metavar="TOPIC", help="Write to this topic.  [default: each letter's source]")
+@click.option("--only-failed-groups", is_flag=True, help="Make FlyQ's handlers in other groups skip the records.")
 @_selection_options
 @with_client
-async def replay(client: Client, topic: str, to: str | None, **options: Any) -> int:
+async def replay(client: Client, topic: str, to: str | None, only_failed_groups: bool, **options: Any) -> int:
     """Write letters back to their source topics.
 
-    A record keeps its key, value, headers and partition. Every group of the source topic receives it again. An
-    interrupted replay loses and repeats nothing; run it again to continue.
+    A record keeps its key, value, headers and partition. It is written once, even if it failed in several groups, and
+    every group of the source topic receives it again. An interrupted replay loses and repeats nothing; run it again
+    to continue.
     """
+    if to is not None and only_failed_groups:
+        raise UsageError("--only-failed-groups cannot be used with --to, whose groups could all skip the records")
     if to == topic:
         raise UsageError("--to must not be the dead-letter topic itself")
     if to is not None:
         await client.admin.describe_topics([to])
     partition_counts = {found.name: len(found.partitions) for found in await client.admin.list_topics()}
-    return await _settle(client, topic, Destination(to, partition_counts), **options)
+    return await _settle(client, topic, Destination(to, partition_counts, only_failed_groups), **options)
 
 
 @dead_letters.command(epilog=EXIT_CODES)
@@ -273,21 +281,25 @@ async def _settle(
     if yes and wanted == LetterFilter() and count is None and not everything:
         raise UsageError(f"select the letters to {verb} with IDs, filters or --all")
     selection = _Selection(wanted, count, _PREVIEW_LETTERS)
-    plans = await scan(client, topic, selection)
+    plans = await scan(client, topic, selection, for_replay=destination is not None)
     is_dead_letter_topic = selection.has_origins or any(plan.stored != Settled() for plan in plans)
     if selection.waiting and not is_dead_letter_topic and (destination is None or destination.topic is None):
         raise UsageError(f"no record of {topic} has dead-letter headers; flyq dead-letters list shows the topics")
     for partition, offset in sorted(selection.missing_ids):
         note(f"flyq: warning: {partition}:{offset} is not a waiting letter")
-    for plan in plans:
-        plan.settle(plan.selected, dry_run=True)
-    if selection.count and form != JSON and (dry_run or (not yes and sys.stdin.isatty())):
-        _print_letters(selection)
     settler = Settler(client, topic, destination)
+    replays = settler.prepare(plans)
+    total = sum(map(len, replays)) or selection.count
+    previews = dry_run or (not yes and sys.stdin.isatty())
+    if previews and selection.count and form != JSON:
+        _print_letters(selection)
+    if extra := total - selection.count:
+        note(f"other letters of the same records are included ({extra:,}), because their groups receive the replay too")
+    details = await _preview_groups(client, replays, destination, form) if previews and destination else {}
     if dry_run:
         await settler.rehearse(plans)
     elif selection.count:
-        confirm(f"{verb.title()} {selection.count:,} of the {selection.waiting:,} waiting letters?", yes=yes)
+        confirm(f"{verb.title()} {total:,} of the {selection.waiting:,} waiting letters?", yes=yes)
         try:
             async with until_sigterm():  # aborts the open transaction, which would delay readers
                 await settler.run(plans)
@@ -297,7 +309,37 @@ async def _settle(
             raise
     failed = settler.left + len(selection.missing_ids)
     if form == JSON:
-        emit_json({f"{verb}ed": settler.settled, "failed": failed, "dry_run": dry_run})
+        details |= {} if destination is None else {"records": settler.written}
+        emit_json({f"{verb}ed": settler.settled, "failed": failed, "dry_run": dry_run, **details})
     else:
-        print(f"would {verb}" if dry_run else f"{verb}ed", f"{settler.settled:,} of {selection.waiting:,} letters")
+        outcome = f"{settler.settled:,} of {selection.waiting:,} letters"
+        if 0 < settler.written < settler.settled:
+            outcome += f" as {_records(settler.written)}"
+        print(f"would {verb}" if dry_run else f"{verb}ed", outcome)
     return OK if not failed else PARTLY_FAILED if settler.settled else FAILED
+
+
+async def _preview_groups(client: Client, replays: list[Replay], destination: Destination, form: str) -> dict[str, Any]:
+    """Name the groups that will fetch records on which they did not fail. Return them as a JSON field."""
+    readers = await groups_by_topic(client)
+    others = {id_text(group): count for group, count in sorted(other_groups(replays, destination, readers).items())}
+    listed = ", ".join(f"{group} ({_records(count)})" for group, count in others.items())
+    report = note if form == JSON else print
+    if destination.addressed:
+        absent = {
+            group for it in replays for group in failed_groups(it) if group not in readers.get(it[0].source_topic, ())
+        }
+        for group in sorted(absent):
+            note(f"flyq: warning: group {id_text(group)} no longer reads its topic, or you may not describe it")
+        if others:
+            report(f"FlyQ's handlers in these groups will skip the replay: {listed}")
+            report("Kafka clients, consumer loops and FlyQ 0.4 or older still receive it.")
+    elif others:
+        report(f"Other groups will also receive the replay: {listed}")
+        if destination.topic is None:
+            report("With --only-failed-groups, their handlers skip it.")
+    return {"other_groups": others}
+
+
+def _records(count: int) -> str:
+    return f"{count:,} record{'' if count == 1 else 's'}"

@@ -1,4 +1,4 @@
-"""Reads a dead letter's origin and error from FlyQ's headers or those of KIP-1191, and filters letters."""
+"""A dead letter, and filters for letters."""
 
 from __future__ import annotations
 
@@ -8,44 +8,19 @@ from typing import Any, NamedTuple
 from flyq.cli.common.group_names import id_text
 from flyq.cli.common.record_format import record_document
 from flyq.client.records import ConsumerRecord
-from flyq.model.dead_letters import FLYQ_PREFIX, KAFKA_PREFIX, LETTER_HEADERS, ORIGIN_HEADERS
+from flyq.model.dead_letters import KAFKA_PREFIX, LETTER_HEADERS, REPLAY_HEADER, Failure
 from flyq.records.message import Headers
 
 
 class Letter(NamedTuple):
-    """A record of a dead-letter topic. A field is None if its header is missing or malformed.
-
-    `by_broker` means that a broker wrote it for a share group, with the headers of KIP-1191.
-    """
+    """A record of a dead-letter topic."""
 
     record: ConsumerRecord
-    source_topic: str | None
-    source_partition: int | None
-    source_offset: int | None
-    group: bytes | None
-    attempts: int | None
-    error: str | None
-    traceback: str | None
-    by_broker: bool
+    failure: Failure
 
     @classmethod
     def of(cls, record: ConsumerRecord) -> Letter:
-        # A record that has failed in both ways has both kinds of headers. The later ones describe this failure.
-        origins = [name for name, _ in record.headers if name in ORIGIN_HEADERS]
-        by_broker = bool(origins) and origins[-1].startswith(KAFKA_PREFIX)
-        prefix = KAFKA_PREFIX if by_broker else FLYQ_PREFIX
-        found = {name.removeprefix(prefix): value for name, value in record.headers if name.startswith(prefix)}
-        return cls(
-            record,
-            _text(found.get("topic")),
-            _number(found.get("partition")),
-            _number(found.get("offset")),
-            found.get("group"),
-            _number(found.get("delivery.count" if by_broker else "attempts")),
-            _text(found.get("message" if by_broker else "error")),
-            _text(found.get("traceback")),
-            by_broker,
-        )
+        return cls(record, Failure.of(record.headers))
 
     @property
     def id(self) -> str:
@@ -55,27 +30,20 @@ class Letter(NamedTuple):
         return {
             "id": self.id,
             **record_document(self.record),
-            "source_topic": self.source_topic,
-            "source_partition": self.source_partition,
-            "source_offset": self.source_offset,
-            "group": None if self.group is None else id_text(self.group),
-            "attempts": self.attempts,
-            "error": self.error,
-            "traceback": self.traceback,
+            "source_topic": self.failure.source_topic,
+            "source_partition": self.failure.source_partition,
+            "source_offset": self.failure.source_offset,
+            "group": None if self.failure.group is None else id_text(self.failure.group),
+            "attempts": self.failure.attempts,
+            "error": self.failure.error,
+            "traceback": self.failure.traceback,
         }
 
 
 def own_headers(record: ConsumerRecord) -> Headers:
-    """Return the headers that the record had before it failed."""
-    return [pair for pair in record.headers if pair[0] not in LETTER_HEADERS and not pair[0].startswith(KAFKA_PREFIX)]
-
-
-def _text(value: bytes | None) -> str | None:
-    return value.decode(errors="replace") if value else None
-
-
-def _number(value: bytes | None) -> int | None:
-    return int(value) if value and value.isdigit() and len(value) < 19 else None
+    """Return the headers that the record had before it failed or was replayed."""
+    added = (*LETTER_HEADERS, REPLAY_HEADER)
+    return [pair for pair in record.headers if pair[0] not in added and not pair[0].startswith(KAFKA_PREFIX)]
 
 
 class LetterFilter(NamedTuple):
@@ -89,14 +57,16 @@ class LetterFilter(NamedTuple):
     headers: tuple[tuple[str, bytes | None], ...] = ()
     since_ms: int | None = None
     until_ms: int | None = None
+    error_type: str | None = None
 
     def matches(self, letter: Letter) -> bool:
         record = letter.record
         return (
             (not self.ids or (record.partition, record.offset) in self.ids)
-            and self.source_topic in (None, letter.source_topic)
-            and self.group in (None, letter.group)
-            and (self.error is None or self.error in (letter.error or ""))
+            and self.source_topic in (None, letter.failure.source_topic)
+            and self.group in (None, letter.failure.group)
+            and (self.error is None or self.error in (letter.failure.error or ""))
+            and self.error_type in (None, letter.failure.error_type)
             and self.key in (None, record.key)
             and all(
                 any(name == wanted and value in (None, found) for name, found in record.headers)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from flyq.cli.dead_letters.replays import LetterSummary
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.dead_letters import Settled
 from flyq.model.errors import FlyqError
@@ -18,6 +19,8 @@ class PartitionPlan:
         self.tp = tp
         self.stored = stored
         self.selected: list[int] = []
+        self.letters: list[LetterSummary] = []
+        """For a replay, all waiting letters."""
         self._start = self._end = start
         self._waiting = bytearray()
         """A bit for each offset from `_start`."""

@@ -9,16 +9,20 @@ from flyq.cli.common.output import note
 from flyq.cli.common.topic_names import find_partitions
 from flyq.cli.dead_letters.letter import Letter
 from flyq.cli.dead_letters.plan import PartitionPlan
+from flyq.cli.dead_letters.replays import LetterSummary, needing_content
 from flyq.client.records import ConsumerRecord
-from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, decode_settled
+from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, decode_settled, fingerprint
 from flyq.model.errors import OffsetOutOfRange, RequestTimedOut, UnknownPartition, UnknownTopic
 from flyq.model.ids import TopicPartition
-from flyq.model.limits import KIB
+from flyq.model.limits import KIB, MIB
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
     from flyq.client.consumer.consumer import Consumer
 
+READ_AHEAD_BYTES = 16 * MIB
+_MAX_GAP = 1_000
+"""Reading this many unwanted letters costs about as much as a seek."""
 _POLL_MS = 200
 _MAX_CLOCK_SKEW_MS = 60_000
 
@@ -31,7 +35,9 @@ async def stored_state(client: Client, tps: Sequence[TopicPartition]) -> dict[To
     }
 
 
-async def scan(client: Client, topic: str, select: Callable[[Letter], bool]) -> list[PartitionPlan]:
+async def scan(
+    client: Client, topic: str, select: Callable[[Letter], bool], *, for_replay: bool = False
+) -> list[PartitionPlan]:
     """Call `select` for each waiting letter, by partition and offset, and return plans with the selected ones."""
     tps = await find_partitions(client, [topic], None, regex=False)
     stored, plans = await stored_state(client, tps), []
@@ -41,9 +47,60 @@ async def scan(client: Client, topic: str, select: Callable[[Letter], bool]) -> 
             start = max(starts[tp], stored[tp].offset)
             plans.append(plan := PartitionPlan(tp, stored[tp], start))
             async for record in read_range(client, consumer, tp, start, ends[tp]):
-                if plan.add(record.offset, record.timestamp) and select(Letter.of(record)):
+                if not plan.add(record.offset, record.timestamp):
+                    continue
+                letter = Letter.of(record)
+                if selected := select(letter):
                     plan.selected.append(record.offset)
+                if for_replay:
+                    plan.letters.append(LetterSummary.of(letter, selected))
+    unknown = needing_content([summary for plan in plans for summary in plan.letters])
+    async for summary, letter in read_letters(client, topic, unknown):
+        if (found := await content_of(client, letter)) is not None:
+            timestamp = None if found is letter.record else found.timestamp
+            summary.content = fingerprint("", timestamp, found.key, found.value)
     return plans
+
+
+async def read_letters(
+    client: Client, topic: str, summaries: Sequence[LetterSummary]
+) -> AsyncIterator[tuple[LetterSummary, Letter]]:
+    """Yield letters in the given order, with bounded memory. Those that compaction has removed are left out."""
+    start = size = 0
+    for end, last in enumerate(summaries, 1):
+        size += last.size + KIB
+        if size >= READ_AHEAD_BYTES or end == len(summaries):
+            records = await _read_positions(client, topic, {(it.partition, it.offset) for it in summaries[start:end]})
+            for summary in summaries[start:end]:
+                if (record := records.pop((summary.partition, summary.offset), None)) is not None:
+                    yield summary, Letter.of(record)
+            start, size = end, 0
+
+
+async def _read_positions(
+    client: Client, topic: str, positions: set[tuple[int, int]]
+) -> dict[tuple[int, int], ConsumerRecord]:
+    ranges: list[tuple[int, int, int]] = []
+    for partition, offset in sorted(positions):
+        near = ranges and ranges[-1][0] == partition and offset - ranges[-1][2] <= _MAX_GAP
+        ranges.append((partition, ranges.pop()[1] if near else offset, offset + 1))
+    async with client.consumer(auto_offset_reset="none") as consumer:
+        return {
+            (partition, record.offset): record
+            for partition, start, end in ranges
+            async for record in read_range(client, consumer, TopicPartition(topic, partition), start, end)
+            if (partition, record.offset) in positions
+        }
+
+
+async def groups_by_topic(client: Client) -> dict[str | None, set[bytes]]:
+    """Return the groups that subscribe to each topic or have offsets in it, as far as the user may describe them."""
+    found: dict[str | None, set[bytes]] = {}
+    names = [listing.group for listing in await client.admin.list_groups() if listing.group != DEAD_LETTER_GROUP]
+    for group in (await client.admin.describe_groups(names, raise_errors=False)).values() if names else ():
+        for topic in (*(tp.topic for tp in group.offsets), *(name for it in group.members for name in it.topics)):
+            found.setdefault(topic, set()).add(group.group)
+    return found
 
 
 async def read_range(
@@ -90,12 +147,12 @@ async def content_of(client: Client, letter: Letter) -> ConsumerRecord | None:
 
     A broker's letter lacks the record's headers and, by default, its key and value, so the source topic is read.
     """
-    copy, original = letter.record, None
-    if not letter.by_broker:
+    copy, failure, original = letter.record, letter.failure, None
+    if not failure.by_broker:
         return copy
-    if letter.source_topic and letter.source_partition is not None and letter.source_offset is not None:
-        source = TopicPartition(letter.source_topic, letter.source_partition)
-        original = await read_one(client, source, letter.source_offset)
+    if failure.source_topic and failure.source_partition is not None and failure.source_offset is not None:
+        source = TopicPartition(failure.source_topic, failure.source_partition)
+        original = await read_one(client, source, failure.source_offset)
     # A recreated topic has another record at that offset.
     if copy.key is None and copy.value is None:
         return original if original and original.timestamp <= copy.timestamp + _MAX_CLOCK_SKEW_MS else None

@@ -6,38 +6,40 @@ so two cannot settle the same letter or overwrite each other's progress.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import AsyncIterator, Sequence
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from flyq.cli.common.output import note
 from flyq.cli.dead_letters.letter import Letter, own_headers
 from flyq.cli.dead_letters.plan import PartitionPlan
-from flyq.cli.dead_letters.reading import content_of, read_range, scan, stored_state
-from flyq.client.records import ConsumerRecord
-from flyq.model.dead_letters import DEAD_LETTER_GROUP
-from flyq.model.errors import FencedProducer
+from flyq.cli.dead_letters.reading import content_of, read_letters, scan, stored_state
+from flyq.cli.dead_letters.replays import Destination, Replay, failed_groups, plan_replays
+from flyq.client.records import OffsetAndMetadata
+from flyq.host.clock import SystemClock
+from flyq.model.dead_letters import DEAD_LETTER_GROUP, replay_headers
+from flyq.model.errors import FencedProducer, FlyqError
+from flyq.model.ids import TopicPartition
 from flyq.model.limits import KIB
+from flyq.records.message import Headers
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
-    from flyq.client.consumer.consumer import Consumer
 
 TRANSACTION_RECORDS = 500
 _TRANSACTION_BYTES = 256 * KIB
 """Small enough to commit within the transaction timeout under a low quota."""
 
 
-class Destination(NamedTuple):
-    """Where to replay: `topic`, or else each letter's source. `partition_counts` has the topics that exist."""
-
-    topic: str | None
-    partition_counts: Mapping[str, int]
-
-
 class _Send(NamedTuple):
     topic: str
     partition: int | None
-    record: ConsumerRecord
+    key: bytes | None
+    value: bytes | None
+    headers: Headers
+    timestamp: int | None
+
+
+_Offsets: TypeAlias = dict[PartitionPlan, list[int]]
 
 
 class Settler:
@@ -45,19 +47,33 @@ class Settler:
 
     def __init__(self, client: Client, topic: str, destination: Destination | None) -> None:
         self.settled = 0
+        self.written = 0
         self.left = 0
         self.in_flight = ""
         """The IDs in the open transaction, for finding a record that the destination rejects."""
         self._client = client
         self._topic = topic
         self._destination = destination
+        self._uses_append_time: dict[str, bool] = {}
+
+    def prepare(self, plans: Sequence[PartitionPlan]) -> list[Replay]:
+        """Return the records to write. Raises `FlyqError` if the resulting state cannot be stored."""
+        letters = [letter for plan in plans for letter in plan.letters]
+        replays = [] if self._destination is None else plan_replays(letters, self._destination)
+        offsets = {plan.tp.partition: set(plan.selected) for plan in plans}
+        for replay in replays:
+            for letter in replay:
+                offsets[letter.partition].add(letter.offset)
+        for plan in plans:
+            plan.settle(offsets[plan.tp.partition], dry_run=True)
+        return replays
 
     async def rehearse(self, plans: Sequence[PartitionPlan]) -> None:
-        """Count as `run` would, without writing."""
-        async with self._client.consumer(auto_offset_reset="none") as reader:
-            for plan in plans:
-                async for offsets, _ in self._steps(reader, plan):
-                    self.settled += len(offsets)
+        """Count as `run` would, without writing. The plans cannot be used afterwards."""
+        async for offsets, sends in self._steps(plans):
+            _commits(offsets)
+            self.settled += sum(map(len, offsets.values()))
+            self.written += len(sends)
 
     async def run(self, plans: Sequence[PartitionPlan]) -> None:
         try:
@@ -76,23 +92,20 @@ class Settler:
         async with client.producer(transactional_id=f"{DEAD_LETTER_GROUP.decode()}.{self._topic}") as producer:
             async with producer.transaction():
                 pass  # fences the earlier commands
-            async with committer, client.consumer(auto_offset_reset="none") as reader:
+            async with committer:
                 committer.pause()
-                for plan in await self._up_to_date(plans):
-                    async for offsets, sends in self._steps(reader, plan):
-                        self.in_flight = f"{plan.tp.partition}:{offsets[0]} to {plan.tp.partition}:{offsets[-1]}"
-                        async with producer.transaction() as transaction:
-                            transaction.add_offsets(committer, {plan.tp: plan.settle(offsets)})
-                            for topic, partition, record in sends:
-                                await producer.send(
-                                    topic,
-                                    record.value,
-                                    key=record.key,
-                                    headers=own_headers(record),
-                                    partition=partition,
-                                )
-                        self.settled += len(offsets)
-                        self.in_flight = ""
+                async for offsets, sends in self._steps(await self._up_to_date(plans)):
+                    self.in_flight = ", ".join(
+                        f"{plan.tp.partition}:{min(found)} to {plan.tp.partition}:{max(found)}"
+                        for plan, found in offsets.items()
+                    )
+                    async with producer.transaction() as transaction:
+                        transaction.add_offsets(committer, _commits(offsets))
+                        for send in sends:
+                            await producer.send(**send._asdict())
+                    self.settled += sum(map(len, offsets.values()))
+                    self.written += len(sends)
+                    self.in_flight = ""
 
     async def _up_to_date(self, plans: Sequence[PartitionPlan]) -> Sequence[PartitionPlan]:
         """Leave out the letters that another command has settled since the scan."""
@@ -100,45 +113,81 @@ class Settler:
         if all(plan.stored == stored[plan.tp] for plan in plans):
             return plans
         selected = {(plan.tp.partition, offset) for plan in plans for offset in plan.selected}
-        return await scan(self._client, self._topic, lambda it: (it.record.partition, it.record.offset) in selected)
+        return await scan(
+            self._client,
+            self._topic,
+            lambda it: (it.record.partition, it.record.offset) in selected,
+            for_replay=self._destination is not None,
+        )
 
-    async def _steps(self, reader: Consumer, plan: PartitionPlan) -> AsyncIterator[tuple[list[int], list[_Send]]]:
+    async def _steps(self, plans: Sequence[PartitionPlan]) -> AsyncIterator[tuple[_Offsets, list[_Send]]]:
         """Yield the offsets to settle and the records to send in each transaction."""
-        if not plan.selected:
-            return
         if self._destination is None:
-            yield plan.selected, []
+            for plan in plans:
+                if plan.selected:
+                    yield {plan: plan.selected}, []
             return
-        selected, size = set(plan.selected), 0
-        sends: dict[int, _Send] = {}
-        async for record in read_range(self._client, reader, plan.tp, plan.selected[0], plan.selected[-1] + 1):
-            if record.offset not in selected:
-                continue
-            letter = Letter.of(record)
-            send = await self._route(letter, self._destination)
+        replays = {replay[0].id: replay for replay in self.prepare(plans)}
+        by_partition, size = {plan.tp.partition: plan for plan in plans}, 0
+        offsets: _Offsets = {}
+        sends: list[_Send] = []
+        async for _, letter in read_letters(self._client, self._topic, [replay[0] for replay in replays.values()]):
+            replay = replays[letter.id]
+            send = await self._route(letter, failed_groups(replay), self._destination)
             if isinstance(send, str):
-                note(f"flyq: warning: {letter.id} stays waiting: {send}")
-                self.left += 1
+                for each in (each for each in replay if each.selected):
+                    note(f"flyq: warning: {each.id} stays waiting: {send}")
+                    self.left += 1
                 continue
-            sends[record.offset] = send
-            fields = send.record.key, send.record.value, *(value for _, value in own_headers(send.record))
-            size += sum(len(field or b"") for field in fields)
-            if len(sends) >= TRANSACTION_RECORDS or size >= _TRANSACTION_BYTES:
-                yield list(sends), list(sends.values())
-                sends, size = {}, 0
+            sends.append(send)
+            for each in replay:
+                offsets.setdefault(by_partition[each.partition], []).append(each.offset)
+            size += sum(len(field or b"") for field in (send.key, send.value, *(value for _, value in send.headers)))
+            if len(sends) % TRANSACTION_RECORDS == 0 or size >= _TRANSACTION_BYTES:
+                size = 0
+                # A record's letters can be far apart. If the bitmap cannot hold that state, the transaction grows.
+                if _can_commit(offsets):
+                    yield offsets, sends
+                    offsets, sends = {}, []
         if sends:
-            yield list(sends), list(sends.values())
+            yield offsets, sends
 
-    async def _route(self, letter: Letter, destination: Destination) -> _Send | str:
-        """Return what to send for a letter, or why it cannot be replayed."""
-        topic, partition = destination.topic or letter.source_topic, letter.source_partition
+    async def _route(self, letter: Letter, groups: list[bytes], destination: Destination) -> _Send | str:
+        """Return what to send for a record that failed in `groups`, or why it cannot be replayed."""
+        source = letter.failure.source_topic
+        topic, partition = destination.topic or source, letter.failure.source_partition
+        if destination.addressed and not groups:
+            return "it does not name its group; replay it without --only-failed-groups"
         if topic is None:
             return "it does not name its source topic; use --to"
         if topic not in destination.partition_counts:
             return f"there is no topic {topic!r} that this user may write; create it, allow `write`, or use --to"
         if (record := await content_of(self._client, letter)) is None:
-            return f"it has no copy of the record, which is no longer in {letter.source_topic}"
+            return f"it has no copy of the record, which is no longer in {source}"
         # The first producer may have had another partitioner, so the key alone does not give the partition.
-        if topic != letter.source_topic or (partition or 0) >= destination.partition_counts[topic]:
+        if topic != source or (partition or 0) >= destination.partition_counts[topic]:
             partition = None
-        return _Send(topic, partition, record)
+        headers, timestamp = own_headers(record), None
+        if destination.addressed:
+            timestamp = await self._timestamp(topic)
+            headers = [*headers, *replay_headers(groups, topic, timestamp, record.key, record.value)]
+        return _Send(topic, partition, record.key, record.value, headers, timestamp)
+
+    async def _timestamp(self, topic: str) -> int | None:
+        """Return the timestamp for a new record, or None if the broker sets it."""
+        if topic not in self._uses_append_time:
+            setting = (await self._client.admin.describe_topics([topic]))[topic].configs.get("message.timestamp.type")
+            self._uses_append_time[topic] = setting is not None and setting.value == "LogAppendTime"
+        return None if self._uses_append_time[topic] else SystemClock().wall_ms()
+
+
+def _commits(offsets: _Offsets, *, dry_run: bool = False) -> dict[TopicPartition, OffsetAndMetadata]:
+    return {plan.tp: plan.settle(found, dry_run=dry_run) for plan, found in offsets.items()}
+
+
+def _can_commit(offsets: _Offsets) -> bool:
+    try:
+        _commits(offsets, dry_run=True)
+    except FlyqError:
+        return False
+    return True

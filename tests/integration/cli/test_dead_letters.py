@@ -13,10 +13,12 @@ import urllib.request
 import pytest
 
 from flyq import Retry, connect, sync
-from flyq.cli.dead_letters import settling
+from flyq.cli.dead_letters import plan, reading, settling
 from flyq.cli.dead_letters.reading import scan
-from flyq.cli.dead_letters.settling import Destination, Settler
+from flyq.cli.dead_letters.replays import Destination
+from flyq.cli.dead_letters.settling import Settler
 from flyq.client.producer.transaction import Transaction
+from flyq.model.dead_letters import skips_replay
 from flyq.model.errors import FencedProducer
 from tests.support.commands import START_SECONDS, environment
 
@@ -70,7 +72,7 @@ def test_filters_leave_the_other_letters_waiting(flyq, address, topic, dlq, lett
     assert flyq("dead-letters", "discard", dlq, "0:8", "-y").code == 0
     assert flyq("dead-letters", "discard", dlq, "--key", "k11", "-y").code == 0
     assert waiting(flyq, dlq) == waiting(flyq, dlq, "--since=1h", "--header=own=1") == [1, 2, 5, 7, 8, 10]
-    for other in ("--until=1h", "--source=x", "--group=x", "--header=own=2"):
+    for other in ("--until=1h", "--source=x", "--group=x", "--error-type=Error", "--header=own=2"):
         assert waiting(flyq, dlq, other) == []
 
     assert topic not in wait_for_count(address, dlq, 6)
@@ -120,6 +122,8 @@ def test_mistakes_change_nothing(flyq, topic, dlq, letters):
         f"discard {topic} --all -y": "has dead-letter headers",
         f"replay {dlq} --all --to mistyped -y": "mistyped",
         f"replay {dlq} --all --to {dlq} -y": "itself",
+        f"replay {dlq} --all --to {topic} --only-failed-groups -y": "cannot be used with --to",
+        f"replay {dlq} --all --only-failed-groups -y": "does not name its group",
         f"show {dlq} 0:1": "has no record 0:1",
         f"show {dlq} 0:99": "has no record 0:99",
     }.items():
@@ -173,13 +177,15 @@ def test_two_replays_at_once_repeat_nothing(flyq, address, topic, dlq, letters, 
 
     async def both():
         async with connect(address) as client:
-            plans = [await scan(client, dlq, lambda letter: letter.record.value != b"0") for _ in range(2)]
+            plans = [
+                await scan(client, dlq, lambda letter: letter.record.value != b"0", for_replay=True) for _ in range(2)
+            ]
             first, second = (Settler(client, dlq, Destination(None, {topic: 3})) for _ in range(2))
 
-            async def route(letter, destination):
+            async def route(letter, *others):
                 if letter.record.value == overtaken_at:
                     await second.run(plans[1])
-                return await second._route(letter, destination)
+                return await second._route(letter, *others)
 
             first._route = route
             with pytest.raises(FencedProducer, match="another replay or discard"):
@@ -200,3 +206,89 @@ def test_a_pipe_into_a_mistyped_topic_commits_nothing(flyq, spawn, address, topi
         consumer.wait(START_SECONDS)
         assert b"even if its reader then fails" in consumer.stderr.read()
     assert sorted(map(int, written(flyq, topic))) == list(range(12))
+
+
+def fail(address, topic, dlq, *failures):
+    """Write a letter for each (group, source offset, partition of the letter). Its value is the source offset."""
+    with sync.connect(address) as client, client.producer() as producer:
+        for group, offset, partition, *changes in failures:
+            facts = {"topic": topic, "partition": 0, "offset": offset, "timestamp": 5, "group": group, **dict(changes)}
+            headers = {f"flyq-{name}": str(fact).encode() for name, fact in facts.items()}
+            producer.send(dlq, b"%d" % facts.get("value", offset), headers=headers, partition=partition)
+
+
+def test_a_record_that_failed_in_two_groups_is_written_once_and_in_order(flyq, address, topic, dlq, monkeypatch):
+    fail(address, topic, dlq, ("a", 2, 0), ("b", 1, 0), ("a", 3, 0), ("b", 2, 1), ("b", 3, 1), ("a", 1, 1), ("a", 1, 1))
+    flush, calls = Transaction._flush, []
+
+    async def fail_the_second_record(self):
+        await flush(self)
+        calls.append(self)
+        if len(calls) == 3:
+            raise OSError("interrupted")
+
+    monkeypatch.setattr(settling, "TRANSACTION_RECORDS", 1)
+    monkeypatch.setattr(reading, "READ_AHEAD_BYTES", 2000)
+    monkeypatch.setattr(Transaction, "_flush", fail_the_second_record)
+    assert "stopped after 3 confirmed" in flyq("dead-letters", "replay", dlq, "--all", "-y").err
+    result = flyq("dead-letters", "replay", dlq, "-g", "a", "-y")
+    assert result.out == b"replayed 4 of 4 letters as 2 records\n" and "are included (2)" in result.err
+    assert (written(flyq, topic), waiting(flyq, dlq)) == (["1", "2", "3"], [])
+
+
+def test_a_transaction_grows_until_its_state_can_be_stored(flyq, address, topic, dlq, monkeypatch):
+    fail(address, topic, dlq, *((group, offset, 0) for group in "ab" for offset in range(3)))
+    monkeypatch.setattr(settling, "TRANSACTION_RECORDS", 1)
+    monkeypatch.setattr(plan, "MAX_OFFSET_METADATA", 0)
+    assert flyq("dead-letters", "replay", dlq, "--all", "-y").out == b"replayed 6 of 6 letters as 3 records\n"
+
+
+def test_different_records_from_one_offset_are_all_replayed(flyq, address, topic, dlq):
+    """A recreated topic reuses offsets."""
+    fail(address, topic, dlq, ("a", 0, 0), ("b", 0, 0, ("timestamp", 6)), ("b", 0, 0, ("value", 9)))
+    assert flyq("dead-letters", "replay", dlq, "--all", "-y").code == 0
+    assert written(flyq, topic) == ["0", "0", "9"]
+
+
+def test_a_brokers_letter_and_a_handlers_letter_share_a_replay(flyq, address, topic, dlq):
+    with sync.connect(address) as client, client.producer() as producer:
+        producer.send(topic, b"0", partition=0, timestamp=5)
+        facts = {"topic": topic, "partition": "0", "offset": "0", "group": "java"}
+        producer.send(dlq, None, headers={f"__dlq.errors.{name}": fact for name, fact in facts.items()}, partition=0)
+    fail(address, topic, dlq, ("a", 0, 1))
+    assert flyq("dead-letters", "replay", dlq, "--all", "-y").out == b"replayed 2 of 2 letters as 1 record\n"
+
+
+def test_a_replay_to_another_topic_leaves_the_letters_of_other_groups(flyq, address, topic, dlq):
+    fail(address, "source", dlq, ("a", 0, 0), ("b", 0, 0))
+    assert flyq("dead-letters", "replay", dlq, "-g", "a", "--to", topic, "-y").code == 0
+    assert waiting(flyq, dlq) == waiting(flyq, dlq, "-g", "b") == [0]
+
+
+@pytest.mark.parametrize("timestamps", ["CreateTime", "LogAppendTime"])
+def test_the_preview_and_an_addressed_replay(flyq, address, topic, dlq, timestamps):
+    a, b, c = groups = [f"{topic}-{name}" for name in "abc"]
+    flyq("produce", topic, "first", "-p", 1)
+    for group in groups:
+        flyq("consume", topic, "-g", group, "-o", "start", "-e")
+    fail(address, topic, dlq, (a, 0, 0), (b, 0, 1), (a, 1, 0), ("renamed", 0, 0))
+    preview = ("dead-letters", "replay", dlq, "--all", "--dry-run")
+    assert f"also receive the replay: {b} (1 record), {c} (2 records)\n" in flyq(*preview).out.decode()
+    assert json.loads(flyq(*preview, "--format", "json").out)["other_groups"] == {b: 1, c: 2}
+    addressed = flyq(*preview, "--only-failed-groups")
+    assert b"Kafka clients" in addressed.out and "group renamed no longer reads" in addressed.err
+
+    with sync.connect(address) as client, client.consumer(topic, auto_offset_reset="earliest") as reader:
+        client.admin.alter_topics({topic: {"set": {"message.timestamp.type": timestamps}}})
+        reader.getone()
+        for group in (a, b):
+            assert flyq("dead-letters", "replay", dlq, "-g", group, "--only-failed-groups", "-y").code == 0
+        assert [
+            [
+                group
+                for group in groups
+                if not skips_replay(group.encode(), r.headers, topic, r.timestamp, r.key, r.value)
+            ]
+            for r in (reader.getone() for _ in range(3))
+        ] == [[a], [a], [b]]
+    assert waiting(flyq, dlq) == [0]

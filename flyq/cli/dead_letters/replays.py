@@ -1,0 +1,126 @@
+"""Decides which records a replay writes, in which order, and which letters each of them settles. No I/O."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
+from typing import NamedTuple, TypeAlias
+
+from msgspec import Struct
+
+from flyq.cli.dead_letters.letter import Letter
+from flyq.model.dead_letters import fingerprint
+
+
+class Destination(NamedTuple):
+    """Where to replay: `topic`, or else each letter's source. `partition_counts` has the topics that exist.
+
+    If `addressed`, the records are only for the groups in which they failed.
+    """
+
+    topic: str | None
+    partition_counts: Mapping[str, int]
+    addressed: bool = False
+
+
+class LetterSummary(Struct, gc=False):
+    """A waiting letter without its data. `content` distinguishes records that had the same offset in a topic."""
+
+    partition: int
+    offset: int
+    size: int
+    selected: bool
+    source_topic: str | None
+    source_partition: int | None
+    source_offset: int | None
+    group: bytes | None
+    by_broker: bool
+    content: bytes | None
+
+    @classmethod
+    def of(cls, letter: Letter, selected: bool) -> LetterSummary:
+        record, failure = letter
+        fields = record.key, record.value, *(value for _, value in record.headers)
+        return cls(
+            record.partition,
+            record.offset,
+            sum(len(field or b"") for field in fields),
+            selected,
+            failure.source_topic,
+            failure.source_partition,
+            failure.source_offset,
+            failure.group,
+            failure.by_broker,
+            None if failure.by_broker else fingerprint("", failure.source_timestamp, record.key, record.value),
+        )
+
+    @property
+    def id(self) -> str:
+        return f"{self.partition}:{self.offset}"
+
+    @property
+    def origin(self) -> Hashable:
+        origin = self.source_topic, self.source_partition, self.source_offset
+        return None if None in origin else origin
+
+
+Replay: TypeAlias = list[LetterSummary]
+"""The letters that one written record settles. The first supplies the record."""
+
+
+def needing_content(letters: Sequence[LetterSummary]) -> list[LetterSummary]:
+    """Return the brokers' letters whose `content` must be read, because another letter has their origin."""
+    selected = {letter.origin for letter in letters if letter.selected} - {None}
+    counts = Counter(letter.origin for letter in letters if letter.origin in selected)
+    return [letter for letter in letters if letter.content is None and counts[letter.origin] > 1]
+
+
+def plan_replays(letters: Sequence[LetterSummary], destination: Destination) -> list[Replay]:
+    """Return one replay for each record that has a selected letter.
+
+    A replay also settles the record's other letters if their groups receive it.
+    """
+    replays: dict[Hashable, Replay] = defaultdict(list)
+    for letter in letters:
+        if letter.selected:
+            replays[_identity(letter, destination)].append(letter)
+    for letter in letters:
+        if not letter.selected and destination.topic in (None, letter.source_topic):
+            replay = replays.get(_identity(letter, destination))
+            if replay and (not destination.addressed or letter.group in failed_groups(replay)):
+                replay.append(letter)
+    return _in_source_order(list(replays.values()))
+
+
+def _identity(letter: LetterSummary, destination: Destination) -> Hashable:
+    if letter.origin is None or letter.content is None or (destination.addressed and not letter.group):
+        return letter.id
+    return letter.origin, letter.content
+
+
+def _in_source_order(replays: list[Replay]) -> list[Replay]:
+    """Sort the records of each source partition that failed in several groups, whose letters are interleaved."""
+    slots: dict[Hashable, list[int]] = defaultdict(list)
+    for index, (first, *_) in enumerate(replays):
+        if first.origin is not None:
+            slots[first.source_topic, first.source_partition].append(index)
+    for indexes in slots.values():
+        found = [replays[index] for index in indexes]
+        if len({letter.group for replay in found for letter in replay}) > 1:
+            for index, replay in zip(indexes, sorted(found, key=lambda it: it[0].source_offset or 0), strict=True):
+                replays[index] = replay
+    return replays
+
+
+def failed_groups(replay: Replay) -> list[bytes]:
+    return sorted({letter.group for letter in replay if letter.group})
+
+
+def other_groups(
+    replays: Iterable[Replay], destination: Destination, readers: Mapping[str | None, Collection[bytes]]
+) -> Counter[bytes]:
+    """Count for each group the records that it will fetch without having failed on them. `readers` is by topic."""
+    counts: Counter[bytes] = Counter()
+    for replay in replays:
+        counts.update({*readers.get(destination.topic or replay[0].source_topic, ())} - {*failed_groups(replay)})
+    return counts
