@@ -20,6 +20,7 @@ TESTS = [
     "tests/integration/sync",
     "tests/integration/cluster/test_kills.py",
 ]
+LAZY_ANNOTATIONS = "tests/integration/cli/test_worker_environments.py::test_annotations_for_type_checkers_only"
 PACKAGES = ["pytest", "pytest-asyncio", "hypothesis", "opentelemetry-sdk"]
 MAIN = """
 import sys, pytest
@@ -47,3 +48,4 @@ def test_newest_python(tmp_path):
     options = ["-m", "long or not slow", "--tb=short", f"--basetemp={tmp_path}/tests"]
     summary = run(python, "-c", MAIN, ports.LOWEST, ports.HIGHEST, *options, *TESTS).splitlines()[-1]
     assert "passed" in summary and "skipped" not in summary
+    run(python, "-c", MAIN, ports.LOWEST, ports.HIGHEST, *options[2:], LAZY_ANNOTATIONS)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeV
 
 from flyq.app.config import ClientSection, load_settings
 from flyq.cli.common.output import note
+from flyq.host import threads
 from flyq.host.clock import SystemClock
 
 if TYPE_CHECKING:
@@ -33,6 +34,8 @@ _WARNING_EVENTS = frozenset(
 
 def loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
     """Use uvloop 0.24 or newer if it is installed (extra `fast`), otherwise asyncio."""
+    if threads.are_greenlets():  # an imported application has applied gevent's patches; uvloop would never yield
+        return threads.new_event_loop
     try:
         import uvloop
     except ImportError:

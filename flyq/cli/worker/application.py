@@ -15,6 +15,7 @@ from flyq import codecs
 from flyq.cli.worker.options import WorkerOptions
 from flyq.client.retry import Retry
 from flyq.client.serialization import Deserializer
+from flyq.client.signatures import signature_of
 from flyq.client.user_code import refuse_generator
 from flyq.model.errors import FlyqError, UsageError
 from flyq.model.nearest import did_you_mean
@@ -76,10 +77,10 @@ def _check_handler(name: str, handler: Any) -> bool:
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
         raise UsageError(f"{name} is a generator function, so calling it would not run it; remove its `yield`")
     try:
-        signature = inspect.signature(handler, follow_wrapped=False)  # a decorator may supply arguments
+        signature = signature_of(handler, follow_wrapped=False)  # a decorator may supply arguments
     except ValueError:  # some built-in functions have no signature
         return False
-    producer = inspect.signature(handler).parameters.get("producer")
+    producer = signature_of(handler).parameters.get("producer")
     takes_producer = producer is not None and producer.default is producer.empty
     try:
         signature.bind(None, **({"producer": None} if takes_producer else {}))

@@ -12,6 +12,7 @@ from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.group_names import group_bytes
 from flyq.cli.common.http_server import listen_address
 from flyq.cli.common.options import target_options, usage_errors
+from flyq.cli.common.output import note
 from flyq.cli.common.probes import serve_probes
 from flyq.cli.common.runtime import run_async
 from flyq.cli.worker.options import WorkerOptions, log
@@ -19,6 +20,7 @@ from flyq.cli.worker.process import WorkerProcess
 from flyq.cli.worker.status import Status, probes
 from flyq.cli.worker.supervisor import Supervisor
 from flyq.client.cluster.bootstrap import Address
+from flyq.client.retry import Retry
 from flyq.model.errors import UsageError
 from flyq.model.names import group_text
 from flyq.model.units import parse_duration_ms
@@ -99,6 +101,9 @@ def worker(
         **others,
     )
     _check(options, drop_failed)
+    Retry(backoff=options.backoff)  # validates it
+    for delay in options.backoff.split("..", 1):
+        _duration_ms("--backoff", delay)
     address = None if listen is None else listen_address(listen)
     if reload and find_spec("watchfiles") is None:
         raise UsageError("--reload needs the watchfiles package; install flyq[reload]")
@@ -112,7 +117,10 @@ def worker(
 
 def _duration_ms(option: str, text: str) -> int:
     with usage_errors(option):
-        return parse_duration_ms(text)
+        duration_ms = parse_duration_ms(text)
+    if duration_ms != parse_duration_ms(text, default_unit="s"):
+        note(f"flyq: warning: {option} {text} has no unit, so it means milliseconds; write {text}ms or {text}s")
+    return duration_ms
 
 
 def _check(options: WorkerOptions, drop_failed: bool) -> None:

@@ -19,7 +19,7 @@ from flyq.cli.worker.status import CallMeter, Status
 from flyq.client.api import Client
 from flyq.client.events import KINDS, StateEvent
 from flyq.host.signals import SignalHandler
-from flyq.model.errors import FlyqError, HandlerFailed, UnknownTopic
+from flyq.model.errors import BrokerUnreachable, FlyqError, HandlerFailed, UnknownTopic
 from flyq.sync.executor import DaemonExecutor
 
 _LOGGED_EVENTS = frozenset({"group_joined", "group_left", "partitions_assigned", "partitions_revoked"})
@@ -38,6 +38,7 @@ class WorkerProcess:
         self._events: dict[str, int] = dict.fromkeys(KINDS, 0)
         self._started = False
         self._stopping = False
+        self._fatal: FlyqError | None = None
         self._task: asyncio.Task[None] | None = None
 
     def status(self) -> Status:
@@ -57,6 +58,8 @@ class WorkerProcess:
             if self._options.dead_letter_topic is not None or self._options.is_queue:
                 raise
             raise HandlerFailed(f"{error.message}; use --dead-letter-topic to continue after a failure") from error
+        if self._fatal is not None:
+            raise self._fatal
         log.info("stopped")
 
     def stop(self) -> None:
@@ -147,6 +150,10 @@ class WorkerProcess:
         self._events[event.kind] += 1
         if event.kind in _LOGGED_EVENTS:
             log.info("%s", event.message)
+        if event.facts.get("cluster_replaced") and self._started and not self._stopping:
+            # Only a restart also renews the application's own clients.
+            self._fatal = BrokerUnreachable(event.message)
+            self.stop()
 
 
 def _exit_by_force() -> None:

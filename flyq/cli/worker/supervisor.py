@@ -88,12 +88,17 @@ class Supervisor:
                 os.kill(child.pid, number)
 
     async def _watch_files(self) -> None:
-        from watchfiles import PythonFilter, awatch
+        from flyq.host.source_watch import changed_sources
 
-        async for changes in awatch(os.getcwd(), watch_filter=PythonFilter(), stop_event=self._exiting):
-            log.info("reloading, because %s changed", min(path for _, path in changes))
-            self._reload_or_exit.set()
-            self._stop_children()
+        try:
+            async for path in changed_sources(os.getcwd(), self._exiting):
+                log.info("reloading, because %s changed", path)
+                self._reload_or_exit.set()
+                self._stop_children()
+        except (OSError, RuntimeError) as error:  # for example, the system's limit on watches
+            log.error("--reload cannot watch the current directory: %s", error)
+            self._exit_code = FAILED
+            self._on_signal(signal.SIGTERM)
 
     async def _keep_running(self, number: int) -> None:
         while self._kill_at is None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 from collections.abc import AsyncIterator
 from concurrent.futures import Executor
 from datetime import timedelta
@@ -24,6 +23,7 @@ from flyq.client.records import Handler
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
 from flyq.client.settings import ConsumerSettings, GroupSettings
+from flyq.client.signatures import signature_of
 from flyq.client.user_code import refuse_generator
 from flyq.model.errors import ClientClosed, FlyqError, InvalidRecordState, RequestTimedOut, UsageError
 from flyq.model.limits import MAX_SUBSCRIBED_TOPICS
@@ -297,7 +297,7 @@ class _Jobs(AsyncIterator[Job[K, V]], Generic[K, V]):
 def _check_handler(handler: Handler[K, V]) -> None:
     """Refuse a handler that would fail every job without running."""
     try:
-        signature = inspect.signature(handler, follow_wrapped=False)  # a decorator may supply arguments
+        signature = signature_of(handler, follow_wrapped=False)  # a decorator may supply arguments
     except (TypeError, ValueError):  # some built-in functions have no signature
         return
     try:
