@@ -158,14 +158,10 @@ async def test_records_without_timestamps_keep_their_order_and_age_from_their_ap
     assert [(record.offset, record.timestamp) for record in await read_all(rig.client)] == [(1, -1), (2, 5), (3, -1)]
 
 
-@pytest.mark.parametrize(("newest_first", "before"), [(False, [0, 1]), (True, [4, 3])])
-async def test_a_lookup_stops_at_a_record_that_cannot_be_converted(
-    rig: Rig, newest_first: bool, before: list[int]
-) -> None:
+@pytest.mark.parametrize("newest_first", [False, True])
+async def test_a_lookup_returns_a_record_that_cannot_be_converted(rig: Rig, newest_first: bool) -> None:
     await rig.create({"index.secondary": "key"})
     await rig.produce(kafka_batch([replace(r, headers=(("h", None),) * 1001 * (r.offset == 2)) for r in sample(5)]))
     found = rig.client.lookup("t", "key", b"k", prefix=True, newest_first=newest_first)
-    assert [(await anext(found)).offset for _ in before] == before
-    with pytest.raises(e.CorruptLog, match="1001 headers"):
-        await anext(found)
+    assert [r.offset async for r in found] == sorted(range(5), reverse=newest_first)
     assert [r.offset async for r in rig.client.lookup("t", "key", b"k3", newest_first=newest_first)] == [3]

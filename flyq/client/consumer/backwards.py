@@ -9,6 +9,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, list_offsets, raise_first_error, request_leaders
 from flyq.client.consumer.decode import check, to_records
+from flyq.client.consumer.formats import request_records
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import CorruptBatch, FlyqError, NotAvailable
@@ -67,7 +68,7 @@ class _BackwardReader:
             )
             request = FetchRequest([part], 0, 1, self._settings.fetch_max_bytes, backwards=True)
             request.read_uncommitted = self._settings.read_uncommitted
-            response, payload = await self._cluster.request(connection, apis.FETCH, request, FetchResponse)
+            response, payload = await request_records(self._cluster, connection, apis.FETCH, request, FetchResponse)
             if not payload and not response.partitions[0].error:
                 raise NotAvailable(f"{self.tp}: offset {self._end - 1} is not yet readable on the new leader")  # C2
             payloads[:] = [payload]

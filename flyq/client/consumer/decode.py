@@ -12,6 +12,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.model.ids import TopicPartition
 from flyq.records.formats.compression import NONE, plain_size
+from flyq.records.formats.kafka_compression import decompress_up_to
 from flyq.records.header import HEADER_SIZE, MAGIC, BatchHeader, check_batch, computed_crc, parse_header
 from flyq.records.reader import decode_columns, record_offsets, record_timestamps
 
@@ -30,7 +31,7 @@ _MIN_BYTES_PER_BATCH = 1024
 def check(batch: Buffer, header: BatchHeader, *, check_crc: bool, max_decompressed: int) -> None:
     """Reject a corrupt batch, or one that would decompress to more than `max_decompressed` bytes.
 
-    The size is checked without decompressing the batch. Raises `CorruptBatch` with the batch's offsets.
+    Only Kafka's format must be decompressed to check this. Raises `CorruptBatch` with the batch's offsets.
     """
     if check_crc and (header.magic != MAGIC or computed_crc(batch, 0, header.size) != header.crc):
         # The full check accepts a valid batch in Kafka's format, and raises the specific error for a corrupt batch.
@@ -38,14 +39,19 @@ def check(batch: Buffer, header: BatchHeader, *, check_crc: bool, max_decompress
     if header.codec == NONE or header.record_count == 0:
         return
     details = {"offset": header.base_offset, "last_offset": header.last_offset}
+    stored = memoryview(batch)[HEADER_SIZE : header.size]
     try:
-        size = plain_size(header.codec, memoryview(batch)[HEADER_SIZE : header.size])
+        if header.magic == MAGIC:
+            size = plain_size(header.codec, stored)
+            fits, known_size = size <= max_decompressed, f"{size} bytes, "
+        else:
+            fits, known_size = decompress_up_to(header.codec, stored, max_decompressed) is not None, ""
     except CorruptBatch as error:
         message = f"offsets {header.base_offset} to {header.last_offset} cannot be decoded: {error.message}"
         raise CorruptBatch(message, details) from None
-    if size > max_decompressed:
+    if not fits:
         raise CorruptBatch(
-            f"offsets {header.base_offset} to {header.last_offset} would decompress to {size} bytes, more than "
+            f"offsets {header.base_offset} to {header.last_offset} would decompress to {known_size}more than "
             f"max_decompressed_bytes={max_decompressed}; skip them or raise the limit",
             details,
         )
@@ -60,6 +66,8 @@ def _decompressed_size(batch: Buffer, header: BatchHeader) -> int:
     """Return the declared uncompressed size, or 0 if the batch is not compressed or the size cannot be read."""
     if header.codec == NONE or header.record_count == 0:
         return 0
+    if header.magic != MAGIC:  # Kafka's format declares no size, so assume a large one
+        return _MAX_INLINE_BYTES + 1
     try:
         return plain_size(header.codec, memoryview(batch)[HEADER_SIZE : header.size])
     except CorruptBatch:

@@ -28,7 +28,7 @@ from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MIB, UNSENT_BYTE_BUDGET
 from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, NEW_SESSION, FetchPartition, FetchRequest, FetchResult
 from flyq.records.batch_scan import MAX_OFFSET, scan_run
-from flyq.records.header import HEADER_SIZE, BatchHeader, check_bounds, parse_header
+from flyq.records.header import ALL_FORMATS, HEADER_SIZE, BatchHeader, check_bounds, parse_header
 
 FETCHES_PER_BROKER = 3
 """The maximum number of full fetches in flight to one broker. One normally covers all partitions; the others serve
@@ -262,6 +262,7 @@ class FetchState:
         self.buffered = 0
         self.read_uncommitted = settings.read_uncommitted
         self._settings = settings
+        self._reads_stored_format = False
         self._full_at = settings.prefetch_bytes - (3 * _RUN_BYTES if settings.prefetch_bytes >= 16 * _RUN_BYTES else 0)
         """The buffer size at which fetching stops. A large buffer waits until `_room` allows a whole run, because
         filling the rest would take many small fetches."""
@@ -441,6 +442,8 @@ class FetchState:
     def _request(self, partitions: list[FetchPartition], room: int) -> FetchRequest:
         request = FetchRequest(partitions, self._settings.fetch_max_wait_ms, self._settings.fetch_min_bytes, room)
         request.read_uncommitted = self.read_uncommitted
+        if self._reads_stored_format:
+            request.formats = ALL_FORMATS
         return request
 
     def _plan(self, broker: int, candidates: Sequence[_Routed], now: float) -> FetchPlan:
@@ -651,6 +654,9 @@ class FetchState:
         if entry.generation != state.generation:
             return False
         if error.retriable:
+            self.postpone(state, error, now)
+        elif isinstance(error, CorruptLog) and error.details.get("valid"):  # see `formats.py`
+            self._reads_stored_format = True
             self.postpone(state, error, now)
         else:
             self.refused(state, error, now)

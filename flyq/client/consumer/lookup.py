@@ -16,6 +16,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
 from flyq.client.consumer.decode import check, to_records
+from flyq.client.consumer.formats import request_records
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import reads_uncommitted
 from flyq.model.errors import CorruptBatch, UnknownPartition, UsageError
@@ -124,7 +125,7 @@ class _PartitionMatches:
                 [part], query.field, query.value, query.prefix, query.newest_first, limit, _MAX_PAGE_BYTES
             )
             request.read_uncommitted = query.read_uncommitted
-            response, payload = await self._cluster.request(connection, apis.LOOKUP, request, LookupResponse)
+            response, payload = await request_records(self._cluster, connection, apis.LOOKUP, request, LookupResponse)
             payloads[0] = payload
             return response.partitions
 

@@ -60,6 +60,8 @@ class Part(NamedTuple):
     data: Buffer
     error: str = ""
     plain_size: int = 0
+    exceeds_format: bool = False
+    """The error is about a valid record that the other format cannot hold."""
 
 
 def needs_conversion(data: Buffer, formats: tuple[int, ...]) -> bool:
@@ -168,12 +170,17 @@ def _convert_slices(
 def _encode_large_record(target: BatchHeader, record: RawRecord, codec: int, limit: int) -> Part:
     span = target.base_offset, target.next_offset
     if target.magic == MAGIC and record.header_count > MAX_HEADERS_PER_RECORD:
-        return Part(*span, b"", f"a record has {record.header_count} headers; the limit is {MAX_HEADERS_PER_RECORD}")
+        return Part(
+            *span,
+            b"",
+            f"a record has {record.header_count} headers; the limit is {MAX_HEADERS_PER_RECORD}",
+            exceeds_format=True,
+        )
     pieces = native_pieces if target.magic == MAGIC else kafka_pieces
     size = sum(map(len, pieces(record)))
     if (batch := build_batch(target, pieces(record), codec, limit, fast=True)) is not None:
         return Part(*span, batch, "", size)
-    return Part(*span, b"", f"a record of {size} bytes does not fit into a batch of {limit} bytes")
+    return Part(*span, b"", f"a record of {size} bytes does not fit into a batch of {limit} bytes", exceeds_format=True)
 
 
 def _transcode_part(body: Buffer, target: BatchHeader, codec: int) -> Part | None:
@@ -206,12 +213,19 @@ def _encode_part(target: BatchHeader, columns: Columns, codec: int, limit: int) 
     if target.magic != MAGIC:
         body = kafka_body.encode_body(columns)
     elif (max_headers := max(map(len, filter(None, columns.headers or ())), default=0)) > MAX_HEADERS_PER_RECORD:
-        return Part(*span, b"", f"a record has {max_headers} headers; the limit is {MAX_HEADERS_PER_RECORD}")
+        return Part(
+            *span,
+            b"",
+            f"a record has {max_headers} headers; the limit is {MAX_HEADERS_PER_RECORD}",
+            exceeds_format=True,
+        )
     else:
         body = encode_body(columns.timestamps, columns.keys, columns.values, columns.headers, columns.offsets)
     if len(body) <= MAX_DECOMPRESSED_BYTES and len(batch := with_body(target, body, codec, fast=True)) <= limit:
         return Part(*span, batch, "", len(body))
-    return Part(*span, b"", f"a record of {len(body)} bytes does not fit into a batch of {limit} bytes")
+    return Part(
+        *span, b"", f"a record of {len(body)} bytes does not fit into a batch of {limit} bytes", exceeds_format=True
+    )
 
 
 def _slice(header: BatchHeader, columns: Columns, start: int, end: int) -> tuple[BatchHeader, Columns]:

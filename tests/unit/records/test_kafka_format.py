@@ -161,7 +161,9 @@ def test_too_many_headers_fail_only_their_record() -> None:
     records = [replace(r, headers=(("h", None),) * (1001 if r.offset == 2 else 1000)) for r in sample(4)]
     batch = kafka_batch(records)
     parts = parts_of(batch)
-    assert [part for part in parts if part.error] == [Part(2, 3, b"", "a record has 1001 headers; the limit is 1000")]
+    assert [part for part in parts if part.error] == [
+        Part(2, 3, b"", "a record has 1001 headers; the limit is 1000", exceeds_format=True)
+    ]
     assert list(read_records(b"".join(part.data for part in parts))) == records[:2] + records[3:]
     assert list(read_records(batch)) == records
 

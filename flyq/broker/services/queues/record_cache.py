@@ -20,7 +20,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB, MIB
 from flyq.model.messages.core import NO_EPOCH
 from flyq.records.decoding import budget
-from flyq.records.header import iter_headers
+from flyq.records.header import MAGIC, iter_headers
 from flyq.records.rewriting.selection import LocatedBatch, locate_records
 
 CACHE_BYTES = 24 * MIB
@@ -98,7 +98,7 @@ class RecordCache:
         self, group: bytes, partition: ServedPartition, source: _Source, offset: int, max_bytes: int
     ) -> _Window | None:
         read = self._converter.read(partition, source[2], offset, max_bytes, source[1], NO_EPOCH)
-        if not isinstance(read, DiskRead | asyncio.Future) and _is_cheap(read):
+        if not isinstance(read, DiskRead | asyncio.Future) and _is_cheap(read, source[2]):
             self._converter.pacer.charge_bytes(len(read.data))
             return self._add(source, offset, locate_records(read.data, offset), len(read.data))
         task = self._loop.create_task(self._load(read, group, partition, source, offset, max_bytes))
@@ -119,7 +119,8 @@ class RecordCache:
                 await started.future
                 started = self._converter.finish(started, partition, source[2], offset, max_bytes)
             data = (await await_read(started)).data
-            window = self._add(source, offset, await budget.run(None, partial(locate_records, data, offset)), len(data))
+            locate = partial(locate_records, data, offset, native=MAGIC in source[2].formats)
+            window = self._add(source, offset, await budget.run(None, locate), len(data))
         except OffsetOutOfRange:  # retention overtook the read
             window = None
         except FlyqError as error:
@@ -169,7 +170,10 @@ class RecordCache:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def _is_cheap(read: Read) -> bool:
+def _is_cheap(read: Read, reader: Reader) -> bool:
+    """Whether the read is small, and nothing in it must be decompressed."""
+    native = MAGIC in reader.formats
     return len(read.data) <= _INLINE_BYTES and not any(
-        header.codec and (header.last_offset_delta or header.record_count > 1) for _, header in iter_headers(read.data)
+        header.codec and (header.last_offset_delta or header.record_count > 1 or (native and header.magic != MAGIC))
+        for _, header in iter_headers(read.data)
     )

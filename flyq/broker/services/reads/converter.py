@@ -359,7 +359,8 @@ def _leading_parts(parts: Iterable[Part], max_bytes: int) -> list[Part]:
             raise CorruptLog(
                 f"offsets {part.base_offset} to {part.next_offset - 1} cannot be converted to the client's record "
                 f"format: {part.error}",
-                {"offset": part.base_offset, "next": part.next_offset, "conversion": True},
+                {"offset": part.base_offset, "next": part.next_offset, "conversion": True}
+                | ({"valid": True} if part.exceeds_format else {}),
             )
         selected.append(part)
         plain_size += part.plain_size

@@ -19,6 +19,7 @@ from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.header import HEADER_SIZE
 from tests.fuzz.targets.compiled import compare_decoders, compare_scans, consume
 from tests.fuzz.targets.records import seal_batches
+from tests.support.kafka_batches import kafka_batch, sample
 
 TP = TopicPartition("t", 1)
 BYTES = st.none() | st.binary(max_size=30) | st.sampled_from([bytes(255), bytes(256)])
@@ -94,3 +95,12 @@ def test_one_call_decompresses_a_bounded_amount(read):
         assert len(read(TP, memoryview(data), 0, 1000, ConsumerSettings())[0]) == count
     with pytest.raises(CorruptBatch, match="max_decompressed_bytes"):
         read(TP, memoryview(small), 0, 100, ConsumerSettings(max_decompressed_bytes=99_999))
+
+
+@both
+@pytest.mark.parametrize("codec", ["gzip", "snappy", "lz4", "zstd"])
+def test_compressed_kafka_batches_as_a_released_broker_sends_them_to_workers(read, codec):
+    data = memoryview(kafka_batch(sample(50), codec))
+    assert [r.value for r in read(TP, data, 0, 100, ConsumerSettings())[0]] == [r.value for r in sample(50)]
+    with pytest.raises(CorruptBatch, match="to more than max_decompressed_bytes=2000"):
+        read(TP, data, 0, 100, ConsumerSettings(max_decompressed_bytes=2000))
