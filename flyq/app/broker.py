@@ -123,6 +123,7 @@ class Broker:
         core = self._core = BrokerCore(self._fs, self._clock, self._settings(setup), cluster)
         try:
             core.registry.budget.limit = config.limits.connection_byte_budget
+            core.registry.hello_timeout = config.limits.hello_timeout_ms / 1000
             await core.lock()
             self._gateway = self._make_gateway(core)
             await self._gateway.listen(config.listen.host, config.listen.port)

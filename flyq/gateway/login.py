@@ -11,6 +11,7 @@ from flyq.gateway.authenticator import COOKIE
 from flyq.gateway.upgrade import address_of
 from flyq.model.errors import AuthenticationFailed, BrokerBusy, InvalidRequest
 from flyq.model.limits import KIB
+from flyq.model.request import Peer
 from flyq.security.authn.logins import COOKIE_SECONDS, Logins
 
 _POLICY = ("default-src 'none'", "style-src 'unsafe-inline'", "form-action 'self'", "frame-ancestors 'none'")
@@ -49,7 +50,6 @@ class LoginPage:
     def __init__(self, logins: Logins, home: str) -> None:
         self._logins = logins
         self._home = home
-        self._password_check = asyncio.Semaphore()
 
     def routes(self) -> list[web.RouteDef]:
         return [web.get("/login", self.form), web.post("/login", self.submit)]
@@ -81,15 +81,12 @@ class LoginPage:
         logins = self._logins
         if not user:
             return logins.cookie(logins.by_token(remote, password.strip()))
-        # Check one password at a time. This limits CPU use, and stops concurrent guesses from evading the delay
-        # that follows failed logins.
-        async with self._password_check:
-            logins.check_login_backoff(remote, user)
-            credential = await asyncio.to_thread(logins.check_password, user, password)
-            if credential is None:
-                logins.failed(remote, user)
-                raise AuthenticationFailed("the user name or the password is wrong")
-            return logins.cookie(logins.by_password(remote, user, credential))
+        peer = Peer(remote=remote)
+        try:
+            return logins.cookie(await logins.by_plain_password(peer, user, password))
+        except AuthenticationFailed:
+            await asyncio.sleep(peer.login_delay)
+            raise
 
 
 def _page(message: str, status: int = 200) -> web.Response:

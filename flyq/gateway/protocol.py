@@ -23,6 +23,7 @@ from flyq.gateway.slow_readers import UnreadResponse
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, NotUpgraded
 from flyq.model.limits import HELLO_TIMEOUT_MS, KIB, MAX_CONNECTIONS
 from flyq.model.security import Session
+from flyq.net.admission import ConnectionLimit
 from flyq.net.paced_tls import PacedTls, wrap_if_tls
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol.codec import encode_error
@@ -55,13 +56,11 @@ class _State(enum.Enum):
     EARLY = enum.auto()
 
 
-class GatewayCounts:
-    """The client port's connection limit and counters."""
+class GatewayCounts(ConnectionLimit):
+    """The connection limit, with the counters of HTTP errors."""
 
     def __init__(self, limit: int = MAX_CONNECTIONS) -> None:
-        self.limit = limit
-        self.open = 0
-        self.refused = 0
+        super().__init__(limit)
         self.bad_requests = 0
         self.kafka_warned_at = -_KAFKA_WARNING_SECONDS
         self.origin_rejections = 0
@@ -131,16 +130,14 @@ class GatewayProtocol(RequestHandler):
         raw_transport = cast(asyncio.Transport, transport)
         self._paced = wrap_if_tls(raw_transport)
         super().connection_made(self._paced or raw_transport)
-        self._counts.open += 1
         self._is_counted_as_open = True
-        if self._counts.open > self._counts.limit:
-            self._counts.refused += 1
+        if not self._counts.admit(transport):
             self._refuse(BrokerBusy(f"the broker has reached its limit of {self._counts.limit} connections"), 503)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         if self._is_counted_as_open:
             self._is_counted_as_open = False
-            self._counts.open -= 1
+            self._counts.release()
         self._on_drained()
         self._paced = None
         super().connection_lost(exc)

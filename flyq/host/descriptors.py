@@ -6,7 +6,7 @@ import sys
 from typing import NamedTuple
 
 from flyq.host.process import open_files
-from flyq.model.limits import MAX_HANDSHAKES, MAX_OPEN_SEGMENT_FILES
+from flyq.model.limits import MAX_HANDSHAKES, MAX_MAPPED_INDEX_FILES, MAX_OPEN_SEGMENT_FILES
 
 _MAX_RESERVE = 1024
 
@@ -18,6 +18,8 @@ class DescriptorBudget(NamedTuple):
     """For segment files that are open for reading."""
     appending: int
     """For active segment files, which are open for appending."""
+    indexes: int
+    """For memory-mapped secondary index files. Python keeps a descriptor open for each map."""
     connections: int
     handshakes: int
     """For connections that are still in their TLS handshake, per port."""
@@ -32,12 +34,14 @@ def descriptor_budget(open_segment_files: int = MAX_OPEN_SEGMENT_FILES) -> Descr
     if limit < 0:
         limit = sys.maxsize
     reading, appending = min(open_segment_files, limit // 8), limit // 4
-    # Reserved for Raft, peer connections, temporary files, and accepted connections that are not counted yet.
+    indexes = min(MAX_MAPPED_INDEX_FILES, limit // 16)
+    # Reserved for Raft, peer connections, temporary files, index merges, and connections that are not counted yet.
     reserve = min(limit // 4, _MAX_RESERVE)
     return DescriptorBudget(
         reading=reading,
         appending=appending,
-        connections=limit - reading - appending - reserve,
+        indexes=indexes,
+        connections=limit - reading - appending - indexes - reserve,
         handshakes=min(MAX_HANDSHAKES, reserve // 4),
         accept_batch=max(1, reserve // 16),
     )

@@ -10,7 +10,7 @@ import asyncio
 import ipaddress
 import logging
 from collections import deque
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
 
@@ -39,6 +39,7 @@ from flyq.model.errors import (
 )
 from flyq.model.request import Peer
 from flyq.model.security import Session as Login
+from flyq.net.admission import ConnectionLimit
 from flyq.net.closing import Event
 from flyq.net.eager_future import EagerFuture, outcome
 from flyq.net.server import TURN_SECONDS, BaseServerConnection
@@ -63,14 +64,6 @@ _SERVICE_APIS = {
     for version in range(api.versions[0], api.versions[1] + 1)
 }
 """For each supported key and version of the other APIs: the API, and whether it uses the flexible encoding."""
-
-
-class ConnectionCounts(Protocol):
-    """Connection counters that are shared with the port of FlyQ's native protocol, so that one limit covers both."""
-
-    limit: int
-    open: int
-    refused: int
 
 
 class _Exchange(msgspec.Struct):
@@ -107,7 +100,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
     )  # fmt: skip
 
     def __init__(
-        self, broker: KafkaBroker, counts: ConnectionCounts, tasks: set[asyncio.Future[Any]], listener: str = ""
+        self, broker: KafkaBroker, counts: ConnectionLimit, tasks: set[asyncio.Future[Any]], listener: str = ""
     ) -> None:
         super().__init__(
             broker.registry, Peer(forward=False, listener=listener), KafkaAssembler, MutingThrottle, _PRODUCE
@@ -129,13 +122,11 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        peer, session, counts = self.peer, self._session, self._counts
-        counts.open += 1
+        peer, session = self.peer, self._session
         remote, local = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
-        counts.refused += counts.open > counts.limit
         # Connections are also refused while the broker starts: it has not loaded its users yet, so logins would fail,
         # and Kafka clients never retry a failed login.
-        if counts.open > counts.limit or not (remote and local and session.broker.is_serving):
+        if not (self._counts.admit(transport) and remote and local and session.broker.is_serving):
             self._handle(Event.REFUSE)
             self._loop.call_soon(self.abort)
             return
@@ -154,7 +145,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         return super().eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._counts.open -= 1
+        self._counts.release()
         self._session.disconnect = None
         self._session.disconnected = True
         self._session.broker.share_sessions.disconnected(id(self._session), clean=self._registry.is_closing)
@@ -162,9 +153,6 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
 
     def check_deadlines(self, now: float) -> None:
         """Check the deadlines. If memory is scarce, also disconnect when large requests queue behind a slow one."""
-        # No deadline applies while the broker itself delays the response to a failed login.
-        if self._session.login_penalty and self._exchanges:
-            return
         super().check_deadlines(now)
         if self._exchanges and self._registry.budget.waiting and self._exchanges[0].key not in _PIPELINED_APIS:
             stalled = stopwatch() - self._exchanges[0].arrived > limits.STALL_TIMEOUT_MS / 1000
@@ -172,7 +160,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
                 self._fail(BrokerBusy("large requests are queued behind a slow one, and request memory is exhausted"))
 
     def shut_down(self) -> None:
-        if self._session.login_penalty:
+        if self.peer.login_delay:
             self.close()
         else:
             # Drop all queued requests except acks=0 writes. If the others were left to fail, the first failure would

@@ -9,10 +9,11 @@ from functools import partial
 from typing import Any
 
 from flyq.host.tasks import start_loop
-from flyq.kafka.connection import ConnectionCounts, KafkaConnection
+from flyq.kafka.connection import KafkaConnection
 from flyq.kafka.session import BoundPort, KafkaBroker
 from flyq.kafka.stalled_offsets import CHECK_SECONDS
 from flyq.model.errors import BrokerUnreachable
+from flyq.net.admission import ConnectionLimit
 from flyq.net.listen import BACKLOG, close_port, open_port
 from flyq.net.tls_acceptor import HandshakeLimits, HandshakeOptions, TlsAcceptor, start_tls_acceptor
 from flyq.security.tls.port_tls import PortTls
@@ -27,7 +28,7 @@ class KafkaListener:
     """
 
     def __init__(
-        self, broker: KafkaBroker, counts: ConnectionCounts, tls: Callable[[], PortTls] | None, name: str = ""
+        self, broker: KafkaBroker, counts: ConnectionLimit, tls: Callable[[], PortTls] | None, name: str = ""
     ) -> None:
         self._setting = f"listeners.{name}.kafka_port" if name else "--kafka-port (kafka.port)"
         self._tasks: set[asyncio.Future[Any]] = set()

@@ -91,9 +91,6 @@ class KafkaBroker:
         self.served_ids = ServedIds()
         self.share_sessions = ShareSessions()
         self.silent_producers = SilentProducers(broker_id)
-        self.password_check = asyncio.Lock()
-        """Serializes PLAIN password checks, so that they use at most one CPU core and parallel guesses cannot avoid
-        the backoff after a failed login."""
         self.pattern_matching = asyncio.Lock()
         """Serializes the ListTransactions requests that have a regular expression, because each starts a process."""
         digest = hashlib.sha256(core.cluster_id.encode()).digest()
@@ -151,7 +148,6 @@ class Session(msgspec.Struct):
         mechanism: The SASL mechanism, while authentication is in progress.
         headerless_tokens: SASL tokens arrive without request headers (SaslHandshake v0).
         closing: Close the connection after the current response.
-        login_penalty: Seconds by which the response to a failed login is delayed.
         is_librdkafka: The client's software name in ApiVersions is that of librdkafka or a common binding.
         disconnect: Closes the connection after the responses in flight. None once the connection is closed.
         stall_check: The timer of `stalled_offsets`, while it waits for the offsets of a transaction.
@@ -168,7 +164,6 @@ class Session(msgspec.Struct):
     headerless_tokens: bool = False
     scram: ScramServer | None = None
     closing: bool = False
-    login_penalty: float = 0.0
     batch_order: BatchOrder = msgspec.field(default_factory=BatchOrder)
     is_librdkafka: bool = False
     disconnect: Callable[[], None] | None = None

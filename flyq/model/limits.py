@@ -37,6 +37,8 @@ WRITE_BUFFER_HIGH = 256 * KIB
 """Unsent bytes at which a connection is paused."""
 HELLO_TIMEOUT_MS = 10_000
 """Deadline for the first complete frame, so that silent clients cannot hold connections."""
+DEAD_CLIENT_SECONDS = 120
+"""How long a client's host may be unreachable before its connections close and stop counting towards limits."""
 MAX_HANDSHAKES = 256
 """Concurrent TLS handshakes per port, about 40 KiB each. The oldest is evicted, so idle ones cannot block clients."""
 HANDSHAKES_PER_SECOND = 200
@@ -84,6 +86,8 @@ MAX_SEGMENT_BYTES = GIB
 """An index stores file positions in 4 bytes, and recovering an active segment of this size takes about a second."""
 MIN_SEGMENT_BYTES = 4 * KIB
 """With smaller segments, every batch would get its own segment."""
+MAX_MAPPED_INDEX_FILES = 256
+"""Secondary index files that stay memory-mapped. Each holds a descriptor."""
 MAX_OPEN_SEGMENT_FILES = 512
 """Sealed segments whose file stays open, over all logs of a broker; the rest are opened when read."""
 MAX_FETCH_BYTES = 16 * MIB

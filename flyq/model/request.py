@@ -47,6 +47,7 @@ class Peer(msgspec.Struct):
         listener: The name of the listener through which the client connected; empty for the default listener. It
             selects the broker addresses that the client is given.
         closed: The client has closed its connection, or the connection was lost.
+        login_delay: The seconds by which the listener must delay its response to a failed login.
     """
 
     remote: str = ""
@@ -65,6 +66,7 @@ class Peer(msgspec.Struct):
     transactional_id: bytes = b""
     announced_index: int | None = None
     closed: bool = False
+    login_delay: float = 0.0
 
     def set_session(self, session: Session) -> None:
         """Record a successful authentication."""

@@ -18,12 +18,14 @@ class Deadlines:
         "failed_at",
         "frame_started_at",
         "has_first_frame",
+        "hello_timeout",
         "memory_wait_since",
         "paused_at",
     )
 
-    def __init__(self, now: float) -> None:
+    def __init__(self, now: float, hello_timeout: float = limits.HELLO_TIMEOUT_MS / 1000) -> None:
         self.connected_at = now
+        self.hello_timeout = hello_timeout
         self.has_first_frame = False
         """Whether the first complete frame has arrived."""
         self.frame_started_at: float | None = None
@@ -72,7 +74,7 @@ class Deadlines:
         """
         if self.closing_since is not None or self.paused_at is not None:
             return None
-        if not self.has_first_frame and now - self.connected_at > limits.HELLO_TIMEOUT_MS / 1000:
+        if not self.has_first_frame and now - self.connected_at > self.hello_timeout:
             return RequestTimedOut("timed out waiting for the first frame")
         if self.memory_wait_since is not None:
             if not sends_acks0_writes and now - self.memory_wait_since > limits.MEMORY_TIMEOUT_MS / 1000:

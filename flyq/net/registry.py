@@ -140,6 +140,8 @@ class ConnectionRegistry:
         self._until_next_sample: dict[str, int] = {}
         self._sweeper: asyncio.TimerHandle | None = None
         self.is_closing = False
+        self.hello_timeout = limits.HELLO_TIMEOUT_MS / 1000
+        """The seconds within which a connection must send its first request."""
         self._http_writes: set[asyncio.Future[None]] = set()
         self._contended_since: float | None = None
 
@@ -180,7 +182,8 @@ class ConnectionRegistry:
             reason = self._session_policy.end_reason(peer.session)
             revoked = reason and not self._session_policy.needs_reauthentication(peer.session)
             return AuthenticationFailed(f"{reason}: log in again") if revoked else None
-        if age > limits.HELLO_TIMEOUT_MS / 1000 and self._session_policy.requires_login():
+        is_overdue = age > max(self.hello_timeout, limits.HELLO_TIMEOUT_MS / 1000) + peer.login_delay
+        if is_overdue and self._session_policy.requires_login():
             return NotAuthorized(
                 "authentication required: pass --config client.toml, or set FLYQ_CLIENT__USER and FLYQ_CLIENT__PASSWORD"
             )

@@ -14,6 +14,7 @@ from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Generic, TypeAlias, TypeVar
 
 from flyq.host.clock import stopwatch
@@ -89,7 +90,7 @@ class BaseServerConnection(FrameConnection, Generic[T]):
         self._cancel_wait: Callable[[], None] | None = None  # cancels the wait for memory
         self._waiting_for_budget = False  # reading is paused until memory use is within the budget
         self._early_data = _NO_DATA
-        self._deadlines = Deadlines(self.last_received)
+        self._deadlines = Deadlines(self.last_received, registry.hello_timeout)
         self._unsent = 0  # the buffered response bytes that this connection has added to `registry.unsent`
         self._serving = False
         self._state = State.OPEN
@@ -455,11 +456,28 @@ class BaseServerConnection(FrameConnection, Generic[T]):
 class ServerConnection(BaseServerConnection[HoldingThrottle]):
     """A connection that speaks the native protocol."""
 
-    __slots__ = ("_last_sent",)
+    __slots__ = ("_delayed_failure", "_last_sent")
 
     def __init__(self, registry: ConnectionRegistry, peer: Peer) -> None:
         super().__init__(registry, peer, FrameAssembler, HoldingThrottle, PRODUCE.key)
         self._last_sent = self._loop.time()
+        self._delayed_failure: Callable[[], None] | None = None  # sends the response to a failed login
+
+    def shut_down(self) -> None:
+        self._end_login_delay()
+        super().shut_down()
+
+    def _delay_login_failure(self, respond: Callable[[], None]) -> None:
+        self.shut_down()
+        self._delayed_failure = respond
+        timer = self._loop.call_later(self.peer.login_delay, self._end_login_delay)
+        self.closed.add_done_callback(lambda _: timer.cancel())
+        self.closed.add_done_callback(lambda _: self._end_login_delay())  # releases the request's memory
+
+    def _end_login_delay(self) -> None:
+        respond, self._delayed_failure = self._delayed_failure, None
+        if respond is not None:
+            respond()
 
     def check_deadlines(self, now: float) -> None:
         """Check the deadlines, and send a heartbeat if the client's heartbeats are stuck behind its unread requests."""
@@ -547,6 +565,9 @@ class ServerConnection(BaseServerConnection[HoldingThrottle]):
             if api is API_VERSIONS or api is AUTHENTICATE:
                 self._registry.admit(self._assembler, self.peer)
         except Exception as error:
+            if api is AUTHENTICATE and self.peer.login_delay:
+                self._delay_login_failure(partial(self._finish, api, frame, arrived, stages, error))
+                return
             self._finish(api, frame, arrived, stages, error)
             if api is AUTHENTICATE or (api is API_VERSIONS and isinstance(error, QuotaExceeded)):
                 self.shut_down()  # close, so that each password guess needs a new connection

@@ -22,6 +22,8 @@ MIN_SMALL_MERGE_FILES = 3
 MIN_LARGE_MERGE_FILES = 9
 """The minimum number of files in a larger merge, whose total size must be below `MAX_MERGED_BYTES`."""
 MAX_MERGED_BYTES = 128 * MIB
+MAX_MERGE_FILES = 16
+"""A merge keeps all its files mapped, and each map holds a descriptor."""
 
 
 def runs_of_files(parts: Iterable[object]) -> list[list[IndexFile]]:
@@ -101,7 +103,7 @@ def _longest_run(sizes: Sequence[int], min_files: int, max_bytes: int) -> tuple[
     first = total = 0
     for end, size in enumerate(sizes, 1):
         total += size
-        while total >= max_bytes and first < end:
+        while (total >= max_bytes and first < end) or end - first > MAX_MERGE_FILES:
             total -= sizes[first]
             first += 1
         count = end - first

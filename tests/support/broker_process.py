@@ -20,6 +20,7 @@ async def _serve(directory: str) -> None:
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopping.set)
     section = BrokerSection(data_dir=directory, shutdown_timeout_ms=100)
     async with Broker(BrokerConfig(broker=section, listen=ListenSection(port=0))) as broker:
+        broker.core.registry.hello_timeout = LONG_MS / 1000
         print(broker.port, flush=True)
         await stopping.wait()
 

@@ -54,18 +54,13 @@ def authenticate(logins: Logins, request: Request[AuthenticateRequest]) -> Reply
     peer.login = None
     if login is None:
         return _begin_login(logins, peer, message)
-    # Check the limit on failed logins again at this step, because concurrent logins would otherwise evade it.
-    logins.check_login_backoff(peer.remote, login.server.user)
-    try:
+    with logins.attempt(peer, login.server.user, message.max_delay_ms / 1000):
         if message.mechanism != login.mechanism:
             raise AuthenticationFailed(f"the mechanism changed from {login.mechanism} to {message.mechanism}")
         response = login.server.final(message.data)
         session = logins.by_password(peer.remote, login.server.user, login.server.matched_credential)
         if peer.session is not None and peer.session.principal != session.principal:
             raise AuthenticationFailed(f"already authenticated as {peer.session.principal}; open a new connection")
-    except AuthenticationFailed:
-        logins.failed(peer.remote, login.server.user)
-        raise
     peer.set_session(session)
     return Reply(AuthenticateResponse(response, session.principal, logins.session_ms))
 

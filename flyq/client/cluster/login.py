@@ -27,6 +27,9 @@ from flyq.security.tls.port_tls import endpoint_binding
 _REAUTHENTICATION_FRACTION = 0.8
 """The fraction of the session lifetime after which the client reauthenticates."""
 
+_MAX_FAILURE_DELAY_MS = 25_000
+"""How long a broker may delay its response to a repeated wrong password."""
+
 INITIAL_BACKOFF_SECONDS = 1.0
 MAX_BACKOFF_SECONDS = 600.0
 
@@ -48,7 +51,7 @@ class Login:
 async def open_connection(
     address: Address, login: Login, *, client_id: str, ssl: SSLContext | None, timeout: float
 ) -> ClientConnection:
-    """Connect and authenticate, allowing `timeout` seconds for each step.
+    """Connect and authenticate, allowing `timeout` seconds for each step, plus the broker's delay of a failed login.
 
     Raises `AuthenticationFailed` and the errors of `ClientConnection.open`.
     """
@@ -76,12 +79,12 @@ async def _scram_login(connection: ClientConnection, login: Login, timeout: floa
     mechanism = SCRAM if binding is None else SCRAM_PLUS
     scram = ScramClient(login.user, login.password, secrets.token_urlsafe(24), binding)
 
-    async def exchange(data: bytes) -> AuthenticateResponse:
-        message = AuthenticateRequest(mechanism, data)
-        return await connection.call(AUTHENTICATE, message, AuthenticateResponse, timeout=timeout)
+    async def exchange(data: bytes, max_delay_ms: int = 0) -> AuthenticateResponse:
+        message = AuthenticateRequest(mechanism, data, max_delay_ms)
+        return await connection.call(AUTHENTICATE, message, AuthenticateResponse, timeout=timeout + max_delay_ms / 1000)
 
     response = await exchange(scram.first())
-    response = await exchange(await asyncio.to_thread(scram.final, response.data))
+    response = await exchange(await asyncio.to_thread(scram.final, response.data), _MAX_FAILURE_DELAY_MS)
     scram.check(response.data)
     return response.session_ms / 1000
 

@@ -59,7 +59,7 @@ async def _step(session: Session, token: Buffer) -> bytes:
         return b""
     except Exception:
         session.closing = True
-        await asyncio.sleep(session.login_penalty)
+        await asyncio.sleep(session.peer.login_delay)
         raise
 
 
@@ -70,14 +70,10 @@ def _scram(session: Session, token: bytes) -> bytes:
         challenge = server.first(token)
         logins.check_login_backoff(remote, server.user)
         return challenge
-    logins.check_login_backoff(remote, server.user)  # check again, or concurrent attempts would escape the backoff
-    try:
+    with logins.attempt(session.peer, server.user):
         # librdkafka before 2.6.1 repeats the client's part of the nonce.
         proof = server.final(token, allow_doubled_nonce=True)
         _complete_login(session, logins.by_password(remote, server.user, server.matched_credential))
-    except AuthenticationFailed:
-        session.login_penalty = logins.failed(remote, server.user)
-        raise
     return proof
 
 
@@ -91,13 +87,7 @@ async def _plain(session: Session, token: bytes) -> security.Session:
         raise AuthenticationFailed("the authorization id must be empty or equal to the user name")
     if is_token(password):
         return logins.by_token(remote, password)
-    async with session.broker.password_check:
-        logins.check_login_backoff(remote, user)
-        credential = await asyncio.to_thread(logins.check_password, user, password)
-        if credential is None:
-            session.login_penalty = logins.failed(remote, user)
-            raise AuthenticationFailed("the user name or the password is wrong")
-        return logins.by_password(remote, user, credential)
+    return await logins.by_plain_password(session.peer, user, password)
 
 
 def _complete_login(session: Session, login: security.Session) -> None:

@@ -20,6 +20,8 @@ class AuthenticateRequest(Message):
 
     mechanism: Annotated[str, Meta(max_length=50)] = SCRAM
     data: Annotated[bytes, Meta(max_length=4096)] = b""
+    max_delay_ms: Annotated[int, Meta(ge=0)] = 9_500
+    """How long the broker may delay a failure response. Clients up to 0.4.0 omit it, and wait 10 s by default."""
 
 
 class AuthenticateResponse(Message):

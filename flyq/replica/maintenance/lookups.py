@@ -10,6 +10,7 @@ from functools import partial
 from typing import TypeVar
 
 from flyq.host.clock import Clock
+from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import BrokerBusy, BrokerShuttingDown, LogClosed, StorageFailed
 from flyq.model.ids import PartitionId
@@ -27,8 +28,6 @@ LOOKUP_SECONDS = 2.0
 LOOKUP_THREADS = 2
 MAX_QUEUED_LOOKUPS = 64
 """The maximum number of lookups that wait for a thread. Further ones fail with `BrokerBusy`."""
-MAPPED_FILES = 256
-"""The maximum number of index files that stay memory-mapped."""
 SLICE_SECONDS = 0.002
 """How long a thread works between sleeps. Shorter than the GIL switch interval, so that the event loop waits less."""
 MAX_WORKED_SECONDS = 0.05
@@ -88,7 +87,7 @@ class Lookups:
         self.stopping = threading.Event()
         self._fs = fs
         self._clock = clock
-        self._cache = FileCache(MAPPED_FILES)
+        self._cache = FileCache(descriptor_budget().indexes)
         self._loop = asyncio.get_running_loop()
         self._pool = ThreadPoolExecutor(max_workers=LOOKUP_THREADS, thread_name_prefix="flyq-lookup")
         self._verify_pool = ThreadPoolExecutor(max_workers=1, thread_name_prefix="flyq-index-check")

@@ -11,6 +11,7 @@ wrong password below that limit, so other instances of the same application with
 from __future__ import annotations
 
 import ipaddress
+import math
 from typing import NamedTuple
 
 BURST = 5
@@ -59,10 +60,19 @@ class LoginBackoff:
         while len(self._failures) > MAX_ENTRIES:
             del self._failures[next(iter(self._failures))]
 
-    def penalty(self, remote: str, name: str, now: float) -> float:
-        """Return the seconds by which to delay a failure response, to slow down a client that retries at once."""
+    def penalty(self, remote: str, name: str, now: float, max_delay: float = math.inf) -> float:
+        """Return the seconds by which to delay a failure response, to slow down a client that retries at once.
+
+        `max_delay` is how long the client is expected to wait for the response.
+        """
         failures = self._failures.get((source_network(remote), name))
-        return PENALTY if failures is not None and failures.repaid_at - now > 2 * INTERVAL else 0.0
+        if failures is None or failures.repaid_at - now <= 2 * INTERVAL:
+            return 0.0
+        # A delay this short cannot end a lockout. It may be hiding the error from a client with an even shorter
+        # timeout, which backs off only when it gets the error.
+        if max_delay < INTERVAL and failures.refused_until > now:
+            return 0.0
+        return min(PENALTY, max_delay)
 
     def _add(self, key: tuple[str, str | None], burst: int, interval: float, now: float) -> int:
         before = self._failures.pop(key, None)

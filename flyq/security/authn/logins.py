@@ -7,16 +7,20 @@ password; it changes with the password), or the user's `created_ms` (for a certi
 
 from __future__ import annotations
 
+import asyncio
 import hmac
+import math
 import secrets
 import ssl
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 import msgspec
 
 from flyq.model.errors import AuthenticationFailed, BrokerBusy, NotReady
 from flyq.model.limits import MAX_USER_NAME
+from flyq.model.request import Peer
 from flyq.model.security import (
     ANONYMOUS,
     CLUSTER,
@@ -81,6 +85,7 @@ class Logins:
         self._starting = starting
         self._hide_metrics_while_starting = hide_metrics_while_starting
         self._attempts = LoginBackoff()
+        self._password_check = asyncio.Lock()
         self._requires_login = False
         self._checked_view: SecurityView | None = None
         self.session_ms = session_ms
@@ -136,12 +141,38 @@ class Logins:
             self._observer("paused", remote, name)
             raise BrokerBusy(f"too many failed logins; retry in {wait:.0f} s")
 
-    def failed(self, remote: str, name: str) -> float:
+    def failed(self, remote: str, name: str, max_delay: float = math.inf) -> float:
         """Count a wrong password, and return the seconds by which to delay the response (`LoginBackoff.penalty`)."""
         name = _truncate_name(name)
         self._attempts.failed(remote, name, self._now())
         self._observer("refused", remote, name)
-        return self._attempts.penalty(remote, name, self._now())
+        return self._attempts.penalty(remote, name, self._now(), max_delay)
+
+    @contextmanager
+    def attempt(self, peer: Peer, name: str, max_delay: float = math.inf) -> Iterator[None]:
+        """Apply the limits on failed logins to the password check in the block. Every listener must use this.
+
+        Raises `BrokerBusy` during a lockout. If the block raises `AuthenticationFailed`, the listener must delay its
+        response by `peer.login_delay`, which is at most `max_delay`.
+        """
+        self.check_login_backoff(peer.remote, name)
+        try:
+            yield
+        except AuthenticationFailed:
+            # Delaying a failed reauthentication would also hold up the connection's other requests.
+            reauthenticates = peer.session is not None and peer.session.credential is Credential.PASSWORD
+            peer.login_delay = self.failed(peer.remote, name, 0.0 if reauthenticates else max_delay)
+            raise
+
+    async def by_plain_password(self, peer: Peer, name: str, password: str) -> Session:
+        """Create a session for a password from the login form or SASL/PLAIN. See `attempt` for the errors."""
+        # One check at a time limits CPU use, and keeps concurrent guesses from evading a lockout.
+        async with self._password_check:
+            with self.attempt(peer, name):
+                credential = await asyncio.to_thread(self.check_password, name, password)
+                if credential is None:
+                    raise AuthenticationFailed("the user name or the password is wrong")
+                return self.by_password(peer.remote, name, credential)
 
     def by_password(self, remote: str, name: str, matched_credential: ScramCredential | None) -> Session:
         """Create a session for a client that has proved its password against the stored `matched_credential`.

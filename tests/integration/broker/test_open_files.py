@@ -8,12 +8,19 @@ import signal
 import socket
 import subprocess
 import sys
+import weakref
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 import flyq
+from flyq.app.broker import Broker
+from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
+from flyq.host.descriptors import descriptor_budget
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.secondary.index_directory import SUFFIX
+from tests.support.client_transactions import until
 from tests.support.commands import environment, read_line, stop
 from tests.support.loops import FACTORIES
 
@@ -63,3 +70,28 @@ async def test_more_unflushed_partitions_than_descriptors(broker: Running) -> No
         async with client.consumer("t", auto_offset_reset="earliest") as consumer:
             records = aiter(consumer)
             assert {(await anext(records)).partition for _ in range(LIMIT)} == set(range(LIMIT))
+
+
+@pytest.mark.slow
+async def test_mapped_index_files_stay_within_their_share(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flyq.host.descriptors.open_files", lambda: (0, 64))
+    budget = descriptor_budget()
+    assert budget.reading + budget.appending + budget.indexes + budget.connections == 64 - 16
+    count, maps, map_read = 3 * budget.indexes, {}, OsFileSystem.map_read
+
+    def tracked(fs, path):
+        mapped = map_read(fs, path)
+        if path.endswith(SUFFIX):
+            maps[path] = weakref.ref(mapped)
+        return mapped
+
+    monkeypatch.setattr(OsFileSystem, "map_read", tracked)
+    config = BrokerConfig(broker=BrokerSection(data_dir=str(tmp_path)), listen=ListenSection(port=0))
+    async with Broker(config) as broker, flyq.connect(broker.address) as client, client.producer() as producer:
+        configs = {"segment.bytes": "4096", "index.secondary": "key"}
+        await client.admin.create_topics({"t": {"num_partitions": count, "configs": configs}})
+        for partition in 2 * [*range(count)]:
+            await producer.send_and_wait("t", bytes(4096), key=b"key", partition=partition)
+        await until(lambda: len(maps) >= count)
+        assert len([record async for record in client.lookup("t", "key", b"key")]) == 2 * count
+        await until(lambda: sum(mapped() is not None for mapped in list(maps.values())) <= budget.indexes)

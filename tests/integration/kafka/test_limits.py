@@ -179,7 +179,7 @@ async def test_an_instance_with_an_old_password_does_not_keep_out_the_right_one(
             assert (await log_in(stale, "old-password")).error_code == 58
     async with raw_client(rig.broker.kafka_address) as stale:
         attempt = asyncio.ensure_future(log_in(stale, "old-password"))
-        await until(lambda: any(c._session.login_penalty for c in rig.registry.connections if hasattr(c, "_session")))
+        await until(lambda: any(c.peer.login_delay for c in rig.registry.connections))
         rig.sweep(11)
         async with raw_client(rig.broker.kafka_address) as raw:
             assert (await log_in(raw)).error_code == 0 and not attempt.done()

@@ -120,7 +120,8 @@ async def test_a_login_cannot_be_downgraded(secure: Any) -> None:
     await refused(begun, b"c=biws,r=x,p=AA==", SCRAM)
 
 
-async def test_password_guessing_is_throttled(secure: Any) -> None:
+async def test_password_guessing_is_throttled(secure: Any, monkeypatch) -> None:
+    monkeypatch.setattr("flyq.security.authn.attempts.PENALTY", 0.0)
     for _ in range(5):
         with pytest.raises(AuthenticationFailed):
             await secure.open(Login("admin", "wrong"))

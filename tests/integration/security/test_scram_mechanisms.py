@@ -20,6 +20,7 @@ BITS = {1: 256, 2: 512}
 @pytest.fixture
 async def secure(monkeypatch, secure):
     monkeypatch.setattr("flyq.security.authn.attempts.LoginBackoff.wait", lambda *_: 0)
+    monkeypatch.setattr("flyq.security.authn.attempts.PENALTY", 0.0)
     await secure.broker.stop()
     await secure.start(FLYQ_KAFKA__ENABLED="true", FLYQ_KAFKA__PORT="0")
     return secure

@@ -69,7 +69,8 @@ def test_concurrent_logins_do_not_bypass_the_failure_delay() -> None:
     assert outcomes == [AuthenticationFailed] * BURST + [BrokerBusy] * 2 * BURST
 
 
-async def test_concurrent_web_logins_do_not_bypass_the_failure_delay() -> None:
+async def test_concurrent_web_logins_do_not_bypass_the_failure_delay(monkeypatch) -> None:
+    monkeypatch.setattr("flyq.security.authn.attempts.PENALTY", 0.0)
     page = LoginPage(Rig().logins, "/")
     guesses = (page._cookie(HERE, "anna", f"guess {number}") for number in range(3 * BURST))
     outcomes = [type(outcome) for outcome in await asyncio.gather(*guesses, return_exceptions=True)]

@@ -6,7 +6,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.model.limits import MIB
-from flyq.secondary.merging import MAX_MERGED_BYTES, MIN_LARGE_MERGE_FILES, MIN_SMALL_MERGE_FILES, files_to_merge
+from flyq.secondary.merging import (
+    MAX_MERGE_FILES,
+    MAX_MERGED_BYTES,
+    MIN_LARGE_MERGE_FILES,
+    MIN_SMALL_MERGE_FILES,
+    files_to_merge,
+)
 
 
 def test_few_files_stay() -> None:
@@ -23,6 +29,10 @@ def test_small_neighbours_are_put_together() -> None:
 
 def test_many_neighbours_are_put_together() -> None:
     assert files_to_merge([5 * MIB] * MIN_LARGE_MERGE_FILES) == (0, MIN_LARGE_MERGE_FILES)
+
+
+def test_a_merge_maps_a_bounded_number_of_files() -> None:
+    assert files_to_merge([10] * 1000) == (0, MAX_MERGE_FILES)
 
 
 @given(st.lists(st.integers(1, 200 * MIB), max_size=40))

@@ -7,6 +7,7 @@ import pytest
 
 from flyq.model.errors import AuthenticationFailed, BrokerBusy, NotReady
 from flyq.model.limits import MAX_USER_NAME
+from flyq.model.messages.authenticate import AuthenticateRequest
 from flyq.model.security import (
     ANONYMOUS,
     NO_SECURITY,
@@ -232,6 +233,23 @@ def test_a_client_that_repeats_an_old_password_never_pauses_logins() -> None:
         attempts.failed(HERE, "anna", now)
         assert attempts.wait(HERE, "anna", now) == 0
         now += attempts.penalty(HERE, "anna", now) + 0.1
+
+
+def test_a_released_client_that_restarts_every_second_never_pauses_logins() -> None:
+    attempts, now = LoginBackoff(), 0.0
+    for _ in range(100):
+        attempts.failed(HERE, "anna", now)
+        delay = attempts.penalty(HERE, "anna", now, AuthenticateRequest().max_delay_ms / 1000)
+        assert attempts.wait(HERE, "anna", now) == 0 and delay < 10  # its default timeout
+        now += delay + 1
+
+
+def test_a_released_client_that_times_out_early_gets_the_error_in_the_end() -> None:
+    attempts, delays = LoginBackoff(), []
+    for now in range(BURST):
+        attempts.failed(HERE, "anna", now)
+        delays.append(attempts.penalty(HERE, "anna", now, 9.5))
+    assert delays == [0, 0, 9.5, 9.5, 0]
 
 
 def test_users_behind_a_proxy_cannot_be_locked_out() -> None:
