@@ -188,6 +188,7 @@ def create_cluster_parts(config: BrokerConfig, setup: PeerSetup) -> ClusterParts
             announce=True,
             recovery=raft.recovery,
         ),
+        control=PeerNetwork(broker_id, setup.identity.cluster_id, setup.raft_listen, {}, None, transport=raft.control),
         endpoints={
             "peer": BrokerEndpoint(own_member.host, own_member.port),
             "raft": BrokerEndpoint(own_member.host, own_member.raft_port),

@@ -454,6 +454,11 @@ class PartitionManager:
         if self.driver is not None:
             self.driver.peer_lost(peer)
 
+    def peer_link_full(self, peer: int, delivered_at: float) -> None:
+        """See `Link.record_full`."""
+        if self.driver is not None and peer in self.driver.shared.links:
+            self.driver.shared.links[peer].record_full(delivered_at)
+
     async def wait_applied(self, timeout: float) -> None:
         """Wait until all deltas so far have taken effect, including configurations. Raises `RequestTimedOut`."""
         try:

@@ -12,7 +12,7 @@ import itertools
 import os
 import subprocess
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from types import TracebackType
 
@@ -170,10 +170,17 @@ class NetnsCluster(ProcessCluster):
 
     def cut_peer_port(self, node: Node) -> None:
         """Drop the replication packets that reach `node`, whichever end has connected. `Network.heal` ends this."""
+        self._cut_port(node, self.ports[1::3])
+
+    def cut_raft_port(self, node: Node) -> None:
+        """Like `cut_peer_port`, for Raft."""
+        self._cut_port(node, self.ports[2::3])
+
+    def _cut_port(self, node: Node, ports: Sequence[int]) -> None:
         rule = ("-n", self.network.names[node.node_id], "rule", "add", "pref", _DROP, "iif", "eth0", "ipproto", "6")
         for each in self.nodes.values():
             side = ("dport",) if each is node else ("from", each.host, "sport")
-            ip(*rule, *side, str(self.ports[3 * each.node_id - 2]), "blackhole")
+            ip(*rule, *side, str(ports[each.node_id - 1]), "blackhole")
 
     async def cut_off(self, node: Node, *, clients: bool = True) -> None:
         """Isolate `node`. With `clients`, also check that it no longer responds."""

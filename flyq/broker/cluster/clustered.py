@@ -12,8 +12,10 @@ from typing import NamedTuple, Protocol
 
 from flyq.broker.cluster.cluster_consensus import Calls, ClusterConsensus
 from flyq.broker.cluster.control_plane import ConnectionCounts, ControlPlane, ControlPlaneContext, Partitions
+from flyq.broker.cluster.controller_calls import ControllerCalls
 from flyq.broker.cluster.disk_monitor import DiskMonitor
 from flyq.broker.cluster.link_monitor import LinkMonitor
+from flyq.broker.cluster.link_queries import LinkQueries
 from flyq.broker.cluster.membership import Membership
 from flyq.broker.cluster.metadata_check import (
     MetadataCheck,
@@ -86,6 +88,8 @@ class ClusterParts(NamedTuple):
     voters: tuple[int, ...]
     raft: RaftTransport
     network: Network
+    control: Network
+    """Calls on the control channel of `raft` (B10)."""
     endpoints: Mapping[str, BrokerEndpoint]
 
 
@@ -114,7 +118,8 @@ class ClusterControlPlane(ControlPlane):
         self._node.set_roster(())
         self._node.disk.on_sync = self._journal_flushed
         self._node.disk.on_full = lambda: asyncio.get_running_loop().run_in_executor(None, self._release_reserve)
-        self._consensus = ClusterConsensus(self._node, parts.network, self._image, context.make_room)
+        self._controller_calls = ControllerCalls(parts.network, parts.control)
+        self._consensus = ClusterConsensus(self._node, self._controller_calls, self._image, context.make_room)
         self.consensus = self._consensus
         self._metadata_check = self._new_metadata_check()
         raft = self.raft = ClusterRaftView(self._node, self._image, self.differing_brokers, self._consensus.query)
@@ -129,7 +134,8 @@ class ClusterControlPlane(ControlPlane):
         )
         self._proposals = Proposals(lambda command: self._propose(command, PROPOSAL_SECONDS))
         self._controller_proposals = Proposals(self._consensus.propose_locally)
-        self._links = LinkMonitor(self._node, self.connectivity, self._image, self._controller_proposals)
+        self._link_queries = LinkQueries(parts.control, context.clock, self.connectivity, self._peer_link_full)
+        self._links = LinkMonitor(self._node, self._link_queries.tick, self._image, self._controller_proposals)
         self._membership = Membership(
             self._node,
             parts.network,
@@ -137,16 +143,12 @@ class ClusterControlPlane(ControlPlane):
             self._image,
             self._controller_proposals,
             check_links=self._links.check,
+            more_routes=lambda leader: [parts.control] if self.connectivity().peer_port_delivers(leader) else [],
         )
         self._disk_monitor = DiskMonitor(self._node, context.clock, self._image, self._proposals)
         self._partitions: Partitions | None = None
         self._dispatcher = PeerDispatcher(self._peer_refused)
-        self._dispatcher.serve(Method.HEARTBEAT, self._handle_heartbeat)
-        self._dispatcher.serve(Method.PROPOSE, self._consensus.handle_propose)
-        self._dispatcher.serve(Method.BARRIER, self._consensus.handle_barrier)
-        self._dispatcher.serve(Method.COMPARE_METADATA, self._metadata_check.respond)
-        self._dispatcher.serve(Method.DESCRIBE_QUORUM, raft.handle_describe_quorum)
-        self._dispatcher.serve(Method.DESCRIBE_PEERS, self._addresses.respond)
+        self._describe_quorum = raft.handle_describe_quorum
         self._rejoin_task: asyncio.Task[None] | None = None
         self._lease: Lease | None = None
         self._registrar: BrokerRegistrar | None = None
@@ -182,17 +184,35 @@ class ClusterControlPlane(ControlPlane):
         await asyncio.to_thread(check_metadata_not_marked_differing, context.fs, context.data_dir)
         # Refuse a voter list that was edited by hand (RF21).
         await asyncio.to_thread(self._voter_check.check_directory)
+        control = PeerDispatcher(self._peer_refused)
+        await self._parts.control.start(control)
         await super().start()
         self._started = True
         self.add_listener(self._metadata_changed)
         self._update_peers(self.machine.image)
         if self._voter_check.confirmed:
             await asyncio.to_thread(self._voter_check.store)
+        self._serve_calls(control)
         await self._parts.network.start(self._dispatcher)
         self._membership.start()
         self._metadata_check.start()
         self._addresses.start()
         self._rejoin_task = start_loop("flyq-rejoin", self._request_rejoin_entries)
+
+    def _serve_calls(self, control: PeerDispatcher) -> None:
+        self.serve(Method.HEARTBEAT, self._handle_heartbeat)
+        self.serve(Method.COMPARE_METADATA, self._metadata_check.respond)
+        self.serve(Method.DESCRIBE_PEERS, self._addresses.respond)
+        control.serve(Method.HEARTBEAT, self._handle_repeated_heartbeat)
+        control.serve(Method.DESCRIBE_LINKS, self._link_queries.respond)
+        on_both: dict[Method, CallHandler] = {
+            Method.PROPOSE: self._consensus.handle_propose,
+            Method.BARRIER: self._consensus.handle_barrier,
+            Method.DESCRIBE_QUORUM: self._describe_quorum,
+        }
+        for method, handler in on_both.items():
+            self.serve(method, handler)
+            control.serve(method, self._controller_calls.for_members(handler))
 
     def _check_journal_exists(self) -> None:
         """A broker that has partitions, and has always been the only voter, must have a Raft journal. Blocks."""
@@ -280,6 +300,15 @@ class ClusterControlPlane(ControlPlane):
         if self._links.ignores(peer):
             raise NotAvailable("the link to the controller is too slow to renew a lease")
         return self._membership.handle_heartbeat(peer, body, payload)
+
+    def _handle_repeated_heartbeat(self, peer: int, body: bytes, payload: memoryview) -> Awaitable[CallResponse]:
+        if not self.connectivity().peer_port_delivers(peer):
+            raise NotAvailable("nothing from this broker arrives on the controller's peer port")
+        return self._handle_heartbeat(peer, body, payload)
+
+    def _peer_link_full(self, peer: int, delivered_at: float) -> None:
+        if self._partitions is not None:
+            self._partitions.peer_link_full(peer, delivered_at)
 
     def _peer_refused(self, peer: int) -> None:
         if self.connectivity().may_have_exited(peer):
@@ -386,8 +415,10 @@ class ClusterControlPlane(ControlPlane):
         await self._disk_monitor.stop()
         await self._metadata_check.stop()
         await self._membership.stop()
+        await self._link_queries.stop()
         await self._controller_proposals.stop()
         try:
             await super().stop()
         finally:
+            await self._parts.control.stop()
             await self._parts.network.stop()

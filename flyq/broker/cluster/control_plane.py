@@ -73,6 +73,8 @@ class Partitions(FrameReceiver, Replicas, Protocol):
 
     def apply(self, image: MetadataImage, delta: Delta) -> None: ...
 
+    def peer_link_full(self, peer: int, delivered_at: float) -> None: ...
+
 
 class ControlPlane(ABC):
     """The base class of control planes. Its default methods suit a broker without peers.

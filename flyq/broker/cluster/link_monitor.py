@@ -15,12 +15,15 @@ _log = logging.getLogger("flyq.broker")
 
 
 class LinkMonitor:
-    """`Membership` calls `check` on each tick, before it checks the sessions."""
+    """`Membership` calls `check` on each tick, before it checks the sessions.
+
+    See `LinkQueries.tick` for `connectivity`.
+    """
 
     def __init__(
         self,
         node: ClusterNode,
-        connectivity: Callable[[], Connectivity],
+        connectivity: Callable[[bool, float], Connectivity],
         image: Callable[[], MetadataImage],
         propose: Callable[[Command], None],
     ) -> None:
@@ -31,11 +34,12 @@ class LinkMonitor:
 
     def check(self, now: float) -> Collection[int]:
         """Act on the state of the links, and return the brokers that must not be fenced now."""
-        node, image, links = self._node, self._image(), self._connectivity()
-        leader = node.leader()
+        node, image = self._node, self._image()
+        leader, successors = node.leader(), node.successors()
+        links = self._connectivity(bool(successors), now)
         # Without a controller, dead brokers stay unfenced.
         self._update_report(links, () if leader is None else image.brokers.keys() - image.fenced, now)
-        successor = self._suspicion.tick(image, links, leader, node.successors(), now)
+        successor = self._suspicion.tick(image, links, leader, successors, now)
         if successor is not None:
             _log.warning(
                 "broker %d takes over as the controller, because this broker's links to brokers %s are failing",
@@ -47,7 +51,7 @@ class LinkMonitor:
         if (resign := self._relief.tick(image, links, node.is_leader(), now)) is not None:
             _log.warning("moving leaderships off broker %d: its link is too slow to renew its lease", resign.broker_id)
             self._propose(resign)
-        return self._suspicion.spared
+        return links.delayed_by_load().union(self._suspicion.spared)
 
     def ignores(self, broker: int) -> bool:
         """Return whether the controller ignores this broker's heartbeats, because its link is too slow (B9)."""

@@ -52,7 +52,8 @@ class Membership:
     `start` starts the timer; heartbeats are sent only after `start_heartbeats`. `propose` must submit a command to the
     local Raft node, without forwarding it or waiting for the result. `preferred_seconds` is how long a preferred
     replica must have been eligible before it is elected. `check_links` is called with the time on each tick, and
-    returns the brokers that must not be fenced (B8).
+    returns the brokers that must not be fenced (B8). `more_routes` returns the routes to a controller on which each
+    heartbeat is repeated (B10).
     """
 
     def __init__(
@@ -65,6 +66,7 @@ class Membership:
         *,
         preferred_seconds: float = SETTLED_SECONDS,
         check_links: Callable[[float], Collection[int]] = lambda now: (),
+        more_routes: Callable[[int], Sequence[Calls]] = lambda controller: (),
     ) -> None:
         self._broker_id = node.node_id
         self._node = node
@@ -74,6 +76,7 @@ class Membership:
         self._propose = propose
         self._preferred_seconds = preferred_seconds
         self._check_links = check_links
+        self._more_routes = more_routes
         self._lease: Lease | None = None
         self._sessions: Sessions | None = None
         self._preferred_election = PreferredLeaderElection()
@@ -141,16 +144,15 @@ class Membership:
             if self._record_heartbeat(self._broker_id, heartbeat, now):
                 self._renew_lease(lease, heartbeat)
             return
-        task = asyncio.get_running_loop().create_task(
-            self._send_to_controller(lease, leader, heartbeat), name="flyq-beat"
-        )
-        self._heartbeat_tasks.add(task)
-        task.add_done_callback(self._heartbeat_tasks.discard)
+        for calls in (self._calls, *self._more_routes(leader)):
+            task = asyncio.create_task(self._send_to_controller(calls, lease, leader, heartbeat), name="flyq-beat")
+            self._heartbeat_tasks.add(task)
+            task.add_done_callback(self._heartbeat_tasks.discard)
 
-    async def _send_to_controller(self, lease: Lease, leader: int, heartbeat: BrokerHeartbeat) -> None:
+    async def _send_to_controller(self, calls: Calls, lease: Lease, leader: int, heartbeat: BrokerHeartbeat) -> None:
         body = cbor.encode([VERSION, *heartbeat])
         try:
-            response, _ = await self._calls.call(leader, Method.HEARTBEAT, body, timeout=LEASE_SECONDS)
+            response, _ = await calls.call(leader, Method.HEARTBEAT, body, timeout=LEASE_SECONDS)
             fields: Any = cbor.decode(response)
         except FlyqError:
             return  # no retry: the next heartbeat looks up the leader again

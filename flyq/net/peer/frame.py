@@ -18,7 +18,10 @@ KIND_HELLO = 1
 KIND_MESSAGE = 2
 KIND_PING = 3
 KIND_PONG = 4
-KINDS = (KIND_HELLO, KIND_MESSAGE, KIND_PING, KIND_PONG)
+KIND_CONTROL = 5
+KINDS = (KIND_HELLO, KIND_MESSAGE, KIND_PING, KIND_PONG, KIND_CONTROL)
+CONTROL_OFFER = b"control"
+"""The body of a ping whose sender accepts `KIND_CONTROL`. Releases up to 0.4.0 treat it as an ordinary ping."""
 
 INITIAL_BUFFER_SIZE = 2_048
 """The size of a reader's buffer until its peer is identified."""

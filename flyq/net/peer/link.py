@@ -17,6 +17,8 @@ from flyq.model.errors import FlyqError, InvalidRequest, MalformedFrame
 from flyq.model.limits import MAX_RAFT_HELLO
 from flyq.net.connection import shared_receive_buffer
 from flyq.net.peer.frame import (
+    CONTROL_OFFER,
+    KIND_CONTROL,
     KIND_HELLO,
     KIND_MESSAGE,
     KIND_PING,
@@ -62,6 +64,8 @@ class Link(asyncio.BufferedProtocol):
         self._ping_waiter: asyncio.Future[None] | None = None
         self._on_message: Callable[[Any], None] | None = None
         self._on_protocol_error: Callable[[FlyqError], None] | None = None
+        self._on_control_offer: Callable[[], None] | None = None  # cleared when the peer's offer arrives
+        self._on_control: Callable[[bytes], None] | None = None
         self._last_received = self._loop.time()
         self.round_trips = RoundTrips(self._last_received)
         self.received_nothing = True
@@ -168,6 +172,11 @@ class Link(asyncio.BufferedProtocol):
                 raise ConnectionResetError("the connection was lost") from None
             raise
 
+    def offer_control(self, on_offer: Callable[[], None], on_message: Callable[[bytes], None]) -> None:
+        """Offer the control channel (B10), just before `open`. `on_offer` is called if the peer offers it too."""
+        self._on_control_offer, self._on_control = on_offer, on_message
+        self._write(encode_frame(KIND_PING, CONTROL_OFFER))
+
     def open(self, on_message: Callable[[Any], None], on_protocol_error: Callable[[FlyqError], None]) -> None:
         """Start delivering messages. Call this only after accepting the peer's hello."""
         self._reader.limit = self._settings.max_frame
@@ -182,7 +191,7 @@ class Link(asyncio.BufferedProtocol):
     def unsent(self) -> int:
         return self._send_queue.unsent
 
-    def send(self, parts: Sequence[Buffer], flush: bool = False) -> bool:
+    def send(self, parts: Sequence[Buffer], flush: bool = False, kind: int = KIND_MESSAGE) -> bool:
         """Queue a message and return True, or drop it and return False if the queue is full or the link is closing.
 
         The parts must not be modified afterwards.
@@ -194,7 +203,7 @@ class Link(asyncio.BufferedProtocol):
             free = self._settings.max_unsent - unsent
             if size > free + (self._settings.control_reserve if size <= _MAX_CONTROL_BYTES else 0):
                 return False
-        head = frame_head(KIND_MESSAGE, size)
+        head = frame_head(kind, size)
         self._send_queue.put((head, *parts), len(head) + size, flush)
         return True
 
@@ -309,6 +318,13 @@ class Link(asyncio.BufferedProtocol):
                 self._delivery_seconds, self._yielding = 0.0, True
                 self._set_reading(False)
                 self._loop.call_soon(self._resume_delivery)
+        elif frame.kind == KIND_CONTROL:
+            if self._on_control is None or self._on_control_offer is not None:
+                raise MalformedFrame("a control message arrived before both sides had offered the control channel")
+            self._on_control(bytes(frame.body))
+        elif frame.kind == KIND_PING and self._on_control_offer is not None and frame.body == CONTROL_OFFER:
+            on_offer, self._on_control_offer = self._on_control_offer, None
+            on_offer()
         elif frame.kind == KIND_PING:
             self._write(encode_frame(KIND_PONG, self.round_trips.pong(frame.body)))
         elif frame.kind == KIND_PONG:

@@ -26,6 +26,7 @@ from flyq.model.errors import ConfigError, FlyqError
 from flyq.model.limits import MAX_UNAUTHENTICATED_PEERS
 from flyq.net.dial import dial
 from flyq.net.listen import close_port, listen_addresses
+from flyq.net.peer.control_channel import ControlChannel
 from flyq.net.peer.handshake import ProbeProtocol, Refusals, RefusedError, is_loopback, verify_certificate, verify_hello
 from flyq.net.peer.link import Link
 from flyq.net.peer.round_trips import LinkState
@@ -95,6 +96,7 @@ class TlsTransport:
         accept_unknown: bool = False,
     ) -> None:
         self.identity = identity
+        self.control = ControlChannel()
         self._announce = announce
         self._voters = voters
         self._accept_unknown = accept_unknown
@@ -435,12 +437,14 @@ class TlsTransport:
             earlier.abort()
             self._receiver.peer_lost(peer)
         self._receiver.peer_connected(peer, hello)
+        self.control.attach(peer, link, hello)
         link.open(partial(self._receiver.peer_message, peer), partial(self._on_protocol_error, peer))
         try:
             await asyncio.shield(link.closed)
         finally:
             if self._links.get(peer) is link:
                 del self._links[peer]
+                self.control.detach(peer)
                 self._receiver.peer_lost(peer)
 
     def _local_hello(self) -> Hello:

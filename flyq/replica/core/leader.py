@@ -308,7 +308,7 @@ class Leader:
             for broker, progress in self.pusher.followers.items():
                 # A lagging follower is removed from the ISR, and is never added, or it would flap in and out.
                 if must_leave(progress, log.log_end_offset, now.seconds):
-                    if broker in isr:
+                    if broker in isr and not self.pusher.keeps_lagging_member(broker, self.min_insync, now.seconds):
                         new_isr = set(isr) if new_isr is None else new_isr
                         new_isr.discard(broker)
                 elif broker not in isr and (

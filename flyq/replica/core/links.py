@@ -18,6 +18,11 @@ from flyq.replica.core.messages import MAX_ENTRIES, PartitionAck, PartitionPush,
 HEARTBEAT_SECONDS = 0.1
 UNREACHABLE_SECONDS = 3.0
 """A peer is unreachable if it has confirmed no frame that was sent within this time (L8)."""
+FULL_LINK_SECONDS = 5.0
+"""A link counts as full for this long after it was last found so (B11), which lets its followers catch up."""
+LINK_WINDOW_BYTES = 16 * MIB
+"""With this many bytes in flight to a peer, each partition sends one small push at a time (L12). Busy partitions would
+otherwise overflow the send queue, and delay all others."""
 FRAME_BYTES = MIB
 FRAME_BATCHES = 2 * MAX_READ_BATCHES
 """Limit the pushes in one frame, because a peer processes a frame without yielding to its event loop."""
@@ -38,12 +43,13 @@ class _SentFrame(msgspec.Struct, frozen=True, gc=False):
     """A frame in flight.
 
     When the peer echoes `seq`, it has received everything sent up to the time `sent_at`. `catch_up_bytes` is the
-    running total of catch-up bytes sent up to and including this frame.
+    running total of catch-up bytes sent up to and including this frame, and `pushed_bytes` that of all pushes.
     """
 
     seq: int
     sent_at: float
     catch_up_bytes: int
+    pushed_bytes: int
 
 
 class Link:
@@ -57,10 +63,12 @@ class Link:
         self._incarnation = incarnation
         self._seq = 0
         self._sent: deque[_SentFrame] = deque()
-        self._sent_at = self._confirmed_at = self._last_retry_at = float("-inf")
+        self._sent_at = self._confirmed_at = self._last_retry_at = self._full_at = float("-inf")
         self._received_seq = 0
         self._catch_up_queued = self._catch_up_framed = self._catch_up_confirmed = 0
         """Running totals of catch-up bytes: queued, packed into frames, and confirmed by the peer."""
+        self._pushed_queued = self._pushed_framed = self._pushed_confirmed = 0
+        """The same totals for all pushes."""
 
     @property
     def heartbeat_at(self) -> float:
@@ -101,7 +109,9 @@ class Link:
             # Replace the newest entry, not the oldest: a lagging peer echoes old frames, which must still be found
             # here.
             self._sent.pop()
-        self._sent.append(_SentFrame(self._seq, sent_at, self._catch_up_framed))
+        for push in pushes:
+            self._pushed_framed += push.size
+        self._sent.append(_SentFrame(self._seq, sent_at, self._catch_up_framed, self._pushed_framed))
         return PeerFrame(self._me, self._incarnation, self._seq, self._received_seq, pushes, acks)
 
     def record_frame(self, frame: PeerFrame) -> bool:
@@ -114,12 +124,20 @@ class Link:
         # An echo above `_seq` refers to this broker's previous incarnation.
         while self._sent and self._sent[0].seq <= frame.echo <= self._seq:
             sent = self._sent.popleft()
-            self._confirmed_at = sent.sent_at
+            self._confirmed_at, self._pushed_confirmed = sent.sent_at, sent.pushed_bytes
             if sent.sent_at > self.reached_at:
                 self.reached_at = sent.sent_at
             if sent.catch_up_bytes > self._catch_up_confirmed:
                 self._catch_up_confirmed = sent.catch_up_bytes
         return True
+
+    def add_pushed_bytes(self, size: int) -> None:
+        """Account for any push of `size` bytes that is queued for the next frames."""
+        self._pushed_queued += size
+
+    def has_room(self) -> bool:
+        """Return whether fewer than `LINK_WINDOW_BYTES` are in flight."""
+        return self._pushed_queued - self._pushed_confirmed < LINK_WINDOW_BYTES
 
     def add_catch_up_bytes(self, size: int) -> None:
         """Account for a catch-up push of `size` bytes that is queued for the next frames."""
@@ -141,12 +159,21 @@ class Link:
     def lost(self) -> None:
         """Forget the frames in flight and the retry schedule, because the connection broke."""
         self._sent.clear()
+        self._pushed_confirmed = self._pushed_framed
         self._catch_up_confirmed = self._catch_up_queued
         self._last_retry_at = float("-inf")
 
     def restart_timeout(self, now: float) -> None:
         """Restart the reachability timeout, because the peer's entry in the cluster metadata has changed."""
         self.reached_at = max(self.reached_at, now)
+
+    def record_full(self, delivered_at: float) -> None:
+        """Record that frames are late, but that data arrived in both directions at `delivered_at` (B11)."""
+        self._full_at, self.reached_at = delivered_at, max(self.reached_at, delivered_at)
+
+    def is_full(self, now: float) -> bool:
+        """Return whether the link was recently found to be full (L12)."""
+        return now - self._full_at < FULL_LINK_SECONDS
 
     def is_reachable(self, now: float) -> bool:
         """Return whether the peer counts as reachable (L8)."""

@@ -14,7 +14,7 @@ from flyq.model.errors import CorruptLog
 from flyq.model.limits import KIB
 from flyq.model.token_bucket import Throttle
 from flyq.replica.core.copying import STALLED_SECONDS, THROTTLED_PUSH_BYTES, NewReplica
-from flyq.replica.core.isr import quorum
+from flyq.replica.core.isr import LAG_SECONDS, must_leave, quorum
 from flyq.replica.core.messages import DIVERGED, GAP, NONE, NOT_READY, OK, PartitionAck, PartitionPush
 from flyq.replica.core.outputs import MoveStart, Now, ReadAhead
 from flyq.replica.core.progress import NOT_READY_SECONDS, RESEND_SECONDS, WATERMARK_SECONDS, Progress
@@ -26,6 +26,8 @@ from flyq.storage.producers.snapshot import ProducerRows, encode_snapshot
 
 IMPAIRED_PUSH_BYTES = 16 * KIB
 """The push size for a follower with a full or stalled disk. Small, because the follower may drop every push."""
+SHARED_PUSH_BYTES = 64 * KIB
+"""The push size beyond the window of the peer's link (L12). A push always holds at least one batch."""
 
 _NO_DATA = b""
 _NEXT_OFFSET = attrgetter("next")
@@ -121,6 +123,17 @@ class Pusher:
             for broker, progress in self.followers.items()
         )
 
+    def keeps_lagging_member(self, broker: int, min_insync: int, now: float) -> bool:
+        """Return whether a member lags only because its link is full, and the others cannot do without it (L12)."""
+        links, progress, end = self._shared.links, self.followers[broker], self._store.log.log_end_offset
+        full = {peer for peer in self.followers if peer in links and links[peer].is_full(now)}
+        # A follower that receives frames but stores nothing has another problem.
+        stuck_at = max(progress.matched_changed_at, progress.caught_up_at) + LAG_SECONDS
+        if broker not in full or links[broker].has_seen(stuck_at):
+            return False
+        lagging = {peer for peer, other in self.followers.items() if must_leave(other, end, now)}
+        return len(set(self._state.isr) - full - lagging) < min_insync
+
     def flushed(self, broker: int) -> int:
         """Return a follower's flushed offset, or `NONE` if it has not reported one (L6)."""
         progress = self.followers.get(broker)
@@ -180,12 +193,17 @@ class Pusher:
         self._push(peer, progress, max(progress.next, log.log_start_offset), _NO_DATA, 0, now)
 
     def _push_data(self, peer: int, progress: Progress, now: Now) -> bool:
-        """Send one push of records. Returns False if it must wait for a throttle or a disk read."""
+        """Send one push of records. Returns False if it must wait for a throttle, an ack or a disk read."""
         throttled = peer not in self._members
         if throttled and (resume_at := self._wait_until(peer, progress, now)) > now.seconds:
             progress.not_before = resume_at
             return False
         log, size = self._store.log, self._shared.limits.push_bytes
+        link = self._shared.links.get(peer)
+        if link is not None and not link.has_room():
+            if progress.in_flight:
+                return False
+            size = min(size, SHARED_PUSH_BYTES)
         if throttled and progress.throttles:
             size = min(size, THROTTLED_PUSH_BYTES)
         if throttled and peer in self._shared.image.impaired:
@@ -298,6 +316,8 @@ class Pusher:
         progress.sent(start + offset_count, len(data), current_offsets, now.seconds)
         self._store.out.push(peer, push)
         link = self._shared.links.get(peer)
+        if link is not None:
+            link.add_pushed_bytes(push.size)
         if link is not None and peer not in self._members:
             link.add_catch_up_bytes(push.size)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Set
 from typing import NamedTuple
 
 from flyq.model import reasons
@@ -24,6 +24,10 @@ class Connectivity(NamedTuple):
 
     peer: Mapping[int, LinkState] = {}
     raft: Mapping[int, LinkState] = {}
+    full: Set[int] = frozenset()
+    """The brokers whose peer link delivers data in both directions, but late (B11)."""
+    reached_by: Mapping[int, Set[int]] = {}
+    """The brokers that each recently queried broker reaches on both ports (B11)."""
 
     def links(self) -> Iterator[tuple[int, str, LinkState]]:
         """Yield the broker id, port name and state of each link."""
@@ -38,6 +42,30 @@ class Connectivity(NamedTuple):
     def partly_reachable(self) -> set[int]:
         """Return the running brokers with a failing link. A dead or paused broker is silent on both ports instead."""
         return self.running() & {broker for broker, _, state in self.links() if state.unconfirmed >= FAILING_SECONDS}
+
+    def reached(self) -> dict[int, float]:
+        """Return the brokers without a failing link, each with the time since both ports were known to work."""
+        return {
+            broker: age
+            for broker, state in self.peer.items()
+            if (age := max(state.unconfirmed, self.raft.get(broker, _DISCONNECTED).unconfirmed)) < FAILING_SECONDS
+        }
+
+    def peer_port_delivers(self, broker: int) -> bool:
+        """Return whether data is arriving on the peer port. Only then may heartbeats use the control channel (B10)."""
+        return self.peer.get(broker, _DISCONNECTED).silent < FAILING_SECONDS
+
+    def heartbeat_links(self) -> dict[int, LinkState]:
+        """Return the link on which each broker's heartbeats get their first response."""
+        return {**self.peer, **{broker: state for broker, state in self.raft.items() if broker in self.full}}
+
+    def delayed_by_load(self) -> set[int]:
+        """Return the brokers whose data arrives on a full link, while their Raft connection has stalled (B11).
+
+        A full link drops packets of both connections. A lasting stall closes the connection (RF15), which ends this.
+        """
+        stalled = {broker for broker, state in self.raft.items() if state.connected and state.silent >= FAILING_SECONDS}
+        return set(filter(self.peer_port_delivers, stalled & self.full))
 
     def may_have_exited(self, broker: int) -> bool:
         """Return whether a refusal on the peer port can mean that the broker has exited, and so holds no lease (B5)."""

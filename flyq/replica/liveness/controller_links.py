@@ -18,6 +18,8 @@ MIN_SUSPECT_LINKS = 2
 """With failing links to this many brokers, a single fault can only be at the controller's end."""
 CONFIRM_SECONDS = 2.0
 """How long links must keep failing before the controller gives up its role."""
+RECONNECT_SECONDS = 5.0
+"""Replaces `CONFIRM_SECONDS` for a fenced broker that others reach: its links may be coming back one by one."""
 MIN_TENURE_SECONDS = 0.5
 """A new controller stays this long, so that its predecessor sees that the transfer succeeded."""
 TRANSFER_SECONDS = 1.5
@@ -52,7 +54,11 @@ class ControllerSuspicion:
         `successors` are the voters that could take over; it is empty unless this node is the Raft leader.
         """
         failing = links.partly_reachable() & image.brokers.keys()
-        suspect = len(failing) >= MIN_SUSPECT_LINKS
+        is_isolated = len(failing) >= MIN_SUSPECT_LINKS
+        better = _best_connected(image, links, successors)
+        for voter in better:
+            failing |= (image.brokers.keys() & links.reached_by[voter]) - {self._me, *links.reached()}
+        suspect = is_isolated or bool(better)
         self._failing_since = min(self._failing_since, now) if suspect else inf
         self._leading_since = min(self._leading_since, now) if successors else inf
         self._update_backoff(leader, now)
@@ -60,14 +66,15 @@ class ControllerSuspicion:
         if not suspect or not successors:
             return None
         self._suspected_at = now
-        candidates = links.running().intersection(successors)
+        candidates = better or links.running().intersection(successors)
         # Once the failing brokers are fenced, another attempt is worthwhile only if they are at least half.
         served = self._retry_at > -inf and failing <= image.fenced and 2 * len(failing) <= len(links.running())
-        if now < self._retry_at or served or not candidates:
+        if now < self._retry_at or (served and not better) or not candidates:
             return None
         self.spared = failing
+        may_be_returning = not is_isolated and failing <= image.fenced
         if now < max(
-            self._failing_since + CONFIRM_SECONDS,
+            self._failing_since + (RECONNECT_SECONDS if may_be_returning else CONFIRM_SECONDS),
             self._leading_since + MIN_TENURE_SECONDS,
             self._transferred_at + TRANSFER_SECONDS,
         ):
@@ -92,6 +99,17 @@ class ControllerSuspicion:
             self._tried.clear()
 
 
+def _best_connected(image: MetadataImage, links: Connectivity, successors: Sequence[int]) -> set[int]:
+    """Return the successors that reach the most brokers, if they reach more than this broker does."""
+    counts = {
+        voter: len(image.brokers.keys() & links.reached_by.get(voter, ()))
+        for voter in successors
+        if voter not in image.impaired  # it would give the role back (B6)
+    }
+    needed = max([len(image.brokers.keys() & links.reached()) + 1, *counts.values()])
+    return {voter for voter, count in counts.items() if count == needed}
+
+
 class SlowBrokerRelief:
     """Takes the roles of a broker whose heartbeats arrive, but get no response in time to renew its lease (B9)."""
 
@@ -102,7 +120,7 @@ class SlowBrokerRelief:
 
     def tick(self, image: MetadataImage, links: Connectivity, is_controller: bool, now: float) -> Resign | None:
         """Update `ignored`, and return the command to propose, if any."""
-        slow = [(broker, state.round_trip or 0.0) for broker, state in links.peer.items() if state.slow]
+        slow = [(broker, state.round_trip or 0.0) for broker, state in links.heartbeat_links().items() if state.slow]
         # With several slow links, roles could move back and forth between their brokers.
         if not is_controller or len(slow) != 1:
             self.ignored = None

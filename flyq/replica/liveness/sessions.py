@@ -34,6 +34,7 @@ class _Session:
         "behind_since",
         "expires_at",
         "incarnation",
+        "number",
         "proposed_at",
         "refused_at",
         "registered_incarnation",
@@ -41,7 +42,7 @@ class _Session:
 
     def __init__(self, expires_at: float) -> None:
         self.expires_at = expires_at
-        self.incarnation = 0
+        self.incarnation = self.number = 0
         self.registered_incarnation: int | None = None
         """The broker's incarnation in the metadata at the last tick."""
         self.applied_index = 0
@@ -73,11 +74,15 @@ class Sessions:
         session = self._session(broker)
         if heartbeat.incarnation < session.incarnation:
             return True
+        is_overtaken = heartbeat.incarnation == session.incarnation and heartbeat.number < session.number
+        if is_overtaken and now <= session.expires_at:
+            return False  # heartbeats that drain from a full link must not delay a failover (B10)
         if (heartbeat.incarnation, heartbeat.applied_index) != (session.incarnation, session.applied_index):
             session.behind_since = None
         elif session.behind_since is not None and now - session.behind_since >= STALE_SECONDS:
             return False
         session.incarnation, session.applied_index = heartbeat.incarnation, heartbeat.applied_index
+        session.number = heartbeat.number
         session.expires_at, session.refused_at = now + SESSION_SECONDS, None
         return True
 
@@ -96,7 +101,7 @@ class Sessions:
     def tick(self, image: MetadataImage, now: float, spared: Collection[int] = ()) -> list[Command]:
         """Check the sessions and return the commands to propose. Call this every `TICK_SECONDS`.
 
-        The `spared` brokers are not fenced, because the fault may be the controller's (B8).
+        The `spared` brokers are not fenced, because the fault may be the controller's (B8) or a full link's (B11).
         """
         pause = max(0.0, now - self._next_tick_at)
         self._next_tick_at = now + TICK_SECONDS

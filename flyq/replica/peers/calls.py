@@ -37,6 +37,8 @@ class Method(IntEnum):
     """Request from the Raft leader the progress of each voter and observer."""
     DESCRIBE_PEERS = 8
     """Request the registered peer and Raft addresses of all brokers (M18)."""
+    DESCRIBE_LINKS = 9
+    """Request the state of the receiver's links to other brokers (B11)."""
 
 
 class Quota:

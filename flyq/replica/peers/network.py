@@ -92,7 +92,7 @@ class PeerReceiver(Protocol):
 
 
 class PeerTransport(Protocol):
-    """The message transport: `TlsTransport`, or a fake in tests."""
+    """The message transport: `TlsTransport`, its `ControlChannel`, or a fake in tests."""
 
     @property
     def port(self) -> int: ...

@@ -62,6 +62,17 @@ async def test_a_controller_without_its_peer_port_gives_up_the_role(hosts: Netns
         await traffic.verify()
 
 
+async def test_a_controller_that_loses_one_broker_hands_over_to_the_third(hosts: NetnsCluster) -> None:
+    controller = await hosts.raft_leader()
+    node, third = hosts.others(controller)
+    hosts.network.drop(controller.node_id, node.node_id)
+    hosts.network.drop(node.node_id, controller.node_id)
+    assert await hosts.raft_leader(excluding=[controller]) is third
+    for each in hosts.nodes.values():
+        await each.ready()
+    hosts.network.heal()
+
+
 async def test_a_broker_that_is_cut_off_from_the_controller_reports_the_real_state(hosts: NetnsCluster) -> None:
     controller = await hosts.raft_leader()
     node = hosts.others(controller)[0]
@@ -71,6 +82,7 @@ async def test_a_broker_that_is_cut_off_from_the_controller_reports_the_real_sta
         found = {(row["what"], row["code"]) for row in json.loads(text)["reasons"]}
         return (f"broker {node.node_id}", "broker-fenced") in found and ("cluster", "no-controller") not in found
 
+    hosts.cut_raft_port(node)  # so that the third broker is no better controller (B8)
     hosts.network.drop(controller.node_id, node.node_id)
     hosts.network.drop(node.node_id, controller.node_id)
     await hosts.until(reports_its_fencing, "the broker reports that it is fenced")

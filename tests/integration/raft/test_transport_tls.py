@@ -15,7 +15,7 @@ from flyq.host.names import HostAddress
 from flyq.model.cbor import encode
 from flyq.model.errors import ConfigError, MalformedCbor
 from flyq.model.limits import MAX_RAFT_FRAME, MAX_RAFT_UNSENT, MAX_UNAUTHENTICATED_PEERS
-from flyq.net.peer.frame import KIND_HELLO, KIND_MESSAGE, KIND_PING, FrameReader, encode_frame
+from flyq.net.peer.frame import KIND_CONTROL, KIND_HELLO, KIND_MESSAGE, KIND_PING, FrameReader, encode_frame
 from flyq.net.peer.tls import Address, TlsTransport
 from flyq.net.peer.transport import RAFT, Hello, Refusal, encode_hello
 from flyq.security.tls.identity import Identity
@@ -64,7 +64,7 @@ class Net:
         self.writers: list[asyncio.StreamWriter] = []
 
     async def node(
-        self, node_id: int, peers: list[int], recorder: Recorder | None = None
+        self, node_id: int, peers: list[int], recorder: Recorder | None = None, control: Recorder | None = None
     ) -> tuple[TlsTransport, Recorder]:
         recorder = recorder or Recorder(node_id)
         known = {peer: self.addresses.get(peer, Address("127.0.0.1", CLOSED_PORT)) for peer in peers}
@@ -76,6 +76,8 @@ class Net:
             settings=self.settings,
         )
         self.transports.append(transport)
+        if control is not None:
+            await transport.control.start(control)
         await transport.start(recorder)
         self.addresses[node_id] = Address("127.0.0.1", transport.port)
         return transport, recorder
@@ -117,6 +119,29 @@ async def ended(reader: asyncio.StreamReader) -> bytes:
 
 
 # -- nodes ------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("plaintext", [False, True])
+async def test_the_control_channel_shares_a_link_and_ends_with_it(net: Net, plaintext: bool) -> None:
+    net.plaintext, control = plaintext, Recorder(0)
+    _, raft = await net.node(0, [1], control=control)
+    sender, _ = await net.node(1, [0], control=Recorder(1))
+    await eventually(lambda: sender.control.connected(0))
+    assert not sender.control.send_parts(0, [bytes(MAX_RAFT_FRAME)])
+    assert sender.control.send_parts(0, [b"call"]) and sender.send(0, b"append")
+    await sender.stop()
+    for recorder, body in ((control, b"call"), (raft, b"append")):
+        assert [await recorder.next() for _ in range(3)][1:] == [("message", 1, body), ("lost", 1, None)]
+
+
+async def test_the_control_channel_needs_an_offer_from_both_sides(net: Net) -> None:
+    offering, recorder = await net.node(0, [1], control=Recorder(0))
+    other, _ = await net.node(1, [0])
+    await eventually(lambda: other.send(0, b"append"))
+    assert [(await recorder.next())[0] for _ in range(2)] == ["connected", "message"]
+    assert not offering.control.send_parts(1, [b"call"])
+    other._links[0].send([b"call"], kind=KIND_CONTROL)
+    await eventually(lambda: offering.refused[Refusal.FRAME] == 1)
 
 
 async def test_three_nodes_link_up_and_messages_keep_their_order(net: Net) -> None:

@@ -17,6 +17,7 @@ from flyq.metadata.commands.commands import CreateTopic
 from flyq.metadata.image.image import PartitionState
 from flyq.model import reasons
 from flyq.net.peer.transport import RAFT as SETTINGS
+from flyq.replica.liveness.sessions import SESSION_SECONDS
 from tests.sim.replication.liveness import RECOVERY_SECONDS, Liveness
 from tests.sim.replication.network import PEER, PORTS, RAFT
 from tests.sim.replication.node import UP
@@ -26,6 +27,9 @@ from tests.sim.seeds import run_seeds, seed_options
 SLOW_SECONDS = 1.0
 HOLD_SECONDS = 8
 """How long service is checked once the time for recovery has passed."""
+NARROW_BYTES_PER_SECOND = 150
+BACKLOG_SECONDS = (8, 16)
+"""A burst fills narrow links for longer than any timeout of replication."""
 TOPICS = ((3, 1), (3, 2), (3, 3), (2, 2))
 """The replication factor and min.insync.replicas of each topic."""
 DEFAULT_TOPICS = ((3, 2),)
@@ -35,7 +39,8 @@ Link = tuple[int, int, str]
 class Fault(NamedTuple):
     """Each link is a sender, a receiver and a port. Brokers are numbered by role here: 0 is the controller.
 
-    `kind` is `cut`, `slow` or `refused`. The fault is at broker `victim`; without one, no service is expected.
+    `kind` is `cut`, `slow`, `refused` or `full`. The fault is at broker `victim`; without one, no service is expected.
+    Full links must always serve, and their `victim` loses power.
     """
 
     brokers: int
@@ -43,6 +48,8 @@ class Fault(NamedTuple):
     kind: str
     links: tuple[Link, ...]
     topics: tuple[tuple[int, int], ...] = TOPICS
+    has_control_channel: bool = True
+    """Links to releases up to 0.4.0 have none (B10)."""
 
 
 def _links(victim: int, others: tuple[int, ...], ports: tuple[str, ...], direction: str = "both") -> tuple[Link, ...]:
@@ -64,19 +71,25 @@ def _faults() -> dict[str, Fault]:
     faults = {}
     for name, (brokers, victim, others) in shapes.items():
         for kind, ports, direction in product(("cut", "slow"), ((PEER,), (RAFT,), PORTS), ("in", "out", "both")):
-            # A controller that loses both ports to a minority cannot tell that from their death.
-            serves = (name, kind, ports) != ("controller and two of five", "cut", PORTS)
-            fault = Fault(brokers, victim if serves else None, kind, _links(victim, others, ports, direction))
+            fault = Fault(brokers, victim, kind, _links(victim, others, ports, direction))
             faults[f"{name}: {'+'.join(ports)} {kind} {direction}"] = fault
         faults[f"{name}: peer refused"] = Fault(brokers, victim, "refused", _links(victim, others, (PEER,)))
         if brokers == 3:
-            faults[f"{name}: peer slow, default topics"] = faults[f"{name}: peer slow both"]._replace(
-                topics=DEFAULT_TOPICS
+            for ports in ("peer", "peer+raft"):
+                slow = faults[f"{name}: {ports} slow both"]
+                faults[f"{name}: {ports} slow, default topics"] = slow._replace(topics=DEFAULT_TOPICS)
+        for direction in ("in", "out", "both"):
+            faults[f"{name}: full {direction}"] = Fault(
+                brokers, None, "full", _links(victim, others, (PEER,), direction)
             )
     faults["controller: one port each"] = Fault(3, 0, "cut", _links(0, (1,), (PEER,)) + _links(0, (2,), (RAFT,)))
     for name, brokers, group in (("all", 3, range(3)), ("all followers of five", 5, range(1, 5))):
         links = tuple(link for a, b in combinations(group, 2) for link in _links(a, (b,), (PEER,)))
         faults[f"{name}: peer cut"] = Fault(brokers, None, "cut", links)
+        faults[f"{name}: full"] = Fault(brokers, None, "full", links)
+    for name in ("all: full", "follower: full both"):
+        faults[f"{name}, then a power cut"] = faults[name]._replace(victim=1)
+    faults["controller: peer cut, upgrade"] = faults["controller: peer cut both"]._replace(has_control_channel=False)
     return faults
 
 
@@ -88,13 +101,28 @@ class LinkFault:
 
     def __init__(self, fault: Fault, seed: int) -> None:
         self.world = RaftWorld(seed, fault.brokers)
+        self.world.has_control_channel = fault.has_control_channel
         self._fault, self._faults = fault, RaftFaults(self.world)
         self._liveness = Liveness(self._faults)
+        self._ever_fenced: set[int] = set()
 
     def run(self, writes: bool) -> None:
         world, fault = self.world, self._fault
         roles = self._start()
         links = [(roles[sender], roles[receiver], port) for sender, receiver, port in fault.links]
+        victim = None if fault.victim is None else roles[fault.victim]
+        if fault.kind == "full":
+            self._check_full_links(links, victim)
+        else:
+            self._check_failing_links(links, victim, writes)
+        world.refusing.clear()
+        world.network.rates.clear()
+        self._faults.heal()
+        self._liveness.check_idle()
+        assert not any(broker.links.report.problems for broker in world.brokers), "B7: a healed link is reported"
+
+    def _check_failing_links(self, links: list[Link], victim: int | None, writes: bool) -> None:
+        world, fault = self.world, self._fault
         self._inject(links)
         for _ in range(RECOVERY_SECONDS):
             for partition in world.partitions() if writes else ():
@@ -103,13 +131,43 @@ class LinkFault:
         before = self._epochs()
         seconds = 4 if fault.kind == "slow" else 2
         for _ in range(0, HOLD_SECONDS, seconds):
-            self._check_service(None if fault.victim is None else roles[fault.victim], seconds)
+            self._check_service(victim, seconds)
         assert self._epochs() == before, f"I21: roles keep changing: {before}, then {self._epochs()}"
         self._check_reports(links)
-        world.refusing.clear()
-        self._faults.heal()
-        self._liveness.check_idle()
-        assert not any(broker.links.report.problems for broker in world.brokers), "B7: a healed link is reported"
+        if fault.kind == "slow" and all(port == PEER for _, _, port in links):
+            assert not self._ever_fenced, f"B10: {self._ever_fenced} were fenced, although their heartbeats are prompt"
+        if intact := world.nodes.keys() - {broker for link in links for broker in link[:2]}:
+            assert not self._ever_fenced, f"B8: {self._ever_fenced} were fenced, although {intact} reach every broker"
+
+    def _check_full_links(self, links: list[Link], victim: int | None) -> None:
+        """A burst is only slowed (I22), and a broker that fails during it is fenced as soon as ever."""
+        world, network, before = self.world, self.world.network, self._epochs()
+        network.rates.update({link[:2]: NARROW_BYTES_PER_SECOND * world.rng.uniform(0.7, 1.3) for link in links})
+        probes, seconds = [], world.rng.uniform(*BACKLOG_SECONDS)
+
+        def backlog() -> float:
+            return max(network.backlog(*link, world.now) for link in links)
+
+        while backlog() < seconds and len(probes) < 1000:
+            probes += map(self._liveness.produce, world.partitions())
+            self._wait(0.05)
+        assert backlog() >= BACKLOG_SECONDS[0], "the burst did not fill the links"
+        until = world.now + (3 * backlog() if victim is None else 4)
+        while world.now < until:
+            self._wait(0.1)
+            assert self._epochs() == before, f"I22: roles changed: {before}, then {self._epochs()}"
+            assert all(each.lease.held(world.now) for each in world.brokers), "I22: a lease has expired"
+            short = [state for state in self._states() if len(state.isr) < world.consensus.image.min_insync(state)]
+            assert not short, f"I22: writes are refused: {short}"
+        if victim is None:
+            for probe in probes:
+                self._liveness.check_probe(probe, "on a full link")
+            return
+        network.cut.update((victim, other) for other in world.nodes)
+        world.die(world.nodes[victim], power=True, back_in=backlog() + SESSION_SECONDS + 1)
+        world.run_until(world.now + SESSION_SECONDS + 0.2)
+        assert world.consensus.image.fenced == {victim}, "B5: a full link delays a failover"
+        world.run_until(world.now + backlog())
 
     def _start(self) -> list[int]:
         """Start a healthy cluster, and return its broker ids by role."""
@@ -149,6 +207,7 @@ class LinkFault:
         def check_leases() -> bool:
             nonlocal fenced
             before, fenced = fenced, world.consensus.image.fenced
+            self._ever_fenced |= fenced
             holders = [broker for broker in fenced - before if world.nodes[broker].lease.held(world.now)]
             assert not holders, f"L9: brokers {holders} were fenced while they held a lease"
             return False
@@ -160,7 +219,7 @@ class LinkFault:
 
     def _epochs(self) -> object:
         """Return what must not change once the cluster has adapted. A slow follower may still join an ISR."""
-        isr_changes = self._fault.kind == "slow"
+        isr_changes = self._fault.kind in ("slow", "full")
         epochs = [state.leader_epoch if isr_changes else state.partition_epoch for state in self._states()]
         return self.world.counts["raft election"], self.world.consensus.image.fenced, epochs
 

@@ -1,4 +1,4 @@
-"""A simulated broker's pings on both ports, and the driver of the production rules that use them (B7 to B9)."""
+"""A simulated broker's pings on both ports, and the driver of the production rules that use them (B7 to B11)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from flyq.net.peer.transport import RAFT as SETTINGS
 from flyq.raft.machine_types import TransferRequest
 from flyq.replica.liveness.connectivity import Connectivity, LinkReport
 from flyq.replica.liveness.controller_links import ControllerSuspicion, SlowBrokerRelief
-from tests.sim.replication.network import PORTS
+from flyq.replica.liveness.link_survey import LinkSurvey
+from tests.sim.replication.network import PORTS, RAFT
 from tests.sim.replication.node import DOWN
 
 if TYPE_CHECKING:
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class LinkMonitor:
-    """The links of one process. Pings are delayed or cut, but draw no random numbers."""
+    """The links of one process. Pings and control calls are delayed or cut, but draw no random numbers."""
 
     def __init__(self, broker: RaftBroker) -> None:
         self.report = LinkReport()
@@ -29,6 +30,7 @@ class LinkMonitor:
         self._round_trips = {(peer, port): RoundTrips(self._world.now) for peer in peers for port in PORTS}
         self._received_at = dict.fromkeys(self._round_trips, -inf)
         self._ping_at = 0.0
+        self._survey = LinkSurvey()
 
     def check(self) -> Collection[int]:
         """Like the production `LinkMonitor.check`."""
@@ -36,8 +38,12 @@ class LinkMonitor:
         if now >= self._ping_at:
             self._ping_at = now + SETTINGS.heartbeat_interval / 2 - 0.001
             for (peer, port), round_trips in self._round_trips.items():
-                self._send(world.nodes[peer].links, port, round_trips.ping(now), is_ping=True)
-        links, image, leader = self._connectivity(), broker.image, broker.raft_leader()
+                self._send(port, world.nodes[peer].links._on_ping, port, round_trips.ping(now))
+        measured = self._connectivity()
+        for peer in self._survey.due_queries(measured, bool(broker.successors()), now):
+            if world.has_control_channel:
+                self._send(RAFT, world.nodes[peer].links._on_query, now)
+        links, image, leader = self._survey.update(measured, now), broker.image, broker.raft_leader()
         for caller, callee in world.refusing:
             if caller == broker.id and broker.sessions is not None and links.may_have_exited(callee):
                 broker.sessions.refused(callee, now)
@@ -47,30 +53,74 @@ class LinkMonitor:
             broker.raft_event(TransferRequest(successor))
         if (resign := self.relief.tick(image, links, broker.leads_raft(), now)) is not None:
             world.propose(broker.id, resign)
-        return self._suspicion.spared
+        return links.delayed_by_load().union(self._suspicion.spared)
 
     def _connectivity(self) -> Connectivity:
-        now, states = self._world.now, {port: {} for port in PORTS}
-        for (peer, port), received_at in self._received_at.items():
+        network, now, states = self._world.network, self._world.now, {port: {} for port in PORTS}
+        for peer, port in self._received_at:
+            link = peer, self._broker.id, port
+            if network.backlog(*link, now) and network.port_delay(*link) < inf:  # part of a frame has just arrived
+                self._received_at[peer, port] = now
+            received_at = self._received_at[peer, port]
             connected = now - received_at < SETTINGS.dead_timeout
             states[port][peer] = self._round_trips[peer, port].state(received_at, now) if connected else LinkState()
         return Connectivity(**states)
 
-    def _send(self, receiver: LinkMonitor, port: str, body: bytes, *, is_ping: bool) -> None:
-        network = self._world.network
-        delay = network.delay + network.port_delay(self._broker.id, receiver._broker.id, port)
-        if delay < inf:
-            self._world.after(delay, receiver._receive, self, port, body, is_ping)
+    def has_both_ports(self, peer: int) -> bool:
+        return all(
+            self._world.now - self._received_at.get((peer, port), -inf) < SETTINGS.dead_timeout for port in PORTS
+        )
 
-    def _receive(self, sender: LinkMonitor, port: str, body: bytes, is_ping: bool) -> None:
-        broker, now, link = self._broker, self._world.now, (sender._broker.id, port)
+    def _send(self, port, handler, *args) -> None:
+        """Call a method of another broker's monitor, with this one as its first argument."""
+        network, receiver = self._world.network, handler.__self__
+        link = self._broker.id, receiver._broker.id, port
+        delay = network.delay + network.port_delay(*link) + network.backlog(*link, self._world.now)
+        if delay < inf:
+            self._world.after(delay, receiver._receive, self, port, handler, args)
+
+    def _receive(self, sender, port, handler, args) -> None:
+        broker, now = self._broker, self._world.now
         if broker.state == DOWN or broker.links is not self:
             return
-        if broker.paused_until > now:
-            self._world.at(broker.paused_until, self._receive, sender, port, body, is_ping)
+        network, pair = self._world.network, (sender._broker.id, broker.id)
+        if pair in network.rates and pair in network.cut:  # it was still queued at the sender
             return
-        self._received_at[link] = now
-        if is_ping:
-            self._send(sender, port, self._round_trips[link].pong(body), is_ping=False)
-        else:
-            self._round_trips[link].record_pong(body, now)
+        if broker.paused_until > now:
+            self._world.at(broker.paused_until, self._receive, sender, port, handler, args)
+            return
+        self._received_at[sender._broker.id, port] = now
+        handler(sender, *args)
+
+    def _on_ping(self, sender, port, body) -> None:
+        self._send(port, sender._on_pong, port, self._round_trips[sender._broker.id, port].pong(body))
+
+    def _on_pong(self, sender, port, body) -> None:
+        self._round_trips[sender._broker.id, port].record_pong(body, self._world.now)
+
+    # -- the control channel ----------------------------------------------------------------------------------
+
+    def repeat_heartbeat(self, controller, heartbeat) -> None:
+        if self._world.has_control_channel and self._connectivity().peer_port_delivers(controller):
+            self._send(RAFT, self._world.nodes[controller].links._on_heartbeat, heartbeat)
+
+    def _on_heartbeat(self, sender, heartbeat) -> None:
+        broker, peer = self._broker, sender._broker.id
+        if peer == self.relief.ignored or not self._connectivity().peer_port_delivers(peer):
+            return
+        sessions = broker.sessions if broker.leads_raft() else None
+        if sessions is not None and sessions.record_heartbeat(peer, heartbeat, self._world.now):
+            self._send(RAFT, sender._on_heartbeat_response, heartbeat.number)
+
+    def _on_heartbeat_response(self, sender, number) -> None:
+        self._broker.lease.acknowledged(number)
+
+    def _on_query(self, sender, sent_at) -> None:
+        view = self._survey.view(sender._broker.id, self._connectivity(), self._world.now)
+        self._send(RAFT, sender._on_view, view, sent_at)
+
+    def _on_view(self, sender, view, sent_at) -> None:
+        peer, engine = sender._broker.id, self._broker.engine
+        delivered_at = self._survey.record(peer, view, sent_at, self._connectivity(), self._world.now)
+        if delivered_at is not None and engine is not None and peer in engine.shared.links:
+            engine.shared.links[peer].record_full(delivered_at)

@@ -11,9 +11,12 @@ from typing import NamedTuple
 
 from flyq.net.peer.round_trips import RoundTrips
 from flyq.replica.core.isr import without_unreachable
+from flyq.replica.core.links import Link
+from flyq.replica.core.push import Pusher
 from flyq.replica.core.reachability import Reachability
 from flyq.replica.liveness.connectivity import Connectivity, LinkReport
 from flyq.replica.liveness.controller_links import ControllerSuspicion, SlowBrokerRelief
+from flyq.replica.liveness.link_survey import LinkSurvey
 from flyq.replica.liveness.sessions import Sessions
 from tests.sim.replication.link_faults import run_fault
 from tests.support.mutation import FunctionEdit, check_detection
@@ -36,21 +39,43 @@ MUTANTS = {
         "two followers: raft cut in", FunctionEdit(LinkReport.update, "state.silent >= DOWN_SECONDS", "False")
     ),
     "b8_the_controller_trusts_itself": Mutant(
-        "controller: peer cut both",
+        "controller: peer cut, upgrade",
         FunctionEdit(ControllerSuspicion.tick, "len(failing) >= MIN_SUSPECT_LINKS", "False"),
     ),
     "b8_a_suspect_controller_fences": Mutant(
         "controller: peer cut in", FunctionEdit(Sessions.tick, "broker.broker_id in spared", "False")
     ),
     "b8_transfers_have_no_backoff": Mutant(
-        "all: peer cut", FunctionEdit(ControllerSuspicion.tick, "now < self._retry_at or served", "False")
+        "all: peer cut",
+        FunctionEdit(ControllerSuspicion.tick, "now < self._retry_at or (served and not better)", "False"),
     ),
     "b9_leaders_without_a_lease_stay": Mutant(
-        "controller and follower: peer slow in",
+        "follower: peer+raft slow in",
         FunctionEdit(SlowBrokerRelief.tick, "round_trip >= LEASE_SECONDS", "False"),
     ),
     "b9_coordinators_without_a_lease_stay": Mutant(
-        "follower: peer slow, default topics", FunctionEdit(SlowBrokerRelief.tick, "len(spare) == len(held)", "False")
+        "follower: peer+raft slow, default topics",
+        FunctionEdit(SlowBrokerRelief.tick, "len(spare) == len(held)", "False"),
+    ),
+    "b8_the_views_of_others_are_ignored": Mutant(
+        "controller and two of five: peer+raft cut both",
+        FunctionEdit(ControllerSuspicion.tick, "is_isolated or bool(better)", "is_isolated"),
+    ),
+    "b9_a_full_link_counts_as_slow": Mutant(
+        "follower: peer slow, default topics",
+        FunctionEdit(Connectivity.heartbeat_links, "if broker in self.full", "if False"),
+    ),
+    "b10_heartbeats_wait_behind_records": Mutant(
+        "all: full", FunctionEdit(Connectivity.peer_port_delivers, "< FAILING_SECONDS", "< 0")
+    ),
+    "b11_a_full_link_counts_as_failing": Mutant(
+        "controller: full out", FunctionEdit(LinkSurvey.record, "self._full_at[broker] = delivered_at", "pass")
+    ),
+    "l12_leaders_resign_on_full_links": Mutant(
+        "follower: full out", FunctionEdit(Link.record_full, "max(self.reached_at, delivered_at)", "self.reached_at")
+    ),
+    "l12_full_links_empty_the_isr": Mutant(
+        "all: full", FunctionEdit(Pusher.keeps_lagging_member, "< min_insync", "< 0")
     ),
     "l8_two_replicas_swap_roles": Mutant(
         "two followers: peer cut both", FunctionEdit(Reachability.must_resign, "len(followers) == 1", "False")

@@ -30,6 +30,9 @@ class Network:
         self.cut: set[tuple[int, int]] = set()
         self.port_delays: dict[tuple[int, int, str], float] = {}
         """Additional seconds by sender, receiver and port. Infinity cuts that direction."""
+        self.rates: dict[tuple[int, int], float] = {}
+        """The bytes per second of narrow peer links, by sender and receiver. Only records take time."""
+        self._busy_until: dict[tuple[int, int, str], float] = {}
         self._last: dict[tuple[int, int], float] = {}
 
     def arrivals(self, sender: int, receiver: int, now: float, port: str = PEER) -> list[float]:
@@ -38,11 +41,20 @@ class Network:
         delay = self.port_delay(sender, receiver, port)
         if delay == inf or rng.random() < self.loss:
             return []
-        times = [self._arrival(link, now) + delay]
+        times = [self._arrival(link, now) + delay + self.backlog(sender, receiver, port, now)]
         if rng.random() < self.duplication:
             late = 1.0 if rng.random() < 0.2 else 20 * self.delay  # some duplicates outlive a leader epoch
             times.append(now + rng.expovariate(1 / late))
         return times
+
+    def enqueue(self, sender: int, receiver: int, size: int, now: float) -> None:
+        """Occupy a narrow link with `size` bytes, for which all later messages on the peer port wait."""
+        if rate := self.rates.get((sender, receiver)):
+            self._busy_until[sender, receiver, PEER] = now + self.backlog(sender, receiver, PEER, now) + size / rate
+
+    def backlog(self, sender: int, receiver: int, port: str, now: float) -> float:
+        """Return the seconds until the queued data has arrived."""
+        return max(0.0, self._busy_until.get((sender, receiver, port), 0.0) - now)
 
     def port_delay(self, sender: int, receiver: int, port: str) -> float:
         """Return the delay that faults add to one direction of one port."""

@@ -17,7 +17,7 @@ from flyq.raft.messages import Message as RaftMessage
 from flyq.raft.messages import decode, encode
 from tests.sim.raft.checks import demand
 from tests.sim.replication.faults import Faults
-from tests.sim.replication.network import Message
+from tests.sim.replication.network import PEER, RAFT, Message
 from tests.sim.replication.node import DOWN, UP, Node
 from tests.sim.replication.raft_broker import Proposal, RaftBroker, with_raft
 from tests.sim.replication.raft_consensus import DIRECTORY, US, History, Member, RaftConsensus, Settings
@@ -40,6 +40,7 @@ class RaftWorld(World):
         self.writer_stalled_until: dict[int, float] = {}
         self.proposals: dict[int, tuple[int, Proposal]] = {}
         self.tickets = 0
+        self.has_control_channel = True
         self.refusing: set[tuple[int, int]] = set()
         """The (caller, callee) pairs for which a firewall refuses connections to the peer port."""
         super().__init__(seed, brokers, with_raft(node_class))
@@ -130,6 +131,13 @@ class RaftWorld(World):
             with self.attempt(broker):
                 broker.raft_event(PeerDown(peer))
 
+    def send(self, kind: str, sender: int, receiver: int, content: Any) -> None:
+        if kind == "frame":
+            self.network.enqueue(sender, receiver, sum(push.size for push in content.pushes), self.now)
+        elif kind == "heartbeat":
+            self.nodes[sender].links.repeat_heartbeat(receiver, content[1])
+        super().send(kind, sender, receiver, content)
+
     def send_raft(self, sender: RaftBroker, receiver: int, message: RaftMessage) -> None:
         """Send a message, if the two brokers are connected."""
         pair = (min(sender.id, receiver), max(sender.id, receiver))
@@ -170,7 +178,8 @@ class RaftWorld(World):
         elif leader == proposal.proposer:
             self.deliver(Message("proposal", leader, leader, proposal))
         else:
-            for when in self.network.arrivals(proposal.proposer, leader, self.now):
+            port = RAFT if self.has_control_channel and entry_broker.links.has_both_ports(leader) else PEER  # B10
+            for when in self.network.arrivals(proposal.proposer, leader, self.now, port):
                 self.at(when, self.deliver, Message("proposal", proposal.proposer, leader, proposal))
 
     def ticket(self, node_id: int, proposal: Proposal, command: bytes) -> int:

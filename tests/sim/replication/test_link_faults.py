@@ -11,7 +11,9 @@ from tests.sim.replication.link_mutants import MUTANTS, hunt
 from tests.support.seed import FIRST, SEED
 
 
-@pytest.mark.parametrize("name", ["controller: raft slow out", *Random(SEED).sample(list(FAULTS), 4)])
+@pytest.mark.parametrize(
+    "name", ["controller: raft slow out", "all: full, then a power cut", *Random(SEED).sample(list(FAULTS), 4)]
+)
 def test_the_cluster_serves_and_reports_the_link(name):
     assert run_fault(name, FIRST, writes=True).counts["idle"] == 1
 

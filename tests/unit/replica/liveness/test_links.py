@@ -7,8 +7,11 @@ import pytest
 from flyq.metadata.commands.commands import CreateTopic, FenceBroker, RegisterBroker, encode_command
 from flyq.metadata.machine import MetadataMachine
 from flyq.net.peer.round_trips import LinkState
+from flyq.replica.core.lease import BrokerHeartbeat
 from flyq.replica.liveness.connectivity import Connectivity, LinkReport
 from flyq.replica.liveness.controller_links import ControllerSuspicion, SlowBrokerRelief
+from flyq.replica.liveness.link_survey import LinkSurvey, LinkView
+from flyq.replica.liveness.sessions import Sessions
 
 GOOD, LATE, STALLED, CLOSED = LinkState(0.1, 0.1), LinkState(1.5, 0.1, 1.4, True), LinkState(1.2, 1.2), LinkState()
 ISOLATED = Connectivity({2: CLOSED, 3: STALLED}, {2: GOOD, 3: GOOD})
@@ -92,3 +95,47 @@ def test_a_dead_or_starting_broker_is_no_link_problem():
         assert not report.problems
     report.update(starting, (), 65)
     assert list(report.problems) == [("link-down", 2, "peer")]
+
+
+def both_ports(states):
+    return Connectivity(states, states)
+
+
+def test_prompt_links_cause_no_queries():
+    assert LinkSurvey().due_queries(both_ports({2: GOOD, 3: GOOD}), True, 0) == []
+
+
+@pytest.mark.parametrize(("last_contact", "spared"), [(0.15, set()), (0.7, {2})])
+def test_only_later_contact_of_another_broker_spares_a_lost_one(last_contact, spared):
+    survey, suspicion, lost = LinkSurvey(), ControllerSuspicion(1), both_ports({2: CLOSED, 3: GOOD})
+    survey.update(both_ports({2: GOOD, 3: GOOD}), 0)
+    survey.record(3, LinkView(0, {1: 0, 2: 0.8 - last_contact}), 0.8, lost, 1.0)
+    suspicion.tick(image(), survey.update(lost, 1.0), 1, [3], 1.0)
+    assert set(suspicion.spared) == spared
+
+
+def test_a_returning_broker_gets_time_to_connect_to_the_controller():
+    links = both_ports({2: CLOSED, 3: GOOD})._replace(reached_by={3: {1, 2}})
+    assert transfers(ControllerSuspicion(1), image(FenceBroker(2, 1)), links, 0, 9) == [(5, 3)]
+
+
+@pytest.mark.parametrize(("incoming", "outgoing", "full"), [(0, 0, {2}), (1.9, 0, set()), (0, 1.9, set())])
+def test_a_link_is_full_only_if_both_directions_deliver(incoming, outgoing, full):
+    survey, measured = LinkSurvey(), Connectivity({2: LinkState(2, incoming)}, {2: GOOD})
+    survey.record(2, LinkView(outgoing, {}), 10, measured, 10)
+    links = survey.update(measured, 10)
+    assert links.full == links.reached().keys() == full
+
+
+def test_arriving_data_spares_a_broker_until_its_raft_connection_closes():
+    peer, raft = {2: LATE, 3: LATE, 4: STALLED, 5: LATE}, {2: STALLED, 3: CLOSED, 4: STALLED, 5: STALLED}
+    assert Connectivity(peer, raft, full={2, 3, 4}).delayed_by_load() == {2}
+
+
+def test_an_overtaken_heartbeat_extends_neither_lease_nor_session():
+    sessions, metadata, commands = Sessions(1, 0), image(brokers=2), []
+    assert sessions.record_heartbeat(2, BrokerHeartbeat(50, 1, 2), 0)
+    for tick in range(1, 18):
+        assert tick > 14 or not sessions.record_heartbeat(2, BrokerHeartbeat(tick, 1, 2), tick / 10)
+        commands += sessions.tick(metadata, tick / 10)
+    assert commands == [FenceBroker(2, 1)]
