@@ -1,13 +1,14 @@
 """The stored form of a share group's unfinished records in one partition (Q1).
 
 `ShareState.runs` is a CBOR array with five integers for each run: its distance from the previous run (or from the
-group's offset), its length, delivery count and flags, and its token if it is locked or else its due time. A token or
+group's offset), its length, delivery count and state, and its token if it is locked or else its due time. A token or
 due time is stored as the difference from the previous one of its kind.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from enum import IntEnum
 
 import msgspec
 
@@ -16,31 +17,53 @@ from flyq.model.errors import InvalidRequest
 from flyq.model.limits import MAX_UNFINISHED_RECORDS
 from flyq.model.messages.offset import ShareState
 
-LOCKED = 1
-SESSION = 2
-"""The lock belongs to a Kafka share session."""
-UNANSWERED = 4
-"""The last attempt ended without a native worker's release, so the record may have killed its process (Q6)."""
-DEAD = 8
-REJECTED = 16
-PROVISIONAL = 32
-"""The lock uses no attempt if it ends unanswered, because another job may be the cause (Q6)."""
 MAX_DELIVERY_COUNT = 2**31 - 1
 
 
+class RunState(IntEnum):
+    """The state of an unfinished record. The values are stored."""
+
+    AVAILABLE = 0
+    """It awaits another delivery."""
+    LOCKED = 1
+    """A native worker holds it."""
+    SESSION_LOCKED = 3
+    """A Kafka share session holds it."""
+    PROVISIONAL = 33
+    """Like `LOCKED`, but it uses no attempt if the lock ends unanswered, because another job may be the cause (Q6)."""
+    EXHAUSTED = 8
+    """It awaits its dead letter, after its last attempt in a Kafka session (Q7)."""
+    REJECTED = 24
+    """It awaits its dead letter, after a rejection."""
+
+
+NATIVE_LOCK_STATES = frozenset({RunState.LOCKED, RunState.PROVISIONAL})
+LOCK_STATES = NATIVE_LOCK_STATES | {RunState.SESSION_LOCKED}
+DEAD_STATES = frozenset({RunState.EXHAUSTED, RunState.REJECTED})
+_UNANSWERED = 4
+"""Added to the stored state of a run that is `unanswered`."""
+_STORED_STATES = {state + _UNANSWERED * each: (state, each) for state in RunState for each in (False, True)}
+
+
 class Run(msgspec.Struct, eq=False):
-    """The unfinished records from `first` up to `end`, which are in the same state. `due_ms` is a wall clock time."""
+    """The unfinished records from `first` up to `end`, which are in the same state.
+
+    Attributes:
+        due_ms: The wall clock time of the next delivery.
+        unanswered: The last attempt ended without a native worker's release, so it may have killed its process (Q6).
+    """
 
     first: int
     end: int
     count: int = 0
-    flags: int = 0
+    state: RunState = RunState.AVAILABLE
     token: int = 0
     due_ms: int = 0
+    unanswered: bool = False
 
     def give_back(self) -> None:
         """End the lock without using an attempt."""
-        self.count, self.flags, self.token = max(self.count - 1, 0), self.flags & UNANSWERED, 0
+        self.count, self.state, self.token = max(self.count - 1, 0), RunState.AVAILABLE, 0
 
 
 def encode_runs(runs: Sequence[Run], next_offset: int) -> tuple[int, ShareState]:
@@ -50,16 +73,16 @@ def encode_runs(runs: Sequence[Run], next_offset: int) -> tuple[int, ShareState]
     numbers: list[int] = []
     for run in runs:
         length = run.end - run.first
-        if run.flags & LOCKED:
+        if run.state in LOCK_STATES:
             difference, token = run.token - token, run.token
             running += length
         else:
             difference, due_ms = run.due_ms - due_ms, run.due_ms
-            if run.flags & DEAD:
+            if run.state in DEAD_STATES:
                 dead += length
             else:
                 retrying += length
-        numbers += (run.first - end, length, run.count, run.flags, difference)
+        numbers += (run.first - end, length, run.count, run.state + _UNANSWERED * run.unanswered, difference)
         end = run.end
     return offset, ShareState(next_offset, running, retrying, dead, runs=cbor.encode(numbers) if numbers else b"")
 
@@ -71,13 +94,16 @@ def decode_runs(offset: int, state: ShareState) -> list[Run]:
         raise InvalidRequest("the unfinished records of a share group must be an array of five integers per run")
     runs, end, token, due_ms, total = [], offset, 0, 0, 0
     for start in range(0, len(numbers), 5):
-        gap, length, count, flags, difference = numbers[start : start + 5]
-        run = Run(end + gap, end + gap + length, count, flags)
-        if flags & LOCKED:
+        gap, length, count, stored, difference = numbers[start : start + 5]
+        run = Run(end + gap, end + gap + length, count)
+        if stored not in _STORED_STATES:
+            raise InvalidRequest(f"the share group's run at offset {run.first} has an unknown state")
+        run.state, run.unanswered = _STORED_STATES[stored]
+        if run.state in LOCK_STATES:
             run.token = token = token + difference
         else:
             run.due_ms = due_ms = due_ms + difference
-        in_range = 0 <= count <= MAX_DELIVERY_COUNT and 0 <= flags < 2 * PROVISIONAL and 0 <= token | due_ms < 2**63
+        in_range = 0 <= count <= MAX_DELIVERY_COUNT and 0 <= token | due_ms < 2**63
         if gap < 0 or length < 1 or not in_range:
             raise InvalidRequest(f"the share group's run at offset {run.first} has a value out of range")
         runs.append(run)
@@ -96,6 +122,6 @@ def restored_state(offset: int, state: ShareState, log_end: int) -> tuple[int, S
     """Return an offset and state without locks, for a copy of the log that ends at `log_end` (Q12)."""
     runs = runs_below(decode_runs(offset, state), log_end)
     for run in runs:
-        if run.flags & LOCKED:
+        if run.state in LOCK_STATES:
             run.give_back()
     return encode_runs(runs, min(state.next, log_end))

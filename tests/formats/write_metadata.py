@@ -80,7 +80,7 @@ from flyq.metadata.commands.security_commands import (
 )
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.security import Operation, ResourceKind, ScramHash
-from flyq.model.share_runs import DEAD, LOCKED, Run, encode_runs
+from flyq.model.share_runs import Run, RunState, encode_runs
 from flyq.raft.hints import encode_hint
 from flyq.raft.journal_format import (
     KIND_COMMAND,
@@ -266,7 +266,7 @@ LEVEL_6_COMMANDS: dict[str, Command] = {
 }
 
 
-SHARE_RUNS = [Run(3, 5, 1, LOCKED, token=6), Run(7, 8, 2, due_ms=9_000), Run(8, 9, 5, DEAD)]
+SHARE_RUNS = [Run(3, 5, 1, RunState.LOCKED, token=6), Run(7, 8, 2, due_ms=9_000), Run(8, 9, 5, RunState.EXHAUSTED)]
 SHARE_COMMANDS = {
     "join_share_group": JoinGroup(1, b"workers", b"w", ["jobs"], 0, 45_000, share=True),
     "start_share": CheckpointShares(1_000, [], [ShareStart(b"workers", 3, 0, 1, b"w", 0)]),

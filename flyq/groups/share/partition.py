@@ -32,14 +32,12 @@ from flyq.model.messages.share import (
     SessionLocks,
 )
 from flyq.model.share_runs import (
-    DEAD,
-    LOCKED,
+    DEAD_STATES,
+    LOCK_STATES,
     MAX_DELIVERY_COUNT,
-    PROVISIONAL,
-    REJECTED,
-    SESSION,
-    UNANSWERED,
+    NATIVE_LOCK_STATES,
     Run,
+    RunState,
     decode_runs,
     encode_runs,
     runs_below,
@@ -99,13 +97,13 @@ class SharePartition:
             self.next, runs = min(self.next, lost_from), runs_below(runs, lost_from)
         self.runs = [self._inherit(run, expires_at) for run in runs]
         self.unfinished = sum(run.end - run.first for run in self.runs)
-        self.locked = sum(run.end - run.first for run in self.runs if run.flags & LOCKED)
+        self.locked = sum(run.end - run.first for run in self.runs if run.state in LOCK_STATES)
         self._retry_ms: float = 0 if self.runs else inf  # no retry is due before this time
 
     def _inherit(self, stored: Run, expires_at: float) -> LiveRun:
         run = LiveRun(*astuple(stored))
         run.expires_at = expires_at
-        if run.flags & SESSION:  # Kafka clients drop their acknowledgements when the leader changes
+        if run.state is RunState.SESSION_LOCKED:  # Kafka clients drop their acknowledgements when the leader changes
             run.give_back()
             self.changed()
         return run
@@ -164,8 +162,8 @@ class SharePartition:
         return any(run.holder is holder and self._is_suspect(run, 0) for run in self.runs)
 
     def _is_suspect(self, run: Run, attempts: int) -> bool:
-        used = run.count - (run.flags & LOCKED)
-        return bool(run.flags & UNANSWERED) and used >= (attempts or self.settings.attempts) - 2
+        used = run.count - (run.state in LOCK_STATES)
+        return run.unanswered and used >= (attempts or self.settings.attempts) - 2
 
     def _room(self) -> int:
         return self.max_unfinished - self.unfinished
@@ -173,7 +171,7 @@ class SharePartition:
     def _due_retries(self, log_end: int, wall_ms: int) -> list[LiveRun]:
         if self._retry_ms > wall_ms:
             return []
-        waiting = [run for run in self.runs if not run.flags & (LOCKED | DEAD)]
+        waiting = [run for run in self.runs if run.state is RunState.AVAILABLE]
         self._retry_ms = min([run.due_ms for run in waiting], default=inf)
         return [run for run in waiting if run.due_ms <= wall_ms and run.first < log_end and self._is_settled(run)]
 
@@ -220,7 +218,7 @@ class SharePartition:
         return taken
 
     def _lock(self, run: LiveRun, demand: Demand, token: int, now: float) -> Acquired:
-        run.flags, run.fetch_id = run.flags | LOCKED, demand.fetch_id
+        run.state, run.fetch_id = RunState.LOCKED, demand.fetch_id
         run.count, run.token, run.due_ms = min(run.count + 1, MAX_DELIVERY_COUNT), token, 0
         run.holder, run.expires_at = demand.holder, now + self.settings.lock_ms / 1000
         self.locked += run.end - run.first
@@ -228,9 +226,9 @@ class SharePartition:
         is_suspect = self._is_suspect(run, demand.attempts)
         is_last = run.count >= (demand.attempts or self.settings.attempts)
         if isinstance(demand.holder, SessionLocks):
-            run.flags |= SESSION
+            run.state = RunState.SESSION_LOCKED
         elif is_suspect or is_last:
-            run.flags |= PROVISIONAL
+            run.state = RunState.PROVISIONAL
         return Acquired(run.first, run.end - 1, run.count, token, is_suspect, is_suspect and is_last)
 
     # -- acknowledgements -----------------------------------------------------------------------------------
@@ -255,8 +253,8 @@ class SharePartition:
                     self._finish(first, end, "accepted")
                     continue
                 for run in self.runs[self._isolate(first, end)]:
-                    if ack.action == START:
-                        run.flags &= ~PROVISIONAL
+                    if ack.action == START and run.state is RunState.PROVISIONAL:
+                        run.state = RunState.LOCKED
                         self.changed()
                     if ack.action in (RENEW, START):
                         run.holder, run.expires_at = holder, moment.now + self.settings.lock_ms / 1000
@@ -305,19 +303,20 @@ class SharePartition:
     def _holds(self, run: LiveRun, holder: Holder, token: int) -> bool:
         if isinstance(holder, SessionLocks):
             return run.holder is holder
-        return run.flags & (LOCKED | SESSION) == LOCKED and run.token == token
+        return run.state in NATIVE_LOCK_STATES and run.token == token
 
     def _unlock(self, run: LiveRun, action: int, due_ms: int = 0) -> None:
         if action == RETURN:
             run.give_back()
         elif action == REJECT:
-            run.flags = DEAD | REJECTED
-        elif run.flags & SESSION:
-            run.flags = DEAD if run.count >= self.settings.attempts else UNANSWERED
-        elif action == RELEASE:
-            run.flags = 0
+            run.state, run.unanswered = RunState.REJECTED, False
+        elif run.state is RunState.SESSION_LOCKED and run.count >= self.settings.attempts:
+            run.state, run.unanswered = RunState.EXHAUSTED, False
+        elif action == RELEASE and run.state in NATIVE_LOCK_STATES:
+            run.state, run.unanswered = RunState.AVAILABLE, False
         else:
-            run.count, run.flags = run.count - bool(run.flags & PROVISIONAL), UNANSWERED
+            run.count -= run.state is RunState.PROVISIONAL
+            run.state, run.unanswered = RunState.AVAILABLE, True
         run.token, run.holder, run.due_ms, run.needs_seq = 0, None, due_ms, self.seq + 1
         self.locked -= run.end - run.first
         self._retry_ms = min(self._retry_ms, due_ms)
@@ -333,7 +332,7 @@ class SharePartition:
                     self._unlock(run, RETURN if holder.clean else ABANDON)
                 else:
                     run.holder, run.expires_at = None, min(run.expires_at, now + DISCONNECT_SECONDS)
-            if run.flags & LOCKED and run.expires_at <= now:
+            if run.state in LOCK_STATES and run.expires_at <= now:
                 self._unlock(run, ABANDON)
 
     def trim(self, log_start: int) -> None:
@@ -352,14 +351,14 @@ class SharePartition:
         found: Run | None = None
         postponed: LiveRun | None = None
         for run in self.runs if self.unfinished > self.locked else ():
-            if not (run.flags & DEAD and self._is_settled(run)):
+            if not (run.state in DEAD_STATES and self._is_settled(run)):
                 continue
             if run.failure:
                 postponed = run if postponed is None or run.failure < postponed.failure else postponed
                 continue
             if found is None:
-                found = Run(run.first, run.first, run.count, run.flags)
-            if (run.first, run.count, run.flags) != (found.end, found.count, found.flags):
+                found = Run(run.first, run.first, run.count, run.state)
+            if (run.first, run.count, run.state) != (found.end, found.count, found.state):
                 break
             found.end = min(run.end, found.first + most)
         return found or postponed
@@ -380,7 +379,7 @@ class SharePartition:
         where, count = self._isolate(first, end), 0
         for run in self.runs[where]:
             count += run.end - run.first
-            if run.flags & LOCKED:
+            if run.state in LOCK_STATES:
                 self.locked -= run.end - run.first
         del self.runs[where]
         self.unfinished -= count

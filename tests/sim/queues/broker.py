@@ -15,7 +15,7 @@ from flyq.metadata.commands.group_commands import CheckpointShares, ShareStart
 from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import FlyqError, InvalidRecordState, NotLeader, NotReady, ShareSessionNotFound
 from flyq.model.messages.share import Acknowledgement, Acquired
-from flyq.model.share_runs import DEAD, Run
+from flyq.model.share_runs import DEAD_STATES, Run
 from tests.sim.queues.events import Connection, Process
 from tests.sim.queues.logs import View
 from tests.sim.queues.oracle import CLOCK_DRIFT, Delivery, Intent, require
@@ -245,7 +245,7 @@ class Broker(Process):
         if log.end(world.now) < dead.end or not world.can_write_letter():
             return
         if world.chance(0.1):
-            others = [run for run in share.runs if run.flags & DEAD and run.needs_seq <= share.stored_seq]
+            others = [run for run in share.runs if run.state in DEAD_STATES and run.needs_seq <= share.stored_seq]
             is_only = sum(run.end - run.first for run in others) == 1
             share.postpone_dead(dead.first)
             require(is_only or share.dead_records(1).first != dead.first, "Q7: a refused letter blocks others", dead)

@@ -30,7 +30,7 @@ from flyq.model.errors import (
 )
 from flyq.model.ids import PartitionId
 from flyq.model.names import group_text
-from flyq.model.share_runs import REJECTED, Run
+from flyq.model.share_runs import Run, RunState
 
 _log = logging.getLogger("flyq.broker")
 
@@ -163,7 +163,7 @@ class Upkeep:
         partition = self._context.partitions.get(PartitionId(*share.key[1:]))
         if partition.high_watermark < dead.end:  # the records would seem to be gone (C2)
             raise NotReady("the new leader cannot read the records yet")
-        rejected = bool(dead.flags & REJECTED)
+        rejected = dead.state is RunState.REJECTED
         count = await writer(share.key[0], share.configs, partition, dead.first, dead.end - 1, dead.count, rejected)
         return count, "dead_lettered"
 
