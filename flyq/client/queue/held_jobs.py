@@ -1,7 +1,8 @@
 """Decides how many jobs a worker fetches, and which it starts, renews and returns (Q5, Q6, Q13). No I/O.
 
 A job is *waiting* from its fetch until `take`, *running* until `finish`, and then an `Outcome` until `settled`.
-A suspect first passes the `SuspectGate`.
+A suspect first passes the `SuspectGate`. A *repeat* is a new delivery of a job that this worker is still running or
+accepting. It stays locked without running, and is returned once the earlier delivery has ended.
 """
 
 from __future__ import annotations
@@ -86,6 +87,10 @@ class HeldJobs:
         self._finished_at: deque[float] = deque(maxlen=MAX_PREFETCH)
         self._start_seconds = START_SECONDS
         self._is_stalled = False
+        self._started: dict[tuple[PartitionKey, int], HeldJob] = {}
+        """The jobs that are running or whose accept is unsettled, by partition and offset."""
+        self._repeats: dict[HeldJob, HeldJob] = {}
+        """By their earlier delivery."""
 
     # -- for the application ---------------------------------------------------------------------------------
 
@@ -116,18 +121,23 @@ class HeldJobs:
         job = self.waiting.popleft()
         job.since, self._start_seconds = now, START_SECONDS
         self.running[job] = None
+        self._started[job.key, job.record.offset] = job
         self.free -= 1
         return job
 
     def finish(self, outcome: Outcome, now: float) -> None:
         del self.running[outcome.job]
-        self._finished_at.append(now)
+        # After a long job, no handler is likely to become free before a prefetched job must be returned.
+        if (seconds := now - outcome.job.since) < START_SECONDS or seconds < PREFETCH_SECONDS * len(self.running):
+            self._finished_at.append(now)
+        if outcome.action != ACCEPT:
+            self._allow_repeat(outcome.job)
         self._outcomes.append(outcome)
         self.unsettled += 1
 
     def accept_and_take(self, job: HeldJob, now: float) -> HeldJob | None:
         """Give a successful handler its next job. Return None, changing nothing, unless an ordinary one is waiting."""
-        if not self.waiting or self.suspect is not None:
+        if not self.waiting or (self.suspect is not None and self._gate.stage is not Stage.DEFERRED):
             return None
         if self.waiting[0].since <= now - self._start_seconds or self.is_exhausted(self.waiting[0]):
             return None
@@ -138,8 +148,17 @@ class HeldJobs:
     def forget(self, job: HeldJob) -> None:
         """Let a running job's lock expire, as if the process had died."""
         del self.running[job]
+        self._allow_repeat(job)
         if job is self.suspect:
             self._end_suspect()
+
+    def _allow_repeat(self, job: HeldJob) -> None:
+        """The broker knows whether the job must run again. If not, it ignores the repeat's return."""
+        position = job.key, job.record.offset
+        if (latest := self._started.pop(position, job)) is not job:
+            self._started[position] = latest
+        if job in self._repeats:
+            self.give_back(self._repeats.pop(job))
 
     def restart_timeout(self, job: HeldJob, now: float) -> None:
         del self.running[job]  # keeps `running` ordered by `since`
@@ -176,10 +195,16 @@ class HeldJobs:
             if not self.is_active or (job.suspect and self.suspect is not None):
                 self.give_back(job)
                 continue
+            if (earlier := self._started.get((job.key, job.record.offset))) is not None:
+                if earlier in self._repeats:
+                    self.give_back(self._repeats[earlier])
+                self._repeats[earlier] = job
+                continue
             if job.suspect:
                 self.suspect = job
                 if not self.is_exhausted(job):
-                    self._gate.hold((job.key, job.record.offset, job.count), now, alone=job.alone)
+                    since = next((each.since for each in self.running), now)
+                    self._gate.hold((job.key, job.record.offset, job.count), now, alone=job.alone, busy_since=since)
                     continue
             job.since = now
             self.waiting.append(job)
@@ -191,6 +216,8 @@ class HeldJobs:
 
     def review_suspect(self, now: float) -> bool:
         """Announce or return the suspect, if that is due. Return whether other jobs may now be able to start."""
+        if not self.running:
+            self._gate.reset_backoff()
         if self.suspect is None:
             return False
         if self._gate.stage is Stage.CLEARED and self.suspect not in self.running and self.suspect not in self.waiting:
@@ -200,6 +227,7 @@ class HeldJobs:
         if self._gate.may_announce(self.free, len(self.running)):
             self._announce(self.suspect, now)
         elif self._gate.must_return(now):
+            self._gate.back_off(now)
             self._return_suspect(self.suspect)
             return True
         return is_released or self._gate.limit_confirmation(now)
@@ -236,6 +264,7 @@ class HeldJobs:
                 break
             if not job.is_overdue:
                 job.is_overdue = True
+                self._allow_repeat(job)
                 overdue.append(job)
         return overdue
 
@@ -245,6 +274,7 @@ class HeldJobs:
 
     def renewable(self) -> list[HeldJob]:
         held = [self.suspect] if self.suspect is not None and self._gate.is_pending else []
+        held += self._repeats.values()
         return [job for job in (*self.running, *held) if not job.is_lost and not job.is_overdue]
 
     def take_outcomes(self) -> list[Outcome]:
@@ -254,7 +284,9 @@ class HeldJobs:
     def settled(self, outcomes: list[Outcome], now: float, *, refused: bool = False) -> None:
         """Record that outcomes were stored or refused. Until then, a second suspect could kill the first's outcome."""
         self.unsettled -= len(outcomes)
-        for outcome in outcomes if self.suspect is not None else ():
+        for outcome in outcomes:
+            if outcome.action == ACCEPT:
+                self._allow_repeat(outcome.job)
             if outcome.job is not self.suspect:
                 continue
             if outcome.action != START or refused:

@@ -48,7 +48,8 @@ class Job(Generic[K, V]):
         """Finish the job. Once this returns, the job is never delivered again.
 
         Raises:
-            InvalidRecordState: The lock had ended, so the job may run again.
+            InvalidRecordState: The job may run again, because it exceeded `job_timeout_ms` or its lock had ended.
+                Unlike a release or rejection, an accept usually succeeds without the lock.
             RequestTimedOut: No confirmation arrived within `request_timeout_ms`. The worker keeps trying.
             UsageError: The job was already acknowledged.
             ClientClosed: The worker is closed.

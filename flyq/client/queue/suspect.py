@@ -4,17 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from enum import Enum, auto
+from math import inf
 
 from flyq.model.limits import MAX_UNFINISHED_RECORDS
 
 MIN_WAIT_SECONDS = 1.0
-"""A suspect that cannot start is returned after this long, and after twice as long each time it comes back."""
+"""A suspect that cannot start is returned after this long. Each further wait that holds back jobs is twice as long."""
+_WORK_PER_WAIT = 9
+"""After waiting in vain for its running jobs, a worker works this many times as long before it waits again."""
 _MAX_CONFIRMATION_SECONDS = 30.0
 """An unavailable partition must not keep the worker from the others indefinitely."""
 
 
 class Stage(Enum):
     NONE = auto()
+    DEFERRED = auto()
+    """It must run alone, but holds back no job. It starts only if the worker becomes idle."""
     HELD = auto()
     """It waits for a free handler or, if it must run alone, for all running jobs."""
     ANNOUNCED = auto()
@@ -35,14 +40,35 @@ class SuspectGate:
         self._first_seen: dict[Hashable, float] = {}
         self._attempt: Hashable = None
         self._return_at = 0.0
+        self.reset_backoff()
 
-    def hold(self, attempt: Hashable, now: float, *, alone: bool) -> None:
-        """Begin with a suspect. `attempt` is equal for deliveries of the same attempt."""
+    def reset_backoff(self) -> None:
+        """Forget the failed waits for running jobs, because none is running."""
+        self._drain_seconds = MIN_WAIT_SECONDS
+        self._drain_failed_at = self._next_drain_at = -inf
+
+    def hold(self, attempt: Hashable, now: float, *, alone: bool, busy_since: float) -> None:
+        """Begin with a suspect.
+
+        `attempt` is equal for deliveries of the same attempt. The oldest running job started at `busy_since`.
+        """
         if len(self._first_seen) >= MAX_UNFINISHED_RECORDS:
             del self._first_seen[next(iter(self._first_seen))]
         waited = now - self._first_seen.setdefault(attempt, now)
-        self._attempt, self.must_run_alone, self._return_at = attempt, alone, now + MIN_WAIT_SECONDS + waited
-        self.enter(Stage.HELD, now)
+        if not alone:
+            stage, seconds = Stage.HELD, MIN_WAIT_SECONDS + waited
+        elif busy_since < self._drain_failed_at or now < self._next_drain_at:
+            stage, seconds = Stage.DEFERRED, MIN_WAIT_SECONDS
+        else:
+            stage, seconds = Stage.HELD, self._drain_seconds
+        self._attempt, self.must_run_alone, self._return_at = attempt, alone, now + seconds
+        self.enter(stage, now)
+
+    def back_off(self, now: float) -> None:
+        """Record that the suspect could not start in time."""
+        if self.stage is Stage.HELD and self.must_run_alone:
+            self._drain_failed_at, self._next_drain_at = now, now + _WORK_PER_WAIT * self._drain_seconds
+            self._drain_seconds *= 2
 
     def enter(self, stage: Stage, now: float) -> None:
         self.stage, self.since = stage, now
@@ -57,6 +83,8 @@ class SuspectGate:
         if not self.must_run_alone or now - self._first_seen.get(self._attempt, self.since) < seconds:
             return False
         self.must_run_alone = False
+        if self.stage is Stage.DEFERRED:
+            self.stage = Stage.HELD
         return True
 
     def limit_confirmation(self, now: float) -> bool:
@@ -68,15 +96,15 @@ class SuspectGate:
 
     @property
     def is_pending(self) -> bool:
-        return self.stage in (Stage.HELD, Stage.ANNOUNCED)
+        return self.stage in (Stage.DEFERRED, Stage.HELD, Stage.ANNOUNCED)
 
     @property
     def blocks_others(self) -> bool:
         """A pending suspect blocks them too, or they would take every handler that becomes free."""
-        return self.must_run_alone or self.is_pending
+        return self.stage is not Stage.DEFERRED and (self.must_run_alone or self.is_pending)
 
     def may_announce(self, free: int, running: int) -> bool:
-        return self.stage is Stage.HELD and free > 0 and not (self.must_run_alone and running)
+        return self.stage in (Stage.DEFERRED, Stage.HELD) and free > 0 and not (self.must_run_alone and running)
 
     def must_return(self, now: float) -> bool:
         """Whether to let another worker try."""

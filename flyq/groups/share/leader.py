@@ -18,7 +18,7 @@ from flyq.groups.share.partition import SharePartition
 from flyq.metadata.commands.group_commands import CheckpointShares, ShareStart
 from flyq.metadata.image.group_image import GroupState, OffsetEntry
 from flyq.metadata.image.image import MetadataImage, PartitionState
-from flyq.model.errors import OK_CODE, FlyqError, InvalidRecordState, NotLeader, ShareSessionNotFound
+from flyq.model.errors import OK_CODE, FlyqError, InvalidRecordState, NotLeader, NotReady, ShareSessionNotFound
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB, MAX_COMMAND_BYTES
 from flyq.model.messages.share import RENEW, Acknowledgement, Acquired, SessionLocks
@@ -30,6 +30,7 @@ CHECKPOINT_SECONDS = 0.1
 CHECKPOINT_BYTES_PER_SECOND = 512 * KIB
 _COMMAND_BYTES = MAX_COMMAND_BYTES // 4
 _ITEM_BYTES = 80
+_TOKEN_INDEX_BITS = 40
 
 
 class Logs(Protocol):
@@ -151,9 +152,13 @@ class ShareLeader:
         if demand.holder.closed or not self.may_deliver(share, moment.now):
             return []
         self._check_session(share, demand.holder)
+        return share.acquire(demand, log, self._issued_tokens(share).stop - 1, moment)
+
+    def _issued_tokens(self, share: SharePartition) -> range:
+        """Return the tokens since the last reset or recovery. Their offsets still refer to the same jobs (Q5, Q10)."""
         # A forced recovery of the metadata reuses Raft indexes, but raises this epoch.
-        token = self.image.index + (self._state(share).recovery_epoch + 1 << 20)
-        return share.acquire(demand, log, token, moment)
+        base = (self._state(share).recovery_epoch + 1 << _TOKEN_INDEX_BITS) % 2**63
+        return range(base + share.origin, base + self.image.index + 1)
 
     def acknowledge(
         self, token: Token, key: ShareKey, holder: Holder, acknowledgements: Sequence[Acknowledgement], moment: Moment
@@ -166,7 +171,10 @@ class ShareLeader:
             self._settled.append((token, None))
             return [(ack.first, ack.last, ack.token) for ack in acknowledgements]
         self._check_session(share, holder)
-        refused = share.acknowledge(holder, acknowledgements, self._log_start(share, moment.now), moment)
+        issued, has_taken_over = self._issued_tokens(share), self.lease.has_taken_over(self._state(share), moment.now)
+        if not has_taken_over and share.has_late_accept(holder, acknowledgements, issued):
+            raise NotReady("the previous leader may still deliver a record whose lock has ended; retry")
+        refused = share.acknowledge(holder, acknowledgements, self._log_start(share, moment.now), issued, moment)
         if self._must_wait(share, acknowledgements):
             self._waiters.setdefault(share, {})[token] = share.needed_seq
         else:

@@ -47,6 +47,8 @@ DISCONNECT_SECONDS = 5.0
 """How long a native lock outlives its connection, so that the worker can reconnect and renew it."""
 MAX_ACKNOWLEDGED_RECORDS = 25 * MAX_UNFINISHED_RECORDS
 _END = attrgetter("end")
+_LATE_ACCEPT_STATES = NATIVE_LOCK_STATES | {RunState.AVAILABLE}
+"""A dead record's letter may exist already, and a Kafka session that lost one lock would fail its whole request."""
 
 
 class LiveRun(Run, eq=False):
@@ -151,6 +153,8 @@ class SharePartition:
         wanted = min(demand.records, self.settings.max_locks - self.locked)
         due = self._due_retries(log.end, moment.wall_ms)
         suspects = [run for run in due if self._is_suspect(run, demand.attempts)]
+        if suspects and not isinstance(demand.holder, SessionLocks):
+            suspects.sort(key=attrgetter("needs_seq"))  # one that workers keep returning must not hold back the others
         if suspects and demand.takes_suspect() and (runs := self._take_retries(suspects, min(wanted, 1), log)):
             return [self._lock(runs[0], demand, token, moment.now)]
         runs = self._take_retries([run for run in due if not self._is_suspect(run, demand.attempts)], wanted, log)
@@ -234,11 +238,12 @@ class SharePartition:
     # -- acknowledgements -----------------------------------------------------------------------------------
 
     def acknowledge(
-        self, holder: Holder, acknowledgements: Sequence[Acknowledgement], log_start: int, moment: Moment
+        self, holder: Holder, acknowledgements: Sequence[Acknowledgement], log_start: int, issued: range, moment: Moment
     ) -> list[tuple[int, int, int]]:
         """Apply acknowledgements, and return the (first, last, token) of the records that `holder` had not locked.
 
         For a Kafka session, such a record raises `InvalidRecordState` instead, and nothing is applied.
+        A native accept with a token in `issued` applies even if its lock has ended (Q5).
         """
         _check_ranges(acknowledgements)
         self.trim(log_start)
@@ -246,7 +251,7 @@ class SharePartition:
             self._check_session(holder, acknowledgements, log_start)
         refused = []
         for ack in acknowledgements:
-            held, lost = self._match(holder, ack, log_start)
+            held, lost = self._match(holder, ack, log_start, issued)
             refused += [(first, end - 1, ack.token) for first, end in lost]
             for first, end in held:
                 if ack.action == ACCEPT:
@@ -261,6 +266,11 @@ class SharePartition:
                     else:
                         self._unlock(run, ack.action, moment.wall_ms + ack.delay_ms if ack.delay_ms else 0)
         return refused
+
+    def has_late_accept(self, holder: Holder, acknowledgements: Sequence[Acknowledgement], issued: range) -> bool:
+        """Return whether `acknowledge` would finish a record whose lock has ended."""
+        _check_ranges(acknowledgements)
+        return any(self._match(holder, ack, 0, issued) != self._match(holder, ack, 0) for ack in acknowledgements)
 
     def renew_fetch(self, fetch_id: int, now: float) -> None:
         """Renew the locks of a response that is still in transit (Q5)."""
@@ -279,12 +289,13 @@ class SharePartition:
                 )
 
     def _match(
-        self, holder: Holder, ack: Acknowledgement, log_start: int
+        self, holder: Holder, ack: Acknowledgement, log_start: int, issued: range = range(0)
     ) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
         """Return the (first, end) ranges to which an acknowledgement applies, and those that refuse it."""
         held: list[tuple[int, int]] = []
         lost: list[tuple[int, int]] = []
         may_repeat = ack.action == ACCEPT and not isinstance(holder, SessionLocks)
+        may_be_late = may_repeat and ack.token in issued
         offset, end = max(ack.first, log_start), ack.last + 1
         position = bisect_right(self.runs, offset, key=_END)
         while offset < end:
@@ -294,7 +305,8 @@ class SharePartition:
             elif run is None or offset < run.first:  # finished
                 stop, ranges = min(end, self.next if run is None else run.first), [] if may_repeat else lost
             else:
-                stop, ranges = min(end, run.end), held if self._holds(run, holder, ack.token) else lost
+                applies = self._holds(run, holder, ack.token) or (may_be_late and run.state in _LATE_ACCEPT_STATES)
+                stop, ranges = min(end, run.end), held if applies else lost
                 position += 1
             ranges.append((ranges.pop()[0] if ranges and ranges[-1][1] == offset else offset, stop))
             offset = stop

@@ -108,7 +108,10 @@ class ShareAcknowledgeRequest(Message):
 
 
 class ShareAcknowledgeResult(PartitionResult):
-    """`refused` has the (first, last, token) of records whose lock had ended. The other acknowledgements applied."""
+    """`refused` has the (first, last, token) of records whose lock had ended. The other acknowledgements applied.
+
+    An accept usually applies even then (Q5).
+    """
 
     refused: list[tuple[int, int, int]] = field(default_factory=list)
 

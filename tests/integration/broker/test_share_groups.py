@@ -81,8 +81,8 @@ async def test_workers_share_a_batch_and_retry_single_records(broker, writer, jo
     assert await first.acknowledge(some[1::2], sh.RELEASE) == await first.acknowledge(some[::2] + rest) == []
     retried = await second.take(3, formats=formats)
     assert attempts(retried) == [(1, 2), (3, 2), (5, 2)]
-    assert await first.acknowledge(some) == [1, 3, 5]
-    await second.acknowledge(retried)
+    assert await first.acknowledge(some[1::2], sh.RELEASE) == [1, 3, 5]
+    assert await first.acknowledge(some) == await second.acknowledge(retried) == []
     assert ((stored := await first.stored()).offset, stored.share.unfinished) == (300, 0)
 
 
@@ -100,6 +100,19 @@ async def test_the_oldest_live_fetch_gets_the_next_record(broker, writer, join):
     await members[3].leave()
     with pytest.raises(errors.UnknownMember):
         await fetches[3]
+
+
+async def test_topics_take_turns_whatever_their_partitions(broker, client, join, monkeypatch):
+    monkeypatch.setattr("flyq.groups.share.turns.TURN_SECONDS", 0)
+    await client.admin.create_topics({"bulk": {"num_partitions": 4}, "t": {"num_partitions": 1}})
+    member = await join(broker, "bulk")
+    member.partitions += (await join(broker)).partitions
+    assert await member.fetch(1, 0) == []
+    await until(lambda: len(broker.core.image.groups.group(b"g").offsets) == 5)
+    for topic, partition in [("t", 0), *[("bulk", number) for number in range(4)]]:
+        await client.producer().send_many(topic, [f"{topic}{partition}".encode()] * 9, partition=partition)
+    taken = [(await member.take(1))[0].value for _ in range(16)]
+    assert sorted([taken[::2], taken[1::2]]) == [[b"bulk0", b"bulk1", b"bulk2", b"bulk3"] * 2, [b"t0"] * 8]
 
 
 async def test_a_lost_connection_ends_its_locks(broker, client, writer, join, monkeypatch):

@@ -20,6 +20,7 @@ import flyq
 from flyq import Client, ConsumerRecord
 from flyq.client import api
 from flyq.client.cluster.bootstrap import parse_bootstrap
+from flyq.client.queue.held_jobs import HeldJobs
 from flyq.testing import FlyqBroker
 from tests.support.client_transactions import until
 from tests.support.cluster import ProcessCluster
@@ -136,6 +137,24 @@ async def test_a_resumed_worker_starts_no_job_that_another_has_finished(
     await flyq_broker.aio.send("jobs", b"0")
     await flyq_broker.aio.wait_for_group("g", "jobs", timeout=HANG_SECONDS)
     assert processes.offsets("start") == [0, 2]
+
+
+async def test_a_job_that_outlasts_its_lock_runs_once(
+    client: Client, flyq_broker: FlyqBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(HeldJobs, "renewable", lambda self: [])  # as if the handler held the GIL
+    await client.admin.alter_group("g", {"share.record.lock.duration.ms": 1_000})
+    await flyq_broker.aio.send("jobs", b"v")
+    starts = []
+
+    async def handle(record: ConsumerRecord) -> None:
+        starts.append(record.offset)
+        await until(lambda: worker.stats()["returned"])  # a third delivery has replaced the second
+
+    async with working(client, handle) as worker:
+        await until(lambda: worker.stats()["accepted"])
+        await flyq_broker.aio.wait_for_group("g", "jobs", timeout=HANG_SECONDS)
+    assert starts == [0]
 
 
 async def test_sigterm_finishes_short_jobs_and_returns_long_ones(client: Client, processes: Processes) -> None:

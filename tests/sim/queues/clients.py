@@ -174,6 +174,9 @@ class Worker(Client):
         if jobs.return_unstarted(now) | jobs.review_suspect(now):
             self._wake()
         demand, has_suspect = jobs.demand(now), jobs.suspect is not None
+        is_idling = jobs.is_active and jobs.free and not demand and not jobs.waiting
+        if is_idling and has_suspect and jobs.suspect.alone and jobs.suspect not in jobs.running:
+            self.world.oracle.held_back(jobs.suspect.record, [job.record for job in jobs.running])
         if demand and not jobs.has_enough:
             self.fetch(demand, jobs.renewal_seconds, jobs.max_deliveries, has_suspect)
         for broker, fetch in self.fetches.items():

@@ -28,6 +28,7 @@ from flyq.client.queue.suspect import SuspectGate
 from flyq.groups.share.leader import ShareLeader as Leader
 from flyq.groups.share.lease import DeliveryLease as Lease
 from flyq.groups.share.partition import SharePartition as Share
+from flyq.groups.share.turns import Turns
 from flyq.metadata.controller import group_membership, group_offsets, share_groups
 from flyq.model.share_runs import Run, encode_runs
 from tests.sim.queues.oracle import Violation
@@ -37,6 +38,7 @@ from tests.support.mutation import FunctionEdit, check_detection
 _STALLS = ("stall_leader",)
 _RESETS = ("reset", "delete_group")
 _RECOVERIES = ("recover",)
+_PAUSES = ("pause_client",)
 _KILLS = ("kill_client",)
 
 
@@ -72,6 +74,12 @@ MUTANTS = {
     "q4_a_successor_trims_at_once": Mutant(
         Leader._log_start, "self.lease.has_taken_over(state, now)", "True", (*_STALLS, "retention")
     ),
+    "q4_a_successor_takes_late_accepts_at_once": Mutant(
+        Leader.acknowledge, "not has_taken_over", "False", (*_STALLS, *_PAUSES)
+    ),
+    "q5_late_accepts_are_refused": Mutant(Share._match, "ack.token in issued", "False", _PAUSES),
+    "q5_late_releases_apply": Mutant(Share._match, "may_repeat and ack.token", "ack.token", _PAUSES),
+    "q5_late_accepts_end_session_locks": Mutant(Share._match, "run.state in _LATE_ACCEPT_STATES", "True", _PAUSES),
     "q5_tokens_are_ignored": Mutant(Share._holds, "run.token == token", "True"),
     "q5_sessions_are_ignored": Mutant(Share._holds, "run.holder is holder", "run.state is RunState.SESSION_LOCKED"),
     "q5_a_leader_change_ends_locks": Mutant(
@@ -97,6 +105,7 @@ MUTANTS = {
     "q6_a_start_is_ignored": Mutant(Share.acknowledge, "run.state = RunState.LOCKED", "pass", planned=True),
     "q6_a_last_attempt_joins_jobs": Mutant(SuspectGate.may_announce, "self.must_run_alone", "False", planned=True),
     "q6_jobs_join_a_last_attempt": Mutant(HeldJobs._is_exclusive, "self.suspect is not None", "False", _KILLS),
+    "q6_a_waiting_suspect_idles_handlers": Mutant(HeldJobs.review_suspect, "self._gate.back_off(now)", "pass", _KILLS),
     "q7_kafka_attempts_are_unlimited": Mutant(Share._unlock, "run.count >= self.settings.attempts", "False"),
     "q7_kafka_attempts_end_early": Mutant(Share._unlock, "run.count >=", "run.count + 1 >="),
     "q7_worker_attempts_are_unlimited": Mutant(HeldJobs.is_exhausted, "0 < self.max_deliveries < job.count", "False"),
@@ -123,6 +132,10 @@ MUTANTS = {
         Leader._check_session, "self._state(share).recovery_epoch", "0", _RECOVERIES
     ),
     "q10_sessions_survive_a_reset": Mutant(Leader._check_session, "share.origin", "0", _RESETS),
+    "q10_late_accepts_survive_a_reset": Mutant(Leader._issued_tokens, "base + share.origin", "base", _RESETS),
+    "q10_late_accepts_survive_a_recovery": Mutant(
+        Leader._issued_tokens, "base + share.origin", "share.origin", _RECOVERIES
+    ),
     "q11_new_records_precede_retries": Mutant(
         Share.acquire, "], wanted, log)", "], wanted - log.end + self.next, log)"
     ),
@@ -130,6 +143,8 @@ MUTANTS = {
     "q12_consumers_can_join": Mutant(group_membership.join_group, "elif group.share", "elif False", _RESETS),
     "q13_unstarted_jobs_are_kept": Mutant(HeldJobs.return_unstarted, "if not waiting", "if True"),
     "q13_running_jobs_are_not_renewed": Mutant(HeldJobs.renewable, "not job.is_lost", "False", planned=True),
+    "q13_a_running_job_starts_again": Mutant(HeldJobs.received, "self._started.get", "{}.get", _PAUSES),
+    "q13_a_repeat_is_never_returned": Mutant(HeldJobs._allow_repeat, "job in self._repeats", "False", _PAUSES),
     "q14_the_delay_is_ignored": Mutant(Share._take_new, "span.due_ms > wall_ms", "False"),
 }
 
@@ -150,6 +165,10 @@ DRIVER_MUTANTS = {
     "q11_the_newest_fetch_is_served_first": (
         FunctionEdit(GroupFetches.serve, "self.waiting.values()", "reversed(self.waiting.values())"),
         "test_the_oldest_live_fetch_gets_the_next_record",
+    ),
+    "q11_topics_take_no_turns": (
+        FunctionEdit(Turns._rank, "return turn,", "return 0,"),
+        "test_topics_take_turns_whatever_their_partitions",
     ),
     "q14_reads_report_no_delay": (
         FunctionEdit(CachedLogView.find, "header.max_timestamp + delay_ms", "0"),

@@ -61,6 +61,7 @@ class Job:
     """
 
     deliveries: list[Delivery] = field(default_factory=list)
+    accepts: list[Verdict] = field(default_factory=list)
     may_finish: bool = False
     is_final: bool = False
 
@@ -77,7 +78,11 @@ class Delivery:
     lock: Acquired
     connection: Connection
     renewed_at: float
+    recovery_epoch: int = -1
     received_at: float = 0.0
+    started_at: float = 0.0
+    awaited_by: Delivery | None = None
+    """The suspect for which its worker held back other jobs while this one ran."""
     follows_silence: bool = False
     """The last attempt ended without a native worker's release."""
     accept_applied: bool = False
@@ -139,8 +144,19 @@ class Oracle:
         return (
             self._last_known(delivery.job.deliveries, term) is delivery
             and self._last_known(delivery.verdicts, term) is None
+            and self._last_known(delivery.job.accepts, term) is None
             and self._world.now < self._earliest_expiry(delivery)
             and not (self._is_returned(delivery, term) or delivery.record.is_removed)
+        )
+
+    def _may_accept_late(self, delivery: Delivery, term: Term) -> bool:
+        """Whether the current leader must honour an accept, even if its lock has ended."""
+        latest = self._last_known(delivery.job.deliveries, term)
+        return (
+            latest is not None
+            and not (delivery.connection.is_kafka or latest.connection.is_kafka)
+            and all(verdict.action != REJECT for verdict in latest.verdicts)
+            and delivery.recovery_epoch == self._world.state(term.partition).recovery_epoch
         )
 
     # -- the metadata -----------------------------------------------------------------------------------------
@@ -216,6 +232,7 @@ class Oracle:
             record = log.records[offset]
             job = self._jobs[term.generation, record]
             delivery = Delivery(term, next(world.ids), job, record, offset, lock, connection, world.now)
+            delivery.recovery_epoch = world.state(partition, connection.broker.applied).recovery_epoch
             world.step("delivery", connection.client.member, delivery)
             require(not job.is_final, "Q3: a job was delivered after its confirmation", delivery)
             require(view.start <= offset < view.end and not log.is_hole(offset), "Q9: no such record", delivery)
@@ -293,11 +310,22 @@ class Oracle:
                 continue
             if is_refused:
                 require(not (is_current and self._is_valid(delivery, term)), "Q5: a valid lock was refused", delivery)
+                is_due = action == ACCEPT and is_current and self._may_accept_late(delivery, term)
+                require(not is_due, "Q5: a late accept was refused", delivery)
                 continue
             latest = self._last_known(delivery.job.deliveries, term)
             if connection.is_kafka and latest is not None and latest.connection is connection:
                 delivery = latest  # Kafka's acknowledgements name only the session
             require(delivery is latest or not needs_lock, "Q5: an old lock was used", delivery)
+            if action == ACCEPT:
+                is_other_session = latest not in (None, delivery) and latest.connection.is_kafka
+                require(
+                    not (is_other_session and is_current and self._is_valid(latest, term)),
+                    "Q5: a session lost its lock",
+                    latest,
+                )
+                world.counts["accept of an earlier delivery"] += delivery is not latest
+                delivery.job.accepts.append(Verdict(term, next(world.ids), action, 0))
             if action == START:
                 delivery.starts.append(Verdict(term, next(world.ids), action, 0))
             if action not in (RENEW, START):
@@ -358,7 +386,15 @@ class Oracle:
                 require(not is_last, "Q6: a job started during a suspect's last attempt", (other, delivery))
             if self._draw.planned and process.is_alive:
                 require(other.job is not delivery.job, "Q13: a healthy worker lost a running job", delivery)
-        self._running[delivery] = worker
+            if process is worker and other.started_at < delivery.received_at:
+                require(other.job is not delivery.job, "Q13: a worker runs a job twice at once", delivery)
+        self._running[delivery], delivery.started_at = worker, self._world.now
+
+    def held_back(self, suspect: Delivery, running: list[Delivery]) -> None:
+        """A worker leaves handlers idle while a suspect waits for its running jobs."""
+        for delivery in running:
+            require(delivery.awaited_by in (None, suspect), "Q6: handlers idled twice because of one job", delivery)
+            delivery.awaited_by = suspect
 
     def ended(self, delivery: Delivery) -> None:
         del self._running[delivery]

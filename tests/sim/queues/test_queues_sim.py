@@ -13,6 +13,7 @@ QUICK = [
     "q3_repeats_do_not_wait",
     "q4_a_successor_does_not_wait",
     "q5_a_leader_change_ends_locks",
+    "q5_late_accepts_are_refused",
     "q6_a_return_uses_an_attempt",
     "q10_recoveries_are_ignored",
 ]

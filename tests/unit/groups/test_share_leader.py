@@ -13,12 +13,13 @@ from flyq.groups.share.lease import DeliveryLease
 from flyq.metadata.commands.commands import encode_command
 from flyq.metadata.commands.group_commands import OffsetReset, RemoveMember, ResetOffsets, SetGroup
 from flyq.metadata.image.group_configs import checked_group_configs
-from flyq.model import errors
+from flyq.model import cbor, errors
 from flyq.model.group_lag import backlog
 from flyq.model.limits import MAX_SHARE_STATE_BYTES, MAX_UNFINISHED_RECORDS
-from flyq.model.messages.share import ACCEPT, RELEASE, RENEW, RETURN, START, Acknowledgement, SessionLocks
+from flyq.model.messages.offset import ShareState
+from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RENEW, RETURN, START, Acknowledgement, SessionLocks
 from flyq.model.request import Peer
-from flyq.model.share_runs import MAX_DELIVERY_COUNT, Run, encode_runs
+from flyq.model.share_runs import MAX_DELIVERY_COUNT, Run, RunState, decode_runs, encode_runs
 from tests.formats.write_metadata import share_machine
 
 GROUP = b"workers"
@@ -185,6 +186,58 @@ def test_a_token_differs_after_a_recovery_that_reuses_its_index(world, monkeypat
     assert world.acknowledge(lost) == [(0, 0, lost[0].token)]
 
 
+def test_a_late_accept_finishes_a_record_unless_it_is_dead_or_a_session_holds_it(world):
+    [late] = world.fetch(4)
+    world.store(31)
+    world.restart()
+    world.acknowledge(world.fetch(1), REJECT)
+    _, other = world.fetch(1, SessionLocks()), world.fetch(1)
+    for action in (RELEASE, REJECT, RENEW, RETURN, START):
+        assert world.acknowledge([late], action) == [(0, 3, late.token)]
+    assert world.acknowledge([late]) == [(0, 1, late.token)]
+    assert world.acknowledge(other) == []
+    assert ((state := world.store()).dead, state.running, state.retrying) == (1, 1, 0)
+
+
+def test_a_late_accept_waits_until_the_previous_leader_has_stopped(world, monkeypatch):
+    late = world.fetch(1)
+    world.store(31)
+    with monkeypatch.context() as new_leader:
+        new_leader.setattr(world.leader.lease, "has_taken_over", lambda state, now: False)
+        with pytest.raises(errors.NotReady):
+            world.acknowledge(late)
+        assert world.store().retrying == 1
+    assert (world.acknowledge(late), world.store().retrying) == ([], 0)
+
+
+def test_a_token_from_long_after_the_start_does_not_survive_a_recovery(world, monkeypatch):
+    world.index = 2**30
+    world.apply(SetGroup(1, GROUP, {"share.partition.max.record.locks": "3000"}))
+    lost = world.fetch(1)
+    world.restart()
+    recovered = replace(world.machine.image.topics_by_id[3].partitions[0], recovery_epoch=2)
+    monkeypatch.setattr(world.leader, "_state", lambda share: recovered)
+    world.fetch(1)
+    assert world.acknowledge(lost) == [(0, 0, lost[0].token)]
+
+
+def test_returned_suspects_take_turns(world):
+    for _ in range(3):
+        world.fetch(3)
+        world.store(31)
+    for offset in (0, 1, 2, 0):
+        suspect = world.fetch(1)
+        assert ranges(suspect) == [(offset, offset, 4)]
+        world.acknowledge(suspect, RETURN)
+        world.store()
+
+
+@pytest.mark.parametrize("stored", [0, 1, 3, 4, 5, 7, 8, 24, 33, 37])
+def test_every_released_state_is_stored_unchanged(stored):
+    state = ShareState(1, runs=cbor.encode([0, 1, 2, stored, 9]))
+    assert encode_runs(decode_runs(0, state), 1)[1].runs == state.runs
+
+
 def test_a_sessions_acknowledgements_apply_together(world):
     jobs = world.fetch(1, session := SessionLocks()) + world.fetch(1)
     with pytest.raises(errors.InvalidRecordState, match="offset 1"):
@@ -193,7 +246,10 @@ def test_a_sessions_acknowledgements_apply_together(world):
 
 
 def test_the_largest_state_fits():
-    runs = [Run(n << 40, (n << 40) + 1, MAX_DELIVERY_COUNT, 24, 0, n % 2 << 62) for n in range(MAX_UNFINISHED_RECORDS)]
+    runs = [
+        Run(n << 40, (n << 40) + 1, MAX_DELIVERY_COUNT, RunState.REJECTED, 0, n % 2 << 62)
+        for n in range(MAX_UNFINISHED_RECORDS)
+    ]
     assert len(encode_runs(runs, 2**62)[1].runs) <= MAX_SHARE_STATE_BYTES
 
 

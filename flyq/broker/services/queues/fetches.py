@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from math import inf
 
 from flyq.broker.services.fetch.handler import MAX_WAIT_MS
 from flyq.broker.services.queues.fetch_pass import FetchPass, Sources
 from flyq.broker.services.queues.requests import holder_of, lock_ms_of, share_group
+from flyq.groups.share.turns import Turns
 from flyq.metadata.image.group_image import GroupState
 from flyq.model.errors import FlyqError, UnknownMember
 from flyq.model.ids import PartitionId
 from flyq.model.messages.share import KafkaShareFetchRequest, ShareFetchRequest, ShareFetchResponse, ShareFetchResult
 from flyq.model.request import Reply, ServiceRequest
 
-ROTATION_SECONDS = 0.05
-"""Fetches start at the same partition for this long, so that fast workers use up a read before it is evicted."""
 PREPARATION_SECONDS = 1.0
 """How long a fetch with a shorter `max_wait_ms` waits for records that exist, but cannot be delivered yet."""
 BACKLOG_WAIT_SECONDS = 0.02
@@ -56,7 +54,7 @@ class GroupFetches:
         self.waiting: dict[bytes, ShareFetch] = {}
         self._storing: dict[ShareFetch, FetchPass] = {}
         self._is_scheduled = self._is_watching = False
-        self._rotation, self._rotated_at = 0, -inf
+        self._turns = Turns()
         self._lock_ms = lock_ms_of(None)
 
     @property
@@ -126,12 +124,8 @@ class GroupFetches:
     def _read(self, fetch: ShareFetch, group: GroupState, exhausted: set[object]) -> None:
         self._is_watching = True
         found = FetchPass(self._sources, fetch.message, fetch.holder, group)
-        first = self._rotation % (len(fetch.partitions) or 1)
-        found.run(fetch.partitions[first:] + fetch.partitions[:first], self)
-        if found.payload and (now := self._loop.time()) >= self._rotated_at + ROTATION_SECONDS:
-            served = next(PartitionId(r.topic_id, r.partition) for r in found.results if r.size)
-            self._rotation += (fetch.partitions.index(served) - first) % len(fetch.partitions) + 1
-            self._rotated_at = now
+        found.run(self._turns.order(fetch.partitions, self._loop.time()), self)
+        self._turns.served((result.topic_id, result.partition) for result in found.results if result.size)
         if found.unstored:
             self._remove(fetch)
             self._storing[fetch] = found

@@ -117,11 +117,71 @@ def test_a_job_gets_three_deliveries_whatever_its_attempts() -> None:
 
 
 def test_a_busy_worker_returns_a_suspect_later_each_time() -> None:
-    jobs = holding(8, job(0))
+    jobs = holding(1, job(0))
     jobs.take(0)
     for arrival, deadline in ((0, 1), (1, 3), (3, 7)):
-        jobs.received([job(1, 5, suspect=True)], arrival)
+        jobs.received([job(1, 4, suspect=True)], arrival)
         assert (confirm(jobs, deadline - 0.1), confirm(jobs, deadline)) == ([], [(1, RETURN)])
+
+
+def test_a_long_job_makes_others_wait_for_a_suspect_only_once() -> None:
+    jobs = holding(8, job(0))
+    long = jobs.take(0)
+    for now in range(600):
+        jobs.received([job(1, 5, suspect=True)], now)
+        assert (jobs.demand(now), confirm(jobs, now + 1)) == (7 if now else 0, [(1, RETURN)])
+    jobs.received([job(1, 5, suspect=True)], 600)
+    jobs.finish(Outcome(long, ACCEPT), 600)
+    assert (confirm(jobs, 600), jobs.demand(600)) == ([(0, ACCEPT), (1, START)], 0)
+
+
+def test_a_worker_that_is_never_idle_runs_a_last_attempt_eventually() -> None:
+    jobs, held_back = holding(64), 0
+    for now in range(1_000):
+        for running in [each for each in jobs.running if now - each.since >= 20]:
+            jobs.finish(Outcome(running, ACCEPT), now)
+            jobs.free += 1
+        if (0, START) in confirm(jobs, now):
+            break
+        if now and jobs.suspect is None:
+            jobs.received([job(0, 5, suspect=True)], now)
+        if jobs.demand(now):
+            jobs.received([job(now + 1)], now)
+            assert jobs.take(now)
+        else:
+            held_back += 1
+    assert jobs.take(now).suspect
+    assert held_back <= 20 + now / 10
+
+
+@pytest.mark.parametrize("action", [ACCEPT, RELEASE])
+@pytest.mark.parametrize("count", [2, 6])
+def test_a_running_job_that_is_delivered_again_stays_locked_without_running(action: int, count: int) -> None:
+    jobs, repeat = holding(8, job(0)), job(0, count, token=2, suspect=count > 3)
+    earlier = jobs.take(0)
+    earlier.is_lost = True
+    jobs.received([repeat], 40)
+    assert (confirm(jobs, 40), jobs.take(40), jobs.renewable(), jobs.demand(40)) == ([], None, [repeat], 7)
+    jobs.finish(Outcome(earlier, action), 50)
+    assert jobs.renewable() == ([repeat] if action == ACCEPT else [])
+    assert sorted(confirm(jobs, 50) + confirm(jobs, 50)) == [(0, action), (0, RETURN)]
+    jobs.received([job(0, 2, token=3)], 50)
+    assert jobs.take(50)
+
+
+def test_an_overdue_job_does_not_keep_its_next_delivery() -> None:
+    jobs = holding(8, job(0))
+    jobs.take(0)
+    jobs.received([job(0, 2, token=2)], 40)
+    assert jobs.newly_overdue(3600)
+    assert (returned(jobs), jobs.renewable()) == ([0], [])
+
+
+def test_a_long_job_causes_no_prefetch() -> None:
+    jobs = holding(1, job(0))
+    jobs.finish(Outcome(jobs.take(0), ACCEPT), 1)
+    jobs.free += 1
+    assert jobs.demand(1) == 1
 
 
 def test_a_suspect_only_delays_a_loop_that_collects_jobs() -> None:
