@@ -27,6 +27,7 @@ _STATUS: dict[type[FlyqError], int] = {
     errors.InvalidName: 400,
     errors.InvalidRequest: 400,
     errors.InvalidConfig: 400,
+    errors.WrongGroupType: 400,
     errors.MalformedFrame: 400,
     errors.InternalTopic: 403,
     errors.RecordTooLarge: 413,

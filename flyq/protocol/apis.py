@@ -125,6 +125,7 @@ DESCRIBE_PRODUCERS = _register(74, "describe_producers", t.DescribeProducersRequ
 SHARE_HEARTBEAT = _register(80, "share_heartbeat", sh.ShareHeartbeatRequest, g.GroupHeartbeatResponse)
 SHARE_FETCH = _register(81, "share_fetch", sh.ShareFetchRequest, sh.ShareFetchResponse)
 SHARE_ACKNOWLEDGE = _register(82, "share_acknowledge", sh.ShareAcknowledgeRequest, sh.ShareAcknowledgeResponse)
+DESCRIBE_JOBS = _register(83, "describe_jobs", sh.DescribeJobsRequest, sh.DescribeJobsResponse)
 
 FIRST_OPTIONAL_KEY = 30
 """Every broker supports the APIs with keys below this. Older brokers may lack the others."""

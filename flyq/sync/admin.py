@@ -81,6 +81,7 @@ class Admin:
     list_topics = blocking(AsyncAdmin.list_topics)
     list_transactions = blocking(AsyncAdmin.list_transactions)
     plan_reassignments = blocking(AsyncAdmin.plan_reassignments)
+    queue_jobs = blocking(AsyncAdmin.queue_jobs)
     reassign_partitions = blocking(AsyncAdmin.reassign_partitions)
     rebuild_indexes = blocking(AsyncAdmin.rebuild_indexes)
     recover_partition = blocking(AsyncAdmin.recover_partition)

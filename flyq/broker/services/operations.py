@@ -446,6 +446,10 @@ _DECLARED = (
         acl.SHARE_ACKNOWLEDGE, quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
+        "describe_jobs", sh.DescribeJobsRequest, sh.DescribeJobsResponse, lambda d: d.queues.describe_jobs,
+        acl.DESCRIBE_JOBS, quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
+    ),
+    ServiceOperation(
         "kafka_share_heartbeat", sh.KafkaShareHeartbeatRequest, g.GroupHeartbeatResponse,
         lambda d: KafkaGroupHandlers(d.cluster, d.groups, d.authorizer).consumer_heartbeat,
         acl.on_group(Operation.READ), quotas.MEMBERSHIP, audit.DENIALS_ONLY,

@@ -46,6 +46,7 @@ from flyq.model.messages import core as m
 from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
 from flyq.model.messages import transaction as t
+from flyq.model.queue_jobs import QueueJobs
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
 
@@ -313,6 +314,35 @@ class Admin:
             the waiting, running and retrying jobs, and `seconds` is the age of the oldest.
         """
         return await self._groups.group_lag(group)
+
+    async def queue_jobs(
+        self,
+        group: GroupName,
+        *,
+        state: str | None = None,
+        limit: int = 100,
+        timeout_ms: int | timedelta | None = None,
+        raise_errors: bool = True,
+    ) -> QueueJobs:
+        """List a queue's running and retrying jobs, in the topics that the user may describe.
+
+        Args:
+            group: The group ID.
+            state: `running` or `retrying`. The default is both.
+            limit: The maximum number of jobs, from 1 to 500.
+            timeout_ms: How long to wait for partition leaders, in milliseconds. The default is `request_timeout_ms`.
+            raise_errors: If false, report the errors of partitions in the result instead of raising the first.
+
+        Returns:
+            The running jobs and then the retrying ones, each by decreasing age, with their workers and attempts.
+
+        Raises:
+            UnknownGroup: The group does not exist.
+            WrongGroupType: The group is not a queue.
+            InvalidRequest: `state` or `limit` is invalid.
+        """
+        seconds = None if timeout_ms is None else to_ms(timeout_ms) / 1000
+        return await self._groups.queue_jobs(group, state, limit, seconds, raise_errors)
 
     async def delete_groups(
         self,

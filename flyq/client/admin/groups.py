@@ -9,7 +9,8 @@ import msgspec
 
 from flyq.client.admin.executor import GRACE_SECONDS, RequestExecutor
 from flyq.client.admin.topics import TopicAdmin, config_strings
-from flyq.client.cluster.leaders import list_offsets, raise_first_error
+from flyq.client.cluster.connection import Connection
+from flyq.client.cluster.leaders import LeaderRef, list_offsets, raise_first_error, request_leaders
 from flyq.client.consumer.lag import Lag, OffsetLag, lag_of, measure_lag
 from flyq.client.group.offsets import as_commit_partition, as_offset, fetch_committed
 from flyq.client.records import OffsetAndMetadata
@@ -26,7 +27,9 @@ from flyq.model.group_lag import backlog, queue_state
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST
 from flyq.model.messages import offset as o
-from flyq.model.messages.core import AT_LATEST, Result
+from flyq.model.messages.core import AT_LATEST, PartitionRef, Result
+from flyq.model.messages.share import DescribeJobsResponse, PartitionJobs
+from flyq.model.queue_jobs import QueueJobs, jobs_request, merge_jobs
 from flyq.protocol import apis
 from flyq.protocol.apis import Api, Q
 
@@ -121,6 +124,24 @@ class GroupAdmin:
             records, jobs = backlog(lag.records, lag.end, queue_state(True, entries[tp].share))
             lags[tp] = msgspec.structs.replace(lag, records=records, jobs=jobs)
         return lags
+
+    async def queue_jobs(
+        self, group: GroupName, state: str | None, limit: int, timeout_seconds: float | None, raise_errors: bool
+    ) -> QueueJobs:
+        [info] = (await self.describe([id_bytes("group", group)])).values()
+        template, names = jobs_request(info, state, limit), await self._topic_names()
+
+        async def query(connection: Connection, refs: list[LeaderRef]) -> list[PartitionJobs]:
+            partitions = [PartitionRef(ref.topic_id, ref.tp.partition) for ref in refs]
+            request = msgspec.structs.replace(template, partitions=partitions)
+            response, _ = await self._cluster.request(connection, apis.DESCRIBE_JOBS, request, DescribeJobsResponse)
+            return response.partitions
+
+        tps = [TopicPartition(names[e.topic_id], e.partition) for e in info.offsets if e.topic_id in names]
+        results = await request_leaders(self._cluster, tps, query, timeout=timeout_seconds)
+        if raise_errors:
+            raise_first_error(results)
+        return merge_jobs(results, limit)
 
     async def _topic_names(self) -> dict[int, str]:
         return {topic.topic_id: topic.name for topic in await TopicAdmin(self._executor).list_topics()}

@@ -11,10 +11,11 @@ from typing import Any
 from urllib.parse import quote, unquote_to_bytes
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from flyq.broker.monitoring.history import sum_trends
 from flyq.broker.monitoring.lag import MAX_EMPTY_BATCHES
-from flyq.gateway.dispatcher import RequestDispatcher
+from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.responses import json_response
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
@@ -28,12 +29,15 @@ from flyq.model.group_lag import (
     total_jobs,
     total_jobs_field,
 )
-from flyq.model.limits import MAX_GROUP_ID
+from flyq.model.ids import TopicPartition
+from flyq.model.limits import MAX_GROUP_ID, MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages import core as m
 from flyq.model.messages import history as h
 from flyq.model.messages import offset as o
 from flyq.model.messages.history import GroupTrend
+from flyq.model.messages.share import MAX_LISTED_JOBS, PartitionJobs
 from flyq.model.names import group_text, member_text
+from flyq.model.queue_jobs import jobs_document, jobs_request, merge_jobs
 from flyq.protocol import apis
 from flyq.records.decoding.slices import find_first_timestamp
 from flyq.records.header import ALL_FORMATS
@@ -53,6 +57,7 @@ class RestGroups:
         return [
             web.get("/v1/groups", self.groups),
             web.get("/v1/groups/{group:[^/]+}", self.group),
+            web.get("/v1/groups/{group:[^/]+}/jobs", self.jobs),
             web.get("/v1/topics/{name}/groups", self.topic_groups),
         ]
 
@@ -140,6 +145,20 @@ class RestGroups:
                 **total_jobs_field(offsets),
             }
         )
+
+    async def jobs(self, request: web.Request) -> web.Response:
+        """List a queue's running and retrying jobs, up to `?limit=`. `?state=` selects one kind."""
+        group_id = _check_group_id(unquote_to_bytes(request.rel_url.raw_path.rsplit("/", 2)[1]))
+        limit = number(request.query.get("limit", "100"), "limit", 1, MAX_LISTED_JOBS)
+        [info] = (await self._dispatch(request, apis.DESCRIBE_GROUPS, o.DescribeGroupsRequest([group_id])))[0].groups
+        template, names = jobs_request(info, request.query.get("state"), limit), await self._topic_names(request)
+        refs = [m.PartitionRef(entry.topic_id, entry.partition) for entry in info.offsets if entry.topic_id in names]
+        results: dict[TopicPartition, PartitionJobs] = {}
+        for start in range(0, len(refs), MAX_PARTITIONS_PER_REQUEST):
+            message = replace(template, partitions=refs[start : start + MAX_PARTITIONS_PER_REQUEST])
+            found, _ = await self._dispatch(request, apis.DESCRIBE_JOBS, message)
+            results |= {TopicPartition(names[each.topic_id], each.partition): each for each in found.partitions}
+        return json_response(jobs_document(merge_jobs(results, limit)))
 
     async def _group_lags(self, request: web.Request) -> tuple[dict[bytes, GroupTrend], int]:
         """Return each group's lag, summed over the leaders that respond, and the sampling interval of the trends.

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple, Protocol, TypeAlias
 
 from flyq.metadata.image.group_configs import numeric_config
-from flyq.metadata.image.group_image import OffsetsPartition
+from flyq.metadata.image.group_image import MemberState, OffsetsPartition
 from flyq.metadata.image.share_configs import DELIVERY_LIMIT, LOCK_MS, MAX_LOCKS, RENEWALS
 from flyq.model.limits import MAX_OFFSETS_PARTITION_BYTES, MAX_UNFINISHED_RECORDS
 
@@ -52,6 +52,7 @@ class Demand(NamedTuple):
     attempts: int
     takes_suspect: Callable[[], bool]
     fetch_id: int = 0
+    member: MemberState | None = None
 
 
 class Span(NamedTuple):

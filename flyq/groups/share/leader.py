@@ -208,15 +208,15 @@ class ShareLeader:
         settled, self._settled = self._settled, []
         return settled
 
-    def tick(self, key: ShareKey, now: float) -> SharePartition | None:
+    def tick(self, key: ShareKey, moment: Moment) -> SharePartition | None:
         """Apply timeouts and retention to a partition, about every 0.1 s. Return it, unless it is not loaded."""
         try:
-            share = self.open(key, now)
+            share = self.open(key, moment.now)
         except FlyqError:
             return None
         if share is not None:
-            share.trim(self._log_start(share, now))
-            share.expire(now)
+            share.trim(self._log_start(share, moment.now))
+            share.expire(moment)
             share.review_limits()
         return share
 

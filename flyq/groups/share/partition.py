@@ -16,7 +16,7 @@ from msgspec.structs import astuple, replace
 from flyq.groups.members import Moment
 from flyq.groups.share.inputs import Demand, Holder, LogView, ShareKey, settings_of
 from flyq.metadata.commands.group_commands import Checkpoint
-from flyq.metadata.image.group_image import NO_CONFIGS, OffsetEntry
+from flyq.metadata.image.group_image import NO_CONFIGS, MemberState, OffsetEntry
 from flyq.model.errors import InvalidRecordState, InvalidRequest
 from flyq.model.limits import MAX_UNFINISHED_RECORDS
 from flyq.model.messages.share import (
@@ -54,7 +54,10 @@ _LATE_ACCEPT_STATES = NATIVE_LOCK_STATES | {RunState.AVAILABLE}
 class LiveRun(Run, eq=False):
     """A run with the state that is not stored. It is not delivered again before checkpoint `needs_seq` is (Q5).
 
-    `failure` numbers the last refusal of its dead letter among those of the partition, from 1.
+    Attributes:
+        failure: Numbers the last refusal of its dead letter among those of the partition, from 1.
+        member: The member that received it last, if this leader delivered it.
+        since_ms: When its lock began or ended. If it `is_inherited`, the time of the entry, which may be later.
     """
 
     expires_at: float = 0.0
@@ -62,6 +65,9 @@ class LiveRun(Run, eq=False):
     needs_seq: int = 0
     fetch_id: int = 0
     failure: int = 0
+    member: MemberState | None = None
+    since_ms: int = 0
+    is_inherited: bool = False
 
 
 class SharePartition:
@@ -97,14 +103,15 @@ class SharePartition:
         runs = [] if entry.share is None else decode_runs(entry.offset, entry.share)
         if lost_from is not None:
             self.next, runs = min(self.next, lost_from), runs_below(runs, lost_from)
-        self.runs = [self._inherit(run, expires_at) for run in runs]
+        self.runs = [self._inherit(run, expires_at, entry.time_ms) for run in runs]
         self.unfinished = sum(run.end - run.first for run in self.runs)
         self.locked = sum(run.end - run.first for run in self.runs if run.state in LOCK_STATES)
         self._retry_ms: float = 0 if self.runs else inf  # no retry is due before this time
 
-    def _inherit(self, stored: Run, expires_at: float) -> LiveRun:
+    def _inherit(self, stored: Run, expires_at: float, time_ms: int) -> LiveRun:
         run = LiveRun(*astuple(stored))
         run.expires_at = expires_at
+        run.since_ms, run.is_inherited = time_ms, True
         if run.state is RunState.SESSION_LOCKED:  # Kafka clients drop their acknowledgements when the leader changes
             run.give_back()
             self.changed()
@@ -156,11 +163,11 @@ class SharePartition:
         if suspects and not isinstance(demand.holder, SessionLocks):
             suspects.sort(key=attrgetter("needs_seq"))  # one that workers keep returning must not hold back the others
         if suspects and demand.takes_suspect() and (runs := self._take_retries(suspects, min(wanted, 1), log)):
-            return [self._lock(runs[0], demand, token, moment.now)]
+            return [self._lock(runs[0], demand, token, moment)]
         runs = self._take_retries([run for run in due if not self._is_suspect(run, demand.attempts)], wanted, log)
         runs += self._take_new(wanted - sum(run.end - run.first for run in runs), log, moment.wall_ms)
         self._backlog = self.next < log.end and not self.delayed_until_ms and self._room() > 0
-        return [self._lock(run, demand, token, moment.now) for run in runs]
+        return [self._lock(run, demand, token, moment) for run in runs]
 
     def holds_suspect(self, holder: Holder) -> bool:
         return any(run.holder is holder and self._is_suspect(run, 0) for run in self.runs)
@@ -221,10 +228,11 @@ class SharePartition:
             self.next, self.unfinished, wanted = self.next + count, self.unfinished + count, wanted - count
         return taken
 
-    def _lock(self, run: LiveRun, demand: Demand, token: int, now: float) -> Acquired:
+    def _lock(self, run: LiveRun, demand: Demand, token: int, moment: Moment) -> Acquired:
         run.state, run.fetch_id = RunState.LOCKED, demand.fetch_id
         run.count, run.token, run.due_ms = min(run.count + 1, MAX_DELIVERY_COUNT), token, 0
-        run.holder, run.expires_at = demand.holder, now + self.settings.lock_ms / 1000
+        run.holder, run.expires_at = demand.holder, moment.now + self.settings.lock_ms / 1000
+        run.member, run.since_ms, run.is_inherited = demand.member, moment.wall_ms, False
         self.locked += run.end - run.first
         self.changed("delivered", run.end - run.first)
         is_suspect = self._is_suspect(run, demand.attempts)
@@ -264,7 +272,7 @@ class SharePartition:
                     if ack.action in (RENEW, START):
                         run.holder, run.expires_at = holder, moment.now + self.settings.lock_ms / 1000
                     else:
-                        self._unlock(run, ack.action, moment.wall_ms + ack.delay_ms if ack.delay_ms else 0)
+                        self._unlock(run, ack.action, moment.wall_ms, ack.delay_ms)
         return refused
 
     def has_late_accept(self, holder: Holder, acknowledgements: Sequence[Acknowledgement], issued: range) -> bool:
@@ -317,7 +325,8 @@ class SharePartition:
             return run.holder is holder
         return run.state in NATIVE_LOCK_STATES and run.token == token
 
-    def _unlock(self, run: LiveRun, action: int, due_ms: int = 0) -> None:
+    def _unlock(self, run: LiveRun, action: int, wall_ms: int, delay_ms: int = 0) -> None:
+        due_ms = wall_ms + delay_ms if delay_ms else 0
         if action == RETURN:
             run.give_back()
         elif action == REJECT:
@@ -330,22 +339,24 @@ class SharePartition:
             run.count -= run.state is RunState.PROVISIONAL
             run.state, run.unanswered = RunState.AVAILABLE, True
         run.token, run.holder, run.due_ms, run.needs_seq = 0, None, due_ms, self.seq + 1
+        run.since_ms, run.is_inherited = wall_ms, False
         self.locked -= run.end - run.first
         self._retry_ms = min(self._retry_ms, due_ms)
         self.changed({RELEASE: "released", ABANDON: "expired"}.get(action, ""), run.end - run.first)
 
     # -- time, retention and dead letters -------------------------------------------------------------------
 
-    def expire(self, now: float) -> None:
+    def expire(self, moment: Moment) -> None:
         """End the locks that have timed out or lost their holder."""
+        now = moment.now
         for run in self.runs if self.locked else ():
             if (holder := run.holder) is not None and holder.closed:
                 if isinstance(holder, SessionLocks):
-                    self._unlock(run, RETURN if holder.clean else ABANDON)
+                    self._unlock(run, RETURN if holder.clean else ABANDON, moment.wall_ms)
                 else:
                     run.holder, run.expires_at = None, min(run.expires_at, now + DISCONNECT_SECONDS)
             if run.state in LOCK_STATES and run.expires_at <= now:
-                self._unlock(run, ABANDON)
+                self._unlock(run, ABANDON, moment.wall_ms)
 
     def trim(self, log_start: int) -> None:
         """Finish the records that the log no longer has (Q9)."""

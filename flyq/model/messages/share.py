@@ -18,6 +18,7 @@ ACCEPT, RELEASE, REJECT, RENEW, RETURN = 1, 2, 3, 4, 5
 """Values of `Acknowledgement.action`. The first four are Kafka's. `RETURN` releases without using an attempt."""
 START, ABANDON = 6, 7
 """`START` renews a suspect's lock and makes its attempt count. `ABANDON` ends a lock as if it had timed out (Q6)."""
+MAX_LISTED_JOBS = 500
 
 
 class ShareHeartbeatRequest(GroupHeartbeatRequest):
@@ -121,6 +122,49 @@ class ShareAcknowledgeResponse(Message):
 
     partitions: list[ShareAcknowledgeResult] = field(default_factory=list)
     lock_ms: Millis = 0
+
+
+class DescribeJobsRequest(Message):
+    """Lists a share group's running jobs and then its retrying jobs, each by decreasing age.
+
+    `limit` applies to all partitions of one leader together.
+    """
+
+    group: GroupId
+    partitions: Annotated[list[PartitionRef], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
+    limit: Annotated[int, Meta(ge=1, le=MAX_LISTED_JOBS)] = 100
+    running: bool = True
+    retrying: bool = True
+
+
+class JobInfo(Message):
+    """A job that has been `running` or `retrying` for `age_ms`, or longer unless `age_is_exact`.
+
+    `attempt`, `member`, `client_id` and `host` describe its current or last attempt, as far as this leader knows.
+    """
+
+    offset: int
+    state: str
+    attempt: int
+    age_ms: int
+    age_is_exact: bool = True
+    retry_in_ms: int | None = None
+    member: bytes | None = None
+    client_id: str | None = None
+    host: str | None = None
+
+
+class PartitionJobs(PartitionResult):
+    """`total` also counts the matching jobs beyond the limit."""
+
+    total: int = 0
+    jobs: list[JobInfo] = field(default_factory=list)
+
+
+class DescribeJobsResponse(Message):
+    """One result per partition, in request order."""
+
+    partitions: list[PartitionJobs] = field(default_factory=list)
 
 
 class SessionLocks(Struct, eq=False):

@@ -16,7 +16,7 @@ from flyq.model.messages import transaction as t
 from flyq.model.messages.kafka_admin import ConfigResource, ResourceConfigs
 from flyq.model.messages.kafka_cluster import ReplicaProducers
 from flyq.model.messages.kafka_group import NamedOffset
-from flyq.model.messages.share import ShareAcknowledgeResult
+from flyq.model.messages.share import PartitionJobs, ShareAcknowledgeResult
 from flyq.model.security import CLUSTER, Operation, ResourceKind, resource_name
 
 Need: TypeAlias = tuple[Operation, ResourceKind, str | int]
@@ -218,6 +218,7 @@ ALTER_TOPICS = per_topic(_alter_topic_needs, lambda topic: topic.name)
 GROUP_MEMBER = Permission(_group_member_needs)
 COMMIT_OFFSETS = per_partition(Operation.READ, o.OffsetCommitResult)._replace(whole=on_group(Operation.READ).whole)
 SHARE_ACKNOWLEDGE = per_partition(Operation.READ, ShareAcknowledgeResult)._replace(whole=COMMIT_OFFSETS.whole)
+DESCRIBE_JOBS = per_partition(Operation.DESCRIBE, PartitionJobs)._replace(whole=on_group(Operation.DESCRIBE).whole)
 ALTER_GROUP = Permission(_alter_group_needs)
 RESET_OFFSETS = Permission(_reset_offsets_needs)
 DESCRIBE_RESOURCE_CONFIGS = Permission(

@@ -179,7 +179,36 @@ async def test_deleted_retries_are_finished_without_workers(tmp_path, join):
         await delete_up_to(1)
     async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
         await delete_up_to(3)
-        assert not broker.core._services.queues.upkeep.dormant
+        assert broker.core._services.queues.counts[b"g", "removed"] == 2
+
+
+async def test_undelivered_jobs_that_are_removed_are_counted_without_workers(broker, client, writer, join):
+    await writer.write(None, *values(6))
+    await (await join(broker)).leave()
+    await client.admin.reset_group_offsets("g", {TP: 1})
+    counts = broker.core._services.queues.counts
+    await until(lambda: counts.get((b"g", "removed")) == 0)
+    for start in (3, 6):
+        await client.admin.delete_records({TP: start})
+        await until(lambda start=start: counts[b"g", "removed"] == start - 1)
+        await until(lambda: not broker.core._services.queues._driver.leader.shares)
+
+
+async def test_a_limited_list_has_the_longest_running_jobs_of_all_partitions(broker, client, join):
+    await client.admin.create_topics({"t": {"num_partitions": 3}})
+    member = await join(broker)
+    for partition in (2, 0, 1):
+        await client.producer().send_many("t", values(400), partition=partition)
+        await member.acknowledge((await member.take(400))[:1], sh.RELEASE, 3_600_000)
+    found = await client.admin.queue_jobs("g", limit=500)
+    assert ([job.partition for job in found.jobs], found.total) == ([2] * 399 + [0] * 101, 1_200)
+    assert [job.partition for job in (await client.admin.queue_jobs("g", state="retrying")).jobs] == [2, 0, 1]
+    for invalid in ({"limit": 0}, {"limit": 501}, {"state": "waiting"}):
+        with pytest.raises(errors.InvalidRequest, match=next(iter(invalid))):
+            await client.admin.queue_jobs("g", **invalid)
+    await client.admin.reset_group_offsets("c", {TP: 0})
+    with pytest.raises(errors.WrongGroupType, match="not a queue"):
+        await client.admin.queue_jobs("c")
 
 
 async def test_compacted_offsets_are_skipped(broker, client, join):

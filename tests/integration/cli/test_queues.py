@@ -97,6 +97,25 @@ async def test_every_report_has_the_same_counts(flyq, address, topic):
     assert "repeat its finished jobs" in deleted.err
 
 
+async def test_running_and_retrying_jobs_are_listed(flyq, address, topic):
+    jobs = partial(asyncio.to_thread, flyq, "admin", "groups", "jobs")
+    async with queue(address, topic, [b"fail", b"ok", b"hang", b"fail"], JobCounts(0, 1, 2), 8):
+        [worker] = json.loads(await page(address, f"/v1/groups/{topic}"))["members"]
+        for text in ((await jobs(topic, "--format=json")).out, await page(address, f"/v1/groups/{topic}/jobs")):
+            rows = json.loads(text)["jobs"]
+            assert [(row["offset"], row["state"]) for row in rows] == [(2, "running"), (0, "retrying"), (3, "retrying")]
+            assert [bool(row["retry_in_ms"]) for row in rows] == [False, True, True]
+            for row in rows:
+                assert (row["attempt"], row["member"], row["host"]) == (1, worker["member"], worker["host"])
+                assert 0 < row["age_ms"] < 3_600_000, "the record itself is older"
+        some = json.loads(await page(address, f"/v1/groups/{topic}/jobs?limit=1&state=retrying"))
+        assert ([row["offset"] for row in some["jobs"]], some["total"], some["errors"]) == ([0], 2, [])
+        table = await jobs(topic, "--limit=2")
+        assert (table.code, table.out.decode().count(worker["member"])) == (0, 2)
+        assert "showing 2 of 3 jobs" in table.err
+    assert "no-such-queue" in (await jobs("no-such-queue")).err
+
+
 async def test_a_queue_at_its_limit_is_a_warning(flyq, address, topic, caplog):
     caplog.set_level("ERROR", "flyq.client")
     run = partial(asyncio.to_thread, flyq)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+from functools import partial
+
 import pytest
 
 import flyq
@@ -14,6 +17,11 @@ from flyq.protocol import apis
 from tests.support import backups
 from tests.support.cluster import TIMEOUT, ProcessCluster
 from tests.support.share_members import ShareMember
+
+
+async def lists_jobs(node, offsets):
+    status, body = await node.get("/v1/groups/g/jobs", TIMEOUT)
+    return status == 200 and [job["offset"] for job in json.loads(body)["jobs"]] == offsets
 
 
 async def test_locks_follow_the_partition(tmp_path):
@@ -51,6 +59,15 @@ async def test_locks_follow_the_partition(tmp_path):
         assert await on_some_broker(lambda: member.acknowledge(jobs[:1], sh.RENEW)) == []
         [fourth] = await on_some_broker(lambda: member.fetch(1))
         assert await on_some_broker(lambda: member.acknowledge([fourth])) == []
+        listed = (await client.admin.queue_jobs("g")).jobs
+        assert [(job.offset, job.age_is_exact, bool(job.host)) for job in listed] == [
+            (0, False, True),
+            (2, False, False),
+        ]
+        for kind, name, offsets in ((ResourceKind.GROUP, "g", []), (ResourceKind.TOPIC, "t", [0, 2])):
+            await member.call(apis.ALTER_ACLS, AlterAclsRequest([AclInfo("anonymous", Operation.DESCRIBE, kind, name)]))
+            for node in [node for node in cluster.nodes.values() if node.running]:  # one of them forwards the request
+                await cluster.until(partial(lists_jobs, node, offsets), "an anonymous user sees the permitted jobs")
 
         source = await cluster.leader("t", excluding=[killed])
         [target] = [number for number, node in cluster.nodes.items() if node not in (killed, source)]

@@ -231,7 +231,7 @@ class Broker(Process):
     def _tick(self) -> None:
         self.after(0.1, self._tick)
         for key in list(self.leader.shares):
-            if (share := self.leader.tick(key, self.now)) is None or share in self._copying:
+            if (share := self.leader.tick(key, self._moment())) is None or share in self._copying:
                 continue
             if (dead := self.leader.dead_records(share, 3)) is not None:
                 self._copy(share, dead)
@@ -257,7 +257,7 @@ class Broker(Process):
 
     def _copied(self, share: SharePartition, dead: Run) -> None:
         self._copying.remove(share)
-        if self.leader.tick(share.key, self.now) is share:
+        if self.leader.tick(share.key, self._moment()) is share:
             share.finish_dead(dead, "dead_lettered")
         self._execute_outputs()
 

@@ -60,7 +60,7 @@ class World:
 
     def store(self, after=0.2):
         self.now += after
-        self.leader.tick(KEY, self.now)
+        self.leader.tick(KEY, self.moment)
         if command := self.leader.take_command(self.moment):
             self.leader.command_done(self.apply(command), self.now)
         return self.machine.image.groups.group(GROUP).offsets[3, 0].share

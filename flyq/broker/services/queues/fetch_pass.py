@@ -133,9 +133,8 @@ class FetchPass:
         log = CachedLogView(
             self._cache, share, partition, self._reader, self._records, self._bytes, not self.payload, moment.wall_ms
         )
-        demand = Demand(
-            self._holder, self._records, self._message.attempts, self._takes_suspect, self._message.fetch_id
-        )
+        message, member = self._message, self._group.members.get(self._message.member)
+        demand = Demand(self._holder, self._records, message.attempts, self._takes_suspect, message.fetch_id, member)
         acquired = self._driver.leader.acquire(share, demand, log, moment)
         if log.is_loading:
             self._records, self.is_preparing = 0, True

@@ -12,6 +12,7 @@ from flyq.broker.services.queues.acknowledge import PendingAcknowledgement
 from flyq.broker.services.queues.driver import ShareDriver
 from flyq.broker.services.queues.fetch_pass import Sources, error_result
 from flyq.broker.services.queues.fetches import GroupFetches, ShareFetch
+from flyq.broker.services.queues.listing import describe_jobs
 from flyq.broker.services.queues.record_cache import RecordCache
 from flyq.broker.services.queues.upkeep import DeadLetterWriter, Upkeep
 from flyq.broker.services.reads.converter import Converter
@@ -19,6 +20,7 @@ from flyq.groups.share.partition import SharePartition
 from flyq.host.tasks import reporting_failures
 from flyq.metadata.commands.commands import AlterIsr, Command
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.records import GroupsChanged
 from flyq.model.errors import BrokerShuttingDown, FlyqError
 from flyq.model.feature_levels import SHARE_GROUPS_LEVEL
 from flyq.model.ids import PartitionId
@@ -54,13 +56,15 @@ class Queues:
         self.write_dead_letters: DeadLetterWriter | None = None
         self._scan(cluster.image())
 
-    def changed(self, before: MetadataImage, after: MetadataImage, records: object) -> None:
+    def changed(self, before: MetadataImage, after: MetadataImage, records: Iterable[object]) -> None:
         """Apply a metadata change."""
         self._driver.moment()
         if before.topics_by_id is not after.topics_by_id:
             self._scan(after)
             self._driver.leader.flush()  # an election may have become possible (Q3)
             self._driver.execute_outputs()
+        elif any(isinstance(record, GroupsChanged) and _has_empty_queue(record) for record in records):
+            self._scan(after)  # a reset or restore writes entries that no fetch loads
 
     def _scan(self, image: MetadataImage) -> None:
         if image.feature_level >= SHARE_GROUPS_LEVEL and image.groups is not None:
@@ -94,6 +98,10 @@ class Queues:
         self._keep_ticking()
         self._wake(request.message.group)  # a limit may clear
         return PendingAcknowledgement(self._context, self._driver, request).start()
+
+    def describe_jobs(self, request: ServiceRequest[sh.DescribeJobsRequest]) -> ServiceResult[sh.DescribeJobsResponse]:
+        self._keep_ticking()  # unloads the partitions again
+        return describe_jobs(self._context, self._driver, request.message)
 
     def _wake(self, group: bytes) -> None:
         if (fetches := self._fetches.get(group)) is not None:
@@ -162,3 +170,7 @@ class Queues:
     async def stop(self) -> None:
         self.stop_requests()
         await asyncio.gather(self._driver.stop(), self._sources.cache.stop())
+
+
+def _has_empty_queue(record: GroupsChanged) -> bool:
+    return any(group is not None and group.share and not len(group.members) for _, group in record.groups)

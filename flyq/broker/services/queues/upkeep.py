@@ -13,9 +13,11 @@ from weakref import WeakSet
 
 from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.queues.driver import ShareDriver
+from flyq.groups.members import Moment
 from flyq.groups.share.inputs import ShareKey
 from flyq.groups.share.leader import predates_recovery
 from flyq.groups.share.partition import SharePartition
+from flyq.metadata.image.group_configs import RETENTION_MS
 from flyq.metadata.image.group_image import GroupState
 from flyq.metadata.image.share_configs import DEAD_LETTER_TOPIC
 from flyq.model.errors import (
@@ -49,7 +51,7 @@ class Upkeep:
 
     Attributes:
         needs_scan: Leaders may have changed, so the metadata may have locks that this broker must time out.
-        dormant: The partitions that are not loaded, but have retries which retention may remove.
+        dormant: The partitions that are not loaded, but whose jobs retention may remove.
     """
 
     def __init__(self, context: LogContext, driver: ShareDriver) -> None:
@@ -62,13 +64,13 @@ class Upkeep:
 
     def tick(self, writer: DeadLetterWriter | None, *, full: bool) -> None:
         """Visit the partitions with unfinished records or, with `full`, do all the work."""
-        leader, now = self._leader, self._driver.moment().now
+        leader, moment = self._leader, self._driver.moment()
         if full and self.needs_scan:
-            self._load_inherited(now)
+            self._load_inherited(moment)
         if full:
-            self._load_trimmed(now)
+            self._load_trimmed(moment)
         for key in [key for key, share in leader.shares.items() if full or share.runs]:
-            if (share := leader.tick(key, now)) is None:
+            if (share := leader.tick(key, moment)) is None:
                 continue
             if full and share not in self._position_checked:
                 self._check_position(share)
@@ -76,11 +78,14 @@ class Upkeep:
                 self._driver.spawn(share, partial(self._finish_dead, share, writer))
             elif full and not self.has_members(key[0]):
                 leader.unload(share)
-                if share.runs and key not in leader.shares:
+                if key not in leader.shares:
                     self.dormant.add(key)
         if full:
             self._report(leader.removed, "offsets left the log before they were finished", "share_records_removed")
             self._report(self._dropped, "failed records were dropped without a dead letter", "share_records_dropped")
+            for group_id in {key[0] for key in (*leader.shares, *self.dormant)}:
+                for outcome in ("removed", "dropped"):  # an alert on an increase needs a sample from before it
+                    leader.counts.setdefault((group_id, outcome), 0)
             for counted in [counted for counted in leader.counts if self._group(counted[0]) is None]:
                 del leader.counts[counted]
             for key in [key for key in self._driver.start_errors if not self.has_members(key[0])]:
@@ -105,7 +110,7 @@ class Upkeep:
         groups = self._leader.image.groups
         return None if groups is None else groups.group(group_id)
 
-    def _load_inherited(self, now: float) -> None:
+    def _load_inherited(self, moment: Moment) -> None:
         """Load the entries that need work even if no worker ever connects."""
         image, self.needs_scan = self._leader.image, False
         partitions = image.groups.partitions if image.groups is not None else ()
@@ -115,19 +120,21 @@ class Upkeep:
                 if state is None or state.leader != self._context.broker_id:
                     continue
                 if predates_recovery(entry, state) or (entry.share and (entry.share.running or entry.share.dead)):
-                    self.needs_scan |= self._leader.tick((group_id, *key), now) is None
-                elif entry.share and entry.share.retrying:
+                    self.needs_scan |= self._leader.tick((group_id, *key), moment) is None
+                else:
                     self.dormant.add((group_id, *key))
 
-    def _load_trimmed(self, now: float) -> None:
-        """Load the dormant partitions whose oldest retry has left the log, so that their counts are corrected."""
+    def _load_trimmed(self, moment: Moment) -> None:
+        """Load the dormant partitions whose oldest unfinished job has left the log, so that the loss is reported."""
         for key in list(self.dormant):
             group, state = self._group(key[0]), self._leader.image.partition(PartitionId(*key[1:]))
             entry = None if group is None else group.offsets.get(key[1:])
-            if not entry or not entry.share or state is None or state.leader != self._context.broker_id:
+            if group is None or entry is None or state is None or state.leader != self._context.broker_id:
                 self.dormant.remove(key)
+            elif not group.share or (RETENTION_MS in group.configs and not (entry.share and entry.share.retrying)):
+                self.dormant.remove(key)  # checkpoints would keep an abandoned queue from expiring (Q12)
             elif self._driver.logs.start(state) > entry.offset:
-                self._leader.tick(key, now)
+                self._leader.tick(key, moment)
         self.dormant.difference_update(self._leader.shares)
 
     async def _finish_dead(self, share: SharePartition, writer: DeadLetterWriter | None) -> None:

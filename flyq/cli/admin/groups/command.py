@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
+from flyq.cli.admin.groups.jobs import jobs
 from flyq.cli.admin.groups.offset_files import FileOffset, csv_text, json_document, parse_offsets, read_file
 from flyq.cli.admin.groups.offset_moves import (
     apply_plans,
@@ -83,6 +84,9 @@ def groups() -> None:
 
     Group IDs are arbitrary bytes. Unprintable bytes and backslashes are shown and typed as \\xNN.
     """
+
+
+groups.add_command(jobs)
 
 
 # -- list -------------------------------------------------------------------------------------------------
