@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import yaml
@@ -24,14 +24,14 @@ _CONSTANTS = {"": None, "~": None, "null": None, "true": True, "false": False}
 _HELM_NUMBER = re.compile(r"[0-9](\.[0-9]+)?e\+[0-9]{2}")
 
 
-def parse_yaml(text: str, path: str, required: Collection[str] = ()) -> object:
+def parse_yaml(text: str, path: str) -> object:
     """Parse one document. Keys are text, and so are scalars other than null, true, false and numbers like `6e+08`.
 
-    A key in `required` must not be null. Raises `UsageError`, which never quotes a value.
+    Raises `UsageError`, which never quotes a value.
     """
     try:
         events = yaml.parse(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
-        builder, found = _Builder(events, path, required), None
+        builder, found = _Builder(events, path), None
         for event in events:
             if isinstance(event, yaml.NodeEvent) and (document := builder.value(event, 0)) is not None:
                 if found is not None:
@@ -49,6 +49,15 @@ def parse_yaml(text: str, path: str, required: Collection[str] = ()) -> object:
     return found
 
 
+def require_yaml_value(mapping: Mapping[str, object], key: str, name: str) -> None:
+    """Raise `UsageError` if `mapping` is from `parse_yaml` and its `key` is null. The message calls the key `name`.
+
+    An unset template variable leaves such a key. In JSON it is a syntax error, so a null there is intended.
+    """
+    if isinstance(mapping, _Mapping) and mapping[key] is None:
+        raise UsageError(f"{name[:100]} has no value (line {mapping.lines[key]})")
+
+
 def yaml_text(document: Mapping[str, Any]) -> str:
     """Format a document of JSON values."""
     return str(yaml.dump(json.loads(json.dumps(document)), Dumper=_Dumper, sort_keys=False))
@@ -61,9 +70,14 @@ class _Dumper(yaml.SafeDumper):
 _Dumper.add_implicit_resolver("tag:yaml.org,2002:float", _HELM_NUMBER, list("0123456789"))
 
 
+class _Mapping(dict[str, object]):
+    __slots__ = ("lines",)
+    lines: dict[str, int]
+
+
 class _Builder:
-    def __init__(self, events: Iterator[Any], path: str, required: Collection[str]) -> None:
-        self._events, self._path, self._required = events, path, required
+    def __init__(self, events: Iterator[Any], path: str) -> None:
+        self._events, self._path = events, path
         self._anchors: dict[str, tuple[object, int]] = {}
         self._count = 0
 
@@ -85,7 +99,7 @@ class _Builder:
         before = self._count
         self._charge(event, 1)
         if isinstance(event, yaml.MappingStartEvent):
-            value = self._mapping(depth + 1)
+            value = self._mapping(depth + 1, in_braces=bool(event.flow_style))
         elif isinstance(event, yaml.SequenceStartEvent):
             value = [self.value(item, depth + 1) for item in self._children()]
         else:
@@ -104,9 +118,11 @@ class _Builder:
         while not isinstance(event := next(self._events), yaml.CollectionEndEvent):
             yield event
 
-    def _mapping(self, depth: int) -> dict[str, object]:
+    def _mapping(self, depth: int, *, in_braces: bool) -> _Mapping:
         found: dict[str, object] = {}
-        inherited: dict[str, object] = {}
+        lines: dict[str, int] = {}
+        merged = _Mapping()
+        merged.lines = {}
         for event in self._children():
             key = self.value(event, depth)
             if isinstance(event, yaml.ScalarEvent):
@@ -115,17 +131,25 @@ class _Builder:
                 raise self.error(event, "a key must be text")
             if key in found:
                 raise self.error(event, f"the key {key[:100]!r} appears twice")
-            value = self.value(next(self._events), depth)
-            if value is None and key in self._required:
-                raise self.error(event, f"{key} has no value")
+            value = self.value(start := next(self._events), depth)
+            if in_braces and value is None and isinstance(start, yaml.ScalarEvent) and not start.value:
+                # The key is not quoted here, because it may be part of a value.
+                raise self.error(
+                    event,
+                    f"the key at column {event.start_mark.column + 1} has no value; inside {{}}, a comma ends a value, "
+                    "so write a list as [a, b], and an empty entry as `name: {}`",
+                )
             if key != "<<":
-                found[key] = value
+                found[key], lines[key] = value, event.start_mark.line + 1
                 continue
             for source in reversed(value) if isinstance(value, list) else [value]:
-                if not isinstance(source, dict):
+                if not isinstance(source, _Mapping):
                     raise self.error(event, "<< must merge a mapping or a list of mappings")
-                inherited |= source
-        return inherited | found
+                merged.update(source)
+                merged.lines.update(source.lines)
+        merged.update(found)
+        merged.lines.update(lines)
+        return merged
 
 
 def _plain_scalar(text: str) -> object:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -15,7 +15,7 @@ from flyq.app.config import parse_toml_document
 from flyq.cli.admin.acls import OPERATIONS, Resource, build_acls, parse_resource
 from flyq.cli.admin.users import password_overlap_ms
 from flyq.cli.common.documents import integer, parse_json, table, wrong_type
-from flyq.cli.common.yaml_documents import YAML_SUFFIXES, parse_yaml
+from flyq.cli.common.yaml_documents import YAML_SUFFIXES, parse_yaml, require_yaml_value
 from flyq.kafka.config_names import BROKER, FLYQ_KEYS
 from flyq.model.config_input import normalize_config
 from flyq.model.errors import ConfigError, FlyqError, UsageError
@@ -133,8 +133,7 @@ def _parse_document(data: bytes, path: str) -> object:
                 raise
     first_line = re.search(r"(?m)^[ \t]*+([^#\s].*)", text)
     if is_yaml or (first_line and _YAML_START.match(first_line[1]) and not name.endswith(".toml")):
-        # An unset template variable leaves a key without a value, which must not delete records or allow access.
-        return parse_yaml(text, path, required=(*RETENTION_KEYS, "deny"))
+        return parse_yaml(text, path)
     return parse_toml_document(data, path)
 
 
@@ -185,7 +184,7 @@ def _entry(name: str, value: object, keys: tuple[str, ...]) -> dict[str, Any]:
 
 def _read_topic(state: DesiredState, name: str, value: object) -> None:
     check_changeable(check_topic_name(name))
-    for key, _ in _flatten(table(value, "the entry"), ()):
+    for key, _, _ in _flatten(table(value, "the entry"), ()):
         if key in TOPIC_CONFIG_KEYS or key in KAFKA_ONLY_KEYS:
             raise UsageError(f"the setting {key} belongs in the topic's configs table")
     entry = _entry(name, value, _TOPIC_KEYS)
@@ -235,11 +234,13 @@ _READERS: Mapping[str, Callable[[DesiredState, str, object], None]] = {
 
 def _configs(state: DesiredState, value: object, synonyms: Mapping[str, str]) -> dict[str, str]:
     configs: dict[str, str] = {}
-    for name, item in _flatten(table(value, "configs"), ()):
-        key = synonyms.get(name, name)
+    for name, parent, last_part in _flatten(table(value, "configs"), ()):
+        key, item = synonyms.get(name, name), parent[last_part]
         if item is None:
+            if _starts_any(key, RETENTION_KEYS):  # the default may delete records
+                require_yaml_value(parent, last_part, name)
             # An unknown key may be a misplaced topic, which pruning would delete.
-            if not any(f"{known}.".startswith(f"{key}.") for known in (*TOPIC_CONFIG_KEYS, *KAFKA_ONLY_KEYS)):
+            if not _starts_any(key, (*TOPIC_CONFIG_KEYS, *KAFKA_ONLY_KEYS)):
                 raise UsageError(f"unknown setting {key[:100]!r} without a value; check its indentation")
             continue
         if key in configs:
@@ -252,13 +253,21 @@ def _configs(state: DesiredState, value: object, synonyms: Mapping[str, str]) ->
     return normalize_config(configs)
 
 
-def _flatten(values: Mapping[str, object], parents: tuple[str, ...]) -> Iterator[tuple[str, object]]:
-    """Join nested keys, because TOML reads an unquoted `retention.ms` as the key `ms` in a table `retention`."""
+def _starts_any(key: str, settings: Iterable[str]) -> bool:
+    """Whether `key` is one of the settings, or its leading parts."""
+    return any(f"{setting}.".startswith(f"{key}.") for setting in settings)
+
+
+def _flatten(values: Mapping[str, object], parents: tuple[str, ...]) -> Iterator[tuple[str, Mapping[str, object], str]]:
+    """Join nested keys, because TOML reads an unquoted `retention.ms` as the key `ms` in a table `retention`.
+
+    Yields the joined key, the innermost table, and the key in that table.
+    """
     for key, value in values.items():
         if isinstance(value, dict) and value and len(parents) < _MAX_KEY_PARTS:
             yield from _flatten(value, (*parents, key))
         else:
-            yield ".".join((*parents, key)), value
+            yield ".".join((*parents, key)), values, key
 
 
 def _text(value: object, key: str) -> str:
@@ -271,7 +280,11 @@ def _text(value: object, key: str) -> str:
 
 
 def _acls(value: object) -> list[Acl]:
-    entry = {key: item for key, item in table(value, "the entry", _ACL_KEYS).items() if item is not None}
+    written = table(value, "the entry", _ACL_KEYS)
+    if written.get("deny", False) is not False:  # without a value, the rule would deny less, or even allow
+        for key in written:
+            require_yaml_value(written, key, key)
+    entry = {key: item for key, item in written.items() if item is not None}
     if not isinstance(principal := entry.get("principal"), str):
         raise UsageError('principal is required, such as "User:alice"')
     operations = sorted({_OPERATION_NAMES.get(name.lower(), name) for name in _names(entry, "operations")})

@@ -78,6 +78,18 @@ def test_unquoted_keys_and_rendered_values(text: str) -> None:
         ("topics: {}\n---\nusers: {}", "a second document"),
         ("---\n# nothing", "f is empty"),
         ("defaults:\n  retention.ms:", "retention.ms has no value"),
+        ("defaults:\n  log.retention.ms:", "log.retention.ms has no value (line 2)"),
+        ("defaults:\n  log:\n    cleanup:\n      policy: ~", "log.cleanup.policy has no value (line 4)"),
+        ("defaults:\n  flush: &a\n    ms:\n  retention:\n    <<: *a", "retention.ms has no value (line 3)"),
+        ("topics:\n  t:\n    configs:\n      retention:", "topics.t: retention has no value (line 4)"),
+        ("defaults:\n  log.retention.ms: ''", "retention.ms"),
+        ("defaults:\n  cleanup.policy: []", "cleanup.policy"),
+        ("defaults:\n  retention.strategy: ''", "retention.strategy"),
+        ("defaults: {cleanup.policy: compact,delete}", "line 1 of f: the key at column 36 has no value"),
+        ("acls:\n- {topics: orders, users, deny: true}", "line 2 of f: the key at column 20 has no value"),
+        ("users: {a: {password: my,secret}}", "has no value"),
+        ("acls:\n- topics: t\n  deny:", "deny has no value (line 3)"),
+        ("acls:\n- topics:\n  groups: g\n  deny: true", "topics has no value (line 2)"),
         ("acls:\n- topics: [*]", "quote a value that starts with *"),
         ("topics: &a {t: *a}", "no anchor"),
         ("users: !secret x", "tags are not supported"),
@@ -158,3 +170,9 @@ def test_dots_in_strings_and_comments_are_not_limited(quote: str) -> None:
 def test_a_misplaced_topic_is_not_taken_for_an_absent_setting(parent: str) -> None:
     with pytest.raises(UsageError, match="unknown setting 'audit'"):
         parse_state(f"{parent}\n      retention.ms: 30d\n      audit:\n".encode(), "f")
+
+
+def test_harmless_nulls_count_as_absent() -> None:
+    state = parse_state(b"defaults:\n  segment.ms:\ntopics:\n  deny:\n  t: {partitions: null}", "f")
+    assert (state.defaults, state.topics) == ({}, {"deny": TopicEntry(), "t": TopicEntry()})
+    assert parse_state(b'{"defaults": {"retention.ms": null}}', "f").defaults == {}
