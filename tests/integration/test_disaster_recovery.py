@@ -8,6 +8,7 @@ import aiohttp
 import pytest
 
 from flyq import errors
+from flyq.client.backup.manifest import decode_manifest, encode_manifest
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore import RestoreRun
 from tests.support.backups import ORDERS, admin_command, broker, contents, produce
@@ -65,7 +66,7 @@ async def test_from_total_loss_to_the_next_backup(tmp_path, path, new):
     assert (await contents(new), await settings(new)) == expected
     assert (await new.admin.group_offsets("billing"))[ORDERS].offset == 2
     await produce(new, "d")
-    assert "takes over the location" in await admin_command(new, *scheduled)
+    assert "takes over the location" in await admin_command(new, *scheduled, "--take-over")
 
     async with aiohttp.request("GET", f"http://{new.address}/metrics") as response:
         assert "\nflyq_last_backup_timestamp_seconds " in await response.text()
@@ -170,3 +171,78 @@ async def test_a_confirmed_takeover_is_final(old, new, path):
     with pytest.raises(errors.ForeignFolder):
         await old.admin.create_backup(path)
     assert len((await new.admin.create_backup(path, keep=1)).removed) == 3
+
+
+async def backup_ids(client, path, *, unconfirmed=False) -> list[str]:
+    return [b.backup_id for b in await client.admin.list_backups(path) if b.unconfirmed == unconfirmed]
+
+
+async def rehearse(client, path) -> None:
+    await client.admin.restore_backup(path)
+    await produce(client, "x")
+    assert (await client.admin.create_backup(path)).unconfirmed
+
+
+@pytest.mark.parametrize("released_format", [False, True])
+async def test_each_cluster_expires_only_its_own_backups_by_its_own_retention(old, new, path, released_format):
+    for _ in range(3):
+        await old.admin.create_backup(path, keep=5)
+    real = await backup_ids(old, path)
+    await rehearse(new, path)
+    if released_format:
+        manifest = decode_manifest((path / "manifest").read_bytes(), "")
+        manifest.guest, manifest.registrations = 0, []
+        (path / "manifest").write_bytes(encode_manifest(manifest))
+    for keep in 1, 2, None, None:
+        await new.admin.create_backup(path, keep=keep)
+    for client in old, new:
+        with pytest.raises(errors.UsageError, match="--take-over"):
+            await client.admin.create_backup(path, erase_deleted=True)
+    rehearsed = await backup_ids(old, path, unconfirmed=True)
+    assert (await backup_ids(old, path), len(rehearsed)) == (real, 2)
+    assert [(await old.admin.create_backup(path)).removed for _ in range(2)] == [(), (real[-1],)]
+    await old.admin.create_backup(path, keep=1)
+    for backup_id in rehearsed:
+        assert (await old.admin.verify_backup(path, backup_id=backup_id)).unconfirmed
+        (path / f"manifest-{backup_id}").unlink()
+    assert "unconfirmed" not in str((await old.admin.create_backup(path, erase_deleted=True)).warnings)
+
+
+@pytest.mark.slow
+async def test_a_restore_skips_unconfirmed_backups(tmp_path, old, new, path):
+    await old.admin.create_backup(path)
+    await rehearse(new, path)
+    async with broker(tmp_path / "third") as third:
+        assert "using the older backup" in await admin_command(third, "backup", "restore", path, "--yes")
+        assert await contents(third) == await contents(old)
+        second = await third.admin.create_backup(path)
+    for backup_id in await backup_ids(old, path):
+        await new.admin.create_backup(path, keep=1)
+        warnings = await old.admin.restore_backup(path, ["orders"], rename={"orders": backup_id})
+        assert backup_id in warnings[0] and len((await contents(old, backup_id))[2]) == 2
+        (path / f"manifest-{backup_id}").unlink()
+    with pytest.raises(errors.UsageError, match="--backup"):
+        await old.admin.restore_backup(path)
+    await new.admin.create_backup(path, take_over=True)
+    assert not (await new.admin.verify_backup(path, backup_id=second.backup_id)).unconfirmed
+    await old.admin.restore_backup(path, ["orders"], rename={"orders": "confirmed"})
+    assert len((await contents(old, "confirmed"))[2]) == 3
+
+
+@pytest.mark.parametrize("last_is_empty", [False, True])
+async def test_a_rebuilt_cluster_with_a_longer_raft_log_expires_nothing(tmp_path, path, last_is_empty):
+    async with broker(tmp_path / "old", "production") as old:
+        await old.admin.create_topics(["orders"])
+        await produce(old, "ab")
+        await old.admin.create_backup(path)
+        if last_is_empty:
+            await old.admin.delete_topics(["orders"])
+        assert not (await old.admin.create_backup(path)).unconfirmed
+        real = await backup_ids(old, path)
+    async with broker(tmp_path / "new", "production") as new:
+        for number in range(20):
+            await new.admin.alter_cluster_configs({"retention.ms": 10**9 + number})
+        await new.admin.create_topics(["orders"])
+        for _ in range(3):
+            await new.admin.create_backup(path, keep=1)
+        assert await backup_ids(new, path) == real

@@ -29,7 +29,7 @@ from flyq.cli.common.options import (
 )
 from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, note
 from flyq.cli.common.runtime import Target
-from flyq.client.backup.catalog import list_backups, missing_topic
+from flyq.client.backup.catalog import default_backup, list_backups, missing_topic
 from flyq.client.backup.create import BackupRun
 from flyq.client.backup.directory import MANIFEST, BackupDirectory, manifest_name
 from flyq.client.backup.location import open_storage
@@ -61,6 +61,7 @@ _LIST_COLUMNS = (
     Column("SIZE", "size_bytes", format_size, number=True),
     Column("HELD", "held", lambda held: "yes" if held else "no"),
     Column("CLUSTER", "cluster_id"),
+    Column("CONFIRMED", "unconfirmed", lambda unconfirmed: "no" if unconfirmed else "yes"),
 )
 _COLUMNS = (
     Column("TOPIC", "name"),
@@ -106,7 +107,7 @@ def backup() -> None:
     is_flag=True,
     help="Record the backup's time for monitoring even if that prevents a rollback to FlyQ 0.2. Needed at most once.",
 )
-@click.option("--take-over", is_flag=True, help="Continue another cluster's backups. Not needed after a full restore.")
+@click.option("--take-over", is_flag=True, help="Confirm that this cluster replaces the one that owns LOCATION.")
 @click.option(
     "--erase-deleted",
     is_flag=True,
@@ -179,7 +180,7 @@ def list_command(path: str, form: str) -> int:
     """List the backups in LOCATION, newest first, without a cluster.
 
     SIZE includes the data that a backup shares with others. A held backup may have the only copy of a deleted topic
-    or a truncated partition.
+    or a truncated partition. The backups of a restored cluster are unconfirmed until it passes --take-over.
 
     \b
     Examples:
@@ -216,6 +217,8 @@ def verify(path: str, backup_id: str | None, name: str, no_progress: bool, form:
     directory = BackupDirectory(path, _warn_of)
     with directory.opened():
         manifest = _read_manifest(directory, backup_id, name)
+        if manifest.guest and manifest.history is not None:
+            _warn_of(f"this backup is unconfirmed: a restore uses it only with --backup {manifest.backup_id}")
         problems = _verify(directory, manifest, None, no_progress)
         document = _describe(directory, manifest)
     document["problems"] = [{"file": file, "message": message} for file, message in problems.items()]
@@ -268,7 +271,7 @@ def restore(
     """Restore a backup, or some of its topics, into a running cluster.
 
     Requires a superuser, and never overwrites data. If it is interrupted, run it again. Unless topics are named,
-    existing topics that have never had a record are replaced.
+    existing topics that have never had a record are replaced. Without --backup, unconfirmed backups are skipped.
 
     \b
     Examples:
@@ -282,6 +285,7 @@ def restore(
     async def run(client: Client, manifest: Manifest, options: RestoreOptions) -> dict[str, Any]:
         remote = Remote(client)
         plan = await plan_restore(remote, manifest, options, SystemClock().wall_ms())
+        plan.warnings[:0] = warnings
         job = RestoreRun(remote, directory, plan)
         await job.validate()
         document = _preview(plan, form)
@@ -292,7 +296,10 @@ def restore(
         return document
 
     with directory.opened():
-        manifest = _read_manifest(directory, backup_id, name)
+        if backup_id is None and name == MANIFEST:
+            manifest, warnings = default_backup(directory)
+        else:
+            manifest, warnings = _read_manifest(directory, backup_id, name), []
         topics = _select_topics(directory, manifest, names, regex) if names else None
         if _verify(directory, manifest, topics, no_progress):
             raise CorruptState("the backup is damaged; nothing was restored")

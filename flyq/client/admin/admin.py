@@ -1356,7 +1356,8 @@ class Admin:
             keep_for_ms: Keep each backup for this long after the next one replaced it.
             full: Copy all records again, instead of sharing them with the previous backup.
             raise_feature_level: Record the backup's time for monitoring even if that prevents a rollback to FlyQ 0.2.
-            take_over: Continue the backups of another cluster. This is not needed after a full restore from them.
+            take_over: Confirm that this cluster replaces the location's owner. Until then, the owner's backups do not
+                expire, and remain the default for a restore.
             erase_deleted: Copy all records again and remove every earlier backup, so that the location holds no
                 record that the cluster has deleted.
 
@@ -1430,7 +1431,7 @@ class Admin:
         Args:
             location: A directory or a URL, as for `create_backup`.
             topics: The topics to restore, with their group offsets. The default is everything.
-            backup_id: The backup to restore. The default is the latest.
+            backup_id: The backup to restore. The default is the latest that is not `unconfirmed`.
             replication_factor: The number of replicas of every restored partition.
             configs: Settings to override on every restored topic.
             access: Whether to restore users, tokens, ACLs and quotas. The default is true unless `topics` is given.

@@ -20,7 +20,7 @@ from flyq.client.backup.manifest import KeptBackup, Manifest, PartitionBackup, S
 from flyq.client.backup.partition_copy import PartitionCopy
 from flyq.client.backup.remote import CONCURRENCY, Remote, for_each
 from flyq.client.backup.retention import KEEP_ALL, Retention, as_options, choose_retention
-from flyq.client.backup.takeover import is_same_cluster, is_successor
+from flyq.client.backup.takeover import is_same_cluster, is_successor, is_unused, may_be_same_cluster
 from flyq.client.backup.trim import trimmed
 from flyq.model.errors import (
     CorruptState,
@@ -47,7 +47,7 @@ class BackupRun:
     `remote` reads from the cluster. `on_progress` receives the size of each copied chunk. With `full`, no file of the
     previous backup is reused. `retention` replaces the location's retention, unless it is the default.
     `raise_feature_level` lets the cluster record the backup's time even if that prevents a rollback. `take_over`
-    permits continuing the backups of any other cluster. `erase_deleted` leaves only the records that the cluster still
+    makes this cluster the owner of the location. `erase_deleted` leaves only the records that the cluster still
     has in the location. The constructor does blocking I/O.
     """
 
@@ -69,11 +69,14 @@ class BackupRun:
         self._full = full or erase_deleted
         self._erase_deleted = erase_deleted
         self._raise_feature_level = raise_feature_level
-        self._take_over = take_over
         directory.check_destination()
         self._history = History(directory)
         self.previous = self._history.latest
-        self._retention, self.stored_retention = choose_retention(retention or Retention(), self.previous)
+        self._history.take_over = take_over
+        self._guests = self._history.guests()
+        self._requested = retention or Retention()
+        self._retention, self.stored_retention = choose_retention(self._requested, None)
+        self._retention_source: Manifest | None = None
         self._checkpoints: Checkpoints | None = None
         self._previous_topics = (
             {_identity(topic) for topic in self.previous.metadata.topics} if self.previous else set()
@@ -101,22 +104,40 @@ class BackupRun:
     async def validate(self) -> ClusterMetadata:
         """Check that the directory can hold this cluster's backup, without writing. Raises `FlyqError`."""
         metadata = await self._remote.metadata()
-        if self.previous is not None and not is_same_cluster(metadata, self._remote.index, self.previous):
-            if not self._take_over and not self._replaced_cluster:
-                await asyncio.to_thread(self._claim_location, self.previous, metadata)
-            self._previous_topics = set()  # topic ids and leader epochs have no meaning in another cluster
-            self._replaced_cluster = self.previous.metadata.cluster_id
-        if self._take_over or self._erase_deleted:
-            self._history.pinned.clear()
+        if self.previous is not None:
+            await asyncio.to_thread(self._claim_location, self.previous, metadata)
+        if self._erase_deleted and self._is_shared():
+            raise UsageError(f"{self._directory.path} has another cluster's backups; pass --take-over to erase them")
         if self._erase_deleted and (name := _restoring(metadata)):
             raise UsageError(f"topic {name} is being restored; finish that before erasing the earlier backups")
         return metadata
 
+    def _is_shared(self) -> bool:
+        return not self._history.take_over and bool(self._guests - {self._history.guest})
+
     def _claim_location(self, latest: Manifest, cluster: ClusterMetadata) -> None:
-        """Accept the original cluster after an unconfirmed takeover, or a complete restore. Raises `ForeignFolder`."""
-        originals = filter(None, map(self._directory.read_earlier, self._history.pinned))
-        if any(is_same_cluster(cluster, self._remote.index, backup) for backup in originals):
-            self._history.pinned.clear()
+        """Find out which backups are this cluster's, and which retention applies. Raises `ForeignFolder`."""
+        history, own, source = self._history, None, latest
+        if is_unused(latest) and cluster.cluster_id == latest.metadata.cluster_id:
+            own = latest
+        else:
+            for source in history.last_backups():
+                if is_same_cluster(cluster, self._remote.registrations, source):
+                    own = source
+                    break
+        if not history.take_over:
+            if own is None and not self._replaced_cluster:
+                self._check_new_guest(latest, cluster)
+            history.guest = own.guest if own else max(self._guests) + 1
+        if own is not latest:
+            self._previous_topics = set()  # topic ids and leader epochs have no meaning in another cluster
+            self._replaced_cluster = latest.metadata.cluster_id
+        self._retention_source = source  # a new cluster starts with the owner's retention
+        self._retention, self.stored_retention = choose_retention(self._requested, source)
+
+    def _check_new_guest(self, latest: Manifest, cluster: ClusterMetadata) -> None:
+        """Accept a complete restore, or a cluster that may have written `latest`. Raises `ForeignFolder`."""
+        if may_be_same_cluster(cluster, self._remote.index, latest):
             return
         sources = {topic.restored_from for topic in cluster.topics} & set(self._directory.earlier_ids(latest))
         if not is_successor(cluster, latest, [latest, *filter(None, map(self._directory.read_earlier, sources))]):
@@ -126,7 +147,6 @@ class BackupRun:
                 f"{self._directory.path} holds a backup of cluster {latest.metadata.cluster_id}{detail}; restore all "
                 "of it first, use another location, or pass --take-over if this cluster replaces that one"
             )
-        self._history.pinned.add(latest.backup_id)  # the restore may be a rehearsal
 
     async def run(self, now_ms: int) -> Manifest:
         """Write the backup. Raises `FlyqError` or `OSError`, in which case the earlier backups stay valid."""
@@ -178,17 +198,24 @@ class BackupRun:
 
     def _retention_for(self, metadata: ClusterMetadata) -> Retention:
         """Return the retention to apply, and warn if it is not the location's usual one."""
-        before, after = self.previous.retention if self.previous else None, self.stored_retention
-        is_established = before != StoredRetention() or bool(self.previous and self.previous.history)
+        source = self._retention_source
+        before, after = source.retention if source else None, self.stored_retention
+        is_established = before != StoredRetention() or bool(source and source.history)
         if before is not None and after is not None and after != before and is_established:
             self.warnings.append(f"the location's retention changes from {as_options(before)} to {as_options(after)}")
         if self._erase_deleted:
             return Retention(1)
-        self.warnings += [
-            f"backup {backup_id} is kept in case its cluster still runs; if that is gone, pass --take-over once"
-            for backup_id in sorted(self._history.pinned)
-        ]
-        if self._replaced_cluster and not self._take_over:
+        if self._history.guest:
+            self.warnings.append(
+                "this backup is unconfirmed: a restore uses it only with --backup, and the original cluster's backups "
+                "do not expire; if this cluster replaces the original, pass --take-over once"
+            )
+        elif self._is_shared():
+            self.warnings.append(
+                "another cluster's unconfirmed backups do not expire; find them with `flyq admin backup list`, and "
+                "delete their files manifest-ID"
+            )
+        if self._replaced_cluster and not self._history.take_over:
             return KEEP_ALL
         if after is None:
             self.warnings.append("no backup is removed until --keep or --keep-for sets this location's retention")
@@ -229,7 +256,14 @@ class BackupRun:
         transactional = any(partition.transactional for partitions in copied.values() for partition in partitions)
         cut = self._cut if transactional else 0
         return Manifest(
-            secrets.token_hex(8), now_ms, metadata, copied, cut, retention=self.stored_retention, index=self._cut
+            secrets.token_hex(8),
+            now_ms,
+            metadata,
+            copied,
+            cut,
+            retention=self.stored_retention,
+            index=self._cut,
+            registrations=self._remote.registrations,
         )
 
     async def _copy_all(self, metadata: ClusterMetadata, workers: Executor) -> ClusterMetadata:
@@ -307,7 +341,8 @@ class BackupRun:
         deleted = self._previous_topics - set(map(_identity, metadata.topics))
         losses = self._losses + [f"topic {name} was deleted" for name, _, _ in sorted(deleted)]
         if self._replaced_cluster:
-            losses.append(f"this cluster takes over the location from cluster {self._replaced_cluster}")
+            action = "shares the location with" if self._history.guest else "takes over the location from"
+            losses.append(f"this cluster {action} cluster {self._replaced_cluster}")
         return losses
 
     def _commit(self, manifest: Manifest, retention: Retention) -> None:

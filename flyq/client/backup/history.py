@@ -11,6 +11,7 @@ an expired manifest that a delayed run writes again is not a backup.
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Collection, Iterator
 
@@ -33,8 +34,10 @@ class History:
         """The size of each file when the run began."""
         self.expired: list[KeptBackup] = []
         """The backups that `select` did not keep."""
-        self.pinned = {b.backup_id for b in (self.latest.history or ()) if b.pinned} if self.latest else set()
-        """The IDs of the backups to keep whatever the retention. `commit` stores changes to this set."""
+        self.guest = 0
+        """The `Manifest.guest` of the new backup. Only backups with the same number can expire."""
+        self.take_over = False
+        """Whether all earlier backups become the owner's."""
         self._may_have_committed = False
         if self.latest is None and any(map(earlier_id, self.sizes)):
             self._require_unchanged()
@@ -42,23 +45,50 @@ class History:
                 f"{self._storage.path_of(MANIFEST)} is missing, but earlier backups exist; use a new location"
             )
 
+    def guests(self) -> set[int]:
+        """Return the `guest` numbers of all backups."""
+        if self.latest is None:
+            return set()
+        return {self.latest.guest, *(b.guest for b in self.latest.history or () if self._exists(b))}
+
+    def last_backups(self) -> Iterator[Manifest]:
+        """Yield the last readable backup of each cluster, with that cluster's history, back to that of the owner."""
+        if self.latest is None:
+            return
+        yield self.latest
+        seen, history = {self.latest.guest}, self.latest.history or []
+        for rank, backup in enumerate(history, 1):
+            with contextlib.suppress(CorruptState, UnsupportedVersion):
+                if seen.isdisjoint((0, backup.guest)) and (found := self._directory.read_earlier(backup.backup_id)):
+                    seen.add(backup.guest)
+                    own = [earlier for earlier in history[rank:] if earlier.guest == backup.guest]
+                    yield replace(found, guest=backup.guest, history=own)
+
     def select(self, retention: Retention, now_ms: int, *, hold_previous: bool) -> tuple[list[KeptBackup], set[str]]:
         """Return the backups before a new one, newest first, and the IDs of those to keep. Changes no file."""
         if self.latest is None:
             return [], set()
         replaced = KeptBackup(self.latest.backup_id, max(now_ms, self.latest.created_ms), hold_previous)
-        earlier = self._earlier(self.latest, now_ms)
-        present = [replaced, *filter(self._exists, earlier)]
-        kept = {backup.backup_id for backup in retention.kept(present, now_ms)}
-        kept |= self.pinned & {backup.backup_id for backup in present}
+        replaced.guest = self.latest.guest
+        earlier = [
+            replace(backup, pinned=False, guest=0 if self.take_over else backup.guest)
+            for backup in (replaced, *self._earlier(self.latest, now_ms))
+        ]
+        present = [earlier[0], *filter(self._exists, earlier[1:])]
+        own = [backup for backup in present if backup.guest == self.guest]
+        kept = {backup.backup_id for backup in retention.kept(own, now_ms)}
+        kept |= {backup.backup_id for backup in present if backup.guest != self.guest}
+        if self.guest and (owners_last := next((backup for backup in present if not backup.guest), None)):
+            owners_last.pinned = True  # so that an owner that runs FlyQ 0.4 can continue
         self.expired = [backup for backup in present if backup.backup_id not in kept]
-        return [replaced, *earlier], kept
+        return earlier, kept
 
     def commit(self, manifest: Manifest, retention: Retention, *, hold_previous: bool) -> dict[str, int]:
         """Make `manifest` the latest backup, and set its history. Return the listing to pass to `prune`."""
         previous, now_ms = self.latest, manifest.created_ms
         self._require_unchanged()
         earlier, kept = self.select(retention, now_ms, hold_previous=hold_previous)
+        manifest.guest = self.guest
         manifest.history = list(self._with_files(manifest, earlier, kept))
         data = encode_manifest(manifest)
         if len(data) > MAX_MANIFEST_BYTES:
@@ -133,7 +163,7 @@ class History:
                     files = None
             inherits = False
             used.update(files or ())
-            yield replace(backup, files=files, pinned=backup.backup_id in self.pinned)
+            yield replace(backup, files=files)
 
     def _file_names(self, backup_id: str) -> set[str]:
         manifest = self.latest

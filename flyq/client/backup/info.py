@@ -19,6 +19,7 @@ class BackupInfo:
             a limit or `erase_deleted` removes such a backup.
         warnings: What `create_backup` reported. Empty in the results of other methods.
         removed: The IDs of the backups that `create_backup` removed. Empty in the results of other methods.
+        unconfirmed: Whether its cluster has yet to pass `take_over`. A restore uses such a backup only by its ID.
     """
 
     backup_id: str
@@ -29,3 +30,4 @@ class BackupInfo:
     held: bool = False
     warnings: tuple[str, ...] = field(default=(), compare=False)
     removed: tuple[str, ...] = field(default=(), compare=False)
+    unconfirmed: bool = False

@@ -69,7 +69,7 @@ class KeptBackup(msgspec.Struct, omit_defaults=True):
 
     `held` is set if it may hold the only copy of a deleted topic or a truncated partition. `files` names its data
     files that no newer backup uses, so that a run need not read its manifest. It is None if they are not known.
-    `pinned` marks the last backup of a cluster that may still run, although a restored copy took over its location.
+    `guest` is as in `Manifest`. `pinned` marks the owner's last backup while a guest has the latest one.
     """
 
     backup_id: BackupId
@@ -77,6 +77,7 @@ class KeptBackup(msgspec.Struct, omit_defaults=True):
     held: bool = False
     files: list[str] | None = None
     pinned: bool = False
+    guest: Id = 0
 
 
 class StoredRetention(msgspec.Struct, omit_defaults=True):
@@ -95,6 +96,9 @@ class Manifest(msgspec.Struct, omit_defaults=True):
     `history` has the earlier backups that are kept, newest first. It is None in their own manifests, and in those that
     FlyQ 0.2 wrote. `retention` is that of the location, and `index` is the Raft index of `metadata`. FlyQ 0.3 stored
     neither.
+
+    `guest` is 0 if the location's owner wrote the backup. Otherwise it numbers a cluster whose takeover is not
+    confirmed. `registrations` are those of `ExportMetadataResponse`. FlyQ 0.4 stored neither.
     """
 
     backup_id: BackupId
@@ -105,6 +109,8 @@ class Manifest(msgspec.Struct, omit_defaults=True):
     history: list[KeptBackup] | None = None
     retention: StoredRetention | None = None
     index: Id = 0
+    guest: Id = 0
+    registrations: list[str] = []
 
     def files(self, topics: list[str] | None = None) -> Iterator[DataFile]:
         for topic in self.partitions if topics is None else topics:
@@ -142,7 +148,16 @@ def decode_manifest(data: bytes, path: str) -> Manifest:
             raise ValueError(f"its contents do not match format {version}")
     except (msgspec.DecodeError, InvalidConfig, ValueError, RecursionError) as error:
         raise CorruptState(f"{path} is invalid: {error}") from None
+    _number_guests(manifest)
     return manifest
+
+
+def _number_guests(manifest: Manifest) -> None:
+    """Convert the history of FlyQ 0.4, which only pinned the last backup before each unconfirmed takeover."""
+    if not manifest.guest and any(backup.pinned for backup in manifest.history or ()):
+        for backup in reversed(manifest.history or ()):
+            backup.guest = manifest.guest
+            manifest.guest += backup.pinned
 
 
 def _check_consistency(manifest: Manifest) -> None:

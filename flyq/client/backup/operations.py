@@ -66,29 +66,35 @@ async def list_backups(location: str) -> list[BackupInfo]:
 
 async def verify(location: str, backup_id: str | None) -> BackupInfo:
     async with opened(location) as directory:
-        return catalog.describe(await asyncio.to_thread(_verified, directory, backup_id, None))
+        manifest = await asyncio.to_thread(directory.read_backup, backup_id)
+        await asyncio.to_thread(_verify, directory, manifest, None)
+        if backup_id is not None:
+            await asyncio.to_thread(catalog.update_guest, directory, manifest)
+        return catalog.describe(manifest)
 
 
 async def restore(cluster: Cluster, location: str, backup_id: str | None, options: RestoreOptions) -> list[str]:
     remote, options = Remote(cluster), options._replace(configs=normalize_config(options.configs))
     async with opened(location) as directory:
         topics = None if options.topics is None else list(options.topics)
-        manifest = await asyncio.to_thread(_verified, directory, backup_id, topics)
+        if backup_id is None:
+            manifest, warnings = await asyncio.to_thread(catalog.default_backup, directory)
+        else:
+            manifest, warnings = await asyncio.to_thread(directory.read_backup, backup_id), []
+        await asyncio.to_thread(_verify, directory, manifest, topics)
         plan = await plan_restore(remote, manifest, options, SystemClock().wall_ms())
         job = RestoreRun(remote, directory, plan)
         await job.validate()
         await job.run(_ignore)
-    return plan.warnings + job.warnings
+    return warnings + plan.warnings + job.warnings
 
 
-def _verified(directory: BackupDirectory, backup_id: str | None, topics: list[str] | None) -> Manifest:
-    manifest = directory.read_backup(backup_id)
+def _verify(directory: BackupDirectory, manifest: Manifest, topics: list[str] | None) -> None:
     for name in topics or ():
         if name not in manifest.partitions:
             raise catalog.missing_topic(directory, manifest, name)
     if problems := list(directory.problems(manifest.files(topics), _ignore).values()):
         raise CorruptState(f"the backup has {len(problems)} damaged or missing file(s): {'; '.join(problems[:3])}")
-    return manifest
 
 
 @contextlib.asynccontextmanager

@@ -42,6 +42,8 @@ class Remote:
         """The authenticated principal of this client. Set by `metadata`."""
         self.index = 0
         """The Raft index of the latest result of `metadata`."""
+        self.registrations: list[str] = []
+        """Those of the `ExportMetadataResponse` at that index."""
 
     async def metadata(self, purpose: str = "backup and restore") -> b.ClusterMetadata:
         """Export the cluster metadata and bring the client's cache up to date with it.
@@ -53,7 +55,7 @@ class Remote:
             first, metadata = await self._on_any_broker(self._pages)
         except NotAuthorized as error:
             raise NotAuthorized(f"{purpose} require a superuser: {error.message}") from None
-        self.principal, self.index = first.principal, first.index
+        self.principal, self.index, self.registrations = first.principal, first.index, first.registrations
 
         async def catch_up() -> None:
             await self._cluster.refresh(())

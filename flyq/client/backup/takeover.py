@@ -1,4 +1,8 @@
-"""Decides whether a cluster may continue the backups of another cluster. No I/O."""
+"""Decides whether a cluster may continue the backups of another cluster. No I/O.
+
+A location has one *owner*. Until `--take-over` confirms that another cluster replaces it, that cluster is a *guest*,
+because it may be a rehearsal. Each cluster expires only its own backups, and a restore defaults to the owner's.
+"""
 
 from __future__ import annotations
 
@@ -8,18 +12,30 @@ from flyq.client.backup.manifest import Manifest
 from flyq.model.messages.backup import ClusterMetadata
 
 
-def is_same_cluster(cluster: ClusterMetadata, index: int, latest: Manifest) -> bool:
-    """Whether `cluster`, which is at Raft index `index`, is the one that `latest` was copied from.
+def is_same_cluster(cluster: ClusterMetadata, registrations: Iterable[str], backup: Manifest) -> bool:
+    """Whether `backup` was certainly copied from `cluster`. The id is no proof, because a rebuilt cluster keeps it."""
+    known = {(topic.topic_id, topic.created_ms) for topic in backup.metadata.topics}
+    return cluster.cluster_id == backup.metadata.cluster_id and (
+        any((topic.topic_id, topic.created_ms) in known for topic in cluster.topics)
+        or not set(registrations).isdisjoint(backup.registrations)
+    )
 
-    A cluster that is rebuilt from the same configuration has the same id, but none of the topics, and its Raft log
-    starts again. A topic's id is the index of its creation.
+
+def is_unused(latest: Manifest) -> bool:
+    """Whether the latest backup has no topics, and no earlier one has records."""
+    return not latest.partitions and latest.history is not None and all(b.files == [] for b in latest.history)
+
+
+def may_be_same_cluster(cluster: ClusterMetadata, index: int, latest: Manifest) -> bool:
+    """Whether `cluster`, at Raft index `index`, can be that of `latest` after deleting all topics and restarting.
+
+    The Raft log of a rebuilt cluster starts again. A topic's id is the index of its creation.
     """
     if cluster.cluster_id != latest.metadata.cluster_id:
         return False
-    known = {(topic.topic_id, topic.created_ms) for topic in latest.metadata.topics}
-    if not known or any((topic.topic_id, topic.created_ms) in known for topic in cluster.topics):
+    if not latest.metadata.topics:
         return True
-    reached = max(latest.index, latest.cut, max(known)[0])
+    reached = max(latest.index, latest.cut, *(topic.topic_id for topic in latest.metadata.topics))
     # A backup omits a topic that is being restored, so such a topic may be older than the backup.
     return index >= reached and all(topic.topic_id > reached or topic.restored_from for topic in cluster.topics)
 

@@ -97,12 +97,14 @@ class ExportMetadataRequest(Message):
 class ExportMetadataResponse(Message):
     """The payload is `ClusterMetadata` as JSON, at Raft index `index`. `principal` is the caller.
 
-    `next_page` is the page to request next, or 0 after the last page.
+    `next_page` is the page to request next, or 0 after the last page. `registrations` has a random name for the last
+    start of each broker, which distinguishes clusters that have the same id.
     """
 
     index: int
     principal: str
     next_page: int = 0
+    registrations: list[str] = field(default_factory=list)
 
 
 class ExportRecordsRequest(PartitionRef):

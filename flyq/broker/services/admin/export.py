@@ -54,7 +54,8 @@ class MetadataExport:
             raise InvalidRequest(f"the metadata has {len(data)} bytes; at most {MAX_PAYLOAD} can be exported")
         if next_page:
             self._keep(image)
-        return Reply(b.ExportMetadataResponse(image.index, request.peer.principal, next_page), (data,))
+        registrations = [broker.nonce[:8].hex() for broker in image.brokers.values()]
+        return Reply(b.ExportMetadataResponse(image.index, request.peer.principal, next_page, registrations), (data,))
 
     def _keep(self, image: MetadataImage) -> None:
         if image.index in self._kept:
