@@ -236,7 +236,6 @@ class Broker:
                 "limits.max_connections",
                 connection_limit,
             )
-        topic_defaults = dict(core.topic_defaults)
         return Gateway(
             core.registry,
             core.facts,
@@ -247,7 +246,7 @@ class Broker:
             clock=self._clock,
             logins=core.logins,
             tls=None if self._tls is None else self._tls.get_current,
-            expiry_ms=lambda topic: _expiry_ms(core.image, topic_defaults, topic),
+            expiry_ms=lambda topic: _expiry_ms(core.image, dict(core.topic_defaults), topic),
         )
 
     async def _open_other_ports(self, core: BrokerCore, gateway: Gateway, host: str) -> dict[str, BrokerEndpoint]:

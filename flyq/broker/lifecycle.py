@@ -35,7 +35,7 @@ from flyq.broker.monitoring.process_monitor import ProcessMonitor
 from flyq.broker.monitoring.recent_events import ADMIN, DELETIONS, REPLICAS, SLOW_SECONDS, TRANSACTIONS, RecentEvents
 from flyq.broker.native.dead_letters import DeadLetterProducer
 from flyq.broker.native.pipeline import Pipeline
-from flyq.broker.retention_defaults import with_remembered_retention
+from flyq.broker.retention_defaults import RetentionDefaults
 from flyq.broker.security import SecurityServices
 from flyq.broker.services.addresses import readdress
 from flyq.broker.services.admin.serving_wait import ServingWait
@@ -126,6 +126,7 @@ class BrokerCore:
         self._events = RecentEvents(clock.wall_ms)
         self._rewinder: OffsetRewinder | None = None
         self._history: History | None = None
+        self._defaults = RetentionDefaults(self._fs, settings)
         self.cluster_id = ""
         self._disk_reserve = DiskReserve(fs, settings.data_dir, settings.reserve_bytes)
 
@@ -145,8 +146,8 @@ class BrokerCore:
 
     @property
     def topic_defaults(self) -> Mapping[str, str]:
-        """This broker's topic defaults. After `lock`, they include those that its data directory remembers."""
-        return self._settings.topic_defaults
+        """This broker's topic defaults. `lock` and `start` add omitted ones that keep records to the same mapping."""
+        return self._defaults.values
 
     def _unavailable(self) -> FlyqError:
         if self._services is not None and self.failure is not None:
@@ -182,7 +183,7 @@ class BrokerCore:
         self.cluster_id, self._logs = await asyncio.to_thread(
             lock_data_directory, self._fs, self._clock, self._settings, self._disk_reserve
         )
-        self._settings = await asyncio.to_thread(with_remembered_retention, self._fs, self._settings)
+        await asyncio.to_thread(self._defaults.load, has_partitions=bool(self._logs.owned))
 
     async def start(self, host: str, port: int, extra_endpoints: Mapping[str, BrokerEndpoint] | None = None) -> None:
         """Start the broker, and return once it serves requests (B1). If this raises, call `stop(clean=False)`.
@@ -206,6 +207,7 @@ class BrokerCore:
         started_at = loop.time()
         settings = self._settings
         control_plane = self._control_plane = self._make_control_plane(self._logs)
+        control_plane.serve(Method.DESCRIBE_RETENTION, self._defaults.respond)
         await control_plane.start()
         self._transactions = TransactionManager(control_plane, self._clock, self._disk_reserve.make_room)
         self._partitions = PartitionManager(
@@ -215,7 +217,7 @@ class BrokerCore:
             settings.broker_id,
             self.cluster_id,
             self.fail,
-            topic_defaults=settings.topic_defaults,
+            topic_defaults=self.topic_defaults,
             flush_threads=settings.flush_threads,
             on_sync=self._on_flush,
             disk_reserve=self._disk_reserve,
@@ -242,6 +244,7 @@ class BrokerCore:
         self._security.audit_first_user(
             await create_first_user(settings.first_user, control_plane, self._fs, self._clock)
         )
+        await self._defaults.inherit(control_plane.calls, lambda: self.image)
         await self._partitions.start(control_plane.machine.image, lease, control_plane.machine.take_deleted_topics())
         # `join` has reported the partitions that may have lost data, so that list can be cleared on disk (B3).
         await self._partitions.context.run(self._logs.clear_lossy)
@@ -288,7 +291,7 @@ class BrokerCore:
             cluster_id=self.cluster_id,
             consensus=control_plane.consensus,
             advertised=settings.advertised,
-            topic_defaults=dict(settings.topic_defaults),
+            topic_defaults=dict(self.topic_defaults),
             make_room=self._disk_reserve.make_room,
             disk_full=partitions.context.recheck_disk,
             raft=control_plane.raft,

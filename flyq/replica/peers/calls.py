@@ -39,6 +39,8 @@ class Method(IntEnum):
     """Request the registered peer and Raft addresses of all brokers (M18)."""
     DESCRIBE_LINKS = 9
     """Request the state of the receiver's links to other brokers (B11)."""
+    DESCRIBE_RETENTION = 12
+    """Request the receiver's `log` settings that keep more records than the defaults."""
 
 
 class Quota:

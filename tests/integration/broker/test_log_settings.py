@@ -14,9 +14,12 @@ from flyq.cli.root import run
 from flyq.client.backup.directory import BackupDirectory
 from flyq.kafka.tables import topics as t
 from flyq.model.errors import CorruptState
+from flyq.model.messages.cluster import DescribeConfigsRequest, DescribeConfigsResponse
 from flyq.model.messages.core import ConfigValue
 from flyq.model.topic_config import TopicConfig
+from flyq.protocol import apis
 from tests.support.backups import back_up
+from tests.support.cluster import ProcessCluster
 from tests.support.kafka import kafka_broker, raw_client
 
 MIN_INSYNC = "min.insync.replicas"
@@ -82,3 +85,33 @@ async def test_an_omitted_setting_does_not_shorten_retention(tmp_path: Path, cap
         await start()
     (tmp_path / "retention-defaults").unlink()
     assert await start() == ["604800000", "delete", "-1"]
+
+
+@pytest.mark.slow
+async def test_a_wiped_broker_takes_the_longest_retention_of_the_others(tmp_path: Path) -> None:
+    cluster = ProcessCluster(tmp_path, shim=False)
+    for node, retention in zip(cluster.nodes.values(), ("30d", "-1", "30d"), strict=True):
+        node.settings["FLYQ_LOG__RETENTION_MS"] = retention
+    wiped = cluster.nodes[3]
+
+    async def start(*, wipe: bool, **settings: str) -> str:
+        await cluster.in_sync()
+        await wiped.stop()
+        if wipe:
+            wiped.wipe()
+        await wiped.start(**settings)
+        connection = await cluster.open(wiped, 30)
+        try:
+            response = await connection.call(
+                apis.DESCRIBE_CONFIGS, DescribeConfigsRequest(), DescribeConfigsResponse, timeout=30
+            )
+        finally:
+            connection.close()
+        return response.configs["retention.ms"].value
+
+    async with cluster:
+        await (await cluster.client()).admin.create_topics({"t": {"num_partitions": 1}})
+        wiped.settings.clear()
+        assert await start(wipe=True) == await start(wipe=False) == "-1"
+        assert "log.retention_ms is not configured, and takes another broker's value -1" in wiped.log.read_text()
+        assert await start(wipe=True, FLYQ_LOG__RETENTION_MS="7d") == "604800000"
