@@ -1,6 +1,7 @@
 """The files that a CA replacement changes in the directory of `flyq admin cluster init`. Functions raise `FlyqError`.
 
 DIR/replacement.key (0600) holds `Authority.pending`. The order of the writes lets an interrupted step be repeated.
+DIR/new-authority.pem has only the new CA, because Java's `keytool` imports only the first certificate of a file.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import os
 from collections.abc import Mapping, Sequence
 
 from flyq.app.new_broker import write_files
-from flyq.app.peers import read_tls_files
+from flyq.app.peers import describe_certificate, read_tls_files
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import replace_as_owner
 from flyq.model.errors import ConfigError, UsageError
@@ -44,7 +45,10 @@ def write_step(
     brokers: Mapping[Identity, Sequence[CertificateInfo]],
     now: datetime.datetime,
 ) -> None:
-    """Write the CA's files, and in DIR/ID those for each broker. A broker without certificates gets no new one."""
+    """Write the CA's files, and in DIR/ID those for each broker.
+
+    For a broker without certificates, DIR/ID/node.pem supplies the host names. If that is missing too, it gets none.
+    """
     if after.step == "switch" and before.has_foreign_key:
         raise UsageError(
             f"`switch` would overwrite {directory}/authority.key, the key of {before.old_and_new[0]}, which may have "
@@ -54,6 +58,7 @@ def write_step(
     with translate_os_errors(f"writing {directory}", directory):
         if after.step == "trust":
             _write(fs, f"{directory}/{_PENDING}", after.pending)
+            _write(fs, f"{directory}/new-authority.pem", after.new_certificate)
         _write(fs, f"{directory}/authority.key", after.key)
         _write(fs, f"{directory}/authority.pem", after.trusted)
         for identity, certificates in brokers.items():
@@ -71,6 +76,12 @@ def write_step(
             fs.sync_dir(directory)
 
 
+def has_current_certificate(fs: FileSystem, directory: str, authority: Authority) -> bool:
+    """Whether the certificate in a broker's directory is from the CA that now issues them."""
+    current = _read(fs, f"{directory}/node.pem")
+    return bool(subjects(current)) and issuer_of(current) == subjects(authority.trusted)[0]
+
+
 def _issue(
     fs: FileSystem,
     directory: str,
@@ -79,9 +90,10 @@ def _issue(
     certificates: Sequence[CertificateInfo],
     now: datetime.datetime,
 ) -> None:
+    if not certificates and subjects(current := _read(fs, f"{directory}/node.pem")):
+        certificates = [describe_certificate("peer", current)]
     own = [info for info in certificates if info.use != "authority" and info.issuer in authority.old_and_new]
-    current = _read(fs, f"{directory}/node.pem")
-    if own and not (current and issuer_of(current) == authority.old_and_new[1]):
+    if own and not has_current_certificate(fs, directory, authority):
         pair = issue_node(authority.issuer, identity, now, sorted({name for info in own for name in info.names}))
         _write(fs, f"{directory}/node.key", pair.key)
         _write(fs, f"{directory}/node.pem", pair.certificate)

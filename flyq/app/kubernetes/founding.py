@@ -143,12 +143,13 @@ async def _publish_authority(api: Api, release: Release, cluster: Cluster) -> No
     """Keep the CA certificate in a Secret of its own, which clients can mount without getting a key or password."""
     name, data = release.secret("authority"), {"ca.crt": cluster.authority.certificate}
     secret = await api.read_secret(name)
+    # Java's `keytool` imports only the first certificate of a file.
+    if cluster.ca.pending or (secret is not None and "new-ca.crt" in secret.data):
+        data["new-ca.crt"] = cluster.ca.new_certificate
     if secret is None:
         await api.create_secret(name, data)
     # The second read keeps a pod that has just missed a change from publishing the earlier certificates.
-    elif (
-        secret.data.get("ca.crt") != data["ca.crt"] and (await read_cluster(api, release)).revision <= cluster.revision
-    ):
+    elif data.items() - secret.data.items() and (await read_cluster(api, release)).revision <= cluster.revision:
         await api.add_to_secret(name, secret.version, data)
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import click
 
-from flyq.app.authority_files import read_authority_files, write_step
+from flyq.app.authority_files import has_current_certificate, read_authority_files, write_step
 from flyq.app.kubernetes.pod import SETTINGS_VARIABLE
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import change_options, confirm, target_options
@@ -33,7 +33,8 @@ _QUESTIONS = {
     "finish": "Client certificates from the old CA will be rejected. Stop trusting it?",
 }
 _NEXT = {
-    "trust": "copy {0}/ID/*authority.pem to each broker and {0}/authority.pem to every client, then run `switch`",
+    "trust": "copy {0}/ID/*authority.pem to each broker and {0}/authority.pem to every client, then run `switch`. "
+    "For a Java truststore, import {0}/new-authority.pem, which has only the new CA",
     "switch": "copy {0}/ID/node.pem and node.key to each broker, reissue any client certificates, then run `finish`",
     "finish": "copy {0}/ID/*authority.pem to each broker and {0}/authority.pem to every client, and check with "
     "`status`. If a key has leaked, then restart the brokers one at a time, which closes the open connections",
@@ -46,6 +47,8 @@ class Survey(NamedTuple):
     cluster_id: str
     certificates: dict[int, list[CertificateInfo]]
     silent: list[int]
+    unregistered: list[int]
+    """The brokers that have never started. They hold no data, so no step waits for them."""
 
     def behind(self, authority: Authority, skip: Collection[int] = ()) -> dict[int, str]:
         """Return the brokers that have not completed the last step, with the reason. `skip` excuses only silence."""
@@ -71,7 +74,8 @@ async def survey_brokers(client: Client, skip: Collection[int]) -> Survey:
     asked = [item.broker_id for item in cluster.brokers if not (item.fenced and item.broker_id in skip)]
     responses = await client.admin.ask_brokers(describe, asked)
     found = {broker: item for broker, item in responses.items() if not isinstance(item, FlyqError)}
-    return Survey(cluster.cluster_id, found, sorted({item.broker_id for item in cluster.brokers} - found.keys()))
+    silent = sorted({item.broker_id for item in cluster.brokers} - found.keys())
+    return Survey(cluster.cluster_id, found, silent, cluster.unregistered)
 
 
 def plan_step(authority: Authority, step: Step, survey: Survey, skip: Collection[int], *, yes: bool) -> Authority:
@@ -92,10 +96,10 @@ def describe_behind(behind: dict[int, str]) -> str:
 
 
 def print_status(authority: Authority, survey: Survey, form: str) -> None:
-    behind = survey.behind(authority)
+    behind = survey.behind(authority) | dict.fromkeys(survey.unregistered, "has never started")
     rows = [
         {"broker": broker, "done": broker not in behind, "state": behind.get(broker, "up to date")}
-        for broker in sorted([*survey.certificates, *survey.silent])
+        for broker in sorted([*survey.certificates, *survey.silent, *survey.unregistered])
     ]
     step = authority.step if authority.pending else None
     document = {"step": step, "trusted": subjects(authority.trusted), "brokers": rows}
@@ -153,13 +157,16 @@ def replace_ca(
         return
     brokers = {
         Identity(survey.cluster_id, broker): survey.certificates.get(broker, [])
-        for broker in (*survey.certificates, *survey.silent)
+        for broker in (*survey.certificates, *survey.silent, *survey.unregistered)
     }
     write_step(fs, directory, before, after, brokers, utc_now())
     # The client's own CA file may be a copy that lacks the new CA, so the brokers are not asked again.
     document = {"step": step, "trusted": subjects(after.trusted)}
     emit(form, document, [{"ca": name} for name in subjects(after.trusted)], (Column("TRUSTED CA", "ca"),))
     note(f"next: {_NEXT[step].format(directory)}")
-    if step != "trust":
-        for broker in survey.silent:
-            note(f"broker {broker} is down, and needs a new certificate: see `flyq admin certificates issue-broker`")
+    for broker in (*survey.silent, *survey.unregistered):
+        state = "is down" if broker in survey.silent else "has never started"
+        if step == "trust" or has_current_certificate(fs, f"{directory}/{broker}", after):
+            note(f"broker {broker} {state}, and needs the files in {directory}/{broker} before it starts")
+        else:
+            note(f"broker {broker} {state}, and needs a new certificate: see `flyq admin certificates issue-broker`")

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 _WAIT_SECONDS = 120
 _NEXT = {
-    "trust": "give ca.crt of Secret {0} to every client, then run `switch`",
+    "trust": "give ca.crt of Secret {0} to every client, or add new-ca.crt to a Java truststore, then run `switch`",
     "switch": "run `finish`",
     "finish": "give ca.crt of Secret {0} to every client. If a key has leaked, restart the pods with "
     "`kubectl rollout restart`, which closes the connections that are already open",

@@ -70,6 +70,7 @@ class DescribeClusterResponse(Message):
     """The cluster as the responding broker sees it. `index` is the Raft index of that broker's metadata.
 
     `controller` is the Raft leader. The fields from `partitions` to `reassigning` count partitions.
+    `unregistered` are the ids of the members that have never started.
     """
 
     cluster_id: str
@@ -84,6 +85,7 @@ class DescribeClusterResponse(Message):
     under_replicated: int = 0
     reassigning: int = 0
     transactional_ids: int = 0
+    unregistered: list[int] = field(default_factory=list)
 
 
 # -- describe_partitions (13) -----------------------------------------------------------------------------

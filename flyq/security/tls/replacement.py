@@ -44,6 +44,11 @@ class Authority(NamedTuple):
         return names[0], names[1]
 
     @property
+    def new_certificate(self) -> bytes:
+        """The certificate of the new CA during a replacement, and otherwise the issuer's."""
+        return split_bundle(self.pending)[1] if self.pending else split_bundle(self.trusted)[0]
+
+    @property
     def step(self) -> Step:
         """The last step that was taken."""
         if not self.pending:

@@ -16,7 +16,7 @@ from flyq.cli.common.runtime import Target
 from flyq.cli.root import run
 from flyq.model.errors import BrokerUnreachable
 from flyq.security.tls.port_tls import client_tls
-from tests.support.cluster import ProcessCluster
+from tests.support.cluster import Node, ProcessCluster, free_ports
 
 
 async def test_the_ca_is_replaced_under_a_connected_client(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -140,3 +140,29 @@ async def responds(port: int, context: ssl.SSLContext, request: bytes) -> bool:
         finally:
             writer.transport.abort()
     return False
+
+
+@pytest.mark.slow
+async def test_a_broker_that_has_never_started_can_join_afterwards(tmp_path: Path, capsys) -> None:
+    async def admin(*arguments: str) -> str:
+        options = [f"--dir={tmp_path}", f"--config={tmp_path}/client.toml"]
+        assert await asyncio.to_thread(run, ["admin", *arguments, *options]) == 0
+        return " ".join("".join(capsys.readouterr()).split())
+
+    async with ProcessCluster(tmp_path, 1, security=True, shim=False) as cluster:
+        ports = free_ports(6)
+        await admin("brokers", "add", "7@127.0.0.1:{}:{}:{}".format(*ports))
+        await admin("brokers", "add", "8@127.0.0.1:{}:{}:{}".format(*ports[3:]))
+        shutil.rmtree(tmp_path / "8")  # moved to its machine
+        await admin("certificates", "replace-ca", "trust")
+        new = (tmp_path / "new-authority.pem").read_text()
+        for step in "switch", "finish":
+            output = await admin("certificates", "replace-ca", step, "--yes")
+            assert "7 has never started, and needs the files" in output
+            assert "8 has never started, and needs a new certificate" in output
+        assert "7 has never started" in await admin("certificates", "replace-ca", "status")
+        assert new == (tmp_path / "authority.pem").read_text() and new.count("BEGIN") == 1
+        cluster.tls.load_verify_locations(cadata=new)
+        cluster.observers[7] = Node(cluster, 7, "127.0.0.1", ports[0])
+        await cluster.observers[7].start()
+        assert "7 up to date" in await admin("certificates", "replace-ca", "status")

@@ -78,6 +78,7 @@ def describe_cluster(
             under_min_isr=counts.under_min_isr,
             under_replicated=counts.under_replicated,
             reassigning=counts.reassigning,
+            unregistered=sorted({*image.roster.added, *voters} - image.brokers.keys() - image.roster.removed),
             transactional_ids=len(image.transactions.ids),
         )
     )
