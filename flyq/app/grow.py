@@ -16,6 +16,8 @@ from collections.abc import Sequence
 from functools import cached_property
 from typing import NamedTuple
 
+from flyq.app.broker import parse_advertised
+from flyq.app.config import load_settings
 from flyq.app.config_cluster import VOTER_COUNTS
 from flyq.app.config_values import is_loopback
 from flyq.app.new_broker import (
@@ -49,6 +51,7 @@ from flyq.storage.datadir.directory import (
 )
 from flyq.storage.datadir.voters import VoterSet, read_voters, write_voters
 
+_WILDCARDS = ("0.0.0.0", "::", "")
 _PEER_FILES = {"peer.authority": "peer-authority.pem", "peer.certificate": "peer.pem", "peer.key": "peer.key"}
 
 
@@ -125,8 +128,9 @@ class Growth:
             registered = self._registered_broker_ids()
             new = self._plan_new_brokers(registered)
             peer_files = self._plan_peer_files()
+            client = self._plan_client_config()
             if not dry_run:
-                self._convert(new, peer_files)
+                self._convert(new, peer_files, client)
         actions = dict.fromkeys({*self._voters, *registered}, ("elsewhere", ""))
         actions |= {b.broker_id: ("converted" if b.previous else "unchanged", b.after.path) for b in self._brokers}
         actions |= {broker_id: ("created", files.file.path) for broker_id, files in new.items()}
@@ -222,7 +226,7 @@ class Growth:
             if is_loopback(config.listen.host):
                 raise UsageError(f"{file.path}: clients could not reach this broker at {host}; set listen.host")
             # Other brokers will give this broker's address to clients, so it cannot be a wildcard address.
-            if config.listen.host in ("0.0.0.0", "::", ""):
+            if config.listen.host in _WILDCARDS:
                 values["listen.advertise"] = addresses.client
         return ConfigFile(file.path, values)
 
@@ -309,9 +313,33 @@ class Growth:
         pair = issue_node(self._authority, Identity(sole_voter.cluster_id, sole_voter.broker_id), self._now)
         return dict(zip(_PEER_FILES.values(), (self._authority.certificate, *pair), strict=True))
 
+    def _plan_client_config(self) -> ConfigFile | None:
+        """Return DIR/client.toml with the addresses of all brokers, or None if it needs no change."""
+        path, key = f"{self._directory}/client.toml", "client.bootstrap_servers"
+        if not self._directory:
+            return None
+        file = ConfigFile.read(path) if self._fs.exists(path) else ConfigFile(path, {})
+        written = load_settings(None, {}, {key: file.values.get(key)}).section("client").bootstrap_servers
+        listed = written.replace(",", " ").split() if key in file.values else []
+        missing = [address for address in self._client_addresses() if address not in listed]
+        return ConfigFile(path, file.values | {key: ",".join(listed + missing)}) if missing else None
+
+    def _client_addresses(self) -> list[str]:
+        found = {key: (broker.member.host, broker.client_port) for key, broker in self._requested.items()}
+        for existing in self._brokers:
+            for key, state in existing.image.brokers.items():
+                if endpoint := state.endpoints.get("client"):
+                    found[key] = endpoint.host, endpoint.port
+        for existing in self._brokers:  # a standalone broker's address changes with the conversion
+            config = existing.after.config()
+            listen, member = config.listen, config.cluster.entry(existing.broker_id)
+            host = member.host if listen.host in _WILDCARDS else listen.host
+            found[existing.broker_id] = parse_advertised(listen.advertise, listen.port) or (host, listen.port)
+        return [f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for _, (host, port) in sorted(found.items())]
+
     # -- changes ----------------------------------------------------------------------------------------------
 
-    def _convert(self, new: dict[int, BrokerFiles], peer_files: dict[str, bytes]) -> None:
+    def _convert(self, new: dict[int, BrokerFiles], peer_files: dict[str, bytes], client: ConfigFile | None) -> None:
         fs, founders, sole_voter = (
             self._fs,
             tuple(sorted(self._brokers[0].after.config().cluster.members())),
@@ -332,7 +360,10 @@ class Growth:
         for files in new.values():
             write_broker(fs, files, self._voters)
         for existing in self._brokers:
-            self._write_config(existing)
+            if existing.after != existing.before or not fs.exists(existing.after.path):
+                self._write_config(existing.after)
+        if client is not None and fs.is_dir(self._directory):
+            self._write_config(client)
         for existing in pending:
             write_voters(fs, existing.data_dir, VoterSet(founders, wanted=self._voters))
 
@@ -344,10 +375,10 @@ class Growth:
         self._fs.make_dirs(sole_voter.after.resolve("."))
         write_files(self._fs, sole_voter.after.resolve("."), peer_files)
 
-    def _write_config(self, broker: _Broker) -> None:
-        path = os.path.realpath(broker.after.path)
-        if not self._fs.exists(path):
-            write_files(self._fs, os.path.dirname(path), {"flyq.toml": broker.after.encode()})
-        elif broker.after != broker.before:
+    def _write_config(self, file: ConfigFile) -> None:
+        path = os.path.realpath(file.path)
+        if self._fs.exists(path):
             replace_as_owner(f"{path}.before-grow", self._fs.read_bytes(path), like=path)
-            replace_as_owner(path, broker.after.encode(), like=path)
+            replace_as_owner(path, file.encode(), like=path)
+        else:
+            write_files(self._fs, os.path.dirname(path), {os.path.basename(path): file.encode()})

@@ -255,10 +255,10 @@ def with_certificates(
 
 
 def write_files(fs: FileSystem, directory: str, files: Mapping[str, bytes]) -> None:
-    """Replace each file atomically. Keys are readable by the owner only. Raises `OSError`."""
+    """Replace each file atomically. Keys and client settings are readable by the owner only. Raises `OSError`."""
     for name, content in files.items():
         path = f"{directory}/{name}"
-        if name.endswith(".key"):
+        if name.endswith((".key", "client.toml")):
             fs.unlink(f"{path}.tmp")
             write_private(f"{path}.tmp", content)
             fs.rename(f"{path}.tmp", path)

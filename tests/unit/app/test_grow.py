@@ -257,3 +257,16 @@ def test_an_edited_voter_list_is_refused(tmp_path: Path, size: int, edited: str,
         check.check_directory()
         check.store()
         assert (data / "voters").exists() and not (data / "accept-voters").exists()
+
+
+@pytest.mark.parametrize("standalone", [False, True])
+def test_the_client_settings_list_all_brokers(tmp_path: Path, standalone: bool) -> None:
+    stopped_cluster(tmp_path, 1, standalone=standalone)
+    path, first = tmp_path / "client.toml", ConfigFile.read(f"{tmp_path}/1/flyq.toml").config().listen.port
+    if not standalone:
+        path.write_text('[client]\nbootstrap_servers = ["proxy:1", "127.0.0.1:1001"]\npassword = "kept"')
+    for _ in range(2):
+        Growth(FS, [parse_broker(address(broker)) for broker in (1, 2, 3)], str(tmp_path), NOW).run()
+    values, servers = ConfigFile.read(str(path)).values, f"127.0.0.1:{first},127.0.0.1:2001,127.0.0.1:3001"
+    assert list(values.values()) == ([servers] if standalone else [f"proxy:1,{servers}", "kept"])
+    assert path.stat().st_mode & 0o777 == 0o600
