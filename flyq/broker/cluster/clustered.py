@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple, Protocol
 
@@ -33,7 +33,7 @@ from flyq.broker.cluster.registrar import BrokerRegistrar
 from flyq.broker.cluster.voter_check import VoterCheck
 from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import BrokerEndpoint, FenceBroker, encode_command
-from flyq.metadata.controller.roster import check_not_removed
+from flyq.metadata.controller.roster import check_not_removed, removal_error
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import CorruptState, FlyqError, NotAvailable
 from flyq.model.feature_levels import VOTERS_LEVEL
@@ -67,6 +67,8 @@ _AUTHENTICATION_FAILURES = (Refusal.TLS, Refusal.IDENTITY, Refusal.CLUSTER, Refu
 
 class RaftTransport(Transport, PeerTable, Protocol):
     """The transport of Raft messages."""
+
+    on_removed: Callable[[], None]
 
 
 class Network(Calls, FrameSender, PeerTable, Protocol):
@@ -186,6 +188,7 @@ class ClusterControlPlane(ControlPlane):
         await asyncio.to_thread(self._voter_check.check_directory)
         control = PeerDispatcher(self._peer_refused)
         await self._parts.control.start(control)
+        self._parts.raft.on_removed = lambda: context.on_failure(removal_error(self._broker_id))
         await super().start()
         self._started = True
         self.add_listener(self._metadata_changed)

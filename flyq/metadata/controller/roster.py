@@ -74,9 +74,13 @@ def remove_broker(image: MetadataImage, index: int, command: RemoveBroker) -> De
 def check_not_removed(image: MetadataImage, broker_id: int) -> None:
     """Raise `InvalidRequest` for the id of a decommissioned broker."""
     if broker_id in image.roster.removed:
-        raise InvalidRequest(
-            f"broker {broker_id} was decommissioned, and its id cannot be used again", {"decommissioned": True}
-        )
+        raise removal_error(broker_id)
+
+
+def removal_error(broker_id: int) -> InvalidRequest:
+    return InvalidRequest(
+        f"broker {broker_id} was decommissioned, and its id cannot be used again", {"decommissioned": True}
+    )
 
 
 def _check_removable(image: MetadataImage, broker_id: int) -> None:

@@ -10,7 +10,7 @@ from typing import cast
 
 from flyq.model.errors import FlyqError
 from flyq.net.peer.link import Link
-from flyq.net.peer.transport import DuplicateNode, Hello, Refusal, WrongVersion
+from flyq.net.peer.transport import DuplicateNode, Hello, Refusal, RemovedNode, WrongVersion
 from flyq.security.tls.identity import Identity
 
 _log = logging.getLogger("flyq.raft.transport")
@@ -30,6 +30,10 @@ class RefusedError(Exception):
         super().__init__(reason)
         self.refusal = refusal
         self.transient = transient
+
+
+class RemovedError(RefusedError):
+    """The peer refused this node because it was decommissioned."""
 
 
 async def verify_certificate(link: Link, local: Identity) -> int:
@@ -62,6 +66,8 @@ async def verify_hello(link: Link, local: Identity, peer: int | None) -> Hello:
     except DuplicateNode as error:
         # Marked transient so that the dialer retries soon: the other process with this id may be about to exit.
         raise RefusedError(Refusal.DUPLICATE, error.message, transient=True) from None
+    except RemovedNode as error:
+        raise RemovedError(Refusal.IDENTITY, error.message) from None
     except WrongVersion as error:
         raise RefusedError(Refusal.VERSION, error.message) from None
     except FlyqError as error:

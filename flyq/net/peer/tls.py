@@ -27,7 +27,15 @@ from flyq.model.limits import MAX_UNAUTHENTICATED_PEERS
 from flyq.net.dial import dial
 from flyq.net.listen import close_port, listen_addresses
 from flyq.net.peer.control_channel import ControlChannel
-from flyq.net.peer.handshake import ProbeProtocol, Refusals, RefusedError, is_loopback, verify_certificate, verify_hello
+from flyq.net.peer.handshake import (
+    ProbeProtocol,
+    Refusals,
+    RefusedError,
+    RemovedError,
+    is_loopback,
+    verify_certificate,
+    verify_hello,
+)
 from flyq.net.peer.link import Link
 from flyq.net.peer.round_trips import LinkState
 from flyq.net.peer.transport import RAFT, Hello, LinkSettings, Receiver, Refusal
@@ -101,6 +109,10 @@ class TlsTransport:
         self._voters = voters
         self._accept_unknown = accept_unknown
         self._removed: set[int] = set()
+        self._sent_history: set[int] = set()
+        """The removed peers whose last connection was refused with this node's hello."""
+        self.on_removed: Callable[[], None] = lambda: None
+        """Called when a peer that this node has dialed reports that this node was removed."""
         self._settings = settings
         self._refusals = Refusals(settings.name)
         self._insecure = insecure
@@ -260,19 +272,17 @@ class TlsTransport:
         try:
             if self._tls is not None:
                 peer = await verify_certificate(link, self.identity)
-                if not self._local_hello().voters_changed:
+                if not self._local_hello().voters_changed and peer not in self._removed:
                     self._check_member(peer)
             link.trust()
             hello = await verify_hello(link, self.identity, peer)
             peer = hello.node_id
-            own = self._local_hello()
             try:
                 self._check_member(peer)
                 self._check_history(hello)
             except RefusedError:
-                # Even a removed or replaced node must learn that it is running a second cluster (V8, V9).
-                if (own.recovery, own.voters_changed) > (hello.recovery, hello.voters_changed):
-                    link.send_hello(own)
+                if (reply := self._refusal_reply(hello)) is not None:
+                    link.send_hello(reply)
                     await link.close(0.5)
                 raise
             try:
@@ -297,6 +307,21 @@ class TlsTransport:
         finally:
             self._unauthenticated.pop(link, None)
             link.abort()
+
+    def _refusal_reply(self, hello: Hello) -> Hello | None:
+        """Return the hello that tells a refused node why it must stop, if any.
+
+        Even a removed node must learn that it is running a second cluster (V8, V9), so it gets both reasons in turn.
+        """
+        own, peer = self._local_hello(), hello.node_id
+        is_outdated = (own.recovery, own.voters_changed) > (hello.recovery, hello.voters_changed)
+        # The old quorum must not stop the survivor of a forced recovery.
+        if peer in self._removed and own.recovery >= hello.recovery:
+            if not is_outdated or peer in self._sent_history:
+                self._sent_history.discard(peer)
+                return msgspec.structs.replace(own, removed=True)
+            self._sent_history.add(peer)
+        return own if is_outdated else None
 
     async def _dial_forever(self, peer: int) -> None:
         backoff = MIN_BACKOFF
@@ -350,6 +375,9 @@ class TlsTransport:
             await self._run(link, peer, hello)
             # A peer whose voters have changed may have sent its hello only to refuse this node.
             return not hello.voters_changed or self._local_hello().voters_changed
+        except RemovedError:
+            self.on_removed()
+            raise
         except RefusedError:
             # Try the peer's other address first next time: this one may be outdated and now used by another process.
             self._peers.get(peer, []).reverse()

@@ -26,7 +26,7 @@ from flyq.model.limits import (
 PROTOCOL_VERSION = 1
 """The version of Raft's messages. Increment it for a change that older nodes cannot understand."""
 PROCESS_ID_SIZE = 16
-_DUPLICATE = "duplicate"
+_DUPLICATE, _REMOVED = "duplicate", "removed"
 
 
 class Hello(msgspec.Struct, frozen=True):
@@ -50,6 +50,8 @@ class Hello(msgspec.Struct, frozen=True):
     """Whether the sender has a voter entry or a recovery id (V8). Releases up to 0.3.0 refuse such a hello."""
     recovery: int = 0
     """The id of the last forced recovery. Both sides must agree (V9)."""
+    removed: bool = False
+    """Set in a reply to refuse a decommissioned node. Releases up to 0.4.0 treat it as a malformed hello."""
 
 
 class Refusal(enum.Enum):
@@ -120,8 +122,8 @@ class Transport(Protocol):
 
 
 def encode_hello(hello: Hello, protocol: int = PROTOCOL_VERSION) -> bytes:
-    if hello.duplicate:
-        return encode([protocol, _DUPLICATE])
+    if hello.duplicate or hello.removed:
+        return encode([protocol, _REMOVED if hello.removed else _DUPLICATE])
     fields = [protocol, hello.cluster_id, hello.node_id, hello.incarnation, hello.process_id, hello.rejoin]
     if hello.voters_changed:
         return encode([*fields, list(hello.voters), hello.recovery])
@@ -136,8 +138,12 @@ class DuplicateNode(InvalidRequest):
     """The peer is connected to another process that has this node's id."""
 
 
+class RemovedNode(InvalidRequest):
+    """The peer's metadata shows that this node was decommissioned."""
+
+
 def decode_hello(body: bytes | memoryview, protocol: int = PROTOCOL_VERSION) -> Hello:
-    """Decode and validate a hello. Raises `MalformedCbor`, `WrongVersion`, `DuplicateNode` or `InvalidRequest`."""
+    """Decode and validate a hello. Raises `MalformedCbor`, or `InvalidRequest` or one of its subclasses above."""
     fields: Any = decode(body, max_depth=2)
     if not isinstance(fields, list) or not fields or type(fields[0]) is not int:
         raise InvalidRequest("a hello must be a list that starts with the protocol version")
@@ -151,6 +157,8 @@ def decode_hello(body: bytes | memoryview, protocol: int = PROTOCOL_VERSION) -> 
             "another running process has this broker's id. If this broker was replaced (flyq admin brokers replace), "
             "stop it and never start it again; two brokers must not share an id"
         )
+    if fields[1:] == [_REMOVED]:
+        raise RemovedNode("this broker was decommissioned")
     changed = len(fields) == 8
     recovery = fields.pop() if changed else 0
     if type(recovery) is not int or not 0 <= recovery < 2**63:

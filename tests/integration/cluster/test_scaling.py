@@ -84,3 +84,16 @@ async def test_a_local_cluster_removes_a_killed_observer(tmp_path: Path) -> None
         await cluster.guard(cluster.decommission(4))
         assert cluster.ids == [1, 2, 3]
         await round_trip(client, b"after")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("voter", [False, True])
+async def test_a_broker_that_was_removed_while_down_stops(tmp_path: Path, voter: bool) -> None:
+    async with ProcessCluster(tmp_path / "new", 3 if voter else 1, security=True) as cluster:
+        if not voter:
+            await shell(cluster, procedure("Adding a broker"))
+            await cluster.start([adopt(cluster, 4)])
+        removed = cluster.nodes[1 if voter else 4]
+        await removed.stop()
+        await shell(cluster, f"flyq admin brokers decommission {removed.node_id} --yes")
+        assert f"the broker must stop: broker {removed.node_id} was decommissioned" in await refusal(removed)
