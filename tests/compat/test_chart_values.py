@@ -14,7 +14,7 @@ import pytest
 
 from flyq.app.kubernetes.pod import read_pod
 from flyq.app.kubernetes.run_files import user_settings
-from tests.compat.versions import CURRENT, TRANSACTION_RELEASES, Version, on_releases
+from tests.compat.versions import CURRENT, TRANSACTION_RELEASES, VOTER_RELEASES, Version, on_releases
 from tests.containers.test_chart import render, template
 
 pytestmark = on_releases(*TRANSACTION_RELEASES)
@@ -76,6 +76,33 @@ ALTERNATIVES: dict[str, Any] = {
     "disruptionBudget": {"enabled": False},
 }
 """The values that conflict with those in `CHANGED`, or hide their effect."""
+EXTRAS = {
+    "extraEnv": [{"name": "TZ", "value": "UTC"}],
+    "extraEnvFrom": [{"configMapRef": {"name": "extra"}}],
+    "extraVolumes": [{"name": "extra", "emptyDir": {}}],
+    "extraVolumeMounts": [{"name": "extra", "mountPath": "/extra"}],
+}
+JOB = {key: {"job": key} for key in ("labels", "annotations", "podLabels", "podAnnotations")}
+ADDED_IN_0_4: dict[str, Any] = EXTRAS | {
+    "initialVoters": 3,
+    "rackNodeLabel": "rack",
+    "dnsCacheSeconds": 5,
+    "tls": {"caKeyOnVolumes": True},
+    "external": {"enabled": True, "host": "b{ordinal}.example.test", "loadBalancerSourceRanges": ["203.0.113.0/24"]},
+    "networkPolicy": {
+        "enabled": True,
+        "clients": [{"podSelector": {"matchLabels": {"app": "shop"}}}],
+        "externalClients": [{"ipBlock": {"cidr": "203.0.113.0/24"}}],
+    },
+    "backup": {
+        **CHANGED["backup"],
+        **JOB,
+        "activeDeadlineSeconds": 60,
+        "startingDeadlineSeconds": 30,
+        "restoreArgs": ["--replace"],
+    },
+    "apply": {**CHANGED["apply"], **JOB, "pruneUnmanaged": True, "raiseFeatureLevel": True},
+}
 TYPE_OF_KEYWORD = {"items": "array", "maxLength": "string"}
 
 
@@ -156,6 +183,12 @@ def contains(new: Any, old: Any) -> bool:
     "values", [{}, {"replicas": 1}, CHANGED, ALTERNATIVES], ids=["default", "single", "changed", "alternatives"]
 )
 def test_released_values_render_the_same_objects(release: Version, values: dict[str, Any]) -> None:
+    assert_same_objects(release, values)
+    if values is CHANGED and release.name in VOTER_RELEASES:
+        assert_same_objects(release, CHANGED | ADDED_IN_0_4)
+
+
+def assert_same_objects(release: Version, values: dict[str, Any]) -> None:
     old = render({"image": {"tag": CURRENT.name}} | values, chart=chart(release))
     new = render(values)
     assert new.keys() == old.keys() | ({"CronJob/queue-restore"} if "backup" in values else set())
@@ -217,7 +250,8 @@ def test_the_voters_change_after_an_upgrade(release: Version, tmp_path: Path, in
         return live["spec"]
 
     old = install(installed, chart(release))
-    assert "first upgrade the chart" in template({"replicas": wanted, "voters": wanted}, chart=upgrading).stderr
+    if release.name not in VOTER_RELEASES:
+        assert "first upgrade the chart" in template({"replicas": wanted, "voters": wanted}, chart=upgrading).stderr
     upgraded = install(installed, upgrading)
     assert upgraded["selector"] == old["selector"]
     assert install(wanted, upgrading) == upgraded | {"replicas": wanted}

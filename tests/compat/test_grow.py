@@ -11,7 +11,7 @@ from flyq.app.config import load_config
 from flyq.model.errors import InvalidRequest
 from tests.compat.deployment import deploy, replace
 from tests.compat.test_upgrade import assert_healthy, dump
-from tests.compat.versions import CURRENT, Version, on_releases
+from tests.compat.versions import CURRENT, VOTER_RELEASES, Version, on_releases
 from tests.support.scaling import adopt, expect_voters, procedure, refusal, shell, with_free_ports
 
 
@@ -44,7 +44,8 @@ async def test_three_to_five(release: Version, tmp_path: Path) -> None:
 
         command = with_free_ports("flyq admin cluster grow --brokers 4@10.0.0.4,5@10.0.0.5 --yes")
         await shell(cluster, f"{command} new/1/flyq.toml --dir new\n{command} new/2/flyq.toml new/3/flyq.toml")
-        assert "written by a newer FlyQ" in await refusal(one, PYTHONPATH=str(release.root), PYTHONSAFEPATH="1")
+        if release.name not in VOTER_RELEASES:
+            assert "written by a newer FlyQ" in await refusal(one, PYTHONPATH=str(release.root), PYTHONSAFEPATH="1")
         await cluster.start([adopt(cluster, 4), adopt(cluster, 5), one, two, three])
         await expect_voters(cluster, 1, 2, 3, 4, 5)
         assert await dump(release, cluster) == before

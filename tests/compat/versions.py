@@ -26,6 +26,8 @@ KAFKA_RELEASES = list(RELEASES)[1:]
 """The releases with the Kafka listener, reassignments, `cluster grow` and backups."""
 TRANSACTION_RELEASES = list(RELEASES)[2:]
 """The releases with transactions, backups with history and the Helm chart."""
+VOTER_RELEASES = list(RELEASES)[3:]
+"""The releases that can change the voters of a running cluster."""
 HERE = Path(__file__).parent
 TIMEOUT = 180
 
