@@ -31,6 +31,10 @@ if TYPE_CHECKING:
     from flyq.client.events import EventKind as EventKind
     from flyq.client.events import StateEvent as StateEvent
     from flyq.client.group.consumer import GroupConsumer as GroupConsumer
+    from flyq.client.handlers.control import Attempt as Attempt
+    from flyq.client.handlers.control import Fail as Fail
+    from flyq.client.handlers.control import RetryAfter as RetryAfter
+    from flyq.client.handlers.control import current_attempt as current_attempt
     from flyq.client.listener import RebalanceListener as RebalanceListener
     from flyq.client.options import Acks as Acks
     from flyq.client.options import AutoOffsetReset as AutoOffsetReset
@@ -88,6 +92,10 @@ _TYPE_EXPORTS = {
     "GroupConsumer": "flyq.client.group.consumer",
     "Worker": "flyq.client.queue.worker",
     "Job": "flyq.client.queue.job",
+    "Attempt": "flyq.client.handlers.control",
+    "Fail": "flyq.client.handlers.control",
+    "RetryAfter": "flyq.client.handlers.control",
+    "current_attempt": "flyq.client.handlers.control",
     "Transaction": "flyq.client.producer.transaction",
     "ConsumerBatch": "flyq.client.records",
     "EventKind": "flyq.client.events",

@@ -190,7 +190,7 @@ PARTS: dict[str, tuple[str, Callable[[], str]]] = {
     "topic configuration": ("docs/reference/configuration.md", topic_configuration),
     "Kafka APIs": ("docs/reference/kafka.md", kafka_apis),
     "metrics": ("docs/reference/metrics.md", metrics),
-    "worker metrics": ("docs/reference/workers.md", lambda: metrics({"Metrics": worker.METRICS})),
+    "worker metrics": ("docs/reference/handlers.md", lambda: metrics({"Metrics": worker.METRICS})),
     "exporter metrics": ("docs/reference/exporter.md", lambda: metrics(exporter.SECTIONS)),
     **benchmarks.PARTS,
 }

@@ -1,8 +1,13 @@
-"""Completes the work of a callback that omitted an `await`."""
+"""Awaits an application's callbacks."""
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+import asyncio
+import inspect
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+CANCELLED_OPERATION = "an operation that the callback awaited was cancelled"
 
 
 async def run_returned(result: object) -> None:
@@ -12,3 +17,19 @@ async def run_returned(result: object) -> None:
     """
     while isinstance(result, Coroutine):
         result = await result
+
+
+async def run_callback(function: Callable[..., Any], *args: Any) -> None:
+    """Call a plain function or a coroutine function.
+
+    `CancelledError` propagates only if the calling task is cancelled. If only an operation that the function awaited
+    is cancelled, the function counts as failed, and `RuntimeError` is raised.
+    """
+    try:
+        if inspect.isawaitable(result := function(*args)):
+            await run_returned(await result)
+    except asyncio.CancelledError as error:
+        task = asyncio.current_task()
+        if task is None or task.cancelling():
+            raise
+        raise RuntimeError(CANCELLED_OPERATION) from error

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Protocol, TypeAlias
 
-from flyq.client import user_code
+from flyq.client.coroutines import run_callback
 from flyq.model.ids import TopicPartition
 
 
@@ -57,4 +57,4 @@ async def call(listener: Any, name: str, partitions: Iterable[TopicPartition]) -
     """Call the listener's method `name`, if the listener defines it."""
     method = getattr(listener, name, None)
     if method is not None:
-        await user_code.call(method, sorted(partitions))
+        await run_callback(method, sorted(partitions))

@@ -40,6 +40,8 @@ class ConsumerRecord(msgspec.Struct, Generic[K, V], gc=False, frozen=True):
 AnyRecord: TypeAlias = ConsumerRecord[Any, Any]
 Handler: TypeAlias = Callable[[ConsumerRecord[K, V]], Any]
 """A record handler for `Consumer.run`. If it is not async, it blocks the event loop unless `run` has an executor."""
+ProducingHandler: TypeAlias = Callable[[ConsumerRecord[K, V], Any], Any]
+"""A record handler whose second parameter is named `producer`."""
 
 
 class RecordMetadata(msgspec.Struct, gc=False, frozen=True):

@@ -46,7 +46,10 @@ def _resolve_function(name: str, codec_or_function: Any, method: str) -> Callabl
 
 
 def _cause(error: Exception) -> str:
-    return f"{type(error).__name__}: {error}"[:_MAX_CAUSE_LENGTH]
+    try:
+        return f"{type(error).__name__}: {error}"[:_MAX_CAUSE_LENGTH]
+    except Exception:  # the exception's __str__ failed
+        return type(error).__name__
 
 
 def _serializer(name: str, codec_or_function: Serializer[Any] | None) -> Callable[[Any], Any]:
@@ -156,7 +159,3 @@ class RecordDeserializer:
         except UndecodableRecord as error:
             return typed, error
         return typed, None
-
-    def call(self, handler: Callable[[AnyRecord], T], raw: ConsumerRecord) -> T:
-        """Deserialize `raw` for each call of `handler`, so that a retry does not see an earlier attempt's changes."""
-        return handler(self.deserialize(raw))

@@ -31,10 +31,10 @@ def raise_open_files_limit() -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
-def resident_bytes() -> int:
+def resident_bytes(pid: int | str = "self") -> int:
     """Return the resident set size in bytes, or -1 if it is unknown."""
     try:
-        with open("/proc/self/statm", encoding="ascii") as file:
+        with open(f"/proc/{pid}/statm", encoding="ascii") as file:
             return int(file.read().split()[1]) * resource.getpagesize()
     except (OSError, ValueError, IndexError):
         return -1

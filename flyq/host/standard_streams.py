@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import os
 import sys
+from contextlib import suppress
 
 
 def occupy_standard_streams() -> None:
@@ -30,3 +31,9 @@ def configure_output_encoding() -> None:
             stream.reconfigure(errors="backslashreplace")
         else:
             stream.reconfigure(encoding="utf-8", errors="surrogateescape")
+
+
+def flush_standard_streams() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(Exception):  # an application may have closed or replaced it
+            stream.flush()

@@ -17,11 +17,11 @@ from functools import partial
 from typing import Any, ParamSpec, Protocol, TypeVar
 
 from flyq.host import threads
+from flyq.host.daemon_executor import DaemonExecutor
 from flyq.model.errors import ClientClosed, ClientForked, UsageError
 from flyq.sync.call import Call
 from flyq.sync.child_exit import at_child_exit
 from flyq.sync.deadline import timeout
-from flyq.sync.executor import DaemonExecutor
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -13,24 +13,26 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterat
 from concurrent.futures import Executor
 from contextlib import contextmanager
 from datetime import timedelta
-from types import FrameType, TracebackType
+from types import TracebackType
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from flyq.client import records
 from flyq.client.arguments import check_listener, checked
 from flyq.client.consumer.consumer import Consumer as AsyncConsumer
 from flyq.client.group.consumer import GroupConsumer
+from flyq.client.handlers.settings import RunSettings
 from flyq.client.options import Ordering
 from flyq.client.producer.producer import NOT_TRANSACTIONAL
-from flyq.client.records import AnyRecord, ConsumerRecord, Handler, Offsets
+from flyq.client.records import AnyRecord, ConsumerRecord, Handler, Offsets, ProducingHandler
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings
+from flyq.host.daemon_executor import DaemonExecutor
+from flyq.host.signals import SignalHandler
 from flyq.model.errors import ClientClosed, FlyqError, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.records.type_variables import K, V
 from flyq.sync.background import Background
 from flyq.sync.deadline import seconds_left
-from flyq.sync.executor import DaemonExecutor
 from flyq.sync.producer import Producer
 from flyq.sync.wrappers import blocking, in_loop, same_doc
 
@@ -137,7 +139,7 @@ class Consumer(Generic[K, V]):
                 raise
             yield record
             for record in self._cursor:
-                if background.forked:
+                if background.fork_noticed:
                     break
                 yield record
 
@@ -248,7 +250,7 @@ class Consumer(Generic[K, V]):
     @checked
     def run(
         self,
-        handler: Handler[K, V],
+        handler: Handler[K, V] | ProducingHandler[K, V],
         *,
         concurrency: int = 64,
         ordering: Ordering = "key",
@@ -258,6 +260,7 @@ class Consumer(Generic[K, V]):
         handle_sigterm: bool = True,
         executor: Executor | None = None,
         exactly_once: Producer[Any, Any] | None = None,
+        producer: Producer[Any, Any] | None = None,
     ) -> None:
         """Call `handler(record)` in worker threads for every record until `close()` or SIGTERM.
 
@@ -277,9 +280,12 @@ class Consumer(Generic[K, V]):
             executor: A pool to use instead of `concurrency` new threads. The caller shuts it down.
             exactly_once: A producer with a `transactional_id`. The records that handlers send with it are committed
                 every 100 ms, in one transaction with the dead letters and the consumer's offsets.
+            producer: Passed to the handler as its `producer` argument. An attempt then succeeds only once the records
+                that it sent are stored. With `exactly_once`, it must be the same producer.
 
         Raises:
             HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
+                Also raised if handlers that exceeded `max_poll_interval_ms` still run and prevent progress.
             UnknownTopic: The dead-letter topic does not exist. No record has been handled.
             UsageError: An argument is invalid, or the consumer has no group.
             FencedProducer: With `exactly_once`: a newer producer has the same `transactional_id`.
@@ -299,8 +305,9 @@ class Consumer(Generic[K, V]):
             on_sigterm(self._stop_running, active=handle_sigterm),
         ):
             options.update(retry=retry, dead_letter_topic=dead_letter_topic, shutdown_timeout_ms=shutdown_timeout_ms)
-            producer = None if exactly_once is None else exactly_once._transactional().claim()
-            self._run(self._inner.run, handler, ordering=ordering, exactly_once=producer, **options)
+            inner = None if exactly_once is None else exactly_once._transactional().claim()
+            settings = RunSettings.of(ordering=ordering, exactly_once=inner, producer=producer, **options)
+            self._run(self._inner._run_handler, handler, settings)
 
     def _stop_running(self) -> None:
         runner = self._inner._runner if isinstance(self._inner, GroupConsumer) else None
@@ -332,7 +339,7 @@ class Consumer(Generic[K, V]):
         if not polling.acquire(blocking=False):
             raise UsageError(_CONCURRENT_READ_MESSAGE)
         try:
-            record = None if self._background.forked else next(iter(self._cursor), None)
+            record = None if self._background.fork_noticed else next(iter(self._cursor), None)
             if record is None:
                 self._cursor = _NO_RECORDS
                 self._background.check()
@@ -455,12 +462,8 @@ def on_sigterm(stop: Callable[[], None], *, active: bool = True) -> Iterator[Non
     if not active or not in_main or signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
         yield
         return
-
-    def handle(number: int, frame: FrameType | None) -> None:
-        stop()
-
-    previous_handler = signal.signal(signal.SIGTERM, handle)
+    handler = SignalHandler(signal.SIGTERM, stop)
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, previous_handler)
+        handler.remove()

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from flyq.client.arguments import to_seconds, wrong_type
 from flyq.client.producer import batch
+from flyq.client.producer.delivery_errors import report_failed_records
 from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.producer.writer import Writer
 from flyq.client.records import RecordMetadata
@@ -213,6 +214,8 @@ class Delivery:
         except BufferFull:
             raise
         except FlyqError as error:
+            if isinstance(writer, Writer) and not self._urgent:  # otherwise a transaction or a waiting caller raises it
+                report_failed_records(writer._cluster.events, self._topic, -1, 1, error)
             self._fail(error)
             return
         except Exception as error:  # any escaping error would block the later records forever

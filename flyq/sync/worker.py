@@ -6,16 +6,18 @@ from collections.abc import Iterator
 from concurrent.futures import Executor
 from datetime import timedelta
 from types import TracebackType
-from typing import Generic
+from typing import Any, Generic
 
 from flyq.client.arguments import checked
+from flyq.client.handlers.settings import RunSettings
 from flyq.client.queue.job import Job as AsyncJob
 from flyq.client.queue.worker import Worker as AsyncWorker
-from flyq.client.records import ConsumerRecord, Handler
+from flyq.client.records import ConsumerRecord, Handler, ProducingHandler
 from flyq.client.retry import Retry
 from flyq.records.type_variables import K, V
 from flyq.sync.background import Background
 from flyq.sync.consumer import handler_threads, on_sigterm
+from flyq.sync.producer import Producer
 from flyq.sync.wrappers import blocking, in_loop, same_doc
 
 
@@ -82,7 +84,7 @@ class Worker(Generic[K, V]):
     @checked
     def run(
         self,
-        handler: Handler[K, V],
+        handler: Handler[K, V] | ProducingHandler[K, V],
         *,
         dead_letter_topic: str | None,
         concurrency: int = 64,
@@ -90,12 +92,13 @@ class Worker(Generic[K, V]):
         shutdown_timeout_ms: int | timedelta = 5_000,
         handle_sigterm: bool = True,
         executor: Executor | None = None,
+        producer: Producer[Any, Any] | None = None,
     ) -> None:
         with handler_threads(handler, concurrency, executor) as options:
             options.update(retry=retry, dead_letter_topic=dead_letter_topic, shutdown_timeout_ms=shutdown_timeout_ms)
             self.start()
             with on_sigterm(self._stop_running, active=handle_sigterm):
-                self._run(self._inner.run, handler, **options)
+                self._run(self._inner._run_handler, handler, RunSettings.of(producer=producer, **options))
 
     def _stop_running(self) -> None:
         if (runner := self._inner._runner) is not None:

@@ -294,7 +294,7 @@ async def test_shutdown_time_is_bounded(broker: FakeBroker, groups: FakeGroups) 
     assert not groups.group().members
 
 
-async def test_a_slow_handler_keeps_its_partitions_and_a_hanging_one_loses_them(
+async def test_a_slow_handler_keeps_its_partitions_and_one_that_blocks_the_loop_loses_them(
     broker: FakeBroker, groups: FakeGroups, client: Client, events: Events
 ) -> None:
     for number in range(4):
@@ -305,7 +305,8 @@ async def test_a_slow_handler_keeps_its_partitions_and_a_hanging_one_loses_them(
     async def handler(record: ConsumerRecord) -> None:
         nonlocal slow
         if hang.is_set():
-            await asyncio.Event().wait()
+            hang.clear()
+            time.sleep(2)  # noqa: ASYNC251
         await asyncio.sleep(0.4)
         slow += 1
 

@@ -11,7 +11,7 @@ import pytest
 
 import flyq
 from flyq import ConsumerRecord, Retry
-from flyq.client.group.dead_letters import HEADERS
+from flyq.model.dead_letters import LETTER_HEADERS as HEADERS
 from flyq.testing import FlyqBroker
 from tests.support.handlers import charge_the_card
 from tests.support.timeouts import HANG_SECONDS

@@ -13,10 +13,9 @@ from typing import Any, NamedTuple
 
 from flyq import codecs
 from flyq.cli.worker.options import WorkerOptions
+from flyq.client.handlers.signature import check_parameters, is_async, refuse_generator, signature_of
 from flyq.client.retry import Retry
 from flyq.client.serialization import Deserializer
-from flyq.client.signatures import signature_of
-from flyq.client.user_code import refuse_generator
 from flyq.model.errors import FlyqError, UsageError
 from flyq.model.nearest import did_you_mean
 
@@ -27,7 +26,8 @@ _THREADS = 8
 
 
 class Application(NamedTuple):
-    handler: Callable[..., Any]
+    handler: Callable[..., Any] | None
+    """None if only child processes import it."""
     is_async: bool
     takes_producer: bool
     concurrency: int
@@ -47,27 +47,21 @@ def load_application(options: WorkerOptions) -> Application:
             django_support.set_up()
     handler = _import_object("HANDLER", options.handler)
     takes_producer = _check_handler(options.handler, handler)
-    is_async = _is_async(handler)
+    is_coroutine = is_async(handler)
     handler = refuse_generator(handler)  # before further wrappers hide a decorated one
-    if takes_producer and not is_async:
-        raise UsageError("only an async handler can take `producer`; in a plain function, use a flyq.sync producer")
     if options.transactional_id is not None and not takes_producer:
-        raise UsageError("--transactional-id needs a handler of the form `async def handle(record, producer)`")
+        raise UsageError("--transactional-id needs a handler of the form `handle(record, producer)`")
     if django_settings:
-        handler = django_support.wrap_async(handler) if is_async else django_support.wrap_plain(handler)
+        handler = django_support.wrap_async(handler) if is_coroutine else django_support.wrap_plain(handler)
     return Application(
         handler,
-        is_async,
+        is_coroutine,
         takes_producer,
-        options.concurrency or (_TASKS if is_async and not django_settings else _THREADS),
+        options.concurrency or (_TASKS if is_coroutine and not django_settings else _THREADS),
         Retry(options.attempts, options.backoff, tuple(map(_exception_class, options.retry_on)) or (Exception,)),
         _codec("--key-codec", options.key_codec),
         _codec("--value-codec", options.value_codec),
     )
-
-
-def _is_async(handler: Callable[..., Any]) -> bool:
-    return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(type(handler).__call__)
 
 
 def _check_handler(name: str, handler: Any) -> bool:
@@ -77,15 +71,11 @@ def _check_handler(name: str, handler: Any) -> bool:
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
         raise UsageError(f"{name} is a generator function, so calling it would not run it; remove its `yield`")
     try:
-        signature = signature_of(handler, follow_wrapped=False)  # a decorator may supply arguments
+        producer = signature_of(handler).parameters.get("producer")
     except ValueError:  # some built-in functions have no signature
         return False
-    producer = signature_of(handler).parameters.get("producer")
     takes_producer = producer is not None and producer.default is producer.empty
-    try:
-        signature.bind(None, **({"producer": None} if takes_producer else {}))
-    except TypeError as error:
-        raise UsageError(f"{name} must take one record as its argument: {error}") from None
+    check_parameters(name, handler, takes_producer=takes_producer)
     return takes_producer
 
 
@@ -93,7 +83,7 @@ def _check_handler(name: str, handler: Any) -> bool:
 def _importing(module: str) -> Iterator[None]:
     try:
         yield
-    except Exception as error:
+    except (Exception, SystemExit) as error:
         if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
             raise UsageError(f"there is no module {error.name!r} in {os.getcwd()} or on the Python path") from None
         traceback.print_exc()

@@ -17,13 +17,15 @@ from flyq.cli.common.probes import serve_probes
 from flyq.cli.common.runtime import run_async
 from flyq.cli.worker.options import WorkerOptions, log
 from flyq.cli.worker.process import WorkerProcess
+from flyq.cli.worker.replacement import restart_in_place
 from flyq.cli.worker.status import Status, probes
 from flyq.cli.worker.supervisor import Supervisor
 from flyq.client.cluster.bootstrap import Address
 from flyq.client.retry import Retry
+from flyq.host.process import resident_bytes
 from flyq.model.errors import UsageError
 from flyq.model.names import group_text
-from flyq.model.units import parse_duration_ms
+from flyq.model.units import parse_duration_ms, parse_size
 
 
 @click.command(epilog=EXIT_CODES, context_settings={"show_default": True})
@@ -36,7 +38,7 @@ from flyq.model.units import parse_duration_ms
     "--concurrency",
     type=click.IntRange(1),
     metavar="N",
-    help="Records in flight per process.  [default: 64; 8 for a plain function or with Django]",
+    help="Records in flight per process.  [default: 64; 8 for a plain function or with Django; 4 with --isolate]",
 )
 @click.option(
     "--ordering", type=click.Choice(("key", "partition")), help="Records that are handled in order.  [default: key]"
@@ -64,9 +66,12 @@ from flyq.model.units import parse_duration_ms
 @click.option("--wait-for-topics", is_flag=True, help="Wait for missing topics instead of failing.")
 @click.option("--transactional-id", metavar="ID", help="Write what the handler sends with `producer` exactly once.")
 @click.option(
-    "--handler-timeout", metavar="DURATION", help="When a handler counts as stuck.  [default: 5m; 1h with --queue]"
+    "--handler-timeout", metavar="DURATION", help="Time limit of each attempt.  [default: 5m; 1h with --queue]"
 )
 @click.option("--shutdown-timeout", default="5s", metavar="DURATION", help="Time for handlers to finish on SIGTERM.")
+@click.option("--isolate", is_flag=True, help="Call the handler in child processes, which can be killed.")
+@click.option("--max-jobs", type=click.IntRange(1), metavar="N", help="With --isolate: replace a child after N calls.")
+@click.option("--max-memory", metavar="SIZE", help="With --isolate: replace a child that uses more, such as 500MiB.")
 @click.option("--listen", metavar="HOST:PORT", help="Serve /livez, /readyz and /metrics.")
 @click.option("--reload", is_flag=True, help="Restart when a Python file under the current directory changes.")
 @click.option(
@@ -81,6 +86,7 @@ def worker(
     processes: int,
     handler_timeout: str | None,
     shutdown_timeout: str,
+    max_memory: str | None,
     listen: str | None,
     reload: bool,
     **others: Any,
@@ -98,6 +104,7 @@ def worker(
         group=group_bytes(group),
         handler_timeout_ms=_duration_ms("--handler-timeout", handler_timeout or ("1h" if queues else "5m")),
         shutdown_timeout_ms=_duration_ms("--shutdown-timeout", shutdown_timeout),
+        max_memory=None if max_memory is None else _memory_limit(max_memory),
         **others,
     )
     _check(options, drop_failed)
@@ -108,8 +115,8 @@ def worker(
     if reload and find_spec("watchfiles") is None:
         raise UsageError("--reload needs the watchfiles package; install flyq[reload]")
     if processes == 1 and not reload:
-        process = WorkerProcess(options, measured=address is not None)
-        return run_async(_serve(options, address, process.run, lambda: [process.status()]))
+        process = WorkerProcess(options, restart_in_place(), measured=address is not None)
+        return process.run_loop(_serve(options, address, process.run, lambda: [process.status()]))
     options.configure_logging()
     supervisor = Supervisor(options, processes, measured=address is not None, reload=reload)
     return run_async(_serve(options, address, supervisor.run, lambda: supervisor.statuses))
@@ -123,7 +130,16 @@ def _duration_ms(option: str, text: str) -> int:
     return duration_ms
 
 
+def _memory_limit(text: str) -> int:
+    if resident_bytes() < 0:
+        raise UsageError("--max-memory needs Linux; use --max-jobs instead")
+    with usage_errors("--max-memory"):
+        return parse_size(text)
+
+
 def _check(options: WorkerOptions, drop_failed: bool) -> None:
+    if not options.isolate and (options.max_jobs is not None or options.max_memory is not None):
+        raise UsageError("--max-jobs and --max-memory need --isolate")
     if options.is_queue:
         if drop_failed == (options.dead_letter_topic is not None):
             raise UsageError("--queue needs either --dead-letter-topic or --drop-failed")

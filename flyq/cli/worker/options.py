@@ -37,6 +37,9 @@ class WorkerOptions(NamedTuple):
     handler_timeout_ms: int
     shutdown_timeout_ms: int
     log_level: str
+    isolate: bool
+    max_jobs: int | None
+    max_memory: int | None
 
     @property
     def exit_seconds(self) -> float:

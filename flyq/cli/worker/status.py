@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from flyq.cli.common.probes import Probes, Samples
-from flyq.client.coroutines import run_returned
 from flyq.host.clock import boot_time
 from flyq.telemetry.catalogue import COUNTER, GAUGE, HISTOGRAM, Metric
 from flyq.telemetry.metrics import HistogramCell
@@ -44,6 +43,7 @@ class Status(NamedTuple):
     calls: Mapping[tuple[str, str], tuple[Sequence[float], Sequence[int], float]] = {}
     events: Mapping[str, int] = {}
     restarts: int = 0
+    has_hung_handler: bool = False
     failure: str | None = None
     """Why the process needs a restart. It fails `/livez`."""
 
@@ -53,45 +53,18 @@ class CallMeter:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._started: dict[object, float] = {}
         self._calls: dict[tuple[str, str], HistogramCell] = {}
 
-    def wrap(self, handler: Callable[..., Any], *, is_async: bool) -> Callable[..., Any]:
-        def call_plain(record: Any) -> Any:
-            call, outcome = self._begin(), "error"
-            try:
-                result, outcome = handler(record), "ok"
-                return result
-            finally:
-                self._end(call, record.topic, outcome)
-
-        async def call_async(record: Any) -> None:
-            call, outcome = self._begin(), "error"
-            try:
-                await run_returned(await handler(record))
-                outcome = "ok"
-            finally:
-                self._end(call, record.topic, outcome)
-
-        return call_async if is_async else call_plain
-
-    def _begin(self) -> object:
-        call = object()
+    def observe(self, topic: str, has_succeeded: bool, seconds: float) -> None:
+        labels = topic, "ok" if has_succeeded else "error"
         with self._lock:
-            self._started[call] = boot_time()
-        return call
+            if labels not in self._calls:
+                self._calls[labels] = HistogramCell(_BOUNDS)
+            self._calls[labels].observe(seconds)
 
-    def _end(self, call: object, topic: str, outcome: str) -> None:
+    def histograms(self) -> dict[tuple[str, str], tuple[Sequence[float], Sequence[int], float]]:
         with self._lock:
-            if (topic, outcome) not in self._calls:
-                self._calls[topic, outcome] = HistogramCell(_BOUNDS)
-            self._calls[topic, outcome].observe(boot_time() - self._started.pop(call))
-
-    def status(self, ready: bool, events: Mapping[str, int]) -> Status:
-        with self._lock:
-            calls = {labels: (_BOUNDS, tuple(cell.counts), cell.total) for labels, cell in self._calls.items()}
-            oldest = next(iter(self._started.values()), None)
-            return Status(boot_time(), ready, len(self._started), oldest, calls, dict(events))
+            return {labels: (_BOUNDS, tuple(cell.counts), cell.total) for labels, cell in self._calls.items()}
 
 
 def probes(group: str, timeout: float, statuses: Callable[[], Sequence[Status]]) -> Probes:
@@ -109,7 +82,7 @@ def liveness_failure(statuses: Sequence[Status], now: float, timeout: float) -> 
             return f"process {number}: {status.failure}"
         if now - status.taken_at > timeout:
             return f"process {number} has not responded for {int(now - status.taken_at)} s"
-        if status.oldest_start is not None and status.taken_at - status.oldest_start > timeout:
+        if status.oldest_start is not None and status.has_hung_handler:
             return f"a handler of process {number} has run for {int(now - status.oldest_start)} s"
     return None
 

@@ -17,11 +17,12 @@ from multiprocessing.process import BaseProcess
 from typing import NamedTuple
 
 from flyq.cli.common.exit_codes import FAILED, OK, exit_code_of
-from flyq.cli.common.runtime import run_async
 from flyq.cli.worker.options import WorkerOptions, log
 from flyq.cli.worker.process import WorkerProcess
+from flyq.cli.worker.replacement import exit_for_supervisor
 from flyq.cli.worker.status import Status
 from flyq.host.clock import boot_time
+from flyq.host.process_group import describe_exit, reap_orphans
 from flyq.model.errors import FlyqError
 
 _STATUS_SECONDS = 0.5
@@ -114,6 +115,7 @@ class Supervisor:
             while alive:
                 await asyncio.sleep(_POLL_SECONDS)
                 alive = child.is_alive()
+                reap_orphans([each.pid for each in self._children])
                 with suppress(EOFError, OSError):
                     while pipe.poll():
                         message = pipe.recv()
@@ -126,7 +128,7 @@ class Supervisor:
         self._children.remove(child)
         self.statuses[number] = Status(boot_time(), restarts=restarts)
         code = child.exitcode or 0
-        ending = f"process {child.pid} " + (f"was killed by signal {-code}" if code < 0 else f"exited with code {code}")
+        ending = f"process {child.pid} {describe_exit(code)}"
         if failure is not None:
             return failure
         if self._kill_at is not None:
@@ -154,7 +156,8 @@ class Supervisor:
 def _child_main(options: WorkerOptions, measured: bool, pipe: Connection) -> None:
     os.setsid()  # Ctrl-C must reach only the supervisor, or the child would count it twice
     try:
-        run_async(_run_and_report(WorkerProcess(options, measured=measured), pipe))
+        process = WorkerProcess(options, exit_for_supervisor, measured=measured)
+        process.run_loop(_run_and_report(process, pipe))
     except FlyqError as error:
         with suppress(OSError):
             pipe.send(_Failure(error.message, exit_code_of(error)))

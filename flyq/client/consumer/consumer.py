@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
 from datetime import datetime, timedelta
 from functools import partial
@@ -32,10 +32,19 @@ from flyq.client.consumer.fetch_state import RESET_POLICIES, PartitionState, Res
 from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.lag import Lag, lag_of
 from flyq.client.consumer.pending_records import Chunk, PollBuffer
+from flyq.client.handlers.settings import RunSettings
 from flyq.client.options import Ordering
 from flyq.client.producer.producer import Producer
 from flyq.client.producer.transaction import OffsetSource
-from flyq.client.records import AnyRecord, ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, OffsetAndTimestamp
+from flyq.client.records import (
+    AnyRecord,
+    ConsumerBatch,
+    ConsumerRecord,
+    Handler,
+    OffsetAndMetadata,
+    OffsetAndTimestamp,
+    ProducingHandler,
+)
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
 from flyq.client.settings import ConsumerSettings
@@ -639,9 +648,10 @@ class Consumer(Generic[K, V]):
         """
         raise _group_required("committed")
 
+    @checked
     async def run(
         self,
-        handler: Handler[K, V],
+        handler: Handler[K, V] | ProducingHandler[K, V],
         *,
         concurrency: int = 64,
         ordering: Ordering = "key",
@@ -651,6 +661,7 @@ class Consumer(Generic[K, V]):
         handle_sigterm: bool = True,
         executor: Executor | None = None,
         exactly_once: Producer[Any, Any] | None = None,
+        producer: Producer[Any, Any] | None = None,
     ) -> None:
         """Call `handler(record)` for every record until `aclose()`, SIGTERM or cancellation.
 
@@ -672,9 +683,12 @@ class Consumer(Generic[K, V]):
             executor: A thread or process pool in which to call a plain function. The caller shuts it down.
             exactly_once: A producer with a `transactional_id`. The records that handlers send with it are committed
                 every 100 ms, in one transaction with the dead letters and the consumer's offsets.
+            producer: Passed to the handler as its `producer` argument. An attempt then succeeds only once the records
+                that it sent are stored. With `exactly_once`, it must be the same producer.
 
         Raises:
             HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
+                Also raised if handlers that exceeded `max_poll_interval_ms` still run and prevent progress.
             UnknownTopic: The dead-letter topic does not exist. No record has been handled.
             UsageError: An argument is invalid, or `run` is already active.
             FencedProducer: With `exactly_once`: a newer producer has the same `transactional_id`.
@@ -683,6 +697,20 @@ class Consumer(Generic[K, V]):
             OutcomeUnknown: With `exactly_once`: the last commit is not confirmed.
             FlyqError: As `getmany`.
         """
+        settings = RunSettings.of(
+            concurrency=concurrency,
+            handle_sigterm=handle_sigterm,
+            executor=executor,
+            ordering=ordering,
+            exactly_once=exactly_once,
+            retry=retry,
+            dead_letter_topic=dead_letter_topic,
+            shutdown_timeout_ms=shutdown_timeout_ms,
+            producer=producer,
+        )
+        await self._run_handler(handler, settings)
+
+    async def _run_handler(self, handler: Callable[..., Any] | None, settings: RunSettings) -> None:
         raise _group_required("run")
 
     def _offset_source(self, cluster: Cluster) -> OffsetSource:

@@ -7,15 +7,13 @@ checked before each record is returned (O3).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from concurrent.futures import Executor
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from datetime import timedelta
 from functools import partial
 from types import TracebackType
 from typing import Any
 
-from flyq.client.arguments import checked, to_ms, topic_names
+from flyq.client.arguments import checked, topic_names
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.consumer.consumer import Consumer
 from flyq.client.consumer.cursor import Cursor
@@ -36,18 +34,16 @@ from flyq.client.group.offsets import (
     raise_if_lost,
 )
 from flyq.client.group.returned import Returned
-from flyq.client.group.runner import Runner, RunSettings
+from flyq.client.group.runner import Runner
 from flyq.client.group.session import GroupSession
 from flyq.client.group.transaction_offsets import TransactionOffsets
-from flyq.client.options import Ordering
+from flyq.client.handlers.settings import RunSettings, TimeLimit
 from flyq.client.producer.misuse import misuse
 from flyq.client.producer.producer import NOT_TRANSACTIONAL, Producer
 from flyq.client.producer.transactional import TransactionalWriter
-from flyq.client.records import AnyRecord, ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, Offsets
-from flyq.client.retry import Retry
+from flyq.client.records import AnyRecord, ConsumerBatch, ConsumerRecord, OffsetAndMetadata, Offsets
 from flyq.client.serialization import RecordDeserializer
 from flyq.client.settings import ConsumerSettings, GroupSettings
-from flyq.client.user_code import refuse_generator
 from flyq.model.errors import FlyqError, UndecodableRecord, UnknownTopic, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.records.type_variables import K, V
@@ -326,35 +322,16 @@ class GroupConsumer(Consumer[K, V]):
 
     # -- records ------------------------------------------------------------------------------------------
 
-    @checked
-    async def run(
-        self,
-        handler: Handler[K, V],
-        *,
-        concurrency: int = 64,
-        ordering: Ordering = "key",
-        retry: Retry | None = None,
-        dead_letter_topic: str | None = None,
-        shutdown_timeout_ms: int | timedelta = 5_000,
-        handle_sigterm: bool = True,
-        executor: Executor | None = None,
-        exactly_once: Producer[Any, Any] | None = None,
-    ) -> None:
+    async def _run_handler(self, handler: Callable[..., Any] | None, settings: RunSettings) -> None:
         self._require_fetcher()
         if self._runner is not None:
             raise UsageError("run() is already active on this consumer")
-        settings = RunSettings(
-            concurrency,
-            ordering,
-            retry or Retry(),
-            dead_letter_topic,
-            to_ms(shutdown_timeout_ms) / 1000,
-            handle_sigterm,
-            executor,
-            self._deserializer,
-        )
+        settings, dead_letter_topic = settings._replace(deserializer=self._deserializer), settings.dead_letter_topic
+        if self._session.membership is not None and settings.supervision is None:
+            limit = TimeLimit(self.group.max_poll_interval_ms / 1000, "max_poll_interval_ms")
+            settings = settings._replace(time_limit=limit)
         self._session.finish()
-        self._runner = self._new_runner(refuse_generator(handler), settings, exactly_once)
+        self._runner = self._new_runner(handler, settings)
         self._offsets_for_transactions.in_run = True
         if dead_letter_topic is not None and self._discovery is not None and self._discovery.pattern is not None:
             self._discovery.excluded.add(dead_letter_topic)
@@ -373,8 +350,8 @@ class GroupConsumer(Consumer[K, V]):
             self._set_skip_deserialization(False)
             self._rewind_to_unfinished()
 
-    def _new_runner(self, handler: Handler[K, V], settings: RunSettings, producer: Producer[Any, Any] | None) -> Runner:
-        if producer is None:
+    def _new_runner(self, handler: Callable[..., Any] | None, settings: RunSettings) -> Runner:
+        if (producer := settings.exactly_once) is None:
             return Runner(self._cluster, self._session, self._poll, handler, settings)
         writer = producer._writer if isinstance(producer, Producer) else None
         if not isinstance(writer, TransactionalWriter):

@@ -8,40 +8,37 @@ dropped and every partition is rewound to its first uncommitted record.
 from __future__ import annotations
 
 import asyncio
-import inspect
-from collections.abc import Awaitable, Callable
-from concurrent.futures import Executor, Future, ProcessPoolExecutor
+from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
-from contextvars import copy_context
 from functools import partial
 from math import inf
-from types import CoroutineType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.throttling import throttled_until, wait_for_quota
-from flyq.client.coroutines import run_returned
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.outputs import Limits, Output, Outputs, OutputTracker, RecordOutput
 from flyq.client.group.pacing import Pacing
 from flyq.client.group.rejections import TOPIC_ERRORS, Rejections, suspect
-from flyq.client.group.runner import Runner, RunSettings
+from flyq.client.group.runner import Runner
 from flyq.client.group.session import GroupSession
 from flyq.client.group.transaction_offsets import OffsetCommit, TransactionOffsets
+from flyq.client.handlers.attempts import Abandoned
+from flyq.client.handlers.call import Call
+from flyq.client.handlers.failure import Failed, Failure, describe
+from flyq.client.handlers.sends import HeldSends
+from flyq.client.handlers.settings import RunSettings
 from flyq.client.producer.attempt import OUTPUT_TOPIC, Attempt, current_attempt
-from flyq.client.producer.misuse import NOT_AWAITED, misuse, with_causes
 from flyq.client.producer.transaction import Transaction, is_temporary_cause
 from flyq.client.producer.transactional import TransactionalWriter
-from flyq.client.records import ConsumerRecord, Handler, RecordMetadata
+from flyq.client.records import ConsumerRecord, RecordMetadata
 from flyq.model import errors
 from flyq.model.errors import FlyqError, OutcomeUnknown, TransactionAborted, UsageError
 from flyq.model.limits import MAX_PARTITIONS_PER_TRANSACTION, MIB
 from flyq.protocol.apis import PRODUCE
 from flyq.records.message import HeadersLike
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 COMMIT_INTERVAL = 0.1
 """Seconds from the start of one transaction to the start of the next, unless output is waiting."""
@@ -61,7 +58,7 @@ class ExactlyOnceRunner(Runner):
         cluster: Cluster,
         session: GroupSession,
         poll: Callable[[int], Awaitable[dict[AssignedPartition, list[ConsumerRecord]]]],
-        handler: Handler[Any, Any],
+        handler: Callable[..., Any] | None,
         settings: RunSettings,
         producer: TransactionalWriter,
         offsets: TransactionOffsets,
@@ -73,8 +70,6 @@ class ExactlyOnceRunner(Runner):
         if session.undecided is not None:
             raise OutcomeUnknown(session.undecided.message, session.undecided.details)
         producer.check_idle()
-        if settings.executor is not None:
-            settings = settings._replace(executor=_ContextExecutor(settings.executor))
         super().__init__(cluster, session, poll, handler, settings)
         self._producer = producer
         self._holder = producer.holder
@@ -99,39 +94,30 @@ class ExactlyOnceRunner(Runner):
     def _new_tracker(self, owned: AssignedPartition) -> CommitTracker:
         return self._outputs.new_tracker(owned)
 
-    def _handler_for(self, tracker: CommitTracker) -> Handler[Any, Any]:
+    def _attempt_for(self, tracker: CommitTracker) -> Callable[[Call], Coroutine[Any, Any, Failure | None]]:
         assert isinstance(tracker, OutputTracker)
         return partial(self._attempt, tracker)
 
-    async def _attempt(self, tracker: OutputTracker, record: ConsumerRecord) -> None:
-        """Call the handler, and keep what it sends only if it succeeds."""
+    async def _attempt(self, tracker: OutputTracker, call: Call) -> Failure | None:
+        """Make the attempt, and keep what it sends only if it succeeds."""
         if self._outputs.size >= self._max_output_bytes:
             await self._wait_for_room(tracker.owned)
         attempt = Attempt(self._holder)
+        call.sends = sends = HeldSends(attempt, self._settings.producer, self._on_lost_output)
         token = current_attempt.set(attempt)
         try:
-            result = self._handler(record)
-            if type(result) is CoroutineType or (result is not None and inspect.isawaitable(result)):
-                if (result := await result) is not None:
-                    await run_returned(result)
-            elif self._warn_if_not_async:
-                self._warn_not_async()
+            failure = await self.attempts.make(call)
         finally:
-            sends, attempt.sends = attempt.sends, None
+            attempt.sends = None
             current_attempt.reset(token)
-        if attempt.error is not None:
-            raise attempt.error
-        if attempt.unstarted:
-            self._stop_without_committing(misuse(NOT_AWAITED))
-        attempt.on_late_send = self._on_lost_output
-        if sends:
-            if attempt.unchecked:
-                await self._holder.check(attempt)
-            entry = RecordOutput(record.offset, record.leader_epoch, tuple(sends), attempt.size)
+        if failure is None and sends.records:
+            record = call.record
+            entry = RecordOutput(record.offset, record.leader_epoch, tuple(sends.records), attempt.size)
             if self._settings.dead_letter_topic is not None:
                 entry.record = record
                 entry.size += len(record.value or b"")
             self._outputs.add(tracker, entry)
+        return failure
 
     async def _wait_for_room(self, owned: AssignedPartition) -> None:
         """Delay a handler while the ready output fills the buffer. Records that were polled could add any amount."""
@@ -144,7 +130,7 @@ class ExactlyOnceRunner(Runner):
                     await self._output_taken.wait()
         while not self._session.may_finish(owned):  # the session may have expired during the wait (O3)
             if owned.is_removed:
-                raise errors.CommitFailed(f"{owned.tp} was lost")  # the runner leaves the record to the next owner
+                raise Abandoned  # the runner leaves the record to the next owner
             await asyncio.sleep(COMMIT_INTERVAL)
 
     def _stop_without_committing(self, error: FlyqError) -> None:
@@ -162,20 +148,20 @@ class ExactlyOnceRunner(Runner):
             self._stop_without_committing(error)
 
     async def _send_dead_letter(
-        self, tracker: CommitTracker, record: ConsumerRecord, attempts: int, error: Exception
+        self, tracker: CommitTracker, record: ConsumerRecord, attempts: int, failure: Failure
     ) -> None:
         assert isinstance(tracker, OutputTracker)
         entry = RecordOutput(record.offset, record.leader_epoch, (), 0)
-        for cause in with_causes(error):  # the handler may have wrapped the error of its send
-            if isinstance(cause, (errors.NotAuthorized, *TOPIC_ERRORS)) and OUTPUT_TOPIC in cause.details:
+        for cause in failure.output_errors:
+            if isinstance(cause, (errors.NotAuthorized, *TOPIC_ERRORS)):
                 if not self._rejections.is_to_blame(entry, cause, cause.details[OUTPUT_TOPIC]):
-                    raise error
+                    raise Failed(failure)
                 entry.rejection = _without_traceback(cause)
-        await self._hold_dead_letter(entry, record, attempts, error)
+        await self._hold_dead_letter(entry, record, attempts, failure)
         self._outputs.add(tracker, entry)
 
     async def _hold_dead_letter(
-        self, entry: RecordOutput, record: ConsumerRecord, attempts: int, error: Exception
+        self, entry: RecordOutput, record: ConsumerRecord, attempts: int, failure: Failure
     ) -> None:
         """Replace the record's output with its dead letter."""
 
@@ -186,7 +172,7 @@ class ExactlyOnceRunner(Runner):
             entry.sends, entry.size, entry.record = tuple(attempt.sends or ()), attempt.size, None
             return delivery.result()
 
-        entry.report = await self._dead_letters.write(record, attempts, error, hold)
+        entry.report = await self._dead_letters.write(record, attempts, failure, hold)
         self._has_dead_letters = True
 
     def _outstanding(self) -> int:
@@ -400,7 +386,7 @@ class ExactlyOnceRunner(Runner):
         entry.rejection = entry.rejection or _without_traceback(error)
         if record is not None and output.count == 1 and self._rejections.is_to_blame(entry, error, topic):
             try:
-                await self._hold_dead_letter(entry, record, 1, error)
+                await self._hold_dead_letter(entry, record, 1, describe(error))
                 return
             except FlyqError as failure:
                 note = f"its dead letter was rejected too: {failure.message}"
@@ -466,13 +452,3 @@ class _TooManyRejections(Exception):
 def _without_traceback(error: FlyqError) -> FlyqError:
     """Copy an error for a `RecordOutput`, which the garbage collector does not track and which must form no cycle."""
     return type(error)(error.message, error.details)
-
-
-class _ContextExecutor(Executor):
-    """Runs each call with its caller's context variables, so that a handler in a thread sees `current_attempt`."""
-
-    def __init__(self, executor: Executor) -> None:
-        self._executor = executor
-
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        return self._executor.submit(copy_context().run, partial(fn, *args, **kwargs))

@@ -5,40 +5,45 @@ other in a single task. If a handler suspends or raises, the pass ends: its task
 is registered with the scheduler. The scheduler limits concurrency and runs one record per key at a time. Records that
 must wait for an earlier record with the same key go to the scheduler too, and each gets its own task.
 
-An unfinished record blocks only its partition's commits. `max_poll_interval_ms` applies to the oldest running handler,
-so the consumer loses its partitions if one handler hangs, but not because of a series of slow handlers.
+An unfinished record blocks only its partition's commits. `max_poll_interval_ms` is the time limit of each attempt. The
+consumer loses its partitions only if the event loop is blocked for that long, so that it cannot enforce the limit.
+
+A record that waits for its `RetryAfter` delay, or for its dead letter under `flyq worker`, is *suspended*: it holds
+its key, but no handler. If the records behind it reach the limit on uncommitted records, only its partition pauses.
 """
 
 from __future__ import annotations
 
 import asyncio
-import inspect
 from collections import deque
-from collections.abc import Awaitable, Callable, Hashable, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
 from contextvars import Context, copy_context
 from dataclasses import dataclass
-from functools import partial
-from types import CoroutineType
 from typing import Any, NamedTuple
 
-from flyq.client import user_code
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.coroutines import run_returned
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
-from flyq.client.group.handling import HandlerRun
-from flyq.client.group.handling import RunSettings as RunSettings
 from flyq.client.group.scheduler import KeyedScheduler
 from flyq.client.group.session import GroupSession
-from flyq.client.records import ConsumerRecord, Handler
+from flyq.client.handlers.attempts import Abandoned
+from flyq.client.handlers.call import Call
+from flyq.client.handlers.failure import Failure
+from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, HandlerRun
+from flyq.client.handlers.settings import RunSettings
+from flyq.client.records import ConsumerRecord
 from flyq.host.clock import boot_time
 from flyq.model.errors import ClientClosed, FlyqError, UsageError
 
 _RECHECK_SECONDS = 0.05
 """How often to check again whether a partition's records may be handled, such as after the session expired."""
+_SUSPENDED_CHECK_SECONDS = 1.0
 _COMMIT_SECONDS = 3.0
 """The timeout of the final commit when the run ends."""
 _PASS_SECONDS = 0.002
 """A pass starts no more handlers after this many seconds, so that the event loop can run."""
+
+_Outcome = Failure | BaseException | None
+"""What an attempt has returned or raised."""
 
 
 @dataclass(eq=False, slots=True)
@@ -46,6 +51,9 @@ class _Item:
     owned: AssignedPartition
     tracker: CommitTracker
     record: ConsumerRecord
+    attempts: int = 0
+    successor: asyncio.Task[None] | None = None
+    """The task that took the record over from one that waits for a hung handler."""
 
     @property
     def is_stale(self) -> bool:
@@ -68,10 +76,11 @@ class _Pass:
     started_at: float
     deadline: float
     finished_any: bool = False
-    running: ConsumerRecord | None = None
-    """The record whose handler is running. It belongs to the first backlog entry."""
+    running: Call | None = None
+    """The attempt in progress. Its record belongs to the first backlog entry."""
     registered: _Item | None = None
     """Set once `running` has been registered with the scheduler, because its handler suspended or raised."""
+    outcome: _Outcome = None
 
 
 class Runner(HandlerRun):
@@ -82,7 +91,7 @@ class Runner(HandlerRun):
         cluster: Cluster,
         session: GroupSession,
         poll: Callable[[int], Awaitable[dict[AssignedPartition, list[ConsumerRecord]]]],
-        handler: Handler[Any, Any],
+        handler: Callable[..., Any] | None,
         settings: RunSettings,
     ) -> None:
         if settings.ordering not in ("key", "partition"):
@@ -90,7 +99,7 @@ class Runner(HandlerRun):
         super().__init__(cluster, session.group_id, handler, settings)
         self._session = session
         self._poll = poll
-        self._scheduler: KeyedScheduler[_Item] = KeyedScheduler(settings.concurrency)
+        self._scheduler: KeyedScheduler[_Item] = KeyedScheduler(settings.slots)
         self._max_outstanding = max(1_000, 16 * settings.concurrency)
         """The limit on records that were polled but are not yet committable. It bounds redelivery after a crash."""
         self._backlog: deque[_Polled] = deque()
@@ -100,6 +109,11 @@ class Runner(HandlerRun):
         self._capacity_freed = asyncio.Event()
         self._abandoned_keys: set[tuple[CommitTracker, Hashable]] = set()
         """Ordering keys that have a record which will not finish in this run. Their later records must not start."""
+        self._hung_keys: dict[Hashable, ConsumerRecord] = {}
+        """Keys whose record has its outcome, but whose handler still runs. They stay occupied in the scheduler."""
+        self._suspended: dict[_Item, FlyqError | None] = {}
+        """Each with the error of its dead letter, if any."""
+        self._paused: set[AssignedPartition] = set()
         self._recheck_timer: asyncio.TimerHandle | None = None
 
     # -- lifecycle -------------------------------------------------------------------------------------------
@@ -116,7 +130,7 @@ class Runner(HandlerRun):
     def _running_records(self) -> Iterable[ConsumerRecord]:
         yield from (item.record for item in self._handler_start_times)
         if self._pass is not None and self._pass.running is not None:
-            yield self._pass.running
+            yield self._pass.running.record
 
     def _stop_without_committing(self, error: FlyqError) -> None:
         """End the run, and commit none of the records that are in flight."""
@@ -128,6 +142,8 @@ class Runner(HandlerRun):
             self._abort()
 
     async def _end_run(self) -> None:
+        for owned in self._paused:
+            self._session.set_paused(owned, False)
         await self._commit_at_end()
         await self._dead_letters.aclose()
         for owned in self._session.assignments.by_key.values():
@@ -152,13 +168,73 @@ class Runner(HandlerRun):
     def _new_tracker(self, owned: AssignedPartition) -> CommitTracker:
         return CommitTracker()
 
-    def _handler_for(self, tracker: CommitTracker) -> Handler[Any, Any]:
-        return self._handler
+    def _attempt_for(self, tracker: CommitTracker) -> Callable[[Call], Coroutine[Any, Any, Failure | None]]:
+        return self.attempts.make
 
     async def _send_dead_letter(
-        self, tracker: CommitTracker, record: ConsumerRecord, attempts: int, error: Exception
+        self, tracker: CommitTracker, record: ConsumerRecord, attempts: int, failure: Failure
     ) -> None:
-        await self._dead_letters.send(record, attempts, error)
+        await self._dead_letters.send(record, attempts, failure)
+
+    # -- hung handlers and suspended records -----------------------------------------------------------------
+
+    def _check(self, now: float) -> None:
+        self._end_pass()
+        for call in self.attempts.running:  # the time limit is enforced, so these need not end the membership
+            if self._handler_start_times.pop(call.item, None) is not None:
+                self._handler_start_times[call.item] = self._session.now()
+        self._report_progress()
+        for order_key in [key for key, record in self._hung_keys.items() if not self.attempts.is_hung(record)]:
+            del self._hung_keys[order_key]
+            self._scheduler.done(order_key)
+            self._dispatch()
+        if self._suspended or self._paused:
+            self._pause_held_back_partitions()
+        super()._check(now)
+
+    def _continue_without(self, call: Call, failure: Failure) -> None:
+        call.item.successor = self._spawn(self._handle(self._order_key(call.record), call.item, [failure]))
+
+    def _is_blocked(self, lacks_threads: bool) -> bool:
+        # Records with attempts left finish first. A new process would count from 1, and so might never get past them.
+        hung = self._hung_keys
+        if lacks_threads:
+            return len(hung) == len(self.attempts.hung)
+        is_needed = len(hung) >= self._settings.slots or any(map(self._scheduler.has_waiting, hung))
+        return is_needed and self._scheduler.running_count == len(hung)
+
+    def _pause_held_back_partitions(self) -> None:
+        held_back = {item.owned for item in self._suspended if not item.is_stale}
+        for owned in self._paused - held_back:
+            self._paused.remove(owned)
+            self._session.set_paused(owned, False)
+        if self._outstanding() >= self._max_outstanding:
+            longest = sorted(held_back - self._paused, key=lambda owned: len(owned.tracker or ()))[-1:]
+            self._paused.update(owned for owned in longest if self._session.set_paused(owned, True))
+            self._capacity_freed.set()
+        refused = {item.owned: error for item, error in self._suspended.items() if error and not error.retriable}
+        self.stall = None
+        if refused and len(refused.keys() & self._paused) == len(self._session.assignments.by_key):
+            self.stall = f"every partition waits for a dead letter: {next(iter(refused.values())).message}"
+
+    def _suspend(self, item: _Item) -> None:
+        self._suspended[item] = None
+        self._handler_start_times.pop(item, None)
+        self._report_progress()
+        if not self.attempts.is_hung(item.record):
+            self._scheduler.release_slot(self._order_key(item.record))
+            self._dispatch()
+
+    async def _wait_suspended(self, item: _Item, seconds: float) -> None:
+        """Raises `_Stopped` if the partition is revoked, so that its next owner need not wait."""
+        deadline = boot_time() + seconds
+        while (remaining := deadline - boot_time()) > 0:
+            await self._pause(min(remaining, _SUSPENDED_CHECK_SECONDS))
+            if item.is_stale:
+                raise _Stopped
+            if item.owned.revoked:
+                item.owned.highest_started = min(item.owned.highest_started, item.record.offset - 1)
+                raise _Stopped
 
     # -- records ---------------------------------------------------------------------------------------------
 
@@ -178,7 +254,9 @@ class Runner(HandlerRun):
     def _outstanding(self) -> int:
         trackers = [owned.tracker for owned in self._session.assignments.by_key.values() if owned.tracker is not None]
         backlog = sum(len(polled.records) for polled in self._backlog)
-        return max(backlog + self._scheduler.waiting + self._scheduler.running_count, sum(map(len, trackers)))
+        queued = backlog + self._scheduler.waiting + self._scheduler.running_count
+        paused = sum(len(o.tracker or ()) for o in self._paused if o.state and o.state.paused and not o.is_removed)
+        return max(queued, sum(map(len, trackers))) - paused
 
     def _add_to_backlog(self, owned: AssignedPartition, records: list[ConsumerRecord]) -> None:
         owned.resolve_pending_reset()
@@ -204,24 +282,24 @@ class Runner(HandlerRun):
         self._pass = current = _Pass(self._session.now(), boot_time() + _PASS_SECONDS)
         if not self._handler_start_times and self._session.membership is not None:
             self._session.membership.mark_busy(current.started_at)
-        failures: list[BaseException] = []
         try:
             while self._backlog and await self._call_handlers(current, *self._backlog[0]):
                 self._backlog.popleft()
         except BaseException as error:
             if current.running is None:
                 raise
-            failures.append(error)
+            current.outcome = error
         self._end_pass()
         if (item := current.registered) is not None:
-            await self._handle(self._order_key(item.record), item, partial(_replay, failures))
+            made, current.outcome = [current.outcome], None
+            await self._handle(self._order_key(item.record), item, made)
 
     async def _call_handlers(
         self, current: _Pass, owned: AssignedPartition, tracker: CommitTracker, records: deque[ConsumerRecord]
     ) -> bool:
         """Handle the first backlog entry. Return whether the pass may continue with the next."""
-        handler, session, scheduler = self._spans.wrap(self._handler_for(tracker), 1), self._session, self._scheduler
-        others_running, task = scheduler.running_count, asyncio.current_task()
+        attempt, session, scheduler = self._attempt_for(tracker), self._session, self._scheduler
+        others_running, task, limit = len(scheduler), asyncio.current_task(), self._settings.retry.attempts
         assert task is not None
         # Until a handler suspends, the partition can be lost only if the session expires or the heartbeat thread
         # publishes a new assignment (`view`). The loop below therefore checks only `deadline` and `view` (O3).
@@ -238,17 +316,12 @@ class Runner(HandlerRun):
             if others_running and (order_key := self._order_key(record)) in scheduler:
                 scheduler.add(order_key, _Item(owned, tracker, record))
                 continue
-            current.running = record
+            current.running = call = Call(record, 1, limit, None, task)
             owned.running_count += 1
             owned.highest_started = record.offset
-            result = handler(record)
-            if type(result) is CoroutineType or (result is not None and inspect.isawaitable(result)):
-                if (result := await result) is not None:
-                    await run_returned(result)
-                if current.registered is not None:
-                    return False
-            elif self._warn_if_not_async:
-                self._warn_not_async()
+            if (failure := await attempt(call)) is not None or current.registered is not None:
+                current.outcome = failure
+                return False
             current.running = None
             current.finished_any = True
             owned.running_count -= 1
@@ -265,8 +338,8 @@ class Runner(HandlerRun):
             return
         if current.running is not None:
             owned, tracker, _ = self._backlog[0]
-            current.registered = _Item(owned, tracker, current.running)
-            self._scheduler.occupy(self._order_key(current.running))
+            current.registered = current.running.item = _Item(owned, tracker, current.running.record, 1)
+            self._scheduler.occupy(self._order_key(current.running.record))
             self._handler_start_times[current.registered] = current.started_at
         # If the first handler suspended, or one set a context variable, later records probably need a task each too.
         # Move them to the scheduler instead of starting another pass.
@@ -298,7 +371,7 @@ class Runner(HandlerRun):
             owned = item.owned
             draining = self._stopping.is_set() or owned.revoked
             # While stopping, a record still runs if a later one has started, so that the commit can cover both.
-            fills_gap = draining and item.record.offset < owned.highest_started
+            fills_gap = draining and item.record.offset <= owned.highest_started
             if item.is_stale or (draining and (not fills_gap or (item.tracker, order_key) in self._abandoned_keys)):
                 self._scheduler.done(order_key)
                 self._capacity_freed.set()
@@ -322,38 +395,53 @@ class Runner(HandlerRun):
         self._recheck_timer = None
         self._dispatch()
 
-    async def _handle(self, order_key: Hashable, item: _Item, replay: Handler | None = None) -> None:
+    async def _handle(self, order_key: Hashable, item: _Item, made: list[_Outcome] | None = None) -> None:
         """Handle a record, including retries.
 
-        If a pass has already made the first attempt, `replay` stands in for that call and repeats its outcome.
+        `made` has the outcome of an attempt that was already made. It is taken out of the list, which would otherwise
+        form a reference cycle with its traceback.
         """
-        done = False
+        is_finished, task = None, asyncio.current_task()
         try:
-            await self._call_with_retries(item, replay)
-            done = True
+            is_finished = await self._call_with_retries(item, made)
         except Exception as error:
             self._fail(item, error)
         except BaseException as error:
-            if not self._aborting:  # the unfinished record would otherwise go unreported
+            if not self._aborting and item.successor in (None, task):  # the record would otherwise go unreported
                 self._fail(item, error)
             # Nothing awaits this task, so asyncio would log any other exception as never retrieved.
             if isinstance(error, asyncio.CancelledError | GeneratorExit | KeyboardInterrupt | SystemExit):
                 raise
         finally:
-            self._handler_start_times.pop(item, None)
-            item.owned.running_count -= 1
-            if done:
-                item.tracker.finished(item.record.offset, item.record.leader_epoch)
-            elif not item.is_stale:  # the run is stopping
-                self._abandoned_keys.add((item.tracker, order_key))
+            if item.successor in (None, task):
+                self._conclude(order_key, item, is_finished)
+
+    def _conclude(self, order_key: Hashable, item: _Item, is_finished: bool | None) -> None:
+        """`is_finished` is False for a record that needs a handler again, and None for one that this run leaves."""
+        self._handler_start_times.pop(item, None)
+        self._suspended.pop(item, None)
+        item.owned.running_count -= 1
+        if is_finished:
+            item.tracker.finished(item.record.offset, item.record.leader_epoch)
+        elif is_finished is None and not item.is_stale:
+            self._abandoned_keys.add((item.tracker, order_key))
+        if is_finished is False:
+            self._scheduler.put_back(order_key, _Item(item.owned, item.tracker, item.record, item.attempts))
+        elif self.attempts.hung and self.attempts.is_hung(item.record):
+            self._hung_keys[order_key] = item.record
+        else:
             self._scheduler.done(order_key)
-            self._report_progress()
-            self._capacity_freed.set()
-            if item.owned.revoked and self._session.rebalance is not None:
-                self._session.rebalance.notify_changed()
-            self._dispatch()
+        self._report_progress()
+        self._capacity_freed.set()
+        if item.owned.revoked and self._session.rebalance is not None:
+            self._session.rebalance.notify_changed()
+        self._dispatch()
 
     async def _before_attempt(self, item: _Item) -> None:
+        if self.attempts.hung and not self._is_supervised:  # nothing would restart a run that gave up too early
+            deadline = boot_time() + self._settings.time_limit.seconds
+            while self.attempts.is_hung(item.record) and boot_time() < deadline and not item.is_stale:
+                await self._pause(_RECHECK_SECONDS)
         while not (item.is_stale or self._session.may_finish(item.owned)):
             await self._pause(_RECHECK_SECONDS)  # the session has expired, but the partition is not yet marked as lost
         if item.is_stale or self._aborting:
@@ -362,30 +450,44 @@ class Runner(HandlerRun):
         self._handler_start_times[item] = self._session.now()
         self._report_progress()
 
-    async def _call_with_retries(self, item: _Item, replay: Handler | None) -> None:
-        attempt = 0
+    async def _call_with_retries(self, item: _Item, made: list[_Outcome] | None) -> bool:
+        """Return True if the record is finished, and False if it must be scheduled again."""
         while True:
-            if replay is None:
+            if made:
+                failure = _take(made)
+            else:
                 await self._before_attempt(item)
-            attempt += 1
-            handler, replay = replay or self._spans.wrap(self._handler_for(item.tracker), attempt), None
-            try:
-                if not await user_code.call(handler, item.record) and self._warn_if_not_async:
-                    self._warn_not_async()
-                return
-            except user_code.ExecutorFailed:
-                raise  # not the record's fault, so it must not go to the dead-letter topic
-            except Exception as error:
-                if item.owned.is_removed or self._aborting:
-                    raise _Stopped from error  # the partition's next owner gets the record
-                pause = self._retry_delay(item.record, attempt, error)
-                if pause is None:
-                    with self._spans.after_failure(item.record):
-                        await self._send_dead_letter(item.tracker, item.record, attempt, error)
-                    return
-                self._handler_start_times.pop(item, None)
-                self._report_progress()
+                item.attempts += 1
+                call = Call(item.record, item.attempts, self._settings.retry.attempts, item, asyncio.current_task())
+                failure = await self._attempt_for(item.tracker)(call)
+            if failure is None:
+                return True
+            if item.owned.is_removed or self._aborting:
+                raise _Stopped  # the partition's next owner gets the record
+            if (pause := self._retry_delay(item.record, item.attempts, failure)) is None:
+                await self._write_dead_letter(item, failure)
+                return True
+            is_requested, failure = failure.delay is not None, None  # frees the handler's frames
+            if is_requested:
+                self._suspend(item)
+                await self._wait_suspended(item, pause)
+                return False
+            # The backoff keeps its slot, so that an outage of the handler's database fails few records.
+            self._handler_start_times.pop(item, None)
+            self._report_progress()
             await self._pause(pause)
+
+    async def _write_dead_letter(self, item: _Item, failure: Failure) -> None:
+        if self._is_supervised and self._settings.dead_letter_topic is not None:
+            self._suspend(item)
+        while True:
+            try:
+                with self._spans.after_failure(item.record):
+                    return await self._send_dead_letter(item.tracker, item.record, item.attempts, failure)
+            except FlyqError as error:
+                self._keep_or_raise(item.record, failure, error)
+                self._suspended[item] = error
+            await self._wait_suspended(item, DEAD_LETTER_RETRY_SECONDS)
 
     async def _pause(self, seconds: float) -> None:
         """Wait between two attempts. Raises `_Stopped` as soon as the run is stopping."""
@@ -397,7 +499,7 @@ class Runner(HandlerRun):
         raise _Stopped
 
     def _fail(self, item: _Item, error: BaseException) -> None:
-        if not isinstance(error, _Stopped):
+        if not isinstance(error, _Stopped | Abandoned):
             self._stop_with_failure(item.record, error, "the record is not committed")
 
     def _report_progress(self) -> None:
@@ -413,11 +515,11 @@ class Runner(HandlerRun):
             membership.mark_busy(oldest)
 
 
-async def _replay(failures: list[BaseException], record: ConsumerRecord) -> None:
-    """Stand in for a handler call that a pass has already made: raise its exception, if there was one."""
-    if failures:
-        # Remove the exception from the list, which would otherwise form a reference cycle with its traceback.
-        raise failures.pop()
+def _take(made: list[Any]) -> Failure | None:
+    if isinstance(made[0], BaseException):
+        raise made.pop()
+    failure: Failure | None = made.pop()
+    return failure
 
 
 def _context_unchanged(context: Context) -> bool:

@@ -33,6 +33,17 @@ class KeyedScheduler(Generic[T]):
     def __contains__(self, order_key: Hashable) -> bool:
         return order_key in self._queues
 
+    def __len__(self) -> int:
+        """Return the number of keys with unfinished items."""
+        return len(self._queues)
+
+    def has_waiting(self, order_key: Hashable) -> bool:
+        return bool(self._queues[order_key])
+
+    def release_slot(self, order_key: Hashable) -> None:
+        """Stop counting the key's running item towards `concurrency`. The key's later items still wait for it."""
+        self._running_keys.discard(order_key)
+
     def occupy(self, order_key: Hashable) -> None:
         """Mark the key as running an item that started without being queued. The key must have no other items."""
         self._queues[order_key] = deque()
@@ -63,7 +74,7 @@ class KeyedScheduler(Generic[T]):
 
     def done(self, order_key: Hashable) -> None:
         """Mark the key's running item as finished."""
-        self._running_keys.remove(order_key)
+        self._running_keys.discard(order_key)
         if self._queues[order_key]:
             self._ready.append(order_key)
         else:

@@ -261,6 +261,17 @@ class GroupSession:
             return False
         return self.membership is None or self.membership.may_finish(owned.key, owned.serial)
 
+    def set_paused(self, owned: AssignedPartition, paused: bool) -> bool:
+        """Pause or resume a partition. Return whether that changed it."""
+        state = owned.state
+        if state is None or owned.is_removed or owned.revoked or state.paused == paused:
+            return False
+        state.paused = paused
+        if paused and state.position >= 0:  # discards the decoded records
+            self._fetcher.state.refetch(state)
+        self._fetcher.changed()
+        return True
+
     def finish(self) -> None:
         """Mark the delivered records as processed, and wake any revocation that waits for them."""
         if self.assignments.processing:

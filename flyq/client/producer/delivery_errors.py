@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from weakref import WeakSet
 
 from flyq.client.events import Notifier
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.queues import PartitionQueue
+from flyq.model.errors import FlyqError
+
+active_runs: WeakSet[object] = WeakSet()
+"""The runs of this process, whose handlers may use any producer."""
+
+_UNTRACKED = "; a handler is retried for this only if it sent them with its argument, as in `handle(record, producer)`"
 
 
 def warn_of_duplicates(events: Notifier, queue: PartitionQueue) -> None:
@@ -35,15 +42,7 @@ def report_failed_batches(events: Notifier, failed: Iterable[Batch], *, in_trans
     """
     for batch in failed:
         error = batch.error
-        destination = batch.topic if batch.partition < 0 else f"{batch.topic}-{batch.partition}"
-        events.emit(
-            "delivery_failed",
-            f"{batch.count} records for {destination}: {error}",
-            topic=batch.topic,
-            partition=batch.partition,
-            records=batch.count,
-            error=type(error).__name__,
-        )
+        report_failed_records(events, batch.topic, batch.partition, batch.count, error, in_transaction=in_transaction)
         if not in_transaction and batch.sequence >= 0 and error and error.details.get("outcome") == "unknown":
             events.emit(
                 "possible_duplicate",
@@ -54,3 +53,18 @@ def report_failed_batches(events: Notifier, failed: Iterable[Batch], *, in_trans
                 records=batch.count,
                 copies=2,
             )
+
+
+def report_failed_records(
+    events: Notifier, topic: str, partition: int, count: int, error: FlyqError | None, *, in_transaction: bool = False
+) -> None:
+    destination = topic if partition < 0 else f"{topic}-{partition}"
+    advice = _UNTRACKED if active_runs and not in_transaction else ""
+    events.emit(
+        "delivery_failed",
+        f"{count} records for {destination}: {error}{advice}",
+        topic=topic,
+        partition=partition,
+        records=count,
+        error=type(error).__name__,
+    )

@@ -34,7 +34,7 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 NOT_TRANSACTIONAL = "the producer has no transactional id; pass transactional_id to client.producer()"
 
 
-def _marked_as_coroutine_function(function: F) -> F:
+def marked_as_coroutine_function(function: F) -> F:
     """Make `inspect.iscoroutinefunction` true, which retry decorators and `unittest.mock` rely on."""
     if sys.version_info >= (3, 12):
         return inspect.markcoroutinefunction(function)
@@ -98,7 +98,7 @@ class Producer(Generic[K, V]):
                 trace = self._tracing.start() if TRACING_API in sys.modules else None  # saves a call per record
                 return write(record) if trace is None else trace.watch(write(trace.add_to(record)))
 
-            return _marked_as_coroutine_function(send)
+            return marked_as_coroutine_function(send)
 
         self.send = method(self._writer.send)  # type: ignore[method-assign]
         self.send_and_wait = method(self._writer.send_and_wait)  # type: ignore[method-assign]
@@ -274,7 +274,7 @@ class Producer(Generic[K, V]):
         """
         return await self._send_many(topic, records, partition=partition)
 
-    @_marked_as_coroutine_function
+    @marked_as_coroutine_function
     def _send_many(
         self, topic: str, records: Sequence[Any], *, partition: int | None = None
     ) -> Coroutine[Any, Any, SendResults]:

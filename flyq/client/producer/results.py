@@ -98,6 +98,11 @@ class SendResults(Sequence[SendResult]):
 
     __hash__ = None  # type: ignore[assignment]
 
+    def __getstate__(self) -> tuple[None, dict[str, Any]]:
+        """Pickle the results without their batches."""
+        errors = [([at], result) for at, result in enumerate(self) if isinstance(result, FlyqError)]
+        return None, {"_all": self._all, "_count": self._count, "_parts": errors}
+
     def __repr__(self) -> str:
         return repr(self._list())
 

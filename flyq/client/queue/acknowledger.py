@@ -11,8 +11,8 @@ from typing import NamedTuple, TypeAlias
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leader_watch import SUSPECT_SECONDS
-from flyq.client.group.handling import name_of, position_of
 from flyq.client.group.member import PartitionKey
+from flyq.client.handlers.call import name_of, position_of
 from flyq.client.queue.held_jobs import HeldJob, Outcome
 from flyq.client.queue.ranges import merge, split_refused
 from flyq.client.queue.routes import Routes

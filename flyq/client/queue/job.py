@@ -7,15 +7,13 @@ from datetime import timedelta
 from typing import Generic
 
 from flyq.client.arguments import checked, to_seconds
+from flyq.client.handlers.control import MAX_DELAY_MS
 from flyq.client.queue.held_jobs import HeldJob
 from flyq.client.records import AnyRecord, ConsumerRecord
 from flyq.client.serialization import RecordDeserializer
 from flyq.model.errors import UsageError
 from flyq.model.messages.share import ACCEPT, REJECT, RELEASE
 from flyq.records.type_variables import K, V
-
-MAX_DELAY_MS = 24 * 24 * 3_600_000
-"""24 days, which fits the protocol's 31 bits."""
 
 
 class Job(Generic[K, V]):

@@ -3,59 +3,56 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
-import threading
-from collections.abc import Iterable
-from concurrent.futures import BrokenExecutor, ThreadPoolExecutor
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import BrokenExecutor
+from contextlib import contextmanager
 from typing import Any
 
-from flyq.client import tracing, user_code
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.events import log
-from flyq.client.group.handling import HandlerRun, RunSettings, name_of, position_of
+from flyq.client.group.member import PartitionKey
+from flyq.client.handlers.attempts import Abandoned
+from flyq.client.handlers.call import Call, name_of, position_of
+from flyq.client.handlers.control import MAX_DELAY_MS
+from flyq.client.handlers.failure import ExecutorFailed, Failure, describe
+from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, HandlerRun, log_failure
+from flyq.client.handlers.settings import RunSettings
 from flyq.client.queue.held_jobs import HeldJob
-from flyq.client.queue.job import MAX_DELAY_MS
 from flyq.client.queue.session import WorkerSession
-from flyq.client.queue.shared_jobs import Call
-from flyq.client.records import ConsumerRecord, Handler
-from flyq.host.clock import boot_time
+from flyq.client.records import ConsumerRecord
 from flyq.model.errors import FlyqError, HandlerFailed
 from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RETURN
 
-_SERIES_SECONDS = 0.01
-"""A thread takes further jobs for this long, because a round trip to the event loop costs more than a short job."""
+_MAX_BACKGROUND_LETTERS = 64
+"""Under `flyq worker`, this many dead letters are written without holding a handler."""
+_MAX_KEPT_FAILURES = 1_000
+"""Another worker may finish a kept job, so some entries are never removed."""
 
 
 class JobRunner(HandlerRun):
     _REFUSES_COMPACTED_DEAD_LETTERS = True
 
     def __init__(
-        self, cluster: Cluster, session: WorkerSession, handler: Handler[Any, Any], settings: RunSettings
+        self, cluster: Cluster, session: WorkerSession, handler: Callable[..., Any] | None, settings: RunSettings
     ) -> None:
-        super().__init__(cluster, session.shared.group, handler, settings)
+        super().__init__(cluster, session.shared.group, handler, settings, self._take_next)
         self._session = session
         self._shared = session.shared
         self._jobs = session.shared.jobs
         self._starting = 0
-        self._plain_handler = handler
-        self._deserializing = threading.Lock()  # a deserializer need not be thread-safe
-        # An application's own kind of pool may rely on one `submit` for each job.
-        is_plain_pool = type(settings.executor).__module__.startswith(("concurrent.", "flyq.sync."))
-        self._runs_series = (
-            isinstance(settings.executor, ThreadPoolExecutor) and is_plain_pool and tracing.active() is None
-        )
+        self._has_lost_output = False
+        self._background_letters = 0
+        self._kept: dict[tuple[PartitionKey, int], tuple[int, Failure]] = {}
+        """The last attempts of jobs whose dead letter could not be written. A redelivery only repeats the write."""
 
     # -- lifecycle -------------------------------------------------------------------------------------------
 
     def _begin_run(self) -> None:
-        self._shared.on_change, self._shared.on_overdue = self._dispatch, self._on_overdue
+        # An overdue job loses its lock only while the event loop is blocked, and so cannot enforce the time limit.
+        self._shared.on_change, self._shared.on_overdue = self._dispatch, self._jobs.restart_timeout
 
     async def _poll_loop(self) -> None:
         await self._dead_letters.check()
-        # A job in the queue of a smaller pool would wait there while other workers are idle.
-        concurrency = self._settings.concurrency
-        concurrency = min(concurrency, getattr(self._settings.executor, "_max_workers", concurrency))
-        self._jobs.resume(concurrency, self._settings.retry.attempts)
+        self._jobs.resume(self._settings.slots, self._settings.retry.attempts)
         self._dispatch()
         await self._stopping.wait()
 
@@ -63,7 +60,7 @@ class JobRunner(HandlerRun):
         return [job.record for job in self._jobs.running()]
 
     def _on_lost_output(self, error: FlyqError) -> None:
-        self._runs_series = False  # the thread must not accept its job before the loop learns of this
+        self._has_lost_output = True  # the thread must not accept its job before the loop learns of this
         super()._on_lost_output(error)
 
     def _stop_without_committing(self, error: FlyqError) -> None:
@@ -98,9 +95,11 @@ class JobRunner(HandlerRun):
         if job is None:
             return
         try:
-            if self._jobs.is_exhausted(job):
+            if self._kept and (kept := self._kept.pop((job.key, job.record.offset), None)):
+                await self._on_failure(job, *kept)
+            elif self._jobs.is_exhausted(job):
                 message = f"{job.count - 1} deliveries did not finish the job; it may kill or block its process"
-                await self._on_failure(job, job.count - 1, HandlerFailed(message))
+                await self._on_failure(job, job.count - 1, describe(HandlerFailed(message)))
             else:
                 await self._attempt(job)
         finally:
@@ -108,82 +107,112 @@ class JobRunner(HandlerRun):
             self._dispatch()
 
     async def _attempt(self, job: HeldJob) -> None:
-        call, executor = self._jobs.begin_call(job), self._settings.executor
+        call = Call(job.record, job.count, self._settings.retry.attempts, job, asyncio.current_task())
         try:
-            try:
-                if self._runs_series:
-                    await user_code.call(user_code.call_in, executor, self._call_series, call)
-                elif not await user_code.call(self._spans.wrap(self._handler, job.count), job.record):
-                    self._warn_not_async()
-            finally:
-                # A handler may swallow its cancellation, so its return proves nothing after a timeout or an abort.
-                counts = self._jobs.end_call(call) and not self._aborting
-                job = call.job
+            failure = await self.attempts.make(call)
+        except Abandoned:
+            return
         except BaseException as error:
-            if counts and isinstance(error, Exception) and not isinstance(error, user_code.ExecutorFailed):
-                await self._on_failure(job, job.count, error)
-            elif counts:
-                self._on_crash(job, error)
+            if not call.is_abandoned:
+                self._on_crash(call.item, error)
             if isinstance(error, asyncio.CancelledError | GeneratorExit | KeyboardInterrupt | SystemExit):
                 raise
+            return
+        if failure is None:
+            self._jobs.finish(call.item, ACCEPT)
+        elif failure.was_skipped:
+            await self._on_still_running(job, failure)
         else:
-            if counts:
-                self._jobs.finish(job, ACCEPT)
+            await self._on_failure(call.item, call.number, failure)
+        if call.replacement is not None and not self._stopping.is_set():
+            await call.replacement.wait()  # other workers can take the next job meanwhile
 
-    def _call_series(self, call: Call) -> Any:
-        """Handle jobs in a thread. Return or raise the outcome of the last, which `_attempt` concludes."""
-        deadline, deserializer = boot_time() + _SERIES_SECONDS, self._settings.deserializer
-        while True:
-            record = call.job.record
-            if deserializer is not None:
-                with self._deserializing:
-                    record = deserializer.deserialize(record)
-            result = self._call_in_thread(self._plain_handler, record)
-            if inspect.iscoroutine(result) or boot_time() >= deadline or not self._runs_series:
-                return result
-            if self._stopping.is_set() or not self._jobs.accept_and_take(call):
-                return None
+    def _take_next(self, call: Call) -> bool:
+        """In a handler's thread, accept its job and give it the next."""
+        if self._stopping.is_set() or self._has_lost_output or self._kept:
+            return False
+        if (job := self._jobs.accept_and_take(call.item)) is None:
+            return False
+        call.item, call.record, call.number = job, job.record, job.count
+        return True
+
+    # -- failures --------------------------------------------------------------------------------------------
+
+    def _continue_without(self, call: Call, failure: Failure) -> None:
+        self._spawn(self._on_failure(call.item, call.number, failure))
+
+    def _is_blocked(self, lacks_threads: bool) -> bool:
+        return lacks_threads or len(self.attempts.hung) >= self._settings.slots
+
+    async def _on_still_running(self, job: HeldJob, failure: Failure) -> None:
+        """The job has returned to the process in which its handler hangs."""
+        seconds = self._settings.time_limit.seconds
+        if self._is_supervised and self._jobs.running_count == 1:  # a new process interrupts no other job
+            self._stop_as_blocked()
+            self._jobs.finish(job, RETURN)
+        elif self._settings.dead_letter_topic is None:  # a job is never dropped for an attempt that did not run
+            self._jobs.finish(job, RETURN, _delay_ms(seconds))
+        else:
+            await self._on_failure(job, job.count, failure._replace(delay=seconds))
 
     def _on_crash(self, job: HeldJob, error: BaseException) -> None:
         """Stop the run. If the job may be the cause it uses an attempt, or it would stop workers forever."""
-        blameless = isinstance(error, user_code.ExecutorFailed | KeyboardInterrupt | asyncio.CancelledError)
+        blameless = isinstance(error, ExecutorFailed | KeyboardInterrupt | asyncio.CancelledError)
         if not blameless or isinstance(error.__cause__, BrokenExecutor):
             self._jobs.forget(job)
         else:
             self._jobs.finish(job, RETURN)
         self._stop_with_failure(job.record, error, "the job stays in the queue")
 
-    async def _on_failure(self, job: HeldJob, attempt: int, error: Exception) -> None:
+    async def _on_failure(self, job: HeldJob, attempt: int, failure: Failure) -> None:
         record = job.record
-        try:
-            delay = self._retry_delay(record, attempt, error)
+        with self._stopping_on_error(job):
+            delay = self._retry_delay(record, attempt, failure)
             if delay is not None:
-                self._jobs.finish(job, RELEASE, min(round(delay * 1000), MAX_DELAY_MS))
+                self._jobs.finish(job, RELEASE, _delay_ms(delay))
             elif job.is_lost:  # the next delivery decides
-                log.warning("%s failed after its lock had ended", name_of(record), exc_info=error)
+                log_failure(f"{name_of(record)} failed after its lock had ended", record, failure)
                 self._jobs.finish(job, RETURN)
             elif self._settings.dead_letter_topic is None:
                 self._cluster.events.emit(
                     "record_dropped",
-                    f"{name_of(record)} failed {attempt} times and was dropped: {error!r}",
-                    exception=error, attempts=attempt, **position_of(record),
+                    f"{name_of(record)} failed {attempt} times and was dropped: {failure.text}",
+                    exception=failure.for_log, attempts=attempt, **position_of(record),
                 )  # fmt: skip
                 self._jobs.finish(job, REJECT)
+            elif self._is_supervised and self._background_letters < _MAX_BACKGROUND_LETTERS:
+                self._background_letters += 1
+                self._spawn(self._write_in_background(job, attempt, failure))
             else:
-                self._jobs.restart_timeout(job)
-                with self._spans.after_failure(record):
-                    await self._dead_letters.send(record, attempt, error)
-                self._jobs.finish(job, ACCEPT)
-        except Exception as failure:
-            self._stop_with_failure(record, failure, "the job stays in the queue")
+                await self._write_dead_letter(job, attempt, failure)
+
+    async def _write_in_background(self, job: HeldJob, attempt: int, failure: Failure) -> None:
+        with self._stopping_on_error(job):
+            await self._write_dead_letter(job, attempt, failure)
+        self._background_letters -= 1
+        self._dispatch()
+
+    async def _write_dead_letter(self, job: HeldJob, attempt: int, failure: Failure) -> None:
+        try:
+            with self._spans.after_failure(job.record):
+                await self._dead_letters.send(job.record, attempt, failure)
+        except FlyqError as error:
+            self._keep_or_raise(job.record, failure, error)
+            self._kept[job.key, job.record.offset] = attempt, failure._replace(error=None)
+            if len(self._kept) > _MAX_KEPT_FAILURES:
+                del self._kept[next(iter(self._kept))]
+            self._jobs.finish(job, RETURN, _delay_ms(DEAD_LETTER_RETRY_SECONDS))
+        else:
+            self._jobs.finish(job, ACCEPT)
+
+    @contextmanager
+    def _stopping_on_error(self, job: HeldJob) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            self._stop_with_failure(job.record, error, "the job stays in the queue")
             self._jobs.finish(job, RETURN)
 
-    def _on_overdue(self, job: HeldJob) -> None:
-        if self._aborting or (call := self._jobs.end_overdue_call(job)) is None:
-            return
-        message = "the handler exceeded job_timeout_ms"
-        if self._settings.executor is None:
-            call.task.cancel()
-        else:
-            message += "; it cannot be cancelled, and counts towards concurrency until it returns"
-        self._spawn(self._on_failure(job, job.count, TimeoutError(message)))
+
+def _delay_ms(seconds: float) -> int:
+    return min(round(seconds * 1000), MAX_DELAY_MS)

@@ -6,12 +6,10 @@ costs more than a short job.
 
 from __future__ import annotations
 
-import asyncio
 import threading
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from flyq.client.queue.held_jobs import HeldJob, HeldJobs, Outcome
 from flyq.host.clock import boot_time
@@ -19,14 +17,6 @@ from flyq.model.errors import FlyqError
 from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RETURN
 
 _TOTALS = {"accepted": ACCEPT, "released": RELEASE, "rejected": REJECT, "returned": RETURN}
-
-
-@dataclass(slots=True)
-class Call:
-    """A task that awaits the handler of `job`. Until the call ends, `accept_and_take` may replace that job."""
-
-    job: HeldJob
-    task: asyncio.Task[Any]
 
 
 class Wanted(NamedTuple):
@@ -46,7 +36,6 @@ class SharedJobs:
         self._jobs = HeldJobs(job_seconds)
         self._lock = threading.Lock()
         self._wake_driver = wake_driver
-        self._calls: dict[HeldJob, Call] = {}
         self._confirmed: Counter[int] = Counter()
 
     # -- single values, which need no lock -------------------------------------------------------------------
@@ -117,7 +106,6 @@ class SharedJobs:
         with self._lock:
             if job not in self._jobs.running:
                 return False
-            self._calls.pop(job, None)
             self._jobs.finish(Outcome(job, action, delay_ms, on_settled), boot_time())
         if on_settled is None:
             self._wake_unless_busy()
@@ -125,13 +113,21 @@ class SharedJobs:
             self._wake_driver()
         return True
 
+    def accept_and_take(self, job: HeldJob) -> HeldJob | None:
+        with self._lock:
+            following = self._jobs.accept_and_take(job, boot_time())
+        if following is not None:
+            self._wake_unless_busy()
+        return following
+
     def forget(self, job: HeldJob) -> None:
         with self._lock:
             self._jobs.forget(job)
 
     def restart_timeout(self, job: HeldJob) -> None:
         with self._lock:
-            self._jobs.restart_timeout(job, boot_time())
+            if job in self._jobs.running:
+                self._jobs.restart_timeout(job, boot_time())
 
     def is_running(self, job: HeldJob) -> bool:
         with self._lock:
@@ -151,39 +147,6 @@ class SharedJobs:
         """While many jobs are waiting, the driver runs on a short timer."""
         if not self._jobs.has_enough:
             self._wake_driver()
-
-    # -- calls of the handler --------------------------------------------------------------------------------
-
-    def begin_call(self, job: HeldJob) -> Call:
-        """Record that the job's outcome depends on a handler which the current task awaits."""
-        task = asyncio.current_task()
-        assert task is not None
-        with self._lock:
-            call = self._calls[job] = Call(job, task)
-        return call
-
-    def accept_and_take(self, call: Call) -> bool:
-        """Accept the call's job and replace it with the next, if the call has not ended and an ordinary job waits."""
-        with self._lock:
-            if call.job not in self._calls or (following := self._jobs.accept_and_take(call.job, boot_time())) is None:
-                return False
-            self._calls[following], call.job = self._calls.pop(call.job), following
-        self._wake_unless_busy()
-        return True
-
-    def end_call(self, call: Call) -> bool:
-        """Make `call.job` final. Return whether the caller decides its outcome, because nothing else ended the call."""
-        with self._lock:
-            return self._calls.pop(call.job, None) is not None
-
-    def end_overdue_call(self, job: HeldJob) -> Call | None:
-        """End and return the job's call, if it is still overdue. The caller then decides its outcome."""
-        with self._lock:
-            if job not in self._jobs.running or not job.is_overdue:
-                return None
-            if (call := self._calls.pop(job, None)) is None:  # its dead letter is being written
-                self._jobs.restart_timeout(job, boot_time())
-            return call
 
     # -- for the heartbeat thread ----------------------------------------------------------------------------
 

@@ -3,28 +3,29 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor
 from datetime import timedelta
 from types import TracebackType
-from typing import Generic
+from typing import Any, Generic
 
-from flyq.client.arguments import checked, to_ms
+from flyq.client.arguments import checked
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import log
-from flyq.client.group.handling import RunSettings, name_of, position_of, report_abandoned
 from flyq.client.group.heartbeats import Heartbeats
+from flyq.client.handlers.call import name_of, position_of
+from flyq.client.handlers.run import report_abandoned
+from flyq.client.handlers.settings import RunSettings, TimeLimit
+from flyq.client.producer.producer import Producer
 from flyq.client.queue.held_jobs import HeldJob
 from flyq.client.queue.job import Job
 from flyq.client.queue.runner import JobRunner
 from flyq.client.queue.session import WorkerSession
 from flyq.client.queue.shared import Shared
-from flyq.client.records import Handler
+from flyq.client.records import Handler, ProducingHandler
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
 from flyq.client.settings import ConsumerSettings, GroupSettings
-from flyq.client.signatures import signature_of
-from flyq.client.user_code import refuse_generator
 from flyq.model.errors import ClientClosed, FlyqError, InvalidRecordState, RequestTimedOut, UsageError
 from flyq.model.limits import MAX_SUBSCRIBED_TOPICS
 from flyq.model.messages.share import ABANDON, RELEASE, RETURN
@@ -61,6 +62,7 @@ class Worker(Generic[K, V]):
             raise UsageError(f"job_timeout_ms must be positive, not {job_timeout_ms!r}")
         self._cluster = cluster
         self._topics = topics
+        self._time_limit = TimeLimit(job_timeout_ms / 1000, "job_timeout_ms")
         self._deserializer = deserializer
         self._shared = Shared(group.group_id, job_timeout_ms / 1000, cluster.events)
         self._jobs = self._shared.jobs
@@ -171,7 +173,7 @@ class Worker(Generic[K, V]):
     @checked
     async def run(
         self,
-        handler: Handler[K, V],
+        handler: Handler[K, V] | ProducingHandler[K, V],
         *,
         dead_letter_topic: str | None,
         concurrency: int = 64,
@@ -179,6 +181,7 @@ class Worker(Generic[K, V]):
         shutdown_timeout_ms: int | timedelta = 5_000,
         handle_sigterm: bool = True,
         executor: Executor | None = None,
+        producer: Producer[Any, Any] | None = None,
     ) -> None:
         """Call a handler with the record of each job, until cancelled, closed or stopped by SIGTERM.
 
@@ -192,29 +195,41 @@ class Worker(Generic[K, V]):
             shutdown_timeout_ms: How long handlers may take once the run is stopping. Their jobs are then returned.
             handle_sigterm: Stop on SIGTERM, if called in the main thread and no other signal handler is set.
             executor: A thread or process pool for a plain function. The caller shuts it down.
+            producer: Passed to the handler as its `producer` argument. An attempt then succeeds only once the records
+                that it sent are stored.
 
         Raises:
             HandlerFailed: A dead letter could not be written, or the executor failed. The job stays in the queue.
+                Also raised if all handlers have exceeded `job_timeout_ms` and still run.
             UnknownTopic: The dead-letter topic does not exist, or a topic was deleted.
             InvalidConfig: The dead-letter topic is compacted.
             NotAuthorized: The user may no longer read the group or a topic.
             CorruptBatch: A batch is corrupt or exceeds `max_decompressed_bytes`.
             UsageError: An argument is invalid, or the worker is already in use.
         """
+        settings = RunSettings.of(
+            concurrency=concurrency,
+            handle_sigterm=handle_sigterm,
+            executor=executor,
+            retry=retry,
+            dead_letter_topic=dead_letter_topic,
+            shutdown_timeout_ms=shutdown_timeout_ms,
+            producer=producer,
+        )
+        await self._run_handler(handler, settings)
+
+    async def _run_handler(self, handler: Callable[..., Any] | None, settings: RunSettings) -> None:
         self._check_idle()
         if self._readers or self._jobs.running_count:
             raise UsageError("run() cannot begin until iteration has ended and its jobs are acknowledged")
-        if dead_letter_topic in self._topics:
+        if (dead_letter_topic := settings.dead_letter_topic) in self._topics:
             raise UsageError(
                 f"dead_letter_topic {dead_letter_topic!r} is read by this worker, so a failing job would never end"
             )
-        checked_handler = refuse_generator(handler)
-        _check_handler(handler)
-        seconds = to_ms(shutdown_timeout_ms) / 1000
-        settings = RunSettings(
-            concurrency, "", retry or Retry(), dead_letter_topic, seconds, handle_sigterm, executor, self._deserializer
-        )
-        self._runner = JobRunner(self._cluster, self._session, checked_handler, settings)
+        settings = settings._replace(deserializer=self._deserializer)
+        if settings.supervision is None:
+            settings = settings._replace(time_limit=self._time_limit)
+        self._runner = JobRunner(self._cluster, self._session, handler, settings)
         try:
             await self._runner.run()
         finally:
@@ -292,18 +307,6 @@ class _Jobs(AsyncIterator[Job[K, V]], Generic[K, V]):
         if (job := await self._worker._next_job()) is None:
             raise StopAsyncIteration
         return job
-
-
-def _check_handler(handler: Handler[K, V]) -> None:
-    """Refuse a handler that would fail every job without running."""
-    try:
-        signature = signature_of(handler, follow_wrapped=False)  # a decorator may supply arguments
-    except (TypeError, ValueError):  # some built-in functions have no signature
-        return
-    try:
-        signature.bind(None)
-    except TypeError as error:
-        raise UsageError(f"the handler must take one record as its argument: {error}") from None
 
 
 def _resolve(confirmation: asyncio.Future[FlyqError | None], error: FlyqError | None) -> None:

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import inspect
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from flyq.client.coroutines import run_returned
-from flyq.client.records import AnyRecord, Handler
+from flyq.client.records import AnyRecord
 
 if TYPE_CHECKING:
     from opentelemetry.context import Context
@@ -24,32 +21,27 @@ _MAX_FAILURES = 1_000
 class AttemptSpans:
     """The `process` spans of one run. Without a tracer, its methods change nothing."""
 
-    def __init__(
-        self, tracer: Tracer | None, group_id: bytes, client_id: str, on_plain_call: Callable[[], None]
-    ) -> None:
-        self._on_plain_call = on_plain_call  # a wrapped handler no longer shows whether it is asynchronous
+    def __init__(self, tracer: Tracer | None, group_id: bytes, client_id: str) -> None:
+        self.is_on = tracer is not None
         self._tracer = tracer
         self._group_id = group_id.decode(errors="backslashreplace")
         self._client_id = client_id
         self._failed: OrderedDict[tuple[str, int, int], Context] = OrderedDict()
 
-    def wrap(self, handler: Handler[Any, Any], attempt: int) -> Handler[Any, Any]:
-        """Return a handler that calls `handler` in a span."""
-        return handler if self._tracer is None else partial(self._call, self._tracer, handler, attempt)
+    def process(self, record: AnyRecord, attempt: int) -> AbstractContextManager[object]:
+        """Make a new span for the attempt the current one."""
+        if self._tracer is None:
+            return nullcontext()
+        previous = self._failed.pop((record.topic, record.partition, record.offset), None)
+        return self._tracer.process(record, self._group_id, self._client_id, attempt, previous)
 
-    async def _call(self, tracer: Tracer, handler: Handler[Any, Any], attempt: int, record: AnyRecord) -> None:
-        key = record.topic, record.partition, record.offset
-        with tracer.process(record, self._group_id, self._client_id, attempt, self._failed.pop(key, None)) as context:
-            try:
-                if inspect.isawaitable(result := handler(record)):
-                    await run_returned(await result)
-                else:
-                    self._on_plain_call()
-            except BaseException:
-                self._failed[key] = context
-                if len(self._failed) > _MAX_FAILURES:
-                    self._failed.popitem(last=False)
-                raise
+    def failed(self, record: AnyRecord, error: BaseException | None, summary: str) -> None:
+        """Mark the current span as the record's failed attempt."""
+        if self._tracer is not None:
+            context = self._tracer.fail_current(Exception(summary) if error is None else error)
+            self._failed[record.topic, record.partition, record.offset] = context
+            if len(self._failed) > _MAX_FAILURES:
+                self._failed.popitem(last=False)
 
     def bind(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return a function that continues the current trace in an executor."""

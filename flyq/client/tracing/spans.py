@@ -135,6 +135,12 @@ class Tracer:
             span.end()
 
     @staticmethod
+    def fail_current(error: BaseException) -> Context:
+        """Mark the current span as failed, and return its context."""
+        _mark_failed(trace.get_current_span(), error)
+        return context.get_current()
+
+    @staticmethod
     @contextmanager
     def within(current: Context | None) -> Iterator[None]:
         """Make a context the current one. None stands for the empty context."""

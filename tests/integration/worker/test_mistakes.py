@@ -11,7 +11,6 @@ import pytest
 
 from flyq import Client, ConsumerRecord, Retry, TopicPartition
 from flyq import errors as e
-from flyq.cli.worker.deliveries import call_and_confirm
 from flyq.testing import FlyqBroker
 from tests.support.client_transactions import until
 from tests.support.queue_workers import working
@@ -75,7 +74,7 @@ async def test_a_generator_finishes_no_record(client: Client, flyq_broker: FlyqB
     assert not await flyq_broker.aio.read_records("dead")
 
 
-@pytest.mark.parametrize("kind", ["worker", "consumer", "exactly once", "executor", "command"])
+@pytest.mark.parametrize("kind", ["worker", "consumer", "exactly once", "executor", "tracked"])
 async def test_a_returned_coroutine_is_run(client: Client, flyq_broker: FlyqBroker, kind: str) -> None:
     async def process(record: ConsumerRecord) -> Any:
         await asyncio.sleep(0)
@@ -95,8 +94,8 @@ async def test_a_returned_coroutine_is_run(client: Client, flyq_broker: FlyqBrok
     with ThreadPoolExecutor(1) as pool:
         if kind == "executor":
             handler, options = decorated(handle), {"executor": pool}
-        elif kind == "command":
-            handler = partial(call_and_confirm, handle, producer=producer)
+        elif kind == "tracked":
+            options = {"producer": producer}
         elif kind == "exactly once":
             options = {"exactly_once": client.producer(transactional_id="t")}
         async with asyncio.TaskGroup() as tasks, join("jobs", group_id="g") as reader:
@@ -113,7 +112,7 @@ async def test_a_compacted_dead_letter_topic(
         await client.admin.alter_configs("dead", {"cleanup.policy": "compact"})
         raise ValueError
 
-    monkeypatch.setattr("flyq.client.group.dead_letters._POLICY_CHECK_SECONDS", 0)
+    monkeypatch.setattr("flyq.client.handlers.dead_letters._POLICY_CHECK_SECONDS", 0)
     await client.producer().send_and_wait("jobs", b"v", key=b"k")
     async with client.worker("jobs", group_id="g") as worker, asyncio.timeout(HANG_SECONDS):
         for error in (e.HandlerFailed, e.InvalidConfig):  # during a run, and at the start of the next

@@ -18,6 +18,7 @@ from flyq import Retry
 from flyq.client.events import Notifier
 from flyq.client.group.assignment import AssignedPartition, AssignmentState
 from flyq.client.group.runner import Runner, RunSettings
+from flyq.client.handlers.failure import Failed, Failure
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import HandlerFailed
 
@@ -118,9 +119,9 @@ class Group:
         else:
             await self.work(record)
 
-    async def dead_letter(self, record: ConsumerRecord, attempts: int, error: Exception) -> None:
-        if not isinstance(error, KeyError):
-            raise error
+    async def dead_letter(self, record: ConsumerRecord, attempts: int, failure: Failure) -> None:
+        if not isinstance(failure.error, KeyError):
+            raise Failed(failure)
         await self.work(record)
 
     async def work(self, record: ConsumerRecord) -> None:

@@ -1,48 +1,42 @@
-"""What `consumer.run` and `worker.run` share: calling the handler, deciding about failures, and shutting down."""
+"""What all runs share: reporting failures, watching for hung handlers, and shutting down."""
 
 from __future__ import annotations
 
 import asyncio
-import inspect
 import signal
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable
-from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
-from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
-from flyq.client import tracing, user_code
+from flyq.client import tracing
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import Notifier, log
-from flyq.client.group.dead_letters import DeadLetters
-from flyq.client.producer.misuse import affects_every_record, stop_current_run, with_causes
-from flyq.client.records import ConsumerRecord, Handler
-from flyq.client.retry import Retry
-from flyq.client.serialization import RecordDeserializer
+from flyq.client.handlers.attempts import CLEANUP_SECONDS, Attempts
+from flyq.client.handlers.call import Call, name_of, position_of
+from flyq.client.handlers.dead_letters import DeadLetters
+from flyq.client.handlers.default_executor import DefaultExecutor
+from flyq.client.handlers.failure import Failed, Failure, describe
+from flyq.client.handlers.settings import RunSettings
+from flyq.client.producer.delivery_errors import active_runs
+from flyq.client.producer.misuse import stop_current_run
+from flyq.client.records import ConsumerRecord
 from flyq.client.tracing.attempts import AttemptSpans
-from flyq.model.errors import ClientClosed, FlyqError, HandlerFailed, UndecodableRecord, UsageError
+from flyq.host.clock import boot_time
+from flyq.host.signals import SignalHandler
+from flyq.host.tasks import start_loop
+from flyq.model.errors import ClientClosed, FlyqError, HandlerFailed, UsageError
 
 _MAX_NAMED_RECORDS = 100
-_NOT_ASYNC_WARNING = (
-    "run() was given a plain function, which blocks the event loop and handles one record at a time despite "
-    "concurrency=%d; use a coroutine function, or pass executor= or concurrency=1"
-)
+_CHECK_SECONDS = 0.5
+_MIN_HUNG_SECONDS = 60.0
+"""A run that nothing restarts waits for hung handlers for another time limit, and at least this long."""
 
-
-class RunSettings(NamedTuple):
-    """See `GroupConsumer.run`. A worker ignores `ordering`."""
-
-    concurrency: int
-    ordering: str
-    retry: Retry
-    dead_letter_topic: str | None
-    shutdown_seconds: float
-    handle_sigterm: bool
-    executor: Executor | None = None
-    deserializer: RecordDeserializer | None = None
+HUNG = "hung_handlers"
+"""A detail of `HandlerFailed`: only a new process can continue."""
+DEAD_LETTER_RETRY_SECONDS = 10.0
 
 
 class HandlerRun(ABC):
@@ -50,22 +44,25 @@ class HandlerRun(ABC):
 
     _REFUSES_COMPACTED_DEAD_LETTERS = False
 
-    def __init__(self, cluster: Cluster, group_id: bytes, handler: Handler[Any, Any], settings: RunSettings) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        group_id: bytes,
+        handler: Callable[..., Any] | None,
+        settings: RunSettings,
+        take_next: Callable[[Call], bool] | None = None,
+    ) -> None:
         if type(settings.concurrency) is not int or settings.concurrency < 1:
             raise UsageError(f"concurrency must be a positive integer, not {settings.concurrency!r}")
         if settings.shutdown_seconds < 0:
             raise UsageError("shutdown_timeout_ms must be at least 0")
-        self._spans = AttemptSpans(tracing.active(), group_id, cluster.settings.client_id, self._warn_not_async)
-        if settings.executor is not None:
-            if inspect.iscoroutinefunction(handler):
-                raise UsageError("executor is for plain functions; a coroutine function runs on the event loop")
-            if isinstance(settings.executor, ThreadPoolExecutor):
-                handler = partial(self._call_in_thread, handler)
-            handler = partial(self._call_in_executor, settings.executor, handler)
-        if settings.deserializer is not None:
-            handler = partial(settings.deserializer.call, handler)
+        self._is_supervised = settings.supervision is not None
+        is_isolated = settings.supervision is not None and settings.supervision.children is not None
+        self._spans = AttemptSpans(None if is_isolated else tracing.active(), group_id, cluster.settings.client_id)
+        self.attempts = Attempts(handler, settings, group_id, self._spans, self._on_hung, take_next)
+        self.stall: str | None = None
+        """Why the run cannot make progress until an operator acts."""
         self._cluster = cluster
-        self._handler = handler
         self._settings = settings
         self._dead_letters = DeadLetters(
             cluster, settings.dead_letter_topic, group_id, refuse_compacted=self._REFUSES_COMPACTED_DEAD_LETTERS
@@ -78,7 +75,8 @@ class HandlerRun(ABC):
         self._ended = asyncio.Event()
         self._error: BaseException | None = None
         self._aborting = False
-        self._warn_if_not_async = settings.concurrency > 1
+        self._default_executor = DefaultExecutor() if self._is_supervised else None
+        self._unblocked_at = boot_time()
 
     @abstractmethod
     def _begin_run(self) -> None: ...
@@ -99,6 +97,14 @@ class HandlerRun(ABC):
         """End the run, and count none of the records in flight as finished."""
 
     @abstractmethod
+    def _continue_without(self, call: Call, failure: Failure) -> None:
+        """Deal with a failure in a new task, because the call's own task waits for its hung handler."""
+
+    @abstractmethod
+    def _is_blocked(self, lacks_threads: bool) -> bool:
+        """Whether hung handlers prevent progress. `lacks_threads` says that they fill the default executor."""
+
+    @abstractmethod
     async def _end_run(self) -> None:
         """Store the outcomes. No handler's task is left."""
 
@@ -107,6 +113,10 @@ class HandlerRun(ABC):
     async def run(self) -> None:
         """Handle records until the run is stopped, is cancelled or fails."""
         self._begin_run()
+        active_runs.add(self)
+        if self._default_executor is not None:
+            self._loop.set_default_executor(self._default_executor)
+        checks = start_loop("flyq-run-checks", self._check_periodically, on_failure=self._stop_without_committing)
         remove_sigterm_handler = self._on_sigterm() if self._settings.handle_sigterm else None
         poll_task = self._loop.create_task(self._poll_loop(), name="flyq-run")
         stopping = self._loop.create_task(self._stopping.wait())
@@ -123,6 +133,8 @@ class HandlerRun(ABC):
                 await asyncio.shield(end)
                 raise
             finally:
+                checks.cancel()
+                active_runs.discard(self)
                 if remove_sigterm_handler is not None:
                     remove_sigterm_handler()
         if self._error is not None:
@@ -152,9 +164,10 @@ class HandlerRun(ABC):
             return
         self._aborting = True
         self._stopping.set()
+        self.attempts.abandon_all()
         if records := list(self._running_records()):
             report_abandoned(self._cluster.events, records)
-        for task in self._tasks:
+        for task in [*self._tasks, *(call.task for call in self.attempts.hung if call.task is not None)]:
             # Defer the cancellation, because a task that is cancelled before it starts skips its `finally` blocks.
             self._loop.call_soon(task.cancel)
 
@@ -164,8 +177,7 @@ class HandlerRun(ABC):
             return None
         if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
             return None
-        self._loop.add_signal_handler(signal.SIGTERM, self._stopping.set)
-        return lambda: (self._loop.remove_signal_handler(signal.SIGTERM), None)[1]
+        return SignalHandler(signal.SIGTERM, self._stopping.set, self._loop).remove
 
     async def _finish(self, poll_task: asyncio.Task[None]) -> None:
         """Let the handlers in flight finish within the shutdown timeout, then store the outcomes."""
@@ -179,22 +191,40 @@ class HandlerRun(ABC):
         while self._tasks and (remaining := deadline - self._loop.time()) > 0:
             await asyncio.wait(self._tasks, timeout=remaining, return_when=asyncio.FIRST_COMPLETED)
         self._abort()
+        # A handler may swallow its cancellation. The process of `flyq worker` is about to end it.
         if self._tasks:
-            await asyncio.wait(self._tasks)
+            await asyncio.wait(self._tasks, timeout=CLEANUP_SECONDS if self._is_supervised else None)
         await self._end_run()
         self._ended.set()
 
     # -- handlers --------------------------------------------------------------------------------------------
 
-    def _call_in_executor(self, executor: Executor, handler: Handler[Any, Any], record: ConsumerRecord) -> Any:
-        return user_code.call_in(executor, self._spans.bind(handler), record)
+    async def _check_periodically(self) -> None:
+        while True:
+            await asyncio.sleep(min(_CHECK_SECONDS, self._settings.time_limit.seconds / 10))
+            self._check(boot_time())
 
-    def _call_in_thread(self, handler: Handler[Any, Any], record: ConsumerRecord) -> Any:
-        token = stop_current_run.set(self._on_lost_output)
-        try:
-            return handler(record)
-        finally:
-            stop_current_run.reset(token)
+    def _check(self, now: float) -> None:
+        self.attempts.enforce_time_limit(now)
+        limit = self._settings.time_limit.seconds
+        lacks_threads = self._default_executor is not None and self._default_executor.is_busy_since(now - limit)
+        if not self._is_blocked(lacks_threads):
+            self._unblocked_at = now
+        elif self._is_supervised or now - self._unblocked_at >= max(limit, _MIN_HUNG_SECONDS):
+            self._stop_as_blocked()
+
+    def _on_hung(self, call: Call, failure: Failure) -> None:
+        assert call.task is not None
+        self._tasks.discard(call.task)  # the end of the run does not wait for it
+        self._continue_without(call, failure)
+
+    def _stop_as_blocked(self) -> None:
+        if not self._stopping.is_set():
+            names = ", ".join(sorted(name_of(call.record) for call in self.attempts.hung)[:_MAX_NAMED_RECORDS])
+            message = f"handlers that exceeded {self._settings.time_limit.setting} still run and prevent progress"
+            self._error = HandlerFailed(f"{message}: {names}" if names else message, {HUNG: len(self.attempts.hung)})
+            log.warning("the run is stopping: %s", self._error.message)
+            self._stopping.set()
 
     def _on_lost_output(self, error: FlyqError) -> None:
         """End the run, because a handler's send was refused and the handler may still succeed. Thread-safe."""
@@ -207,52 +237,56 @@ class HandlerRun(ABC):
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(function, error)
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         # Not `create_task`: with an eager task factory, each handler would start the next one recursively.
         task = asyncio.Task(work, loop=self._loop, context=self._context.copy())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
-    def _warn_not_async(self) -> None:
-        if self._warn_if_not_async:
-            self._warn_if_not_async = False
-            log.warning(_NOT_ASYNC_WARNING, self._settings.concurrency)
-
-    def _retry_delay(self, record: ConsumerRecord, attempt: int, error: Exception) -> float | None:
+    def _retry_delay(self, record: ConsumerRecord, attempt: int, failure: Failure) -> float | None:
         """Report a failed attempt and return the seconds until the next, or return None if it was the last.
 
-        Raises `error` if the record is not to blame, so that it does not go to the dead-letter topic.
+        Raises `Failed` if the record is not to blame, so that it does not go to the dead-letter topic.
         """
-        undecodable = isinstance(error, UndecodableRecord) and error.record is record
-        if undecodable or not self._settings.retry.may_follow(attempt, error):
-            closed = self._stopping.is_set() and any(isinstance(cause, ClientClosed) for cause in with_causes(error))
-            if closed or affects_every_record(error):
-                raise error
+        if not failure.is_retriable:
+            producer = self._settings.producer
+            is_closing = self._stopping.is_set() or (producer is not None and producer.is_closed)
+            if failure.affects_every_record or (failure.is_closed and is_closing):
+                raise Failed(failure)
             return None
         with self._spans.after_failure(record):
             self._cluster.events.emit(
                 "record_retried",
-                f"{name_of(record)}: attempt {attempt} failed: {error!r}",
-                exception=error, attempt=attempt, error=type(error).__name__, **position_of(record),
+                f"{name_of(record)}: attempt {attempt} failed: {failure.text}",
+                exception=failure.for_log, attempt=attempt, error=failure.type_name, **position_of(record),
             )  # fmt: skip
-        return self._settings.retry.pause(attempt, self._cluster.random)
+        return self._settings.retry.pause(attempt, self._cluster.random) if failure.delay is None else failure.delay
+
+    def _keep_or_raise(self, record: ConsumerRecord, failure: Failure, error: FlyqError) -> None:
+        """Report that a dead letter could not be written, and will be tried again. Only `flyq worker` does so."""
+        if not self._is_supervised:
+            raise error
+        self._cluster.events.emit(
+            "dead_letter_failed",
+            f"{name_of(record)} is kept, because its dead letter cannot be written: {error.message}",
+            exception=failure.for_log, error=type(error).__name__, **position_of(record),
+        )  # fmt: skip
 
     def _stop_with_failure(self, record: ConsumerRecord, error: BaseException, consequence: str) -> None:
-        message = f"{name_of(record)}: {error!r}; {consequence}"
+        failure = describe(error)
+        message = f"{name_of(record)}: {failure.text}; {consequence}"
         # Only the first failure is raised, and a run in a background task may never be awaited.
-        log.warning("the run is stopping: %s", message, exc_info=error, extra=position_of(record))
+        log_failure(f"the run is stopping: {message}", record, failure)
         if self._error is None:
             self._error = HandlerFailed(message, position_of(record))
-            self._error.__cause__ = error
+            self._error.__cause__ = failure.error
         self._stopping.set()
 
 
-def name_of(record: ConsumerRecord) -> str:
-    return f"{record.topic}-{record.partition} offset {record.offset}"
-
-
-def position_of(record: ConsumerRecord) -> dict[str, Any]:
-    return {"topic": record.topic, "partition": record.partition, "offset": record.offset}
+def log_failure(message: str, record: ConsumerRecord, failure: Failure) -> None:
+    text = message if failure.error is not None else f"{message}\n{failure.traceback.decode()}"
+    log.warning("%s", text, exc_info=failure.error, extra=position_of(record))
 
 
 def report_abandoned(events: Notifier, records: list[ConsumerRecord]) -> None:

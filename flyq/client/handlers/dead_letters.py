@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -11,35 +10,21 @@ from math import inf
 from flyq.client import tracing
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import log
+from flyq.client.handlers.failure import Failed, Failure, shorten
 from flyq.client.producer.producer import Producer
 from flyq.client.records import ConsumerRecord, RecordMetadata
 from flyq.client.settings import ProducerSettings
 from flyq.host.clock import boot_time
-from flyq.model.dead_letters import compaction_warning
+from flyq.model.dead_letters import LETTER_HEADERS, compaction_warning
 from flyq.model.errors import FlyqError, InvalidConfig, RecordTooLarge, UnknownTopic
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
 from flyq.model.messages.core import DescribeTopicsRequest, DescribeTopicsResponse
 from flyq.protocol import apis
 from flyq.records.message import Headers
 
-HEADERS = (
-    "flyq-topic",
-    "flyq-partition",
-    "flyq-offset",
-    "flyq-timestamp",
-    "flyq-attempts",
-    "flyq-error",
-    "flyq-group",
-    "flyq-traceback",
-)
-"""The headers that a dead letter gains. If they do not all fit, the last ones are omitted."""
-
 _POLICY_CHECK_SECONDS = 60.0
-_MAX_ERROR_LENGTH = 1_000
 _MAX_TRACEBACK_BYTES = 4_096
 _SHORT_TRACEBACK_BYTES = 512
-_MAX_ENTRY_BYTES = 600
-"""The limit for one frame or message of a traceback, so that a long message does not displace the frames."""
 
 Write = Callable[..., Awaitable[RecordMetadata]]
 """A function like `Producer.send_and_wait`."""
@@ -89,37 +74,37 @@ class DeadLetters:
             log.warning("%s", compaction_warning(topic))
         self._policy_checked_at = boot_time()
 
-    async def send(self, record: ConsumerRecord, attempts: int, error: Exception) -> None:
+    async def send(self, record: ConsumerRecord, attempts: int, failure: Failure) -> None:
         """Write the record to the dead-letter topic, and wait until all in-sync replicas have it.
 
-        Raises the error of a failed write, or `error` if no topic is configured. The record then stays unprocessed.
+        Raises the error of a failed write, or `Failed` if no topic is configured. The record then stays unprocessed.
         """
         if self._topic is not None:
             await self._check_cleanup_policy(self._topic)
-        report = await self.write(record, attempts, error, None)
+        report = await self.write(record, attempts, failure, None)
         report()
 
     async def write(
-        self, record: ConsumerRecord, attempts: int, error: Exception, write: Write | None
+        self, record: ConsumerRecord, attempts: int, failure: Failure, write: Write | None
     ) -> Callable[[], None]:
         """Like `send`, but through `write` if it is given. Return a function that emits the `dead_letter` event."""
         if self._topic is None:
-            raise error
-        trace = _traceback(error)
-        facts = (record.topic, record.partition, record.offset, record.timestamp, attempts, _summary(error))
+            raise Failed(failure)
+        trace = shorten(failure.traceback, _MAX_TRACEBACK_BYTES)
+        facts = (record.topic, record.partition, record.offset, record.timestamp, attempts, failure.summary)
         values = [*(str(fact).encode("utf-8", "replace") for fact in facts), self._group_id, trace]
-        added = list(zip(HEADERS, values, strict=True))
+        added = list(zip(LETTER_HEADERS, values, strict=True))
         sent, count = await self._write(write or self._send_and_wait(), self._topic, record, added)
-        omitted = ", ".join(HEADERS[count:])
+        omitted = ", ".join(LETTER_HEADERS[count:])
         target = sent.topic if sent.partition < 0 else f"{sent.topic}-{sent.partition} offset {sent.offset}"
         return partial(
             self._cluster.events.emit,
             "dead_letter",
             (f"{record.topic}-{record.partition} offset {record.offset} failed {attempts} times and was sent to "
-             f"{target}: {error!r}")
+             f"{target}: {failure.text}")
             + (f"; headers that did not fit: {omitted}" if omitted else ""),
             # A deferred report must not keep the handler's frames alive.
-            exception=error if write is None else trace.decode(),
+            exception=failure.for_log if write is None else trace.decode(),
             topic=record.topic, partition=record.partition, offset=record.offset, attempts=attempts,
         )  # fmt: skip
 
@@ -133,7 +118,7 @@ class DeadLetters:
     ) -> tuple[RecordMetadata, int]:
         """Write the record with as many of the `added` headers as fit. Return its metadata and the number that fit."""
         send = partial(write, topic, record.value, key=record.key)
-        own = [header for header in record.headers if header[0] not in HEADERS]
+        own = [header for header in record.headers if header[0] not in LETTER_HEADERS]
         if (tracer := tracing.active()) is None:
             return await _send_what_fits(send, own, own, added)
         # The producer must not add the trace headers itself, because they may not fit.
@@ -166,26 +151,6 @@ def _header_choices(own: Headers, traced: Headers, added: list[tuple[str, bytes]
     """Yield ever smaller headers, each with the number of `added` headers among them."""
     *others, (name, trace) = added
     yield [*traced, *added], len(added)
-    yield [*traced, *others, (name, _shorten(trace, _SHORT_TRACEBACK_BYTES))], len(added)
+    yield [*traced, *others, (name, shorten(trace, _SHORT_TRACEBACK_BYTES))], len(added)
     for count in range(len(others), 0, -1):
         yield [*own, *others[:count]], count
-
-
-def _summary(error: Exception) -> str:
-    try:
-        return f"{type(error).__name__}: {error}"[:_MAX_ERROR_LENGTH]
-    except Exception:  # the exception's __str__ failed
-        return type(error).__name__
-
-
-def _traceback(error: Exception) -> bytes:
-    entries = (entry.encode("utf-8", "replace") for entry in traceback.format_exception(error))
-    return _shorten(b"".join(_shorten(entry, _MAX_ENTRY_BYTES) for entry in entries).rstrip(), _MAX_TRACEBACK_BYTES)
-
-
-def _shorten(text: bytes, limit: int) -> bytes:
-    """Remove the middle of UTF-8 text. Most of what remains is its end, where a traceback has the innermost frames."""
-    if len(text) <= limit:
-        return text
-    head = text[: limit // 4] + b" [...] "
-    return (head + text[len(head) - limit :]).decode("utf-8", "ignore").encode()

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from flyq.sync.executor import DaemonExecutor
+from flyq.host.daemon_executor import DaemonExecutor
 
 
 def test_results_errors_and_reuse() -> None:

@@ -1,0 +1,225 @@
+"""Makes one attempt at a record: decodes it, calls the handler, limits its time, confirms its sends.
+
+An attempt runs in its scheduler's task, because a task of its own would cost more than a short handler. At the time
+limit, that task is cancelled. A handler that continues, as every thread does, is *hung*: its failure is reported
+through `on_hung`, and its task keeps waiting for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import sys
+import threading
+import traceback
+from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from math import inf
+from os import getpid
+from types import CoroutineType
+from typing import Any
+
+from flyq.client.coroutines import CANCELLED_OPERATION, run_returned
+from flyq.client.events import log
+from flyq.client.handlers.call import Call, Caller, current_call
+from flyq.client.handlers.callers import ThreadCaller, direct_caller, executor_caller, exit_fork
+from flyq.client.handlers.failure import ExecutorFailed, Failure, assess
+from flyq.client.handlers.sends import TrackedSends
+from flyq.client.handlers.settings import RunSettings, Supervision
+from flyq.client.handlers.signature import checked_handler
+from flyq.client.records import ConsumerRecord
+from flyq.client.tracing.attempts import AttemptSpans
+from flyq.host.clock import boot_time
+from flyq.model.dead_letters import skips_replay
+
+CLEANUP_SECONDS = 5.0
+"""How long a cancelled coroutine may continue, within another time limit, before it counts as hung."""
+_NOT_ASYNC_WARNING = (
+    "run() was given a plain function, which blocks the event loop and handles one record at a time despite "
+    "concurrency=%d; use a coroutine function, or pass executor= or concurrency=1"
+)
+
+
+class Abandoned(Exception):
+    """The handler's result does not count, because it was hung or its run was aborted."""
+
+
+class Attempts:
+    """The attempts of one run.
+
+    Attributes:
+        make: Makes an attempt, and returns its failure or None. It raises `Abandoned`, `ExecutorFailed`, or an
+            exception that must end the run.
+        running: The attempts in progress, including hung ones.
+        hung: The hung calls.
+    """
+
+    def __init__(
+        self,
+        handler: Callable[..., Any] | None,
+        settings: RunSettings,
+        group_id: bytes,
+        spans: AttemptSpans,
+        on_hung: Callable[[Call, Failure], None],
+        take_next: Callable[[Call], bool] | None,
+    ) -> None:
+        self.running: dict[Call, None] = {}
+        self.hung: set[Call] = set()
+        self._settings = settings
+        self._group_id = group_id
+        self._spans = spans
+        self._on_hung = on_hung
+        self._take_next = take_next
+        self._on_call, children = settings.supervision or Supervision()
+        self._tracked_producer = settings.producer if settings.exactly_once is None else None
+        self._is_blocking = settings.has_blocking_producer
+        self._caller = children or self._new_caller(checked_handler(handler, settings))
+        self._series_lock = threading.Lock()  # a thread must not accept a job while the loop abandons its call
+        self._warn_if_not_async = settings.concurrency > 1
+        self._pid = getpid()
+        self.make: Callable[[Call], Coroutine[Any, Any, Failure | None]] = self._traced if spans.is_on else self._make
+
+    def _new_caller(self, handler: Callable[..., Any]) -> Caller:
+        settings = self._settings
+        if settings.executor is None:
+            return direct_caller(handler, settings.deserializer)
+        if isinstance(settings.executor, ThreadPoolExecutor) or settings.producer or settings.exactly_once:
+            return ThreadCaller(handler, settings, self._spans, self._take_next and self._continue_series)
+        return executor_caller(handler, settings, self._spans)
+
+    # -- one attempt -----------------------------------------------------------------------------------------
+
+    async def _traced(self, call: Call) -> Failure | None:
+        with self._spans.process(call.record, call.number):
+            if (failure := await self._make(call)) is not None:
+                self._spans.failed(call.record, failure.error, failure.summary)
+            return failure
+
+    async def _make(self, call: Call) -> Failure | None:
+        if call.record.headers and self._is_for_other_groups(call.record):
+            return None
+        if self.hung and self.is_hung(call.record):
+            return self._timeout(call, " and is still running, so it was not called again")._replace(was_skipped=True)
+        if self._tracked_producer is not None:
+            call.sends = TrackedSends(self._tracked_producer, self._is_blocking)
+        self.running[call] = failure = None
+        token: Any = current_call.set(call)
+        call.started = started = boot_time()
+        try:
+            result = self._caller(call)
+            if type(result) is CoroutineType or (result is not None and inspect.isawaitable(result)):
+                if (result := await result) is not None:
+                    await run_returned(result)
+            elif self._warn_if_not_async:
+                self._warn_if_not_async = False
+                log.warning(_NOT_ASYNC_WARNING, self._settings.concurrency)
+            if getpid() != self._pid:
+                exit_fork(None)
+            if call.timed_out_at is not None or call.is_abandoned:
+                raise Abandoned  # the handler may have swallowed its cancellation, so its return proves nothing
+            # The producer's own timeout applies from here, so that a broker outage is not taken for a hung handler.
+            started, call.started = call.started, inf
+            if call.sends is not None and call.sends.needs_confirmation():
+                await call.sends.confirm()
+        except BaseException as error:
+            if type(error) is GeneratorExit and not self._is_current(call):
+                token = None  # the task is being garbage collected, in another context
+                raise
+            started = started if call.started == inf else call.started
+            failure = await self._failure(call, error)
+        finally:
+            del self.running[call]
+            if token is not None:
+                current_call.reset(token)
+            if call.is_abandoned:
+                self.hung.discard(call)
+        if self._on_call is not None:
+            self._on_call(call.record.topic, failure is None, boot_time() - started)
+        return failure
+
+    @staticmethod
+    def _is_current(call: Call) -> bool:
+        return asyncio._get_running_loop() is not None and asyncio.current_task() is call.task
+
+    async def _failure(self, call: Call, error: BaseException) -> Failure:
+        assert call.task is not None
+        if getpid() != self._pid:
+            exit_fork(error)
+        if call.timed_out_at is not None and (threads := list(call.blocking_calls or ())):
+            self._give_up(call)
+            await asyncio.gather(*map(asyncio.wrap_future, threads), return_exceptions=True)
+        if call.is_abandoned:
+            raise Abandoned from None
+        if call.timed_out_at is not None:
+            call.task.uncancel()
+            return self._timeout(call, "", None if type(error) is Abandoned else error)
+        kind = type(error)
+        if issubclass(kind, asyncio.CancelledError):
+            if call.task.cancelling():
+                raise error
+            cause, error = error, RuntimeError(CANCELLED_OPERATION)
+            error.__cause__ = cause
+        # On an application's own event loop, `SystemExit` and `KeyboardInterrupt` keep their meaning.
+        elif kind is ExecutorFailed or (not issubclass(kind, Exception) and self._settings.supervision is None):
+            raise error
+        return assess(error, call, self._settings.retry)
+
+    def _is_for_other_groups(self, record: ConsumerRecord) -> bool:
+        return skips_replay(self._group_id, record.headers, record.topic, record.timestamp, record.key, record.value)
+
+    def _continue_series(self, call: Call) -> bool:
+        """In the handler's thread, finish the call's record and replace it with the next, if there is one."""
+        assert self._take_next is not None
+        topic, started = call.record.topic, call.started
+        with self._series_lock:
+            if call.is_abandoned or self.hung or not self._take_next(call):
+                return False
+            call.started = boot_time()
+        if self._on_call is not None:
+            self._on_call(topic, True, call.started - started)
+        return not (call.record.headers and self._is_for_other_groups(call.record))
+
+    # -- the time limit --------------------------------------------------------------------------------------
+
+    def enforce_time_limit(self, now: float) -> None:
+        limit = self._settings.time_limit.seconds
+        with self._series_lock:
+            for call in [call for call in self.running if now - call.started >= limit and not call.is_abandoned]:
+                assert call.task is not None
+                if call.timed_out_at is None:
+                    call.timed_out_at = now
+                    if not call.in_executor:
+                        call.task.cancel()
+                if call.in_executor or now - call.timed_out_at >= min(CLEANUP_SECONDS, max(limit, 1.0)):
+                    self._give_up(call)
+
+    def _give_up(self, call: Call) -> None:
+        if call.is_abandoned:
+            return
+        call.is_abandoned = True
+        self.hung.add(call)
+        if self._on_call is not None:
+            self._on_call(call.record.topic, False, boot_time() - call.started)
+        consequence = "; it cannot be cancelled, and counts towards concurrency until it returns"
+        self._on_hung(call, self._timeout(call, consequence))
+
+    def _timeout(self, call: Call, consequence: str, cause: BaseException | None = None) -> Failure:
+        error = TimeoutError(f"the handler exceeded {self._settings.time_limit.setting}{consequence}")
+        error.__cause__ = cause
+        for hung in self.hung:
+            if _is_same(hung.record, call.record) and (frame := sys._current_frames().get(hung.thread or 0)):
+                error.add_note("Its thread is at:\n" + "".join(traceback.format_stack(frame, 10)).rstrip())
+        return assess(error, call, self._settings.retry)
+
+    def is_hung(self, record: ConsumerRecord) -> bool:
+        return any(_is_same(call.record, record) for call in self.hung)
+
+    def abandon_all(self) -> None:
+        """Ignore the results of the attempts in progress."""
+        with self._series_lock:
+            for call in self.running:
+                call.is_abandoned = True
+
+
+def _is_same(a: ConsumerRecord, b: ConsumerRecord) -> bool:
+    return (a.offset, a.partition, a.topic) == (b.offset, b.partition, b.topic)

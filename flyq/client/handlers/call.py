@@ -1,0 +1,75 @@
+"""The state of one attempt, and the interfaces of the parts that carry it out."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextvars import ContextVar
+from math import inf
+from typing import Any, Protocol
+
+import msgspec
+
+from flyq.client.records import ConsumerRecord
+
+
+class Sends(Protocol):
+    """The records that one attempt sends."""
+
+    @property
+    def producer(self) -> Any:
+        """The handler's `producer` argument, or None if it takes none."""
+
+    def needs_confirmation(self) -> bool:
+        """Note that the handler has returned. Return whether `confirm` has work to do, or raise a send's error."""
+
+    async def confirm(self) -> None:
+        """Wait until the record may count as finished. Raises the error of a failed send."""
+
+
+class Call(msgspec.Struct, eq=False):
+    """One attempt at a record.
+
+    Attributes:
+        record: The record, before decoding.
+        number: The number of the attempt, from 1.
+        limit: The number of attempts that the retry policy allows.
+        item: The scheduler's own object for the record.
+        task: The task that makes the attempt.
+        started: When the time limit began, or infinity while no application code runs.
+        in_executor: Whether the handler is in a pool, where it cannot be cancelled.
+        thread: The identifier of the handler's thread, once it runs in one.
+        blocking_calls: The unfinished calls that a coroutine has passed to the event loop's default executor.
+        timed_out_at: When the time limit ended the attempt.
+        is_abandoned: Whether the outcome was reported although the handler still runs. Its result is ignored.
+        replacement: Completes when a new child process has replaced the one that this call used up.
+    """
+
+    record: ConsumerRecord
+    number: int
+    limit: int
+    item: Any = None
+    task: asyncio.Task[Any] | None = None
+    sends: Sends | None = None
+    started: float = inf
+    in_executor: bool = False
+    thread: int | None = None
+    blocking_calls: set[Future[Any]] | None = None
+    timed_out_at: float | None = None
+    is_abandoned: bool = False
+    replacement: asyncio.Event | None = None
+
+
+Caller = Callable[[Call], Any]
+"""Decodes a record and calls the handler. It returns the handler's result, which may be awaitable."""
+
+current_call: ContextVar[Call | None] = ContextVar("flyq_call", default=None)
+
+
+def name_of(record: ConsumerRecord) -> str:
+    return f"{record.topic}-{record.partition} offset {record.offset}"
+
+
+def position_of(record: ConsumerRecord) -> dict[str, Any]:
+    return {"topic": record.topic, "partition": record.partition, "offset": record.offset}

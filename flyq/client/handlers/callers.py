@@ -1,0 +1,196 @@
+"""Calls a handler on the event loop, in a thread or in an application's executor. See also `child_pool.py`."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+import pickle
+import threading
+import traceback
+from collections.abc import Callable
+from concurrent.futures import Executor, ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import Context, copy_context
+from functools import partial
+from typing import Any, NoReturn
+
+from flyq.client.handlers.call import Call, Caller, current_call
+from flyq.client.handlers.failure import ExecutorFailed, Failed, assess, describe
+from flyq.client.handlers.remote_producer import ProducerServer, RemoteProducer, Request
+from flyq.client.handlers.settings import RunSettings
+from flyq.client.producer.misuse import misuse, stop_current_run
+from flyq.client.records import AnyRecord
+from flyq.client.serialization import RecordDeserializer
+from flyq.client.tracing.attempts import AttemptSpans
+from flyq.host.clock import boot_time
+from flyq.host.standard_streams import flush_standard_streams
+from flyq.model.errors import UsageError
+
+_SERIES_SECONDS = 0.01
+"""A thread takes further jobs for this long, because a round trip to the event loop costs more than a short job."""
+
+
+def direct_caller(handler: Callable[..., Any], deserializer: RecordDeserializer | None) -> Caller:
+    """Call the handler in the caller's thread."""
+
+    def call_handler(call: Call) -> Any:
+        # Each attempt decodes again, so that it does not see an earlier attempt's changes.
+        record = call.record if deserializer is None else deserializer.deserialize(call.record)
+        if call.sends is None or (producer := call.sends.producer) is None:
+            return handler(record)
+        return handler(record, producer=producer)
+
+    return call_handler
+
+
+def exit_fork(error: BaseException | None) -> NoReturn:
+    """End a fork that has left the handler, as by `sys.exit()`. It would otherwise continue as a second worker."""
+    code = error.code if isinstance(error, SystemExit) else int(error is not None)
+    try:
+        if error is not None and not isinstance(error, SystemExit):
+            traceback.print_exception(error)
+        flush_standard_streams()
+    finally:
+        os._exit(code & 255 if isinstance(code, int) else int(code is not None))
+
+
+class ThreadCaller:
+    """Calls a plain function in a pool of threads.
+
+    `take_next`, if given, runs in the thread after a success. It may put another record into the call and return True.
+    """
+
+    def __init__(
+        self,
+        handler: Callable[..., Any],
+        settings: RunSettings,
+        spans: AttemptSpans,
+        take_next: Callable[[Call], bool] | None,
+    ) -> None:
+        assert settings.executor is not None
+        self._executor = settings.executor
+        self._handler = handler
+        self._settings = settings
+        self._spans = spans
+        self._pid = os.getpid()
+        self._decoding = threading.Lock()  # a deserializer need not be thread-safe
+        module = type(self._executor).__module__
+        # An application's own kind of pool may rely on one `submit` for each record.
+        is_plain = isinstance(self._executor, ThreadPoolExecutor) and module.startswith(("concurrent.", "flyq."))
+        self._take_next = take_next if is_plain and not spans.is_on and settings.producer is None else None
+        # With the application's pool, its deserializer may use objects that belong to the event loop's thread.
+        self._decodes_in_thread = self._take_next is not None or module.startswith("flyq.")
+
+    async def __call__(self, call: Call) -> Any:
+        producer = None if call.sends is None else call.sends.producer
+        if producer is not None and not self._settings.has_blocking_producer:
+            server, loop = ProducerServer(producer), asyncio.get_running_loop()
+            producer = RemoteProducer(partial(_request_from_thread, server, loop, copy_context(), call))
+        record = None if self._decodes_in_thread else self._decode(call)
+        work = partial(self._spans.bind(self._in_thread), call, record, producer, stop_current_run.get())
+        # The producer of an exactly-once run finds the attempt in a context variable.
+        is_exactly_once = self._settings.exactly_once is not None
+        return await _submit(self._executor, call, partial(copy_context().run, work) if is_exactly_once else work)
+
+    def _decode(self, call: Call) -> AnyRecord:
+        if (deserializer := self._settings.deserializer) is None:
+            return call.record
+        with self._decoding:
+            return deserializer.deserialize(call.record)
+
+    def _in_thread(self, call: Call, record: AnyRecord | None, producer: Any, stop_run: Any) -> Any:
+        if call.is_abandoned:  # it timed out in the pool's queue
+            return None
+        call.thread, call.started = threading.get_ident(), boot_time()
+        tokens = current_call.set(call), stop_current_run.set(stop_run)
+        try:
+            return self._call_series(call, record, producer)
+        except BaseException as error:
+            if os.getpid() != self._pid:
+                exit_fork(error)
+            return Failed(assess(error, call, self._settings.retry))
+        finally:
+            current_call.reset(tokens[0])
+            stop_current_run.reset(tokens[1])
+
+    def _call_series(self, call: Call, decoded: AnyRecord | None, producer: Any) -> Any:
+        deadline, take_next = call.started + _SERIES_SECONDS, self._take_next
+        while True:
+            record = self._decode(call) if decoded is None else decoded
+            result = self._handler(record) if producer is None else self._handler(record, producer=producer)
+            if os.getpid() != self._pid:
+                exit_fork(None)
+            if result is not None and inspect.iscoroutine(result):
+                return result
+            if type(producer) is RemoteProducer:
+                producer.run_callbacks()
+            if take_next is None or call.started >= deadline or not take_next(call):
+                return None
+
+
+def _request_from_thread(
+    server: ProducerServer, loop: asyncio.AbstractEventLoop, context: Context, call: Call, request: Request
+) -> Any:
+    if asyncio._get_running_loop() is loop:
+        raise misuse("a plain function gets a blocking producer; make the handler and its decorators `async def`")
+    if call.is_abandoned:
+        raise UsageError("the handler's attempt has ended, so its producer sends no more records")
+    # The handler's own context has its current span, but a thread that it started may have none.
+    context = copy_context() if current_call.get() is call else context.copy()
+    return context.run(asyncio.run_coroutine_threadsafe, server.serve(request), loop).result()
+
+
+def executor_caller(handler: Callable[..., Any], settings: RunSettings, spans: AttemptSpans) -> Caller:
+    """Call a plain function in an executor that may pickle it."""
+
+    async def call_handler(call: Call) -> Any:
+        assert settings.executor is not None
+        record = call.record if settings.deserializer is None else settings.deserializer.deserialize(call.record)
+        work = partial(_call_and_capture, os.getpid(), spans.bind(handler), Call(record, call.number, call.limit))
+        if isinstance(outcome := await _submit(settings.executor, call, work), BaseException):
+            raise Failed(assess(outcome, call, settings.retry))
+        return outcome
+
+    return call_handler
+
+
+def _call_and_capture(caller_pid: int, handler: Callable[..., Any], call: Call) -> Any:
+    """Return any exception, so that it is not mistaken for a failure of the executor."""
+    token = current_call.set(call)
+    try:
+        result = handler(call.record)
+    except BaseException as error:
+        return error if os.getpid() == caller_pid else _picklable(error)
+    finally:
+        current_call.reset(token)
+    return result if inspect.iscoroutine(result) else None
+
+
+def _picklable(error: BaseException) -> BaseException:
+    """Return an exception that keeps the traceback. One that cannot be unpickled would break the whole pool."""
+    frames = "".join(traceback.format_tb(error.__traceback__)).rstrip()
+    portable: BaseException = RuntimeError(describe(error).summary)
+    with suppress(Exception):
+        pickle.loads(pickle.dumps(error))  # noqa: S301
+        portable = error
+    vars(portable).setdefault("__notes__", []).append(f"Traceback in process {os.getpid()}:\n{frames}")
+    return portable
+
+
+async def _submit(executor: Executor, call: Call, work: Callable[[], Any]) -> Any:
+    call.in_executor = True
+    try:
+        outcome = await asyncio.get_running_loop().run_in_executor(executor, work)
+    except (Exception, asyncio.CancelledError) as error:
+        if call.task is None or call.task.cancelling():
+            raise
+        raise ExecutorFailed(f"the executor could not run the handler: {error!r}") from error
+    finally:
+        call.in_executor = False
+    if type(outcome) is Failed:
+        raise Failed(outcome.failure)
+    if call.is_abandoned and inspect.iscoroutine(outcome):
+        outcome.close()
+        return None
+    return outcome

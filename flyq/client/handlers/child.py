@@ -1,0 +1,210 @@
+"""The child's side of a `ChildPool`: makes one call at a time, in the main thread."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+import pickle
+import socket
+import threading
+from collections.abc import Callable, Mapping
+from contextlib import closing
+from contextvars import copy_context
+from datetime import datetime
+from numbers import Integral
+from typing import Any
+
+from flyq.client import tracing
+from flyq.client.coroutines import run_returned
+from flyq.client.handlers.call import Call, current_call
+from flyq.client.handlers.callers import exit_fork
+from flyq.client.handlers.child_messages import LENGTH_BYTES, Finished, Ready, frame
+from flyq.client.handlers.failure import Failure, assess
+from flyq.client.handlers.remote_producer import AsyncRemoteProducer, RemoteProducer, Request
+from flyq.client.handlers.sends import TrackedSends
+from flyq.client.handlers.signature import is_async
+from flyq.client.retry import Retry
+from flyq.client.serialization import RecordDeserializer
+from flyq.client.tracing.attempts import AttemptSpans
+from flyq.host.standard_streams import flush_standard_streams
+from flyq.host.threads import new_event_loop
+from flyq.model.errors import ClientForked, InvalidRecord, UsageError
+from flyq.records.builder import check_timestamp
+from flyq.records.message import Message
+
+
+class Channel:
+    """The connection to the parent."""
+
+    def __init__(self, descriptor: int) -> None:
+        os.set_inheritable(descriptor, False)
+        self._socket = socket.socket(fileno=descriptor)
+        self._incoming = self._socket.makefile("rb")
+        self.pid = os.getpid()
+        self.is_intact = True
+        """False if an exception, such as that of a signal handler, has interrupted an exchange."""
+
+    def send(self, message: object) -> None:
+        self._socket.sendall(frame(message))
+
+    def receive(self) -> Any:
+        """Raises `EOFError` once the parent has closed the connection."""
+        return pickle.loads(self._incoming.read(int.from_bytes(self._incoming.read(LENGTH_BYTES))))  # noqa: S301
+
+    def exchange(self, message: object) -> Any:
+        if not self.is_intact:
+            raise UsageError("an earlier call of this producer was interrupted")
+        self.is_intact = False
+        self.send(message)
+        response = self.receive()
+        self.is_intact = True
+        return response
+
+    def close(self) -> None:
+        self._incoming.close()
+        self._socket.close()
+
+
+class ChildServer:
+    def __init__(
+        self,
+        channel: Channel,
+        handler: Callable[..., Any],
+        takes_producer: bool,
+        deserializer: RecordDeserializer | None,
+        retry: Retry,
+        spans: AttemptSpans,
+    ) -> None:
+        self._channel = channel
+        self._handler = handler
+        self._is_async = is_async(handler)
+        self._takes_producer = takes_producer
+        self._deserializer = deserializer
+        self._retry = retry
+        self._spans = spans
+        # One loop serves all calls, because connection pools belong to their loop.
+        self._runner = asyncio.Runner(loop_factory=new_event_loop)
+
+    def serve(self) -> None:
+        """Make calls until the parent closes the connection, which raises `EOFError` or `ConnectionError`."""
+        channel = self._channel
+        known = tuple(kind for kind in self._retry.on if kind.__module__ in ("builtins", UsageError.__module__))
+        channel.send(Ready(self._takes_producer, known))
+        with closing(self._runner):
+            while channel.is_intact:
+                record, number = channel.receive()
+                with self._spans.process(record, number):
+                    failure = copy_context().run(self._attempt, Call(record, number, self._retry.attempts))
+                    if failure is not None:
+                        self._spans.failed(record, failure.error, failure.summary)
+                flush_standard_streams()  # the next call may end with a kill
+                channel.send(Finished(failure and failure._replace(error=None), channel.is_intact))
+
+    def _attempt(self, call: Call) -> Failure | None:
+        current_call.set(call)
+        producer = _ChildProducer(self._channel) if self._takes_producer else None
+        try:
+            self._call(call, producer)
+            if os.getpid() != self._channel.pid:
+                exit_fork(None)
+            if producer is not None:
+                producer.run_callbacks()
+        except BaseException as error:
+            if os.getpid() != self._channel.pid:
+                exit_fork(error)
+            return assess(error, call, self._retry)
+        finally:
+            if producer is not None:
+                producer.end()
+        return None
+
+    def _call(self, call: Call, producer: RemoteProducer | None) -> None:
+        record = call.record if self._deserializer is None else self._deserializer.deserialize(call.record)
+        # The parent confirms the deliveries. Only this process can notice a missing `await`.
+        sends = TrackedSends(AsyncRemoteProducer(producer), False) if producer and self._is_async else None
+        if producer is None:
+            result = self._handler(record)
+        else:
+            result = self._handler(record, producer=producer if sends is None else sends.producer)
+        if result is not None and inspect.isawaitable(result):
+            loop = self._runner.get_loop()
+            task = loop.create_task(self._complete(result, sends))
+            try:
+                error = loop.run_until_complete(task)
+            finally:
+                # Another task may have stopped the loop. The handler must not resume during the next call.
+                self._channel.is_intact &= task.done()
+            if error is not None:
+                raise error
+
+    async def _complete(self, result: Any, sends: TrackedSends | None) -> BaseException | None:
+        raised = None
+        try:
+            await run_returned(await result)
+            if sends is not None and os.getpid() == self._channel.pid:
+                await asyncio.sleep(0)  # starts the tasks that the handler has created
+                await sends.finish_calls()
+        except BaseException as error:
+            raised = error
+        if os.getpid() != self._channel.pid:
+            exit_fork(raised)
+        return raised
+
+
+class _ChildProducer(RemoteProducer):
+    def __init__(self, channel: Channel) -> None:
+        super().__init__(self._exchange)
+        self._channel = channel
+        self._lock = threading.Lock()
+        self._has_ended = False
+
+    def end(self) -> None:
+        with self._lock:
+            self._has_ended = True
+
+    def _exchange(self, request: Request) -> Any:
+        if os.getpid() != self._channel.pid:
+            raise ClientForked("a fork cannot use its handler's producer; return the records to the handler")
+        with self._lock:
+            if self._has_ended:
+                raise UsageError("the handler's attempt has ended, so its producer sends no more records")
+            result, error = self._channel.exchange(request)
+        if error is not None:
+            raise error
+        return result
+
+    def _send(self, method: str, topic: str, value: Any, options: dict[str, Any]) -> Any:
+        topic, value, options = _builtin((topic, value, options))
+        if (tracer := tracing.active()) is None:
+            return super()._send(method, topic, value, options)
+        if method == "send_many":
+            value, span = tracer.start_send_many(topic, value)
+        else:
+            options["headers"], span = tracer.start_send(topic, options.get("headers"))
+        try:
+            result = super()._send(method, topic, value, options)
+        except BaseException as error:
+            span.end(error)
+            raise
+        span.end()
+        return result
+
+
+def _builtin(value: Any) -> Any:
+    """Convert a send's arguments, such as an enum that names a topic, so that the parent need not import a class."""
+    if value is None or type(value) in (bytes, str, int, float, bool):
+        return value
+    if isinstance(value, str):
+        return str.__str__(value)
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    if isinstance(value, Integral | datetime):
+        return check_timestamp(value) if isinstance(value, datetime) else int(value)
+    if isinstance(value, Message):
+        return Message(*_builtin((value.value, value.key, value.headers, value.timestamp)))
+    if isinstance(value, Mapping):
+        return dict(map(_builtin, value.items()))
+    if isinstance(value, tuple | list):
+        return (tuple if isinstance(value, tuple) else list)(map(_builtin, value))
+    raise InvalidRecord(f"a handler's producer sends bytes, not {type(value).__name__}")

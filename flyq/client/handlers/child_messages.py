@@ -1,0 +1,30 @@
+"""The messages between a `ChildPool` and its children: pickles, each after its length.
+
+The parent sends its options, and gets `Ready` or a `FlyqError`. For each call, it sends the record and the attempt's
+number, responds to every producer `Request`, and gets `Finished`. No message holds an object of the application.
+"""
+
+from __future__ import annotations
+
+import pickle
+from typing import NamedTuple
+
+from flyq.client.handlers.failure import Failure
+
+LENGTH_BYTES = 8
+
+
+class Ready(NamedTuple):
+    takes_producer: bool
+    retry_on: tuple[type[Exception], ...]
+    """The classes of `Retry.on` that the parent knows, for timeouts and failed deliveries."""
+
+
+class Finished(NamedTuple):
+    failure: Failure | None
+    is_reusable: bool
+
+
+def frame(message: object) -> bytes:
+    data = pickle.dumps(message)
+    return len(data).to_bytes(LENGTH_BYTES) + data

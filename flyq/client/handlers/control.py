@@ -1,0 +1,63 @@
+"""What a handler can know and decide about its attempt."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import msgspec
+
+from flyq.client.arguments import to_seconds
+from flyq.client.handlers.call import current_call
+from flyq.model.errors import UsageError
+
+MAX_DELAY_MS = 24 * 24 * 3_600_000
+"""24 days, which fits the protocol's 31 bits."""
+
+
+class Attempt(msgspec.Struct, frozen=True):
+    """The attempt that a handler is making.
+
+    Attributes:
+        number: The number of this attempt, from 1. A consumer group counts again after a restart or a rebalance.
+        limit: The `attempts` of the retry policy.
+    """
+
+    number: int
+    limit: int
+
+    @property
+    def is_last(self) -> bool:
+        """Whether a failure of this attempt is final."""
+        return self.number >= self.limit
+
+
+def current_attempt() -> Attempt:
+    """Describe the calling handler's attempt.
+
+    Returns:
+        The attempt. Outside a run, as when a test calls the handler itself, it is the first of one.
+    """
+    call = current_call.get()
+    return Attempt(1, 1) if call is None else Attempt(call.number, call.limit)
+
+
+class RetryAfter(Exception):
+    """Raised by a handler to fail its attempt and set the delay before the next, whatever `Retry.on` is.
+
+    Args:
+        seconds: The delay, which is limited to between 0 and 24 days.
+
+    Raises:
+        UsageError: `seconds` is not a number or a `timedelta`.
+    """
+
+    def __init__(self, seconds: float | timedelta) -> None:
+        try:
+            self.seconds = min(max(0.0, float(to_seconds(seconds))), MAX_DELAY_MS / 1000)
+        except (TypeError, ValueError):
+            raise UsageError(f"RetryAfter takes seconds or a timedelta, not {seconds!r}") from None
+        super().__init__(self.seconds)
+
+
+class Fail(Exception):
+    """Raised by a handler to make this attempt the record's last."""

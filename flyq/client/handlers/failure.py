@@ -1,0 +1,140 @@
+"""Turns a handler's exception into text and a decision.
+
+An exception's methods are application code too. They are called where the handler ran, and may raise anything.
+"""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Callable
+from gzip import BadGzipFile
+from typing import Any, NamedTuple, TypeVar
+
+from flyq.client.handlers.call import Call
+from flyq.client.handlers.control import Fail, RetryAfter
+from flyq.client.producer.attempt import OUTPUT_TOPIC
+from flyq.client.producer.misuse import affects_every_record, with_causes
+from flyq.client.retry import Retry
+from flyq.model.errors import ClientClosed, FlyqError, UndecodableRecord
+
+T = TypeVar("T")
+
+_MAX_TEXT_LENGTH = 1_000
+_MAX_ENTRY_BYTES = 600
+"""The limit for one frame or message of a traceback, so that a long message does not displace the frames."""
+_MAX_TRACEBACK_BYTES = 65_536
+
+
+class Failure(NamedTuple):
+    """A failed attempt.
+
+    Attributes:
+        error: The exception, or None if it stayed in a child process or cannot be formatted.
+        summary: Its class and message.
+        text: Its `repr`.
+        is_retriable: Whether the record gets another attempt.
+        delay: The seconds until then, or None for the policy's backoff.
+        affects_every_record: Whether the record is not to blame, so that it must not become a dead letter.
+        is_closed: Whether a closed client caused it.
+        output_errors: Its causes that name an unusable output topic of an exactly-once run.
+        was_skipped: Whether the handler was not called, because its previous call for the record still runs.
+    """
+
+    error: BaseException | None
+    type_name: str
+    summary: str
+    text: str
+    traceback: bytes
+    is_retriable: bool = False
+    delay: float | None = None
+    affects_every_record: bool = False
+    is_closed: bool = False
+    output_errors: tuple[FlyqError, ...] = ()
+    was_skipped: bool = False
+
+    @property
+    def for_log(self) -> BaseException | str:
+        return self.traceback.decode() if self.error is None else self.error
+
+
+class Failed(Exception):
+    """Carries a failure that is already described."""
+
+    def __init__(self, failure: Failure) -> None:
+        super().__init__(failure.summary)
+        self.failure = failure
+
+
+class ExecutorFailed(Exception):
+    """The executor could not run the function: it is shut down or broken, or could not pickle the call."""
+
+
+def describe(error: BaseException) -> Failure:
+    """Return a final failure. Never raises."""
+    if type(error) is Failed:
+        return error.failure
+    name = type(error).__name__
+    summary = _printable(_or_default(lambda: f"{name}: {error}", name))
+    text = _printable(_or_default(lambda: f"{error!r}", summary))
+    entries = _or_default(lambda: traceback.format_exception(error), [])
+    is_loggable = bool(entries) and _or_default(lambda: bool(error), False)
+    if not entries:
+        entries = [*_or_default(lambda: traceback.format_tb(error.__traceback__), []), summary]
+    trace = b"".join(shorten(entry.encode("utf-8", "replace"), _MAX_ENTRY_BYTES) for entry in entries)
+    return Failure(error if is_loggable else None, name, summary, text, shorten(trace.rstrip(), _MAX_TRACEBACK_BYTES))
+
+
+def assess(error: BaseException, call: Call, retry: Retry) -> Failure:
+    """Describe an attempt's exception, and decide whether another attempt follows. Never raises."""
+    if type(error) is Failed:
+        return error.failure
+    # These have a meaning to generators and event loops, so they must not be raised again.
+    if issubclass(type(error), StopIteration) or not issubclass(type(error), Exception):
+        cause, error = error, RuntimeError(f"the handler raised {describe(error).text}")
+        error.__cause__ = cause
+    is_retriable, delay = _or_default(lambda: _decide(error, call, retry), (call.number < call.limit, None))
+    causes = _or_default(lambda: [cause for cause in with_causes(error) if isinstance(cause, FlyqError)], [])
+    return describe(error)._replace(
+        is_retriable=is_retriable,
+        delay=delay,
+        affects_every_record=_or_default(lambda: affects_every_record(error), False),
+        is_closed=any(isinstance(cause, ClientClosed) for cause in causes),
+        output_errors=_or_default(lambda: tuple(cause for cause in causes if OUTPUT_TOPIC in cause.details), ()),
+    )
+
+
+def _decide(error: BaseException, call: Call, retry: Retry) -> tuple[bool, float | None]:
+    is_undecodable = isinstance(error, UndecodableRecord) and error.record is call.record
+    raised = error.__cause__ if is_undecodable else error
+    while isinstance(raised, ExceptionGroup) and len(raised.exceptions) == 1:  # from a task group
+        raised = raised.exceptions[0]
+    if isinstance(raised, RetryAfter):
+        return call.number < call.limit, float(raised.seconds)
+    if isinstance(raised, Fail) or (is_undecodable and not _is_outage(raised)):
+        return False, None
+    candidates = with_causes(error) if is_undecodable else [error]
+    return any(isinstance(each, Exception) and retry.may_follow(call.number, each) for each in candidates), None
+
+
+def _is_outage(error: BaseException | None) -> bool:
+    """Whether a decoder failed for lack of a resource. HTTP and database clients wrap their `OSError`."""
+    return any(isinstance(c, OSError) and not isinstance(c, BadGzipFile | ValueError) for c in with_causes(error))
+
+
+def _or_default(function: Callable[[], T], default: Any) -> T:
+    try:
+        return function()
+    except BaseException:
+        return default
+
+
+def _printable(text: str) -> str:
+    return str.encode(text, "utf-8", "replace").decode()[:_MAX_TEXT_LENGTH]
+
+
+def shorten(text: bytes, limit: int) -> bytes:
+    """Remove the middle of UTF-8 text. Most of what remains is its end, where a traceback has the innermost frames."""
+    if len(text) <= limit:
+        return text
+    head = text[: limit // 4] + b" [...] "
+    return (head + text[len(head) - limit :]).decode("utf-8", "ignore").encode()

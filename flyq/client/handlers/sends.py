@@ -1,0 +1,182 @@
+"""A handler's `producer` argument, which lets an attempt succeed only once its sends are stored."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from flyq.client.events import log
+from flyq.client.producer.attempt import Attempt, Send
+from flyq.client.producer.misuse import NOT_AWAITED, misuse
+from flyq.client.producer.producer import marked_as_coroutine_function
+from flyq.client.producer.results import SendResults
+from flyq.client.records import RecordMetadata
+from flyq.model.errors import FlyqError, UsageError
+
+_LATE_SEND = "a handler's producer was used after the handler had returned, so its record does not wait for this send"
+
+
+class TrackedSends:
+    """The sends of one attempt, through an asyncio or a blocking producer.
+
+    An error that a method raises is the handler's to catch. Errors in deliveries and results fail the attempt.
+    """
+
+    __slots__ = ("_has_warned", "_is_closed", "_proxy", "_results", "_target", "_tasks", "_unfinished", "_unstarted")
+
+    def __init__(self, producer: Any, is_blocking: bool) -> None:
+        self._target = producer
+        self._proxy = BlockingTrackedProducer if is_blocking else TrackedProducer
+        self._results: list[Any] = []
+        self._unstarted: dict[object, Coroutine[Any, Any, Any]] = {}
+        self._unfinished = 0
+        self._tasks: set[asyncio.Task[Any] | None] = set()
+        self._is_closed = self._has_warned = False
+
+    @property
+    def producer(self) -> Any:
+        return self._proxy(self._target, self)
+
+    def add(self, result: Any) -> Any:
+        """Track what a send has returned. Thread-safe."""
+        if type(result) is RecordMetadata:
+            pass
+        elif not self._is_closed:
+            self._results.append(result)
+        elif not self._has_warned:
+            self._has_warned = True
+            log.warning(_LATE_SEND)
+        return result
+
+    def expect(self, send: Callable[[], Coroutine[Any, Any, Any]]) -> Coroutine[Any, Any, Any]:
+        """Return a coroutine for the send, which the handler must await."""
+        coroutine = self._unstarted[send] = self._send(send)
+        return coroutine
+
+    async def _send(self, send: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
+        self._unstarted.pop(send, None)
+        self._unfinished += 1
+        try:
+            return self.add(await send())
+        except Exception:
+            self._tasks.add(asyncio.current_task())
+            raise
+        finally:
+            self._unfinished -= 1
+
+    def needs_confirmation(self) -> bool:
+        return True
+
+    async def confirm(self) -> None:
+        try:
+            if not self._results:
+                await asyncio.sleep(0)  # starts the tasks that the handler has created
+            while True:  # a task that the handler left behind may send more meanwhile
+                await self.finish_calls()
+                if not self._results:
+                    return
+                await _confirm(self._results.pop())
+        finally:
+            self._is_closed = True
+
+    async def finish_calls(self) -> None:
+        """Wait for the sends in tasks that the handler did not await. Raises their errors, or `UsageError`."""
+        if self._unstarted:
+            created = list(self._unstarted)
+            await asyncio.sleep(0)
+            # A coroutine without a frame was cancelled before it started, which the handler chose.
+            unstarted = [self._unstarted.pop(send) for send in created if send in self._unstarted]
+            if forgotten := [each for each in unstarted if getattr(each, "cr_frame", None) is not None]:
+                for coroutine in forgotten:
+                    coroutine.close()
+                raise UsageError(NOT_AWAITED)
+        while self._unfinished:  # noqa: ASYNC110
+            await asyncio.sleep(0.005)
+        for task in self._tasks:
+            # asyncio's flag for an exception that was never retrieved
+            if task is not None and task.done() and getattr(task, "_log_traceback", False):
+                task.result()
+
+
+async def _confirm(result: Any) -> None:
+    if isinstance(result, SendResults):
+        if (error := result.first_error) is not None:
+            raise error
+    elif hasattr(result, "__await__"):
+        await result
+    else:  # a delivery of `flyq.sync`, whose callbacks may run in another thread
+        if not result.done:
+            done = asyncio.Event()
+            result.add_done_callback(partial(_set_from_thread, asyncio.get_running_loop(), done))
+            await done.wait()
+        result.result()
+
+
+def _set_from_thread(loop: asyncio.AbstractEventLoop, event: asyncio.Event, _: object) -> None:
+    with suppress(RuntimeError):  # the loop is closed
+        loop.call_soon_threadsafe(event.set)
+
+
+class HeldSends(msgspec.Struct):
+    """The sends of one attempt of an exactly-once run, which its producer holds for a transaction."""
+
+    attempt: Attempt
+    producer: Any
+    on_lost_output: Callable[[FlyqError], None]
+    records: list[Send] | None = None
+
+    def needs_confirmation(self) -> bool:
+        attempt = self.attempt
+        self.records, attempt.sends = attempt.sends, None
+        if attempt.error is not None:
+            raise attempt.error
+        if attempt.unstarted:
+            self.on_lost_output(misuse(NOT_AWAITED))
+        attempt.on_late_send = self.on_lost_output
+        return bool(attempt.unchecked)
+
+    async def confirm(self) -> None:
+        await self.attempt.holder.check(self.attempt)
+
+
+class _Proxy:
+    def __init__(self, producer: Any, sends: TrackedSends) -> None:
+        self._producer = producer
+        self._sends = sends
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "_producer"), name)
+
+    def send_nowait(self, *args: Any, **kwargs: Any) -> Any:
+        return self._sends.add(self._producer.send_nowait(*args, **kwargs))
+
+
+class TrackedProducer(_Proxy):
+    """Stands for a `flyq.Producer`. Its methods are not `async def`, so that they notice a missing `await`."""
+
+    @marked_as_coroutine_function
+    def send(self, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+        return self._sends.expect(partial(self._producer.send, *args, **kwargs))
+
+    @marked_as_coroutine_function
+    def send_and_wait(self, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+        return self._sends.expect(partial(self._producer.send_and_wait, *args, **kwargs))
+
+    @marked_as_coroutine_function
+    def send_many(self, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+        return self._sends.expect(partial(self._producer.send_many, *args, **kwargs))
+
+
+class BlockingTrackedProducer(_Proxy):
+    """Stands for a `flyq.sync.Producer`."""
+
+    def send(self, *args: Any, **kwargs: Any) -> Any:
+        return self._sends.add(self._producer.send(*args, **kwargs))
+
+    def send_many(self, *args: Any, **kwargs: Any) -> Any:
+        return self._sends.add(self._producer.send_many(*args, **kwargs))

@@ -1,0 +1,107 @@
+"""Every way to run a handler, each as a process with its own topics."""
+
+import itertools
+import subprocess
+import sys
+import time
+from typing import NamedTuple
+
+import flyq
+from tests.conformance.handlers import application
+from tests.support.commands import environment
+from tests.support.timeouts import HANG_SECONDS, LONG_MS
+
+MODULE = application.__name__
+SOURCES = ("group", "queue", "exactly_once")
+MODES = {
+    "asyncio": ("coroutine", "thread"),
+    "sync": ("thread",),
+    "command": ("coroutine", "thread", "child", "child_coroutine"),
+}
+_numbers = itertools.count()
+
+
+class RunPath(NamedTuple):
+    api: str
+    source: str
+    mode: str
+
+    def __str__(self):
+        return "-".join(self)
+
+    @property
+    def is_async(self):
+        return self.mode.endswith("coroutine")
+
+    @property
+    def is_isolated(self):
+        return self.mode.startswith("child")
+
+
+PATHS = [RunPath(api, source, mode) for api, modes in MODES.items() for mode in modes for source in SOURCES]
+
+
+class Run:
+    def __init__(self, broker, directory, path, *options, limit_ms=LONG_MS, partitions=1):
+        self.broker, self.directory, self.name = broker, directory, f"t{next(_numbers)}"
+        broker.create_topic(self.name, partitions)
+        for suffix in ("out", "dlq"):
+            broker.create_topic(f"{self.name}.{suffix}", configs={"max.message.bytes": 10_000})
+        self.client = flyq.sync.connect(broker.bootstrap_servers)
+        arguments = [MODULE, *path, self.name, str(limit_ms)]
+        if path.api == "command":
+            arguments = ["flyq", "worker", *self._options(path, limit_ms), *options]
+        env = environment(FLYQ_BOOTSTRAP_SERVERS=broker.bootstrap_servers)
+        (directory / "calls").touch()
+        with open(directory / "log", "ab") as log:
+            self.process = subprocess.Popen([sys.executable, "-m", *arguments], cwd=directory, env=env, stderr=log)
+
+    def _options(self, path, limit_ms):
+        yield f"{MODULE}:{'coroutine' if path.is_async else 'plain'}"
+        yield from ("--queue" if path.source == "queue" else "--topic", self.name, f"--group={self.name}")
+        yield from (f"--dead-letter-topic={self.name}.dlq", f"--value-codec={MODULE}:decode", "--backoff=10ms")
+        yield from (f"--attempts={application.ATTEMPTS}", f"--handler-timeout={limit_ms}ms")
+        if path.source == "exactly_once":
+            yield f"--transactional-id={self.name}"
+        if path.is_isolated:
+            yield from ("--isolate", "--concurrency=3")
+
+    def close(self):
+        self.process.kill()
+        self.process.wait()
+        self.client.close()
+
+    def send(self, *kinds, key=None, partition=0):
+        with self.client.producer() as producer:
+            records = [(key, kind.encode()) for kind in kinds]
+            assert producer.send_many(self.name, records, partition=partition).first_error is None
+
+    def until(self, condition, *, may_exit=False):
+        deadline = time.monotonic() + HANG_SECONDS
+        while not (result := condition()):
+            assert time.monotonic() < deadline and (may_exit or self.process.poll() is None), self.log()[-6_000:]
+            time.sleep(0.05)
+        return result
+
+    def finished(self):
+        """The sum of the group's offsets."""
+        try:
+            return sum(each.offset for each in self.client.admin.group_offsets(self.name).values())
+        except flyq.errors.UnknownGroup:
+            return 0
+
+    def log(self):
+        return (self.directory / "log").read_text()
+
+    def calls(self, kind):
+        """The attempt number and the PID of each call."""
+        rows = map(str.split, (self.directory / "calls").read_text().splitlines())
+        return [(int(attempt), int(pid)) for name, attempt, pid in rows if name == kind]
+
+    def outputs(self):
+        return [record.value.decode() for record in self.broker.read_records(f"{self.name}.out")]
+
+    def letters(self):
+        """The kind and the error of each dead letter."""
+        letters = self.broker.read_records(f"{self.name}.dlq")
+        return [(each.value.rstrip(b"\0").decode(), dict(each.headers)["flyq-error"].decode()) for each in letters]

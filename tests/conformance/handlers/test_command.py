@@ -1,0 +1,153 @@
+"""What `flyq worker` adds to the contract: it replaces processes, and keeps records without stopping."""
+
+import os
+import signal
+import subprocess
+import urllib.error
+import urllib.request
+
+import pytest
+
+from flyq.host.ports import free_ports
+from flyq.host.process import resident_bytes
+from tests.conformance.handlers.paths import SOURCES, RunPath
+
+pytestmark = pytest.mark.slow
+
+ISOLATED = RunPath("command", "queue", "child")
+OVERSIZED = "raises" + "\0" * 20_000
+
+
+def is_running(pid):
+    return subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True).stdout[:1] not in (b"", b"Z")
+
+
+def liveness(port):
+    try:
+        response = urllib.request.urlopen(f"http://127.0.0.1:{port}/livez")
+    except urllib.error.HTTPError as error:
+        response = error
+    with response:
+        return response.read().decode()
+
+
+@pytest.mark.parametrize(
+    ("source", "option"), [*((source, "--processes=1") for source in SOURCES), ("queue", "--reload")]
+)
+def test_a_process_whose_threads_are_used_up_is_replaced(start, source, option):
+    run = start(RunPath("command", source, "thread"), "--concurrency=2", "--attempts=1", option, limit_ms=1_000)
+    run.send("hangs", "hangs", "later")
+    run.until(lambda: run.finished() == 3 and run.outputs())
+    assert ([kind for kind, _ in run.letters()], run.outputs()) == (["hangs"] * 2, ["later"])
+    assert run.log().count("replacing this process") == 1
+    run.process.terminate()
+    assert run.process.wait() == 0
+
+
+def test_a_key_does_not_continue_beside_its_hung_thread(start):
+    run = start(RunPath("command", "group", "thread"), limit_ms=1_000)
+    run.send("hangs", "later", key=b"k")
+    run.until(lambda: run.calls("later"))
+    assert "replacing this process" in run.log()
+    assert len(run.calls("hangs")) == len(run.letters()) == 1
+
+
+def test_a_record_is_kept_until_its_dead_letter_fits(start):
+    runs = [start(RunPath("command", source, "thread"), "--concurrency=1", partitions=2) for source in SOURCES]
+    for run in runs:
+        run.send(OVERSIZED)
+    for run in runs:
+        run.until(lambda run=run: "is kept, because its dead letter cannot be written" in run.log())
+        run.send("later", partition=1)
+        run.until(lambda run=run: run.finished() == 1)
+        run.client.admin.alter_configs(f"{run.name}.dlq", {"max.message.bytes": 100_000})
+    for run in runs:
+        run.until(lambda run=run: run.finished() == 2 and run.letters())
+        assert (run.letters(), len(run.calls("raises"))) == ([("raises", "KeyError: 'currency'")], 2)
+
+
+def test_a_kept_record_pauses_only_its_partition(start):
+    [port] = free_ports(1)
+    run = start(RunPath("command", "group", "coroutine"), f"--listen=127.0.0.1:{port}", partitions=2)
+    run.send(OVERSIZED, *["behind"] * 1_500)
+    run.until(lambda: len(run.calls("behind")) >= 1_000)
+    run.send(*["later"] * 1_500, partition=1)
+    run.until(lambda: run.finished() == 1_500)
+    assert liveness(port) == "ok\n"
+    run.send(OVERSIZED, *["behind"] * 1_500, partition=1)
+    run.until(lambda: "every partition waits for a dead letter" in liveness(port))
+    run.client.admin.alter_configs(f"{run.name}.dlq", {"max.message.bytes": 100_000})
+    run.until(lambda: run.finished() == 4_502)
+    assert (len(run.calls("behind")), liveness(port)) == (3_000, "ok\n")
+
+
+@pytest.mark.parametrize("source", SOURCES)
+def test_a_requested_delay_holds_no_handler(start, source):
+    run = start(RunPath("command", source, "thread"), "--concurrency=1")
+    run.send("retry_tomorrow", "same_key", key=b"k")
+    run.send("later")
+    run.until(lambda: run.calls("later"))
+    run.process.terminate()
+    assert (run.process.wait(), run.finished()) == (0, 0)
+    assert (len(run.calls("retry_tomorrow")), bool(run.calls("same_key"))) == (1, source == "queue")
+
+
+def test_max_jobs_and_the_death_of_an_idle_child(start):
+    run = start(ISOLATED, "--concurrency=1", "--max-jobs=2")
+    run.send(*["succeeds"] * 3)
+    run.until(lambda: run.finished() == 3)
+    first, second, third = (pid for _, pid in run.calls("succeeds"))
+    assert first == second != third
+    os.kill(third, signal.SIGKILL)
+    run.send("later")
+    assert run.until(lambda: run.calls("later"))[0][0] == 1
+
+
+@pytest.mark.skipif(resident_bytes() < 0, reason="needs Linux")
+def test_max_memory(start):
+    run = start(ISOLATED, "--concurrency=1", "--max-memory=128MiB", "--attempts=1")
+    run.send("leaks", "leaks", "leaks", "grows")
+    run.until(lambda: run.finished() == 4)
+    assert len({pid for _, pid in run.calls("leaks")}) > 1
+    [(kind, error)] = run.letters()
+    assert kind == "grows" and "--max-memory" in error
+
+
+@pytest.mark.parametrize("ending", ["time limit", signal.SIGTERM, signal.SIGKILL])
+def test_no_descendant_outlives_its_call(start, ending):
+    limit = {"limit_ms": 2_000} if ending == "time limit" else {}
+    run = start(ISOLATED, "--concurrency=1", "--attempts=1", "--shutdown-timeout=10ms", **limit)
+    (noted := run.directory / "subprocess").touch()
+    run.send("hangs_in_subprocess")
+    pids = [int(run.until(noted.read_text)), run.calls("hangs_in_subprocess")[0][1]]
+    if not limit:
+        run.process.send_signal(ending)
+        assert (run.process.wait(), run.finished()) == (0 if ending == signal.SIGTERM else -ending, 0)
+    run.until(lambda: not any(map(is_running, pids)), may_exit=not limit)
+
+
+def test_sigterm_to_every_process_lets_the_call_finish(start):
+    run = start(ISOLATED, "--concurrency=1", "--shutdown-timeout=60s")
+    run.send("waits")
+    [(_, pid)] = run.until(lambda: run.calls("waits"))
+    for each in (pid, run.process.pid):
+        os.kill(each, signal.SIGTERM)
+    run.until(lambda: "stopping" in run.log())
+    (run.directory / "go").touch()
+    assert (run.process.wait(), run.finished(), run.outputs()) == (0, 1, ["waits"])
+
+
+@pytest.mark.parametrize(
+    ("option", "message"), [("--key-codec=absent:f", "there is no module"), ("--max-memory=1MiB", "--max-memory")]
+)
+def test_children_that_cannot_start_end_the_command(start, option, message):
+    run = start(ISOLATED, option)
+    assert (run.process.wait(), run.log().count(message)) == (2, 1)
+
+
+def test_retry_on_applies_in_children(start):
+    run = start(ISOLATED, "--retry-on=KeyError", "--retry-on=flyq.errors:UnknownTopic")
+    calls = {"raises": 2, "mistyped_topic": 2, "killed": 2, "retry_after": 2, "frozen": 1, "decoder_outage": 1}
+    run.send(*calls)
+    run.until(lambda: run.finished() == len(calls))
+    assert {kind: len(run.calls(kind)) for kind in calls} == calls

@@ -1,0 +1,113 @@
+"""Each kind of misbehaving handler, on each path. `docs/reference/handlers.md` explains the cells that differ."""
+
+import pytest
+
+from tests.conformance.handlers.paths import PATHS, RunPath
+
+IN_QUICK_SUITE = RunPath("command", "queue", "child")
+
+
+def ordinary_kinds(path):
+    """Map each kind to its number of calls, and to the start of its dead letter's error or None for a success."""
+    kinds = {
+        "succeeds": (1, None),
+        "succeeds_last": (2, None),
+        "decoder_outage": (2, None),
+        "malformed": (1, "UndecodableRecord"),
+        "raises": (2, "KeyError: 'currency'"),
+        "unprintable": (2, "UnprintableError"),
+        "odd_attributes": (2, "ResponseError: 500"),
+        "frozen": (2, "FrozenError"),
+        "huge_message": (2, "ValueError: ???"),
+        "recursion": (2, "RecursionError"),
+        "stop_iteration": (2, "RuntimeError"),
+        "cancelled": (2, "RuntimeError"),
+        "fail": (1, "Fail: no such customer"),
+        "fail_in_group": (1, "ExceptionGroup"),
+        "retry_after": (2, "RetryAfter"),
+        "uses_results": (1, None),
+        "catches_error": (2, "RecordTooLarge") if path.source == "exactly_once" else (1, None),
+    }
+    kinds |= dict.fromkeys(["failed_send", "failed_send_nowait", "failed_send_many"], (2, "RecordTooLarge"))
+    kinds |= dict.fromkeys(["pool", "terminates_subprocess", "fork_exits", "fork_returns"], (1, None))
+    if path.source != "exactly_once":
+        kinds["mistyped_topic"] = 2, "UnknownTopic"
+    if path.is_async and "forgets_await" not in stopping_kinds(path):
+        kinds["forgets_await"] = 2, "UsageError: a send was not awaited"
+        kinds |= {"send_in_task": (1, None), "failed_send_in_task": (2, "RecordTooLarge")}
+    if "exits" not in stopping_kinds(path):
+        exits = ["exits", "interrupt", "generator_exit", *["task_exits"] * path.is_async]
+        kinds |= dict.fromkeys(exits, (2, "RuntimeError: the handler raised"))
+    if path.is_isolated:
+        kinds |= dict.fromkeys(["ends_process", "killed", "dies_beside_fork"], (2, "ProcessDied"))
+    return kinds
+
+
+def hanging_kinds(path):
+    # A retry runs only where the hung call has ended, as it has once `flyq worker --queue` has replaced its process.
+    uncancellable = 2 if path[:2] == ("command", "queue") else 1
+    calls = {"hangs": uncancellable if path.mode == "thread" else 2}
+    if path.mode == "child":
+        calls |= {"holds_gil": 2, "spins": 2}
+    elif path.mode == "child_coroutine":
+        calls |= {"ignores_cancellation": 2, "hangs_in_thread": 2}
+    elif path.is_async:
+        calls["swallows_cancellation"] = 2
+        yield {"ignores_cancellation": uncancellable}
+        yield {"hangs_in_thread": uncancellable if path.api == "command" else 2}
+    yield calls
+
+
+def stopping_kinds(path):
+    """The kinds that end the run, and leave their record unfinished."""
+    kinds = ["exits"] if (path.api, path.mode) == ("asyncio", "coroutine") else []
+    if path.source == "exactly_once":
+        kinds += ["mistyped_topic", *["forgets_await"] * (path.mode == "coroutine")]
+    return kinds
+
+
+def check(run, kinds):
+    run.until(lambda: run.finished() == len(kinds))
+    run.send("later")
+    outputs = run.until(lambda: "later" in (found := run.outputs()) and found)
+    errors = {kind: error for kind, (_, error) in kinds.items() if error is not None}
+    run.until(lambda: len(run.letters()) >= len(errors))
+    assert sorted((kind, text[: len(errors.get(kind, text))]) for kind, text in run.letters()) == sorted(errors.items())
+    assert sorted(outputs) == sorted([*kinds.keys() - errors.keys(), "later"])
+    attempts = {kind: [attempt for attempt, _ in run.calls(kind)] for kind in kinds}
+    assert attempts == {kind: list(range(1, calls + 1)) for kind, (calls, _) in kinds.items()}
+
+
+@pytest.mark.parametrize(
+    "path", [pytest.param(path, marks=[pytest.mark.slow] * (path != IN_QUICK_SUITE)) for path in PATHS], ids=str
+)
+def test_a_misbehaving_handler_fails_only_its_record(start, path):
+    run, kinds = start(path), ordinary_kinds(path)
+    run.send(*kinds)
+    check(run, kinds)
+    run.process.terminate()
+    assert run.process.wait() == 0, run.log()[-3_000:]
+    assert "Logging error" not in run.log()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("api_and_mode", sorted({(path.api, path.mode) for path in PATHS}), ids="-".join)
+def test_the_time_limit(start, api_and_mode):
+    # These processes mostly wait, so they run at the same time.
+    paths = [path for path in PATHS if (path.api, path.mode) == api_and_mode]
+    runs = [(start(path, limit_ms=2_000), calls) for path in paths for calls in hanging_kinds(path)]
+    for run, calls in runs:
+        run.send(*calls)
+    for run, calls in runs:
+        check(run, {kind: (count, "TimeoutError: the handler exceeded") for kind, count in calls.items()})
+        assert "partitions_lost" not in run.log()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("path", "kind"), [(path, kind) for path in PATHS for kind in stopping_kinds(path)], ids=str)
+def test_a_run_that_ends_keeps_its_record(start, path, kind):
+    run = start(path)
+    run.send(kind)
+    run.until(lambda: run.process.poll() is not None, may_exit=True)
+    assert run.calls(kind)
+    assert (run.finished(), run.letters(), run.process.returncode == 0) == (0, [], kind == "exits")
