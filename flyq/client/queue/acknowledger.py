@@ -18,6 +18,7 @@ from flyq.client.queue.ranges import merge, split_refused
 from flyq.client.queue.routes import Routes
 from flyq.client.queue.shared import Shared, is_fatal
 from flyq.host.clock import boot_time
+from flyq.host.tasks import reporting_failures
 from flyq.model.errors import FlyqError, InvalidRecordState, RequestTimedOut, UnknownTopic, error_from_code
 from flyq.model.messages.share import (
     ACCEPT,
@@ -34,6 +35,7 @@ MAX_JOBS_PER_REQUEST = 1_500
 """Keeps a request within `MAX_METADATA`, even if each job has its own partition."""
 _SEND_SECONDS = 0.005
 """The minimum interval between requests whose outcomes are not awaited."""
+_TASK_NAME = "flyq-queue-acknowledge"
 _RETRY_SECONDS = 0.1
 _TIMEOUT_SECONDS = 10.0
 _MAX_IN_FLIGHT = 32
@@ -109,7 +111,7 @@ class Acknowledger:
         """Renew the locks of a response in transit. A failure is ignored, because `still_locked` follows."""
 
         async def renew() -> None:
-            with suppress(FlyqError):
+            with reporting_failures(_TASK_NAME), suppress(FlyqError):
                 await self._request(broker, {}, flush=False, fetch_id=fetch_id)
 
         self._fetch_renewals.add(task := asyncio.create_task(renew()))
@@ -152,7 +154,8 @@ class Acknowledger:
     async def _acknowledge(self, sent: _Sent, *, flush: bool) -> None:
         try:
             response = await self._request(sent.broker, sent.outcomes, flush=flush)
-        except FlyqError as error:
+        except Exception as cause:
+            error = cause if isinstance(cause, FlyqError) else self._shared.fail_unexpectedly(_TASK_NAME, cause)
             for outcomes in sent.outcomes.values():
                 self._on_error(sent.broker, outcomes, error)
         else:

@@ -16,6 +16,7 @@ from flyq.client.queue.routes import Routes
 from flyq.client.queue.shared import Shared
 from flyq.client.settings import ConsumerSettings
 from flyq.host.clock import boot_time
+from flyq.host.tasks import start_loop
 
 _IDLE_SECONDS = 0.5
 _BUSY_SECONDS = 0.005
@@ -56,7 +57,7 @@ class Driver:
         self._shared.wake_driver = self._wake
         self._wake()
         try:
-            await routes.keep_current()
+            await start_loop("flyq-queue-routes", routes.keep_current)
         finally:
             self._is_closed = True
             self._fetcher.close()
@@ -79,7 +80,20 @@ class Driver:
         if self._is_closed:
             return
         self._is_woken = False
-        shared, jobs, now = self._shared, self._shared.jobs, boot_time()
+        now = boot_time()
+        try:
+            due = self._advance(now)
+        except Exception as error:
+            self._shared.fail_unexpectedly("flyq-queue-driver", error)
+            due = now + _IDLE_SECONDS  # running jobs still need their renewals
+        if self._timer is None or due < self._timer_at:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._timer_at = self._loop.call_later(due - now, self._on_timer), due
+
+    def _advance(self, now: float) -> float:
+        """Do what is due, and return when to call this again."""
+        shared, jobs = self._shared, self._shared.jobs
         has_changed, overdue = jobs.review(now)
         interval = PREFETCH_SECONDS if jobs.running_count or jobs.unsettled else _IDLE_SECONDS
         if has_changed:
@@ -91,7 +105,4 @@ class Driver:
         due = min(due, now + (_BUSY_SECONDS if jobs.waiting_count else interval))
         while self._on_drained and not jobs.unsettled and not self._fetcher.has_open_fetches:
             shared.post(self._on_drained.popleft())
-        if self._timer is None or due < self._timer_at:
-            if self._timer is not None:
-                self._timer.cancel()
-            self._timer, self._timer_at = self._loop.call_later(due - now, self._on_timer), due
+        return due

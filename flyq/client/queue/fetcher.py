@@ -188,7 +188,8 @@ class JobFetcher:
                     ):
                         leader.size.received(len(payload), seconds)
                     await self._deliver(broker, jobs, fetch.sent_at)
-        except FlyqError as error:
+        except Exception as cause:
+            error = cause if isinstance(cause, FlyqError) else self._shared.fail_unexpectedly("flyq-queue-fetch", cause)
             leader.has_backlog = False
             self._back_off(broker, [(each.topic_id, each.partition) for each in leader.partitions], error)
         finally:

@@ -11,6 +11,7 @@ from typing import Any
 from flyq.client.events import EventKind, Notifier
 from flyq.client.queue.held_jobs import HeldJob
 from flyq.client.queue.shared_jobs import SharedJobs
+from flyq.host.tasks import report_failure
 from flyq.model import errors
 from flyq.model.errors import FlyqError
 
@@ -68,6 +69,14 @@ class Shared:
 
     def emit(self, kind: EventKind, message: str, **facts: Any) -> None:
         self.post(partial(self._events.emit, kind, message, **facts))
+
+    def fail_unexpectedly(self, name: str, cause: Exception) -> FlyqError:
+        """Raise an error in the application, which would otherwise wait for jobs forever. Return that error."""
+        report_failure(name, cause)
+        error = FlyqError(f"the background task {name} failed with {type(cause).__name__}: {cause}")
+        error.__cause__ = cause
+        self.fail(error)
+        return error
 
     def fail(self, error: FlyqError) -> None:
         self.error = error

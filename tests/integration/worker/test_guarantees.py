@@ -157,6 +157,23 @@ async def test_a_job_that_outlasts_its_lock_runs_once(
     assert starts == [0]
 
 
+@pytest.mark.parametrize("step", ["fetcher.JobFetcher._start_fetches", "fetcher.jobs_of", "acknowledger.merge"])
+async def test_a_failure_in_the_heartbeat_thread_ends_the_run(
+    client: Client, flyq_broker: FlyqBroker, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    def fail_once(*args: Any) -> None:
+        patches.undo()
+        raise MemoryError
+
+    await flyq_broker.aio.send("jobs", b"v")
+    async with client.worker("jobs", group_id="g") as worker, asyncio.timeout(HANG_SECONDS):
+        with monkeypatch.context() as patches:
+            patches.setattr(f"flyq.client.queue.{step}", fail_once)
+            with pytest.raises(flyq.errors.FlyqError, match="failed with MemoryError"):
+                await worker.run(lambda record: None, dead_letter_topic="dead", handle_sigterm=False)
+        assert worker.stats()["unconfirmed"] == 0
+
+
 async def test_sigterm_finishes_short_jobs_and_returns_long_ones(client: Client, processes: Processes) -> None:
     await client.producer().send_many("jobs", [b"0.5", b"3600"])
     process = processes.start()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Coroutine, Hashable
 from contextlib import suppress
 from math import inf
@@ -14,14 +13,13 @@ from flyq.broker.services.reads.divergence import divergence
 from flyq.groups.members import Moment
 from flyq.groups.share.inputs import ShareKey
 from flyq.groups.share.leader import ShareLeader
+from flyq.host.tasks import report_failure
 from flyq.metadata.commands.commands import encode_command
 from flyq.metadata.commands.group_commands import CheckpointShares, ShareStart
 from flyq.metadata.image.image import PartitionState
 from flyq.metadata.image.share_configs import reset_duration_ms
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, GroupFull, NotReady
-
-_log = logging.getLogger("flyq.broker")
 
 PROPOSAL_SECONDS = 3.0
 """After this time, a checkpoint's outcome counts as unknown, and the current state is sent instead."""
@@ -162,8 +160,8 @@ class ShareDriver:
 
         def done(task: asyncio.Task[None]) -> None:
             del self._tasks[name]
-            if not task.cancelled() and task.exception() is not None:
-                _log.error("a share group's task failed", exc_info=task.exception())
+            if not task.cancelled() and (error := task.exception()) is not None:
+                report_failure("flyq-queues", error)
 
         if name not in self._tasks and not self._stopped:
             self._tasks[name] = self._loop.create_task(work(), name="flyq-queues")
