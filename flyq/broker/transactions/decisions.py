@@ -132,7 +132,10 @@ def inherited_markers(image: MetadataImage, request: t.InitTransactionsRequest, 
     state = image.transactions.get(request.transactional_id)
     if state is None or request.producer_id != NO_ID:
         return []
-    return sorted(key for key, decision in state.unmarked.items() if decision.index <= index)
+    keys = sorted(key for key, decision in state.unmarked.items() if decision.index <= index)
+    return [
+        key for key in keys if not request.awaited_topic or image.topics_by_id[key[0]].name == request.awaited_topic
+    ]
 
 
 def awaited_markers(image: MetadataImage, operation: AddToTransaction) -> list[PartitionKey]:

@@ -49,6 +49,8 @@ class TransactionDriver:
     def __init__(self, cluster: Cluster, transactional_id: bytes, transaction_timeout_ms: int) -> None:
         self.name = repr(transactional_id.decode(errors="backslashreplace"))
         self.state = TransactionState(self.name)
+        self.awaited_topic = ""
+        """If set, the first `ready` waits for the predecessor's markers only in this topic (T2)."""
         self._cluster = cluster
         self._id = transactional_id
         self._transaction_timeout_ms = transaction_timeout_ms
@@ -182,7 +184,9 @@ class TransactionDriver:
     def _message(self) -> Message:
         state = self.state
         if state.request == "init":
-            return InitTransactionsRequest(self._id, self._transaction_timeout_ms, *(state.identity or ()))
+            init = InitTransactionsRequest(self._id, self._transaction_timeout_ms, *(state.identity or ()))
+            init.awaited_topic = self.awaited_topic
+            return init
         assert state.identity is not None
         commit = state.request == "commit"
         offsets = [request for pending in self._offsets if commit and (request := pending.request()) is not None]

@@ -38,6 +38,7 @@ class InitTransactionsRequest(Message):
     """Aborts the id's open transaction, fences its earlier producers and returns a new epoch (T2).
 
     A producer that already has an id and epoch sends them, so that it cannot fence a producer that has replaced it.
+    With `awaited_topic`, a new producer waits for its predecessors' markers only in that topic.
     """
 
     transactional_id: TransactionalId
@@ -45,6 +46,7 @@ class InitTransactionsRequest(Message):
     producer_id: Int64 = NO_ID
     producer_epoch: ProducerEpoch = NO_ID
     timeout_ms: Millis = 30_000
+    awaited_topic: Name = ""
 
 
 class TransactionResponse(Message):

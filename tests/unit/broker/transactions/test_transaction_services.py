@@ -258,6 +258,14 @@ async def test_a_new_producer_is_told_which_partitions_it_waits_for(rig: Any, mo
         await init(rig)
 
 
+async def test_a_new_producer_can_wait_for_one_topic_only(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    name, _, epoch = await with_missing_markers(rig)
+    monkeypatch.setattr(transactions, "MARKER_WAIT_SECONDS", 0.01)
+    assert (await rig.start(t.InitTransactionsRequest(name, awaited_topic="other"))).producer_epoch > epoch
+    with pytest.raises(errors.TransactionNotReady, match="orders-0"):
+        await rig.start(t.InitTransactionsRequest(name, awaited_topic="orders"))
+
+
 async def test_a_new_epoch_for_the_same_producer_does_not_wait(rig: Any) -> None:
     name, producer_id, epoch = await with_missing_markers(rig)
     assert (await rig.start(t.InitTransactionsRequest(name, 60_000, producer_id, epoch))).producer_epoch == epoch + 1
