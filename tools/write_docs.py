@@ -27,6 +27,7 @@ from flyq.app.config import KEYS, BrokerConfig, ClientSection  # noqa: E402
 from flyq.app.config_listeners import LISTENER_KEYS  # noqa: E402
 from flyq.cli.common.exit_codes import MEANINGS  # noqa: E402
 from flyq.cli.exporter import metrics as exporter  # noqa: E402
+from flyq.cli.outbox import metrics as outbox  # noqa: E402
 from flyq.cli.root import root  # noqa: E402
 from flyq.cli.worker import status as worker  # noqa: E402
 from flyq.kafka.apis import APIS  # noqa: E402
@@ -190,6 +191,7 @@ PARTS: dict[str, tuple[str, Callable[[], str]]] = {
     "topic configuration": ("docs/reference/configuration.md", topic_configuration),
     "Kafka APIs": ("docs/reference/kafka.md", kafka_apis),
     "metrics": ("docs/reference/metrics.md", metrics),
+    "outbox metrics": ("docs/reference/outbox.md", lambda: metrics({"Metrics": outbox.METRICS})),
     "worker metrics": ("docs/reference/handlers.md", lambda: metrics({"Metrics": worker.METRICS})),
     "exporter metrics": ("docs/reference/exporter.md", lambda: metrics(exporter.SECTIONS)),
     **benchmarks.PARTS,

@@ -27,7 +27,7 @@ COMMANDS = {
     "top": ("flyq.cli.top.command:top", "Watch leaders, throughput and lag."),
     "doctor": ("flyq.cli.doctor.command:doctor", "Diagnose cluster problems and suggest fixes."),
     "exporter": ("flyq.cli.exporter.command:exporter", "Export consumer lag and partition health to Prometheus."),
-    "outbox": ("flyq.cli.outbox:outbox", "Publish records from an application's database."),
+    "outbox": ("flyq.cli.outbox.command:outbox", "Publish records from an application's database."),
     "admin": ("flyq.cli.admin.command:admin", "Administer topics, groups, brokers and security."),
     "log": ("flyq.cli.log.command:log", "Inspect and repair segment files offline."),
     "config": ("flyq.cli.config:config", "Show and check the configuration."),

@@ -3,6 +3,6 @@
 Applications write with `flyq.outbox.django` or `flyq.outbox.sqlalchemy`.
 """
 
-from flyq.outbox.relay import publish_pending, run_relay
+from flyq.outbox.api import apublish_pending, publish_pending, run_relay
 
-__all__ = ["publish_pending", "run_relay"]
+__all__ = ["apublish_pending", "publish_pending", "run_relay"]

@@ -1,13 +1,16 @@
-"""Decides how many rows the relay reads next, and which ones wait behind a row that the broker rejected."""
+"""Decides how many rows the relay publishes in one transaction. No I/O."""
 
 from __future__ import annotations
 
-from flyq.outbox.rows import Row, TopicKey
+from collections.abc import Iterable
+
+from flyq.model.limits import MIB
+from flyq.outbox.rows import RowInfo
 
 MAX_ROWS = 400
 """Deleting a batch takes two SQL parameters per row, and some SQLite builds allow only 999."""
-MAX_BLOCKED_KEYS = 50
-RETRY_SECONDS = 10.0
+MAX_BYTES = 4 * MIB
+"""The database driver and the producer each hold copies of a batch. A larger row is published alone."""
 _TARGET_SECONDS = 2.0
 """Batches grow only while they take less, so that a quota or a slow link cannot make a transaction time out."""
 
@@ -15,9 +18,17 @@ _TARGET_SECONDS = 2.0
 class Batching:
     def __init__(self) -> None:
         self.limit = 1
-        self.blocked_topics: set[str] = set()
-        self.blocked_keys: set[TopicKey] = set()
-        self._retry_at = 0.0
+
+    def take(self, rows: Iterable[RowInfo]) -> list[RowInfo]:
+        """Return the first rows, as many as fit in a batch."""
+        batch: list[RowInfo] = []
+        size = 0
+        for row in rows:
+            size += row.size
+            if batch and (len(batch) >= self.limit or size > MAX_BYTES):
+                break
+            batch.append(row)
+        return batch
 
     def committed(self, count: int, seconds: float) -> None:
         if seconds > 2 * _TARGET_SECONDS:
@@ -25,19 +36,10 @@ class Batching:
         elif seconds < _TARGET_SECONDS:
             self.limit = min(MAX_ROWS, max(self.limit, 2 * count))
 
+    def gave_up(self, count: int, seconds: float) -> None:
+        """Grow, to find further unavailable partitions together, unless the batch may have been too slow to send."""
+        self.limit = 1 if seconds > 5 * _TARGET_SECONDS else min(MAX_ROWS, max(self.limit, 2 * count))
+
     def aborted(self) -> None:
         """Continue with single rows, to find the one that failed."""
         self.limit = 1
-
-    def block(self, row: Row, now: float, *, whole_topic: bool) -> None:
-        """Make the later rows of a rejected row's key, or of its topic, wait for it."""
-        if whole_topic or len(self.blocked_keys) >= MAX_BLOCKED_KEYS:
-            self.blocked_topics.add(row.topic)
-        else:
-            self.blocked_keys.add((row.topic, row.key))
-        self._retry_at = now + RETRY_SECONDS
-
-    def unblock_due(self, now: float) -> None:
-        if now >= self._retry_at:
-            self.blocked_topics.clear()
-            self.blocked_keys.clear()

@@ -1,183 +1,175 @@
-"""Publishes each row of an outbox once, in order per key.
-
-- The relay always reads the lowest ids and keeps no position, so a row that commits late cannot be missed.
-- One FlyQ transaction writes a batch and a checkpoint that names its rows. The rows are deleted after the commit.
-- A new relay first fences its predecessor, then deletes the rows of the last checkpoint, and only then reads rows.
+"""A relay: publishes while it is the active one, waits through outages, and watches the age of the rows.
 
 A consumer group on the checkpoint topic chooses the active relay. That only saves work: fencing makes two relays safe.
-The relay holds no database lock or transaction while it waits for a broker.
+After any failure the relay leaves the group, so that another can take over.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
-import threading
-from collections.abc import Iterator
-from uuid import UUID
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from typing import Any
 
+from flyq.client.api import Client
+from flyq.client.group.consumer import GroupConsumer
 from flyq.host.clock import SystemClock
-from flyq.model import cbor
-from flyq.model.errors import (
-    AuthenticationFailed,
-    ClientClosed,
-    FlyqError,
-    InvalidRecord,
-    NotAuthorized,
-    RecordTooLarge,
-    TopicExists,
-    TransactionAborted,
-    UnknownTopic,
-    UsageError,
-)
-from flyq.model.ids import TopicPartition
-from flyq.outbox.batching import Batching
-from flyq.outbox.rows import Row, Store
-from flyq.sync import Client, Producer
+from flyq.model.errors import AuthenticationFailed, ClientClosed, ConfigError, FlyqError, NotAuthorized, UsageError
+from flyq.outbox.checkpoint import Checkpoint, count_relays, create_topic, last_checkpoint, outbox_name
+from flyq.outbox.copies import MoveDetector, copy_message
+from flyq.outbox.database import Database
+from flyq.outbox.publisher import Publisher
+from flyq.outbox.store import Backlog, Store
+from flyq.outbox.writer import BatchWriter
 
 _log = logging.getLogger("flyq.outbox")
 _clock = SystemClock()
 
-_CHECKPOINT_KEY = b"checkpoint"
+CHECK_SECONDS = 5.0
+OLD_ROW_SECONDS = 60.0
+_REPEAT_LOG_SECONDS = 60.0
 _RESTART_SECONDS = 1.0
 _TAKEOVER_MS = 10_000
-_REJECTIONS = (TransactionAborted, InvalidRecord, NotAuthorized, RecordTooLarge, UnknownTopic)
-"""The errors after which a transaction is known not to have committed."""
+_FATAL = (AuthenticationFailed, ClientClosed, ConfigError, NotAuthorized, UsageError)
 
 
-def run_relay(client: Client, store: Store, *, poll_ms: int = 100, stop: threading.Event | None = None) -> None:
-    """Publish rows until stopped, waiting through outages of the brokers and the database.
+class Relay:
+    """`connect` returns a started client, and is repeated until it succeeds. The attributes are for monitoring."""
 
-    Any number of relays may run. One is active, and another takes over if it fails.
-
-    Args:
-        client: A client of `flyq.sync`.
-        store: A `DjangoStore` or `SqlAlchemyStore`.
-        poll_ms: How often to query an empty outbox.
-        stop: Set it to end the relay.
-
-    Raises:
-        AuthenticationFailed: The client's credentials are wrong.
-        NotAuthorized: The user may not use the relay's own topic, group or transactional id.
-    """
-    stop = stop or threading.Event()
-    temporary_errors: tuple[type[Exception], ...] = (FlyqError, *store.errors)
-    while not stop.is_set():
-        try:
-            _run_as_member(client, store, poll_ms, stop)
-        except (AuthenticationFailed, ClientClosed, NotAuthorized, UsageError):
-            raise
-        except temporary_errors as error:
-            _log.warning("the outbox relay will retry after %s: %s", type(error).__name__, error)
-            store.disconnect()
-            stop.wait(_RESTART_SECONDS)
-
-
-def publish_pending(client: Client, store: Store) -> None:
-    """Publish every committed row and return, for example in a test.
-
-    Args:
-        client: A client of `flyq.sync`.
-        store: A `DjangoStore` or `SqlAlchemyStore`.
-
-    Raises:
-        FlyqError: The brokers are unavailable or rejected a row. Unpublished rows stay in the outbox.
-    """
-    with _publisher(client, store, _prepare(client, store)) as publisher:
-        while publisher.publish_batch():
-            pass
-    if publisher.rejection is not None:
-        raise publisher.rejection
-
-
-def _prepare(client: Client, store: Store) -> str:
-    """Create the checkpoint topic, and return its name. The group and the transactional id have the same one."""
-    name = f"flyq-outbox-{store.identity().hex[:16]}"
-    try:
-        client.admin.describe_topics([name])  # an exhausted partition quota refuses even to create an existing topic
-    except UnknownTopic:
-        with contextlib.suppress(TopicExists):
-            client.admin.create_topics(
-                {name: {"num_partitions": 1, "configs": {"cleanup.policy": "compact", "segment.bytes": "16MiB"}}}
-            )
-    return name
-
-
-def _run_as_member(client: Client, store: Store, poll_ms: int, stop: threading.Event) -> None:
-    name = _prepare(client, store)
-    client.admin.alter_group(name, {"session.timeout.ms": _TAKEOVER_MS, "heartbeat.interval.ms": _TAKEOVER_MS // 10})
-    with client.consumer(name, group_id=name) as member:
-        _log.info("joining the relays of %s", name)
-        while not stop.is_set():
-            member.getmany(timeout_ms=poll_ms)
-            if not member.assignment:
-                continue
-            with _publisher(client, store, name) as publisher:
-                _log.info("this relay is now active")
-                while member.assignment and not stop.is_set():
-                    publisher.batching.unblock_due(_clock.monotonic())
-                    member.getmany(timeout_ms=0 if publisher.publish_batch() else poll_ms)
-
-
-@contextlib.contextmanager
-def _publisher(client: Client, store: Store, name: str) -> Iterator[_Publisher]:
-    # Entering the producer fences the previous relay, and waits until its last transaction's outcome is readable.
-    with client.producer(transactional_id=name) as producer:
-        if checkpoint := _last_checkpoint(client, name):
-            ids, tokens = cbor.decode(checkpoint)
-            store.delete(ids, [UUID(bytes=token) for token in tokens])
-        yield _Publisher(producer, store, name)
-
-
-def _last_checkpoint(client: Client, topic: str) -> bytes | None:
-    partition = TopicPartition(topic, 0)
-    with client.consumer(topic) as reader:
-        return next((record.value for record in reader.backwards(1, partition)), None)
-
-
-class _Publisher:
-    def __init__(self, producer: Producer, store: Store, checkpoint_topic: str) -> None:
-        self._producer = producer
+    def __init__(self, connect: Callable[[], Awaitable[Client]], store: Store, poll_ms: int) -> None:
+        self._connect = connect
+        self._client: Client | None = None
         self._store = store
-        self._checkpoint_topic = checkpoint_topic
-        self.batching = Batching()
-        self.rejection: FlyqError | None = None
+        self._poll_ms = poll_ms
+        self._moves: dict[str, MoveDetector] = defaultdict(MoveDetector)
+        self._logged_at: dict[str, float] = {}
+        self._backlog, self._measured_at = Backlog(), 0.0
+        self.database = Database(store)
+        self.name = ""
+        self.publisher: Publisher | None = None
+        """Set while this relay is active."""
+        self.is_ready = False
+        self.published = 0
+        self.errors = 0
 
-    def publish_batch(self) -> bool:
-        """Return whether there were rows. After an exception, only a new publisher can know what was published."""
-        batching = self.batching
-        rows = self._store.oldest(batching.limit, batching.blocked_topics, batching.blocked_keys)
-        if not rows:
-            return False
-        started = _clock.monotonic()
+    @property
+    def backlog(self) -> Backlog:
+        """The latest measurement. If that is overdue, its rows are assumed to be still waiting."""
+        rows, age = self._backlog
+        return Backlog(rows, age + max(0.0, _clock.monotonic() - self._measured_at - CHECK_SECONDS) if rows else 0.0)
+
+    async def run(self) -> None:
+        """Run until cancelled, which is safe at any point. Raises the errors that a retry cannot fix."""
+        self._store.log_advice()
         try:
-            self._commit(rows)
-        except _REJECTIONS as error:
-            if isinstance(error, TransactionAborted) and error.details.get("retriable"):
+            async with contextlib.aclosing(self.database), asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._repeat(self._take_part, _RESTART_SECONDS))
+                tasks.create_task(self._repeat(self._measure, CHECK_SECONDS))
+        except ExceptionGroup as group:
+            raise group.exceptions[0] from group.exceptions[0].__cause__
+
+    async def _repeat(self, step: Callable[[], Awaitable[None]], seconds: float) -> None:
+        temporary_errors: tuple[type[Exception], ...] = (FlyqError, *self._store.errors)
+        task = asyncio.current_task()
+        while task is not None and not task.cancelling():  # an error during clean-up can replace the cancellation
+            try:
+                await step()
+            except _FATAL:
                 raise
-            batching.aborted()
-            if len(rows) == 1:
-                self._block(rows[0], error)
-        else:
-            batching.committed(len(rows), _clock.monotonic() - started)
-            self._store.delete([row.id for row in rows], [row.token for row in rows])
-        return True
+            except temporary_errors as error:
+                self.errors += 1
+                _log.warning("the outbox relay will retry after %s: %s", type(error).__name__, error)
+            await asyncio.sleep(seconds)
 
-    def _commit(self, rows: list[Row]) -> None:
-        checkpoint = cbor.encode([[row.id for row in rows], [row.token.bytes for row in rows]])
-        with self._producer.transaction():
-            self._producer.send(self._checkpoint_topic, checkpoint, key=_CHECKPOINT_KEY, partition=0)
-            for row in rows:
-                headers = [(name, value) for name, value in cbor.decode(row.headers)]
-                self._producer.send(row.topic, row.value, key=row.key, headers=headers)
+    async def _identify(self) -> str:
+        name = outbox_name(await self.database.call(self._store.identity))
+        if self.name and name != self.name:
+            _log.warning("the table flyq_outbox_identity has changed from %s to %s", self.name, name)
+        self.name = name
+        return name
 
-    def _block(self, row: Row, error: FlyqError) -> None:
-        self._commit([])  # raises if the checkpoint failed, not the row
-        cause = error.__cause__ or error
-        whole_topic = isinstance(cause, UnknownTopic | NotAuthorized)
-        self.batching.block(row, _clock.monotonic(), whole_topic=whole_topic)
-        self.rejection = error
-        _log.error(
-            "row %d of flyq_outbox cannot be published to %s, and later rows of its %s wait for it: %s",
-            row.id, row.topic, "topic" if whole_topic else "key", cause,
-        )  # fmt: skip
+    async def _measure(self) -> None:
+        await self._identify()
+        self._backlog, self._measured_at = await self.database.call(self._store.backlog), _clock.monotonic()
+        if self._backlog.rows and self._backlog.oldest_seconds >= OLD_ROW_SECONDS and self._may_log("age"):
+            hint = "" if self.publisher else ". This relay is not active; a relay on a copy of the database may be"
+            _log.warning("%d rows are waiting, the oldest for %d s; see `flyq outbox status`%s", *self._backlog, hint)
+
+    def _may_log(self, subject: str) -> bool:
+        now = _clock.monotonic()
+        if is_due := subject not in self._logged_at or now - self._logged_at[subject] >= _REPEAT_LOG_SECONDS:
+            self._logged_at[subject] = now
+        return is_due
+
+    async def _take_part(self) -> None:
+        name = await self._identify()
+        location = await self.database.call(self._store.location)
+        client = self._client = self._client or await self._connect()
+        await create_topic(client, name)
+        await client.admin.alter_group(
+            name, {"session.timeout.ms": _TAKEOVER_MS, "heartbeat.interval.ms": _TAKEOVER_MS // 10}
+        )
+        self.is_ready = True  # also on a moved database, or a rolling update would never stop the old relays
+        try:
+            while name == self.name:
+                if original := self._original(await last_checkpoint(client, name), location):
+                    await self._wait_as_copy(client, name, location, original)
+                else:
+                    await self._run_as_member(client, name, location)
+        finally:
+            self.is_ready = False
+
+    def _original(self, last: Checkpoint, location: str) -> str | None:
+        """Return the location of the database that this one may be a copy of."""
+        if last.location is None or last.location == location or self._moves[last.location].seconds_left <= 0:
+            return None
+        return last.location
+
+    async def _wait_as_copy(self, client: Client, name: str, location: str, original: str) -> None:
+        move = self._moves[original]
+        if self._may_log("copy"):
+            message = copy_message(name, location, original)
+            _log.error("%s; this relay takes over after %d s without them", message, move.seconds_left)
+        await asyncio.sleep(CHECK_SECONDS)
+        move.observe(await count_relays(client, name) > 0, CHECK_SECONDS)
+        if move.seconds_left <= 0:
+            _log.warning("%s has no relay, so it is assumed to have moved to %s", original, location)
+
+    async def _run_as_member(self, client: Client, name: str, location: str) -> None:
+        async with client.consumer(name, group_id=name) as member:
+            _log.info("joining the relays of %s", name)
+            while name == self.name:
+                if not await self._is_chosen(member, name, self._poll_ms):
+                    continue
+                async with BatchWriter(client, name) as writer:
+                    last = await last_checkpoint(client, name)
+                    if self._original(last, location):
+                        return
+                    publisher = Publisher(client, writer, self._store, self.database.call, name)
+                    await publisher.start(last, location)
+                    self._moves.clear()
+                    _log.info("this relay is now active")
+                    self.publisher = publisher
+                    try:
+                        await self._publish(publisher, member, name)
+                    finally:
+                        self.publisher = None
+
+    async def _publish(self, publisher: Publisher, member: GroupConsumer[Any, Any], name: str) -> None:
+        wait_ms = 0
+        while await self._is_chosen(member, name, wait_ms):
+            before, started = self.published, _clock.monotonic()
+            async with contextlib.aclosing(publisher.publish_pass()) as steps:
+                async for count in steps:
+                    self.published += count
+                    if not await self._is_chosen(member, name, 0):
+                        return
+            # Skipping many blocked rows takes time, and must not keep the database busy without a pause.
+            pause_ms = int(1000 * min(_RESTART_SECONDS, _clock.monotonic() - started))
+            wait_ms = 0 if self.published > before else max(self._poll_ms, pause_ms)
+
+    async def _is_chosen(self, member: GroupConsumer[Any, Any], name: str, wait_ms: int) -> bool:
+        await member.getmany(timeout_ms=wait_ms)
+        return bool(member.assignment) and name == self.name

@@ -1,15 +1,17 @@
-"""The rows of the outbox table, and the interface through which the relay reads them."""
+"""The rows of the outbox table."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol, TypeAlias
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, TypeAlias
 from uuid import UUID, uuid4
 
 from flyq.client.arguments import check_destination
+from flyq.client.serialization import RecordSerializer
 from flyq.client.tracing import current_headers
 from flyq.model import cbor
-from flyq.model.errors import InvalidRecord, RecordTooLarge
+from flyq.model.errors import FlyqError, InvalidRecord, RecordTooLarge
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_HEADERS_PER_RECORD
 from flyq.model.names import check_changeable, check_topic_name
 
@@ -17,42 +19,63 @@ Data: TypeAlias = bytes | str | None
 Headers: TypeAlias = Mapping[str, Data] | Iterable[tuple[str, Data]] | None
 TopicKey: TypeAlias = tuple[str, bytes | None]
 
+MAX_LISTED_KEY_BYTES = 1024
 NOT_IN_TRANSACTION = "publish() must be called in the transaction that saves the data, or a crash can lose the record"
 
 
-class Row(NamedTuple):
-    """A record that waits to be published. `token` identifies it, because a database can reuse an `id`."""
+class RowInfo(NamedTuple):
+    """A row without its data. `key` is also None if it is longer than `MAX_LISTED_KEY_BYTES`."""
 
     id: int
-    token: UUID
+    topic: str
+    key: bytes | None
+    size: int
+
+    @classmethod
+    def of(cls, columns: Sequence[Any]) -> RowInfo:
+        return cls(columns[0], str(columns[1]), _stored_bytes(columns[2]), columns[3])
+
+
+class Row(NamedTuple):
+    """A record that waits to be published."""
+
+    id: int
+    token: UUID | None
+    """Identifies the row, because a database can reuse an `id`. None if the column is invalid."""
     topic: str
     key: bytes | None
     value: bytes | None
-    headers: bytes
+    headers: bytes | None
     """A CBOR array of names and values."""
 
+    @classmethod
+    def of(cls, columns: Sequence[Any], *, is_sqlite: bool) -> Row:
+        """Convert columns, with the token as text. SQLite checks no types, and could not delete another spelling."""
+        row_id, token, topic, *data = columns
+        is_valid = not is_sqlite or re.fullmatch("[0-9a-f]{32}", token)
+        return cls(row_id, UUID(token) if is_valid else None, str(topic), *map(_stored_bytes, data))
 
-class Store(Protocol):
-    """The outbox tables of one database. Each call is a transaction of its own."""
-
-    errors: tuple[type[Exception], ...]
-    """The exceptions that a database failure raises."""
-
-    def identity(self) -> UUID:
-        """Return the outbox's random id, creating it at the first call."""
-
-    def oldest(self, limit: int, except_topics: Collection[str], except_keys: Collection[TopicKey]) -> list[Row]:
-        """Return the committed rows with the lowest ids, in order."""
-
-    def delete(self, ids: Sequence[int], tokens: Sequence[UUID]) -> None:
-        """Delete the rows that have one of these ids and one of these tokens."""
-
-    def disconnect(self) -> None:
-        """Close the connections, so that the next call opens a new one."""
+    def decode(self) -> tuple[UUID, list[tuple[str, bytes | None]]]:
+        """Return the token and the headers. Raises `InvalidRecord`, which only a row written by hand can cause."""
+        if self.token is None:
+            raise InvalidRecord("the token column must have 32 lowercase hexadecimal digits")
+        try:
+            return self.token, _header_pairs(cbor.decode(self.headers or b""))
+        except (FlyqError, TypeError) as error:
+            raise InvalidRecord(f"the headers column is not a CBOR array of names and values: {error}") from None
 
 
-def new_columns(topic: str, value: Data, key: Data, headers: Headers) -> dict[str, Any]:
+def _stored_bytes(column: object) -> bytes | None:
+    """psycopg2 returns memoryviews, and SQLite returns any text or number that was stored."""
+    return _to_bytes("a column", str(column) if isinstance(column, int | float) else column)
+
+
+def new_columns(
+    topic: str, value: object, key: object, headers: Headers, serializer: RecordSerializer | None
+) -> dict[str, Any]:
     """Return a new row's columns, with the caller's trace context. Raises `FlyqError` for an invalid record."""
+    if serializer is not None:
+        key, value = serializer.key(key), serializer.value(value)
     check_destination(topic, None)
     check_changeable(check_topic_name(topic))
     pairs = _header_pairs(headers)
@@ -81,4 +104,6 @@ def _to_bytes(description: str, data: object) -> bytes | None:
         return data.encode()
     if isinstance(data, bytes | bytearray | memoryview):
         return bytes(data)
-    raise InvalidRecord(f"{description} must be bytes, str or None, not {type(data).__name__}; encode it first")
+    raise InvalidRecord(
+        f"{description} must be bytes, str or None, not {type(data).__name__}; encode it, or use a codec"
+    )

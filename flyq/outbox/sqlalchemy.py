@@ -3,22 +3,31 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING
+import logging
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID, uuid4
 
 import sqlalchemy as sa
 from sqlalchemy.exc import IntegrityError, SQLAlchemyError
 from sqlalchemy.orm import Session, scoped_session
+from sqlalchemy.util import greenlet_spawn
 
+from flyq.client.serialization import RecordSerializer, Serializer
 from flyq.model.errors import UsageError
 from flyq.model.limits import MAX_BATCH_BYTES
-from flyq.outbox.rows import NOT_IN_TRANSACTION, Data, Headers, Row, TopicKey, new_columns
+from flyq.outbox import sessions
+from flyq.outbox.rows import MAX_LISTED_KEY_BYTES, Data, Headers, Row, RowInfo, new_columns
+from flyq.outbox.store import MAX_COUNTED_ROWS, Backlog, Scan, Store, describe_location
+from flyq.records.type_variables import K, V
 
 if TYPE_CHECKING:
-    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
 
 __all__ = ["SqlAlchemyStore", "add_tables", "apublish", "publish"]
+
+T = TypeVar("T")
+_log = logging.getLogger("flyq.outbox")
 
 _METADATA = sa.MetaData()
 _BINARY = sa.LargeBinary(MAX_BATCH_BYTES)  # without a length, MySQL stores only 64 KiB
@@ -54,10 +63,12 @@ def add_tables(metadata: sa.MetaData) -> None:
 def publish(
     session: Session | scoped_session[Session] | sa.Connection,
     topic: str,
-    value: Data,
+    value: V | Data,
     *,
-    key: Data = None,
+    key: K | Data = None,
     headers: Headers = None,
+    key_serializer: Serializer[K] | None = None,
+    value_serializer: Serializer[V] | None = None,
 ) -> None:
     """Store a record, which the relay publishes if the session's transaction commits.
 
@@ -67,27 +78,25 @@ def publish(
         value: The value. Text is encoded as UTF-8, here and in the key and headers.
         key: The key, which selects the partition.
         headers: A mapping, or pairs of name and value.
+        key_serializer: A codec, or a function that converts the key to bytes. It is not called for None.
+        value_serializer: The same for the value.
 
     Raises:
-        UsageError: The session is asynchronous or in autocommit mode.
-        InvalidRecord: An argument has the wrong type.
+        UsageError: The session is asynchronous or in autocommit mode, or it is unclear which database to use.
+        InvalidRecord: An argument has the wrong type, or a serializer failed.
     """
-    columns = new_columns(topic, value, key, headers)
-    connection: object = session
-    if isinstance(session, Session | scoped_session):
-        session.flush()  # The row's id must be drawn after the application's row locks, which order the transactions.
-        connection = session.connection()
-    if not isinstance(connection, sa.Connection):
-        raise UsageError(
-            f"publish() needs a Session or Connection, not {type(session).__name__}; with asyncio, await apublish()"
-        )
-    if getattr(connection.connection.dbapi_connection, "autocommit", False) is True:
-        raise UsageError(f"{NOT_IN_TRANSACTION}; this connection is in autocommit mode")
-    connection.execute(_ROWS.insert(), columns)
+    _insert(session, new_columns(topic, value, key, headers, RecordSerializer.of(key_serializer, value_serializer)))
 
 
 async def apublish(
-    session: AsyncSession | AsyncConnection, topic: str, value: Data, *, key: Data = None, headers: Headers = None
+    session: AsyncSession | AsyncConnection,
+    topic: str,
+    value: V | Data,
+    *,
+    key: K | Data = None,
+    headers: Headers = None,
+    key_serializer: Serializer[K] | None = None,
+    value_serializer: Serializer[V] | None = None,
 ) -> None:
     """Like `publish`, for asyncio.
 
@@ -97,49 +106,110 @@ async def apublish(
         value: The value.
         key: The key.
         headers: The headers.
+        key_serializer: A codec, or a function that converts the key to bytes. It is not called for None.
+        value_serializer: The same for the value.
     """
-    await session.run_sync(publish, topic, value, key=key, headers=headers)
+    serializer = RecordSerializer.of(key_serializer, value_serializer)
+    await session.run_sync(_insert, new_columns(topic, value, key, headers, serializer))
 
 
-class SqlAlchemyStore:
+def _insert(session: object, columns: dict[str, Any]) -> None:
+    if isinstance(session, scoped_session):
+        session = session()
+    if isinstance(session, Session):
+        session.flush()  # The row's id must be drawn after the application's row locks, which order the transactions.
+        connection = sessions.connection_for(session, _ROWS.name)
+    elif isinstance(session, sa.Connection):
+        connection = session
+    else:
+        raise UsageError(
+            f"publish() needs a Session or Connection, not {type(session).__name__}; with asyncio, await apublish()"
+        )
+    sessions.require_transaction(connection)
+    connection.execute(_ROWS.insert(), columns)
+    if isinstance(session, Session):
+        sessions.warn_unless_ended(session, connection, columns["topic"])
+
+
+class SqlAlchemyStore(Store):
     """The outbox of a database, for a relay.
 
     Args:
-        engine: An engine for the primary server.
-
-    Raises:
-        UsageError: The engine's driver is asynchronous.
+        engine: An engine for the primary server. An `AsyncEngine` works only with `apublish_pending`.
     """
 
     errors: tuple[type[Exception], ...] = (SQLAlchemyError,)
 
-    def __init__(self, engine: sa.Engine) -> None:
-        if engine.dialect.is_async:
-            raise UsageError("the relay needs a synchronous driver, as in postgresql+psycopg://")
-        self._engine = engine
+    def __init__(self, engine: sa.Engine | AsyncEngine) -> None:
+        self._engine = engine if isinstance(engine, sa.Engine) else engine.sync_engine
+        self._is_sqlite = engine.dialect.name == "sqlite"
+        self.is_async = engine.dialect.is_async
+        if self.is_async:
+            self.errors = (Exception,)  # SQLAlchemy does not wrap the connection errors of asyncpg
 
     def identity(self) -> UUID:
         query = sa.select(_IDENTITY.c.token)
-        # Two relays can insert at the same time.
-        with contextlib.suppress(IntegrityError), self._engine.begin() as connection:
-            if connection.scalar(query) is None:
+        if not (rows := self._all(query)):
+            # Two relays can insert at the same time.
+            with contextlib.suppress(IntegrityError), self._engine.begin() as connection:
                 connection.execute(_IDENTITY.insert(), {"id": 1, "token": uuid4()})
-        with self._engine.connect() as connection:
-            token: UUID = connection.execute(query).scalar_one()
+            rows = self._all(query)
+        token: UUID = rows[0][0]
         return token
 
-    def oldest(self, limit: int, except_topics: Collection[str], except_keys: Collection[TopicKey]) -> list[Row]:
-        columns = _ROWS.c
-        query = sa.select(*(columns[name] for name in Row._fields)).where(
-            columns.topic.not_in(except_topics),
-            *((columns.topic != topic) | columns["key"].is_distinct_from(key) for topic, key in except_keys),
-        )
-        with self._engine.connect() as connection:
-            return [Row(*row) for row in connection.execute(query.order_by(columns.id).limit(limit))]
+    def location(self) -> str:
+        return describe_location(self._engine.name, self._engine.url.database, lambda sql: self._all(sa.text(sql))[0])
 
-    def delete(self, ids: Sequence[int], tokens: Sequence[UUID]) -> None:
+    def last_id(self) -> int | None:
+        last: int | None = self._all(sa.select(sa.func.max(_ROWS.c.id)))[0][0]
+        return last
+
+    def scan(self, scan: Scan) -> list[RowInfo]:
+        columns = _ROWS.c
+        sizes = [sa.func.coalesce(sa.func.length(columns[name]), 0) for name in ("key", "value", "headers")]
+        short_key = sa.case((sizes[0] <= MAX_LISTED_KEY_BYTES, columns["key"]))
+        query = sa.select(columns.id, columns.topic, short_key, sizes[0] + sizes[1] + sizes[2]).where(
+            columns.topic.not_in(scan.except_topics),
+            *((columns.topic != topic) | columns["key"].is_distinct_from(key) for topic, key in scan.except_keys),
+            sa.true() if scan.after is None else columns.id > scan.after,
+            sa.true() if scan.up_to is None else columns.id <= scan.up_to,
+        )
+        return [RowInfo.of(row) for row in self._all(query.order_by(columns.id).limit(scan.limit))]
+
+    def read(self, ids: Sequence[int]) -> list[Row]:
+        columns = _ROWS.c
+        query = sa.select(columns.id, sa.cast(columns.token, sa.String(36)), *(columns[n] for n in Row._fields[2:]))
+        rows = self._all(query.where(columns.id.in_(ids)).order_by(columns.id))
+        return [Row.of(row, is_sqlite=self._is_sqlite) for row in rows]
+
+    def delete(self, ids: Sequence[int], tokens: Sequence[UUID]) -> int:
         with self._engine.begin() as connection:
-            connection.execute(_ROWS.delete().where(_ROWS.c.id.in_(ids), _ROWS.c.token.in_(tokens)))
+            return connection.execute(_ROWS.delete().where(_ROWS.c.id.in_(ids), _ROWS.c.token.in_(tokens))).rowcount
+
+    def count(self, ids: Sequence[int], tokens: Sequence[UUID]) -> int:
+        return len(self._all(sa.select(_ROWS.c.id).where(_ROWS.c.id.in_(ids), _ROWS.c.token.in_(tokens))))
+
+    def backlog(self) -> Backlog:
+        ids = sa.select(_ROWS.c.id).limit(MAX_COUNTED_ROWS).subquery()
+        [[count]] = self._all(sa.select(sa.func.count()).select_from(ids))
+        with contextlib.suppress(TypeError, ValueError):  # there is no row, or SQLite has stored an invalid time
+            [[created_at, now]] = self._all(sa.select(_ROWS.c.created_at, sa.func.now()).order_by(_ROWS.c.id).limit(1))
+            return Backlog(count, max(0.0, now.timestamp() - created_at.timestamp()))
+        return Backlog(count)
 
     def disconnect(self) -> None:
         self._engine.dispose()
+
+    def log_advice(self) -> None:
+        if self._is_sqlite:  # by default, sqlite3 begins a transaction only at its first write, which can wait
+            _log.info(
+                "on SQLite, an application that emits BEGIN itself or sets autocommit=False must use BEGIN IMMEDIATE "
+                "instead, or its transactions can fail with 'database is locked' while the relay deletes rows"
+            )
+
+    async def call_in_loop(self, method: Callable[..., T], *arguments: Any) -> T:
+        return await greenlet_spawn(method, *arguments) if self.is_async else method(*arguments)
+
+    def _all(self, query: sa.Executable) -> Sequence[Any]:
+        with self._engine.connect() as connection:
+            return connection.execute(query).all()

@@ -15,9 +15,11 @@ from flyq.client.arguments import to_seconds, wrong_type
 from flyq.client.consumer.lag import OffsetLag
 from flyq.client.options import IsolationLevel, SendOptions, TopicConfigs
 from flyq.client.records import ConsumerRecord, RecordMetadata
+from flyq.client.serialization import Deserializer, RecordDeserializer
 from flyq.model.errors import BrokerUnreachable, FlyqError, UnknownGroup, UnknownTopic, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.names import is_internal
+from flyq.records.type_variables import K, V
 from flyq.testing.loop_thread import LoopThread
 from flyq.testing.silent import SilentNotifier
 
@@ -71,26 +73,36 @@ class AsyncHelpers:
             return await producer.send_and_wait(topic, value, **options)
 
     async def read_records(
-        self, topic: str, count: int = 0, *, timeout: float | timedelta = TIMEOUT_SECONDS
-    ) -> list[ConsumerRecord]:
+        self,
+        topic: str,
+        count: int = 0,
+        *,
+        timeout: float | timedelta = TIMEOUT_SECONDS,
+        key_deserializer: Deserializer[K] | None = None,
+        value_deserializer: Deserializer[V] | None = None,
+    ) -> list[ConsumerRecord[K, V]]:
         """Read the committed records of a whole topic, without joining a group.
 
         Args:
             topic: The topic name.
             count: Wait until the topic exists and has at least this many records.
             timeout: The maximum wait in seconds.
+            key_deserializer: A codec, or a function that converts a key from bytes.
+            value_deserializer: The same for values.
 
         Returns:
             All records, even if there are more than `count`, ordered by partition and offset.
 
         Raises:
             TimeoutError: There were too few records. The error message shows the last records found.
+            UndecodableRecord: A deserializer failed.
             UnknownTopic: The topic does not exist and `count` is 0.
             UsageError: `count` is not a non-negative integer.
         """
         require_name("topic", topic)
         if not isinstance(count, int) or count < 0:
             raise UsageError(f"count must be a non-negative integer, not {count!r}")
+        deserializer = RecordDeserializer.of(key_deserializer, value_deserializer)
         by_partition: dict[TopicPartition, list[ConsumerRecord]] = {}
 
         async def check(client: Client) -> list[ConsumerRecord]:
@@ -106,7 +118,8 @@ class AsyncHelpers:
                 raise ConditionNotMet(f"found {len(records)}{''.join(lines)}")
             return records
 
-        return await self._wait(f"{count or 'the'} record(s) in topic {topic!r}", check, timeout)
+        found: list[Any] = await self._wait(f"{count or 'the'} record(s) in topic {topic!r}", check, timeout)
+        return found if deserializer is None else [deserializer.deserialize(record) for record in found]
 
     async def wait_for_group(self, group: str, *topics: str, timeout: float | timedelta = TIMEOUT_SECONDS) -> None:
         """Wait until a group of FlyQ or Kafka consumers has committed offsets up to the end of every partition.

@@ -12,6 +12,7 @@ SUPERVISED = {
     "broker/services/fetch/read_pass.py: read_to_records",
     "cli/exporter/command.py: exporter.run",
     "cli/kubernetes/broker_pod.py: _prepare",
+    "cli/outbox/command.py: instance.run",
     "cli/perf.py: consumer.getone",
     "cli/worker/supervisor.py: _watch_files",
     "cli/worker/supervisor.py: process.run",
@@ -22,6 +23,9 @@ SUPERVISED = {
     "client/group/rebalance.py: _release",
     "client/group/runner.py: _run_pass",
     "host/tasks.py: _supervise",
+    "outbox/api.py: _publish_pending",
+    "outbox/api.py: relay.run",
+    "outbox/relay.py: _repeat",
     "replica/maintenance/housekeeping.py: _drain",
 }
 """Loops that belong to one call or command, which awaits the result or reports the error."""

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from flyq.cli.exporter import metrics as exporter_names
+from flyq.cli.outbox import metrics as outbox
 from flyq.telemetry.catalogue import METRICS
 from tools.dashboards import DASHBOARDS
 from tools.write_dashboards import DIRECTORY, files
@@ -18,6 +19,7 @@ PROMETHEUS = ROOT / "deploy" / "prometheus"
 OF_TARGETS = {"cluster", "instance", "job", "le"}
 """Labels that Prometheus and its configuration add."""
 KNOWN = {name: {*metric.labels} for name, metric in exporter_names.ALL.items()} | {"up": set()}
+KNOWN |= {metric.name: {*metric.labels} for metric in outbox.METRICS}
 HISTOGRAMS = [name for name, metric in METRICS.items() if metric.kind == "histogram"]
 KNOWN |= {name + end: KNOWN[name] for name in HISTOGRAMS for end in ("_bucket", "_sum", "_count")}
 

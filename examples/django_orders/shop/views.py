@@ -8,6 +8,7 @@ from django.http import HttpRequest, JsonResponse
 from django.urls import path
 from django.views.decorators.http import require_POST
 
+from flyq import codecs
 from flyq.outbox.django import publish
 from shop.models import Order
 
@@ -24,7 +25,7 @@ def create_order(request: HttpRequest) -> JsonResponse:
         return JsonResponse(form.errors, status=400)
     with transaction.atomic():
         order = form.save()
-        publish("orders", json.dumps({"id": order.id, "cents": order.cents}), key=order.customer)
+        publish("orders", {"id": order.id, "cents": order.cents}, key=order.customer, value_serializer=codecs.json())
     return JsonResponse({"id": order.id}, status=201)
 
 

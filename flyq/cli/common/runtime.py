@@ -68,6 +68,8 @@ class Target(NamedTuple):
     """The connection settings of a command."""
 
     settings: ClientSection
+    explicit_keys: frozenset[str] = frozenset()
+    """The settings that a flag, variable or file has set."""
 
     def tls(self) -> SSLContext | None:
         """Load the TLS context from its files, or return None for plaintext. Raises `ConfigError`."""
@@ -123,4 +125,6 @@ def _warn_of_event(event: StateEvent) -> None:
 def make_target(config_file: str | None, bootstrap_servers: str | None, timeout: str | None) -> Target:
     """Resolve the client settings from the flags, environment and file. Raises `ConfigError`."""
     flags = {"client.bootstrap_servers": bootstrap_servers, "client.timeout_ms": timeout}
-    return Target(load_settings(config_file, os.environ, flags).section("client"))
+    settings = load_settings(config_file, os.environ, flags)
+    explicit = frozenset(key for key, origin in settings.origins.items() if origin != "default")
+    return Target(settings.section("client"), explicit)

@@ -12,6 +12,7 @@ from importlib import import_module
 from typing import Any, NamedTuple
 
 from flyq import codecs
+from flyq.cli.common.django_settings import with_django_settings
 from flyq.cli.worker.options import WorkerOptions
 from flyq.client.handlers.signature import check_parameters, is_async, refuse_generator, signature_of
 from flyq.client.retry import Retry
@@ -62,6 +63,15 @@ def load_application(options: WorkerOptions) -> Application:
         _codec("--key-codec", options.key_codec),
         _codec("--value-codec", options.value_codec),
     )
+
+
+def with_connection_settings(options: WorkerOptions) -> WorkerOptions:
+    """Add Django's connection settings. With `--isolate`, this process imports only the settings module for them."""
+    if options.isolate and (module := os.environ.get("DJANGO_SETTINGS_MODULE")):
+        sys.path.insert(0, os.getcwd())
+        with _importing(module):
+            import_module(module)
+    return options._replace(target=with_django_settings(options.target))
 
 
 def _check_handler(name: str, handler: Any) -> bool:

@@ -16,7 +16,7 @@ from typing import Any, NoReturn, TypeVar
 
 from flyq.cli.common.exit_codes import FAILED, OK, UNREACHABLE, exit_code_of
 from flyq.cli.common.runtime import loop_factory
-from flyq.cli.worker.application import Application, load_application
+from flyq.cli.worker.application import Application, load_application, with_connection_settings
 from flyq.cli.worker.options import WorkerOptions, log
 from flyq.cli.worker.status import CallMeter, Status
 from flyq.client.api import Client
@@ -50,9 +50,9 @@ class WorkerProcess:
     """
 
     def __init__(self, options: WorkerOptions, replace: Callable[[], NoReturn], *, measured: bool) -> None:
-        self._options = options
         self._replace = replace
         self._application = None if options.isolate else load_application(options)
+        self._options = with_connection_settings(options)
         self._pool: ChildPool | None = None
         self._reader: Any = None
         options.configure_logging()

@@ -37,6 +37,7 @@ from flyq.model.errors import (
     UnknownProducer,
     UsageError,
 )
+from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_HEADER_PAIRS_PER_BATCH
 from flyq.records.builder import RECORD_OVERHEAD, encode_batch, record_size
 from flyq.records.formats.compression import NONE
@@ -556,6 +557,17 @@ class Accumulator:
         for queue in self._active:
             yield from (batch for batch in queue.in_flight if not batch.done)
             yield from queue.batches
+
+    def failing_partitions(self) -> dict[TopicPartition, str]:
+        """Return the reason for each partition with incomplete batches that has no leader or is being retried."""
+        reasons = {}
+        for queue in self._active:
+            view = queue.topic.view
+            if queue.last_error is not None:
+                reasons[queue.tp] = f"{queue.tp}: {queue.last_error.message}"
+            elif queue.topic_id == view.topic_id and view.partitions[queue.partition].leader is None:
+                reasons[queue.tp] = view.no_leader_message(queue.partition)
+        return reasons
 
     def _timeout_error(self, queue: PartitionQueue, batch: Batch) -> DeliveryTimeout:
         last = f"; last error: {queue.last_error.message}" if queue.last_error is not None else ""

@@ -2,20 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from typing import Any
+import contextlib
+import logging
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
 from uuid import UUID, uuid4
 
+from asgiref.sync import sync_to_async
 from django import db
 from django.apps import apps as registry
+from django.db.models import Case, CharField, Max, When
+from django.db.models.functions import Cast, Coalesce, Length
+from django.utils import timezone
 
+from flyq.client.serialization import RecordSerializer, Serializer
 from flyq.model.errors import UsageError
-from flyq.outbox.rows import NOT_IN_TRANSACTION, Data, Headers, Row, TopicKey, new_columns
+from flyq.outbox.rows import MAX_LISTED_KEY_BYTES, NOT_IN_TRANSACTION, Data, Headers, Row, RowInfo, new_columns
+from flyq.outbox.store import MAX_COUNTED_ROWS, Backlog, Scan, Store, describe_location
+from flyq.records.type_variables import K, V
 
 __all__ = ["DjangoStore", "publish"]
 
+T = TypeVar("T")
+_log = logging.getLogger("flyq.outbox")
 
-def publish(topic: str, value: Data, *, key: Data = None, headers: Headers = None, using: str = "default") -> None:
+
+def publish(
+    topic: str,
+    value: V | Data,
+    *,
+    key: K | Data = None,
+    headers: Headers = None,
+    using: str = "default",
+    key_serializer: Serializer[K] | None = None,
+    value_serializer: Serializer[V] | None = None,
+) -> None:
     """Store a record, which the relay publishes if the current transaction commits.
 
     Args:
@@ -24,20 +45,23 @@ def publish(topic: str, value: Data, *, key: Data = None, headers: Headers = Non
         key: The key, which selects the partition.
         headers: A mapping, or pairs of name and value.
         using: The alias of the database that holds the transaction.
+        key_serializer: A codec, or a function that converts the key to bytes. It is not called for None.
+        value_serializer: The same for the value.
 
     Raises:
         UsageError: No transaction is open.
-        InvalidRecord: An argument has the wrong type.
+        InvalidRecord: An argument has the wrong type, or a serializer failed.
     """
     connection = db.connections[using]
     # Ignore the transactions of a TestCase, so that tests find a missing `atomic`.
     in_test_only = connection.atomic_blocks and getattr(connection.atomic_blocks[-1], "_from_testcase", False)
     if connection.get_autocommit() or in_test_only:
         raise UsageError(f"{NOT_IN_TRANSACTION}; put both in `with transaction.atomic():`")
-    _objects("Record", using).create(**new_columns(topic, value, key, headers))
+    serializer = RecordSerializer.of(key_serializer, value_serializer)
+    _objects("Record", using).create(**new_columns(topic, value, key, headers, serializer))
 
 
-class DjangoStore:
+class DjangoStore(Store):
     """The outbox of a database, for a relay.
 
     Args:
@@ -55,26 +79,72 @@ class DjangoStore:
         if not db.connections[using].settings_dict["AUTOCOMMIT"]:
             raise UsageError(f"the relay needs a database with AUTOCOMMIT, which {using!r} disables")
         self._using = using
+        self._is_sqlite = db.connections[using].vendor == "sqlite"
 
     def identity(self) -> UUID:
         token: UUID = _objects("Identity", self._using).get_or_create(id=1, defaults={"token": uuid4()})[0].token
         return token
 
-    def oldest(self, limit: int, except_topics: Collection[str], except_keys: Collection[TopicKey]) -> list[Row]:
-        rows = _objects("Record", self._using).exclude(topic__in=except_topics)
-        for topic, key in except_keys:
-            rows = rows.exclude(topic=topic, key=key)
-        # psycopg2 returns binary columns as memoryviews.
-        return [
-            Row._make(bytes(column) if isinstance(column, memoryview) else column for column in row)
-            for row in rows.order_by("id").values_list(*Row._fields)[:limit]
-        ]
+    def location(self) -> str:
+        connection = db.connections[self._using]
 
-    def delete(self, ids: Sequence[int], tokens: Sequence[UUID]) -> None:
-        _objects("Record", self._using).filter(id__in=ids, token__in=tokens).delete()
+        def first_row(sql: str) -> Any:
+            with connection.cursor() as cursor:
+                cursor.execute(sql)
+                return cursor.fetchone()
+
+        return describe_location(connection.vendor, connection.settings_dict["NAME"], first_row)
+
+    def last_id(self) -> int | None:
+        last: int | None = self._rows().aggregate(last=Max("id"))["last"]
+        return last
+
+    def scan(self, scan: Scan) -> list[RowInfo]:
+        bounds = {"id__gt": scan.after, "id__lte": scan.up_to}
+        rows = self._rows().filter(**{lookup: bound for lookup, bound in bounds.items() if bound is not None})
+        for topic, key in scan.except_keys:
+            rows = rows.exclude(topic=topic, key=key)
+        rows = rows.exclude(topic__in=scan.except_topics).alias(key_size=Length("key"))
+        short_key = Case(When(key_size__lte=MAX_LISTED_KEY_BYTES, then="key"))
+        size = sum(Coalesce(Length(name), 0) for name in ("key", "value", "headers"))
+        return [RowInfo.of(row) for row in rows.values_list("id", "topic", short_key, size)[: scan.limit]]
+
+    def read(self, ids: Sequence[int]) -> list[Row]:
+        token = Cast("token", CharField(max_length=36))
+        rows = self._rows().filter(id__in=ids).values_list("id", token, *Row._fields[2:])
+        return [Row.of(row, is_sqlite=self._is_sqlite) for row in rows]
+
+    def delete(self, ids: Sequence[int], tokens: Sequence[UUID]) -> int:
+        count: int = self._rows().filter(id__in=ids, token__in=tokens).delete()[0]
+        return count
+
+    def count(self, ids: Sequence[int], tokens: Sequence[UUID]) -> int:
+        return int(self._rows().filter(id__in=ids, token__in=tokens).count())
+
+    def backlog(self) -> Backlog:
+        count = self._rows().values("id")[:MAX_COUNTED_ROWS].count()
+        with contextlib.suppress(TypeError, ValueError):  # there is no row, or SQLite has stored an invalid time
+            age = timezone.now() - self._rows().values_list("created_at", flat=True).first()
+            return Backlog(count, max(0.0, age.total_seconds()))
+        return Backlog(count)
 
     def disconnect(self) -> None:
         db.connections[self._using].close()
+
+    def log_advice(self) -> None:
+        mode = db.connections[self._using].settings_dict["OPTIONS"].get("transaction_mode")
+        if self._is_sqlite and str(mode).upper() not in ("IMMEDIATE", "EXCLUSIVE"):
+            _log.warning(
+                'add "OPTIONS": {"transaction_mode": "IMMEDIATE"} to DATABASES[%r]; otherwise a transaction that reads '
+                "and then writes fails with 'database is locked' while the relay deletes rows",
+                self._using,
+            )
+
+    async def call_in_loop(self, method: Callable[..., T], *arguments: Any) -> T:
+        return await sync_to_async(method)(*arguments)
+
+    def _rows(self) -> Any:
+        return _objects("Record", self._using).order_by("id")
 
 
 def _objects(model: str, using: str) -> Any:

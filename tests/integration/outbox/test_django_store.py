@@ -36,7 +36,7 @@ def test_a_rejected_row_stays_and_delays_only_its_key(flyq_broker):
     subprocess.run(command, env=environment(), check=True, timeout=START_SECONDS)
     for topic, expected in {
         "text": b"null empty large text",
-        "null": b"text empty large null",
+        "null": b"text null empty large",
         "empty": b"text null large empty",
         "missing": b"x",
     }.items():

@@ -1,8 +1,10 @@
-"""The outbox and the Django example on PostgreSQL, with real relay, web, worker and broker processes."""
+"""The outbox and its examples on PostgreSQL, with real relay, web, worker and broker processes."""
 
+import asyncio
 import contextlib
 import itertools
 import json
+import re
 import signal
 import subprocess
 import sys
@@ -17,12 +19,16 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 import flyq
+from flyq.cli.outbox.stores import open_store
 from flyq.errors import UsageError
 from flyq.host.ports import free_ports
 from flyq.outbox import publish_pending
+from flyq.outbox.relay import Relay
 from flyq.outbox.sqlalchemy import SqlAlchemyStore, add_tables, apublish, publish
 from tests.support.commands import ROOT, environment
+from tests.support.outbox import save, waiting
 from tests.support.postgres import Postgres
+from tests.support.silent_proxy import SilentProxy
 
 pytestmark = pytest.mark.privileged
 EXAMPLE = ROOT / "examples" / "django_orders"
@@ -51,13 +57,11 @@ def spawn(tmp_path):
     """Start a Python module, whose output goes to the file `log` of the returned process."""
     processes = []
 
-    def spawn(command, **variables):
+    def spawn(command, cwd=EXAMPLE, **variables):
         log = tmp_path / f"{len(processes)}.log"
         with log.open("w") as output:
             arguments = [sys.executable, "-m", *command.split()]
-            process = subprocess.Popen(
-                arguments, cwd=EXAMPLE, env=environment(**variables), stdout=output, stderr=output
-            )
+            process = subprocess.Popen(arguments, cwd=cwd, env=environment(**variables), stdout=output, stderr=output)
         process.log = log
         processes.append(process)
         return process
@@ -105,6 +109,77 @@ async def test_async_sessions_and_autocommit(engine):
     assert [row.value for row in SqlAlchemyStore(engine).oldest(9, ["t"], [("orders", b"k"), ("t", None)])] == [
         b"awaited"
     ]
+
+
+@pytest.mark.parametrize("scheme", ["postgres", "postgresql+asyncpg"])
+async def test_a_relay_replaces_a_connection_that_stops_responding(engine, flyq_broker, monkeypatch, caplog, scheme):
+    async def connect():
+        return client
+
+    monkeypatch.setattr("flyq.outbox.database.TIMEOUT_SECONDS", 2)
+    await flyq_broker.aio.create_topic("orders")
+    async with SilentProxy(engine.url.port) as proxy, flyq.connect(flyq_broker.bootstrap_servers) as client:
+        url = f"{scheme}://test@127.0.0.1:{proxy.port}/{engine.url.database}?sslmode=disable"
+        relay = asyncio.create_task(Relay(connect, open_store(None, None, url)[1], 20).run())
+        for value in ("before", "after"):
+            proxy.silence()
+            save(engine, value)
+            await asyncio.to_thread(until, lambda: waiting(engine) == 0)
+        relay.cancel()
+        await asyncio.wait([relay])
+    assert [record.value for record in await flyq_broker.aio.read_records("orders")] == [b"before", b"after"]
+    assert "did not respond" in caplog.text
+
+
+def test_the_location_depends_on_the_database_but_not_on_the_user(postgres, engine):
+    with postgres.connect("postgres") as connection:
+        connection.execute("CREATE USER app")
+    urls = engine.url, engine.url.set(username="app"), engine.url.set(database="postgres")
+    own, same, other = (SqlAlchemyStore(sa.create_engine(url, poolclass=sa.NullPool)).location() for url in urls)
+    assert own == same != other and "system" in own
+
+
+def test_the_fastapi_example(postgres, spawn):
+    url = f"postgresql+asyncpg://test@127.0.0.1:{postgres.port}/{postgres.create_database()}"
+    tests = spawn("pytest -p no:cacheprovider", EXAMPLE.with_name("fastapi_orders"), TEST_DATABASE_URL=url)
+    assert tests.wait(300) == 0
+
+
+def test_a_django_relay_reports_a_blocked_row_everywhere(engine, flyq_broker, spawn, tmp_path):
+    url, [port] = engine.url, free_ports(1)
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": url.database, "HOST": url.host, "PORT": url.port}
+    settings = {
+        "INSTALLED_APPS": ["flyq.outbox.django"],
+        "DATABASES": {"default": database | {"USER": url.username}},
+        "FLYQ_CONNECTION": {"BOOTSTRAP_SERVERS": flyq_broker.bootstrap_servers},
+        "LOGGING": {"version": 1},
+    }
+    (tmp_path / "settings.py").write_text("\n".join(f"{name} = {value}" for name, value in settings.items()))
+
+    def run(command):
+        return spawn(f"flyq outbox {command}", tmp_path, DJANGO_SETTINGS_MODULE="settings")
+
+    def get(path):
+        return httpx.get(f"http://127.0.0.1:{port}{path}", trust_env=False, timeout=60).text
+
+    def metrics():
+        return {name: float(value) for name, value in re.findall(r"flyq_outbox_(\w+){.*} (.+)", get("/metrics"))}
+
+    save(engine, "a", "b", topic="missing")
+    relay = run(f"relay --listen 127.0.0.1:{port}")
+    until(lambda: "row 1 of flyq_outbox cannot be published to missing" in relay.log.read_text())
+    until(lambda: metrics().items() >= {"waiting_rows": 2, "blocked_rows": 1, "relay_active": 1}.items())
+    assert metrics()["oldest_row_seconds"] > 0 and get("/livez") == get("/readyz") == "ok\n"
+    flyq_broker.read_records(re.search(r"flyq-outbox-\w+", get("/metrics"))[0], 2)  # the checkpoint with the reason
+    assert (status := run("status")).wait() == 10
+    assert re.search(r"1 +missing +its topic +there is no topic", status.log.read_text())
+
+    flyq_broker.create_topic("missing")
+    until(lambda: metrics().items() >= {"published_rows_total": 2, "blocked_rows": 0}.items())
+    assert (status := run("status --format json")).wait() == 0
+    assert json.loads(status.log.read_text()).items() >= {"relays": 1, "waiting_rows": 0, "blocked_rows": 0}.items()
+    relay.terminate()
+    assert relay.wait(120) == 0
 
 
 def test_two_relays_publish_each_row_once_and_in_order_through_crashes(postgres, engine, flyq_cluster, spawn):
@@ -190,7 +265,8 @@ from shop.wsgi import application
 
 
 def test_the_django_example_handles_every_order_through_an_outage(postgres, flyq_cluster, spawn, tmp_path):
-    (tmp_path / "traced_settings.py").write_text(TRACED_SETTINGS)
+    connection = {"BOOTSTRAP_SERVERS": flyq_cluster.bootstrap_servers}
+    (tmp_path / "traced_settings.py").write_text(f"{TRACED_SETTINGS}\nFLYQ_CONNECTION = {connection}")
     (tmp_path / "traced_wsgi.py").write_text(TRACED_WSGI)
     database, ports = postgres.create_database(), free_ports(2)
     variables = {"PGHOST": "127.0.0.1", "PGPORT": str(postgres.port), "PGUSER": "test", "PGDATABASE": database}
@@ -199,7 +275,6 @@ def test_the_django_example_handles_every_order_through_an_outage(postgres, flyq
         "PYTHONPATH": f"{ROOT}:{tmp_path}",
         "HOME": str(tmp_path),
     }
-    variables |= {"FLYQ_BOOTSTRAP_SERVERS": flyq_cluster.bootstrap_servers}
     assert spawn("django migrate", **variables).wait() == 0
     flyq_cluster.create_topic("orders", partitions=3)
     commands = [

@@ -1,24 +1,19 @@
 """The outbox on SQLite: what is published after rollbacks, crashes and rejected rows."""
 
 import pytest
-import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
 import flyq
+from flyq import codecs
 from flyq.errors import FencedProducer, FlyqError, UsageError
-from flyq.outbox import publish_pending
-from flyq.outbox.batching import MAX_BLOCKED_KEYS, MAX_ROWS, RETRY_SECONDS, Batching
-from flyq.outbox.rows import Row
-from flyq.outbox.sqlalchemy import SqlAlchemyStore, add_tables, publish
+from flyq.outbox import batching, publish_pending, publisher
+from flyq.outbox.sqlalchemy import SqlAlchemyStore, publish
+from tests.support.outbox import execute, open_outbox, save
 
 
 @pytest.fixture
 def engine(tmp_path):
-    engine, metadata = sa.create_engine(f"sqlite:///{tmp_path}/db"), sa.MetaData()
-    add_tables(metadata)
-    metadata.create_all(engine)
-    yield engine
-    engine.dispose()
+    return open_outbox(f"sqlite:///{tmp_path}/db")
 
 
 @pytest.fixture
@@ -26,12 +21,6 @@ def client(flyq_broker):
     flyq_broker.create_topic("orders", configs={"max.message.bytes": 10_000})
     with flyq.sync.connect(flyq_broker.bootstrap_servers) as client:
         yield client
-
-
-def save(engine, *values, topic="orders", key="k"):
-    with Session(engine) as session, session.begin():
-        for value in values:
-            publish(session, topic, value, key=key)
 
 
 def values(broker, topic="orders"):
@@ -69,8 +58,8 @@ def test_a_crash_before_the_deletion_repeats_nothing_and_a_reused_id_loses_nothi
 
 def test_a_paused_relay_cannot_publish_what_it_read_before(engine, client, flyq_broker):
     class Paused(SqlAlchemyStore):
-        def oldest(self, *arguments):
-            rows = super().oldest(*arguments)
+        def read(self, *arguments):
+            rows = super().read(*arguments)
             publish_pending(client, SqlAlchemyStore(engine))
             return rows
 
@@ -80,7 +69,9 @@ def test_a_paused_relay_cannot_publish_what_it_read_before(engine, client, flyq_
     assert values(flyq_broker) == ["a", "b"]
 
 
-@pytest.mark.parametrize(("key", "other_key"), [("k", None), (None, "k")])
+@pytest.mark.parametrize(
+    ("key", "other_key"), [("k", None), ("", "k"), ("k" * 2000, "k" * 2001)], ids=["text", "empty", "long"]
+)
 def test_a_rejected_row_stays_and_delays_only_its_key(engine, client, flyq_broker, caplog, key, other_key):
     save(engine, "a", "b", "big" * 9000, "c", key=key)
     save(engine, "x", "y", topic="missing")
@@ -117,16 +108,84 @@ def test_an_engine_is_not_a_transaction(engine):
         publish(engine, "orders", b"")
 
 
-def test_batches_and_blocked_keys_are_bounded():
-    batching = Batching()
-    for _ in range(20):
-        batching.committed(batching.limit, 0.1)
-    assert batching.limit == MAX_ROWS
-    batching.committed(MAX_ROWS, 30)
-    assert batching.limit == MAX_ROWS // 2
-    for number in range(MAX_BLOCKED_KEYS + 1):
-        batching.block(Row(number, None, "t", b"%d" % number, None, b""), 0, whole_topic=False)
-    batching.unblock_due(RETRY_SECONDS - 1)
-    assert (len(batching.blocked_keys), batching.blocked_topics) == (MAX_BLOCKED_KEYS, {"t"})
-    batching.unblock_due(RETRY_SECONDS)
-    assert not batching.blocked_keys and not batching.blocked_topics
+@pytest.mark.slow
+def test_a_row_that_cannot_be_published_delays_no_unrelated_row(engine, client, flyq_broker, monkeypatch):
+    monkeypatch.setattr(publisher, "PAGE_ROWS", 3)
+    changes = ["headers = x'ff'", "headers = x'05'", "headers = '{}'", "token = 'x'", "token = upper(token) || '-'"]
+    changes += ["topic = 'a b'", "topic = '__consumer_offsets'", "value = zeroblob(20000)"]
+    for change in changes:
+        save(engine, "bad", "ok", key=None)
+        execute(engine, f"UPDATE flyq_outbox SET {change} WHERE id = (SELECT max(id) - 1 FROM flyq_outbox)")  # noqa: S608
+    with pytest.raises(FlyqError):
+        publish_pending(client, SqlAlchemyStore(engine))
+    assert values(flyq_broker) == ["ok"] * len(changes)
+    repair = "headers = x'80', token = lower(hex(randomblob(16))), topic = 'orders', value = 'new'"
+    execute(engine, f"UPDATE flyq_outbox SET {repair}")  # noqa: S608
+    publish_pending(client, SqlAlchemyStore(engine))
+    assert values(flyq_broker) == ["ok"] * len(changes) + ["new"] * len(changes)
+
+
+@pytest.mark.slow
+def test_a_late_commit_behind_the_scan_is_not_overtaken(engine, client, flyq_broker, monkeypatch):
+    class Late(SqlAlchemyStore):
+        def scan(self, scan):
+            if scan.after and late:
+                save(engine, late.pop(), "2nd")
+                execute(engine, "UPDATE flyq_outbox SET id = 0 WHERE value = CAST('1st' AS BLOB)")
+            return super().scan(scan)
+
+    monkeypatch.setattr(publisher, "PAGE_ROWS", 2)
+    late = ["1st"]
+    save(engine, "x", "y", "z", topic="missing")
+    save(engine, "any", key=None)
+    with pytest.raises(FlyqError, match="missing"):
+        publish_pending(client, Late(engine))
+    assert values(flyq_broker) == ["any", "1st", "2nd"]
+
+
+@pytest.mark.slow
+def test_a_row_that_the_database_keeps_is_not_repeated(engine, client, flyq_broker):
+    execute(engine, "CREATE TRIGGER keep BEFORE DELETE ON flyq_outbox BEGIN SELECT RAISE(IGNORE); END")
+    save(engine, "a")
+    for _ in range(2):
+        with pytest.raises(FlyqError, match="did not delete 1 published"):
+            publish_pending(client, SqlAlchemyStore(engine))
+    assert values(flyq_broker) == ["a"]
+
+
+@pytest.mark.slow
+def test_rows_of_the_next_identity_are_left_to_its_relays(engine, client, flyq_broker):
+    class Emptied(SqlAlchemyStore):
+        def last_id(self):
+            execute(engine, "DELETE FROM flyq_outbox_identity")
+            save(engine, "a")
+            return super().last_id()
+
+    with pytest.raises(FlyqError, match="no longer holds"):
+        publish_pending(client, Emptied(engine))
+    assert values(flyq_broker) == []
+
+
+@pytest.mark.slow
+def test_reads_are_bounded_in_bytes(engine, client, flyq_broker, monkeypatch):
+    class Measured(SqlAlchemyStore):
+        def read(self, ids):
+            rows = super().read(ids)
+            sizes.append(sum(len(row.value) for row in rows))
+            return rows
+
+    sizes = []
+    monkeypatch.setattr(batching, "MAX_BYTES", 5_000)
+    save(engine, *[""] * 20, *["x" * 2_000] * 6, "x" * 6_000)
+    publish_pending(client, Measured(engine))
+    assert sum(sizes) == 18_000 and max(sizes[:-1]) <= 4_000
+
+
+@pytest.mark.slow
+def test_codecs(engine, client, flyq_broker):
+    with engine.begin() as connection:
+        for value in ({"a": 1}, None):
+            publish(connection, "orders", value, key=7, key_serializer=codecs.json(), value_serializer=codecs.cbor())
+    publish_pending(client, SqlAlchemyStore(engine))
+    records = flyq_broker.read_records("orders", key_deserializer=int, value_deserializer=codecs.cbor())
+    assert [(record.key, record.value) for record in records] == [(7, {"a": 1}), (7, None)]

@@ -108,6 +108,8 @@ CASES = [
     Case("FlyqDiskFullSoon", 15, {"flyq_disk_free_bytes": (2000, -4)}, {"flyq_disk_free_bytes": (2000, -1)}),
     Case("FlyqCertificateExpiring", 15, {EXPIRY: (29 * 86400, 0)}, {EXPIRY: (31 * 86400, 0)}),  # the clock starts at 0
     slow("FlyqEventLoopLag", "flyq_event_loop_lag_seconds"),
+    Case("FlyqOutboxLate", 2, {"flyq_outbox_oldest_row_seconds": (61, 0)}, {"flyq_outbox_oldest_row_seconds": (59, 0)}),
+    Case("FlyqOutboxWithoutRelay", 2, {"flyq_outbox_relay_active": (0, 0)}, {"flyq_outbox_relay_active": (1, 0)}),
     Case(
         "FlyqTransactionOpen", 1,
         {"flyq_transaction_oldest_open_seconds": (301, 15)}, {"flyq_transaction_oldest_open_seconds": (299, 0)},

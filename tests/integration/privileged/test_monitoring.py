@@ -22,9 +22,11 @@ from flyq.host.ports import free_ports
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.security import CLUSTER, Acl, Operation, ResourceKind
+from tests.compat.versions import CURRENT
 from tests.integration.security.conftest import Secure
 from tests.support.cluster import Node, ProcessCluster
 from tests.support.commands import environment
+from tests.support.outbox import open_outbox
 from tests.support.prometheus import CONFIGURATION, ROOT, Programs, Prometheus
 
 pytestmark = pytest.mark.privileged
@@ -96,12 +98,22 @@ async def exporter(cluster: ProcessCluster) -> AsyncIterator[int]:
         await process.communicate()
 
 
-def configured(cluster: ProcessCluster, exporter_port: int, directory: Path) -> Path:
+@asynccontextmanager
+async def relay(cluster: ProcessCluster, directory: Path) -> AsyncIterator[int]:
+    """Run an outbox relay, and yield its port."""
+    [port], url = free_ports(1), open_outbox(f"sqlite:///{directory}/db").url
+    options = "-b", cluster.bootstrap, "--listen", f"127.0.0.1:{port}", "--database-url", url
+    async with CURRENT.spawn("flyq", "outbox", "relay", *options):
+        yield port
+
+
+def configured(cluster: ProcessCluster, exporter_port: int, relay_port: int, directory: Path) -> Path:
     """The shipped files with other addresses, and seconds for minutes."""
     text = (CONFIGURATION / "prometheus.yml").read_text().replace("15s", "1s")
     for port, node in zip((7171, 7271, 7371), cluster.nodes.values(), strict=True):
         text = text.replace(f'"localhost:{port}"', f'"{node.address}"')
     text = text.replace('"localhost:9308"', f'"127.0.0.1:{exporter_port}"')
+    text += f'  - job_name: outbox\n    static_configs: [{{targets: ["127.0.0.1:{relay_port}"]}}]\n'
     assert '"localhost' not in text
     (directory / "alerts.yml").write_text(ALERTS)
     (directory / "prometheus.yml").write_text(text)
@@ -197,13 +209,17 @@ def test_the_configuration_passes_validation(prometheus: Programs) -> None:
 
 @pytest.mark.asyncio(loop_scope="module")
 async def test_every_panel_and_alert_has_its_series(prometheus: Programs, tmp_path: Path) -> None:
-    async with ProcessCluster(tmp_path / "cluster") as cluster, exporter(cluster) as port:
+    async with (
+        ProcessCluster(tmp_path / "cluster") as cluster,
+        exporter(cluster) as port,
+        relay(cluster, tmp_path) as relay_port,
+    ):
         client = await cluster.client()
         await prepare(client)
         working = asyncio.create_task(work(client))
         for node in cluster.nodes.values():
             await connect_unauthenticated(node)
-        config = configured(cluster, port, tmp_path)
+        config = configured(cluster, port, relay_port, tmp_path)
         async with Prometheus(prometheus.prometheus, config, tmp_path / "data") as server:
             wanted = [*panels(), *selectors(alerts().values())]
             wanted += [expression.replace("@", f"127.0.0.1:{port}") for expression in OF_KAFKA]

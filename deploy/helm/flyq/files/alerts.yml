@@ -1,6 +1,7 @@
 # Generated from deploy/prometheus/alerts.yml by tools/write_docs.py. Do not edit.
 # Alert rules. `runbook` links to the fix. Severities: critical = act now, warning = act today.
-# Detecting lag that grows without commits requires flyq exporter; other conditions need only the brokers.
+# Detecting lag that grows without commits requires flyq exporter, and the outbox rules need flyq outbox relay --listen.
+# Other conditions need only the brokers.
 # List topics that must always receive records in FlyqTopicSilent.
 groups:
   - name: flyq-cluster
@@ -254,6 +255,26 @@ groups:
           summary: "{{ $labels.instance }} is short of CPU"
           description: "Event loop lag p99 is {{ $value | humanizeDuration }}, which delays every request."
           runbook: docs/runbook.md#event-loop-lag
+
+  - name: flyq-outbox
+    rules:
+      - alert: FlyqOutboxLate
+        expr: max by (cluster, outbox) (flyq_outbox_oldest_row_seconds) > 60
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A row of {{ $labels.outbox }} has waited for {{ $value | humanizeDuration }}"
+          description: "It is blocked, or the relay makes no progress; see flyq outbox status."
+          runbook: docs/runbook.md#outbox
+
+      - alert: FlyqOutboxWithoutRelay
+        expr: max by (cluster, outbox) (flyq_outbox_relay_active) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No relay of {{ $labels.outbox }} is active"
+          description: "Nothing is published. The relays log the reason."
+          runbook: docs/runbook.md#outbox
 
   - name: flyq-transactions
     rules:

@@ -1,0 +1,37 @@
+"""Reads connection settings from a Django project."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+
+import msgspec
+
+from flyq.app.config import parse_value
+from flyq.cli.common.runtime import Target
+from flyq.model.errors import ConfigError
+
+_SETTING = "FLYQ_CONNECTION"
+
+
+def with_django_settings(target: Target) -> Target:
+    """Apply the settings that no flag, variable or file has set. Raises `ConfigError`."""
+    if not (module := os.environ.get("DJANGO_SETTINGS_MODULE")):
+        return target
+    from django.conf import settings
+
+    given, origin = getattr(settings, _SETTING, {}), f"{_SETTING} in {module}"
+    if not isinstance(given, Mapping):
+        raise ConfigError(f'{origin} must be a dict, such as {{"BOOTSTRAP_SERVERS": "localhost:7171"}}')
+    values = {}
+    for name, value in given.items():
+        key = f"client.{str(name).lower()}"
+        if value is not None and key not in target.explicit_keys:
+            values[key.removeprefix("client.")] = parse_value(origin, key, _as_in_toml(value))
+    return target._replace(settings=msgspec.structs.replace(target.settings, **values))
+
+
+def _as_in_toml(value: object) -> object:
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
+    return list(value) if isinstance(value, tuple) else value

@@ -1,0 +1,1 @@
+"""The `flyq outbox` commands."""

@@ -1,0 +1,62 @@
+"""Opens the application's database from Django's settings or a SQLAlchemy URL."""
+
+from __future__ import annotations
+
+import os
+import sys
+from importlib.util import find_spec
+
+from flyq.cli.common.django_settings import with_django_settings
+from flyq.cli.common.runtime import Target
+from flyq.model.errors import UsageError
+from flyq.outbox.store import Store
+
+_POSTGRESQL_DRIVERS = ("psycopg", "psycopg2", "asyncpg")
+
+
+def open_store(target: Target, alias: str | None, url: str | None) -> tuple[Target, Store]:
+    """Return the connection settings, completed from Django's, and the store. Raises `UsageError`."""
+    try:
+        if url is None and os.environ.get("DJANGO_SETTINGS_MODULE"):
+            store = _django_store(alias or "default")
+            return with_django_settings(target), store
+        if alias is not None:
+            raise UsageError("--database needs DJANGO_SETTINGS_MODULE, and cannot be combined with --database-url")
+        if url := url or os.environ.get("DATABASE_URL"):
+            return target, _sqlalchemy_store(url)
+    except ImportError as error:
+        raise UsageError(f"cannot open the database: {error}") from error
+    raise UsageError("no database: set DJANGO_SETTINGS_MODULE or DATABASE_URL, or pass --database-url")
+
+
+def _django_store(alias: str) -> Store:
+    import django
+
+    from flyq.outbox.django import DjangoStore
+
+    sys.path.insert(0, os.getcwd())
+    django.setup()
+    return DjangoStore(alias)
+
+
+def _sqlalchemy_store(text: str) -> Store:
+    from sqlalchemy import create_engine, make_url
+    from sqlalchemy.exc import ArgumentError
+
+    from flyq.outbox.sqlalchemy import SqlAlchemyStore
+
+    try:
+        url = make_url(text.strip())
+        backend, _, driver = url.drivername.partition("+")
+        if backend in ("postgres", "postgresql"):
+            driver = driver or next(filter(find_spec, _POSTGRESQL_DRIVERS), _POSTGRESQL_DRIVERS[0])
+            url = url.set(drivername=f"postgresql+{driver}")
+        if driver == "asyncpg":  # which has another name for libpq's parameter
+            url = url.set(query={"ssl" if name == "sslmode" else name: value for name, value in url.query.items()})
+        if not url.get_dialect().is_async:
+            return SqlAlchemyStore(create_engine(url, hide_parameters=True))
+        from sqlalchemy.ext.asyncio import create_async_engine
+
+        return SqlAlchemyStore(create_async_engine(url, hide_parameters=True))
+    except (ArgumentError, ValueError):  # the message could quote the password
+        raise UsageError("the database URL is invalid; expected postgresql://USER@HOST/NAME or similar") from None

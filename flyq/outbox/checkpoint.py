@@ -1,0 +1,76 @@
+"""The checkpoint record in each of the relay's transactions, and its topic.
+
+Relays of release 0.4.0 read the value of the topic's last record, so further information must go into its headers.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import zlib
+from collections.abc import Sequence
+from typing import NamedTuple
+from uuid import UUID
+
+from flyq.client.api import Client
+from flyq.model import cbor
+from flyq.model.errors import TopicExists, UnknownGroup, UnknownTopic
+from flyq.model.ids import TopicPartition
+from flyq.outbox.blocking import BlockedRow
+
+KEY = b"checkpoint"
+MAX_LISTED_ROWS = 100
+
+
+class Checkpoint(NamedTuple):
+    """The rows that a transaction published, the location of their database, and the first rows that were blocked."""
+
+    ids: Sequence[int] = ()
+    tokens: Sequence[UUID] = ()
+    location: str | None = None
+    blocked_count: int = 0
+    blocked: tuple[BlockedRow, ...] = ()
+
+    def value(self) -> bytes:
+        return cbor.encode([list(self.ids), [token.bytes for token in self.tokens]])
+
+    def headers(self) -> dict[str, bytes]:
+        headers = {"location": cbor.encode(self.location)}
+        if self.blocked:
+            headers["blocked"] = zlib.compress(cbor.encode([self.blocked_count, [list(row) for row in self.blocked]]))
+        return headers
+
+
+def outbox_name(identity: UUID) -> str:
+    """Return the name of the checkpoint topic, the relays' group and their transactional id."""
+    return f"flyq-outbox-{identity.hex[:16]}"
+
+
+async def create_topic(client: Client, name: str) -> None:
+    try:
+        await client.admin.describe_topics([name])  # an exhausted partition quota refuses even an existing topic
+    except UnknownTopic:
+        with contextlib.suppress(TopicExists):
+            await client.admin.create_topics(
+                {name: {"num_partitions": 1, "configs": {"cleanup.policy": "compact", "segment.bytes": "16MiB"}}}
+            )
+
+
+async def last_checkpoint(client: Client, name: str) -> Checkpoint:
+    async with client.consumer(name) as reader:
+        records = [record async for record in reader.backwards(1, TopicPartition(name, 0))]
+    if not records or not records[0].value:
+        return Checkpoint()
+    ids, tokens = cbor.decode(records[0].value)
+    headers = dict(records[0].headers)
+    location = cbor.decode(data) if (data := headers.get("location")) else None
+    count, blocked = cbor.decode(zlib.decompress(data)) if (data := headers.get("blocked")) else (0, ())
+    rows = tuple(map(BlockedRow._make, blocked))
+    return Checkpoint(ids, [UUID(bytes=token) for token in tokens], location, count, rows)
+
+
+async def count_relays(client: Client, name: str) -> int:
+    try:
+        [group] = (await client.admin.describe_groups([name])).values()
+    except UnknownGroup:
+        return 0
+    return len(group.members)

@@ -1,0 +1,74 @@
+"""Batch sizes, blocked rows and moved databases, without I/O."""
+
+from random import Random
+
+from flyq.client.partitioner import KeyHash
+from flyq.outbox import blocking as limits
+from flyq.outbox.batching import MAX_ROWS, Batching
+from flyq.outbox.blocking import MIN_RETRIED_ROWS, RETRY_SECONDS, Blocking
+from flyq.outbox.copies import MoveDetector
+from flyq.outbox.rows import Row
+
+
+def row(number, key=None, topic="t"):
+    return Row(number, None, topic, key, None, b"")
+
+
+def test_batches_grow_while_they_are_fast():
+    batching = Batching()
+    for _ in range(20):
+        batching.committed(batching.limit, 0.1)
+    assert batching.limit == MAX_ROWS
+    batching.committed(MAX_ROWS, 30)
+    assert batching.limit == MAX_ROWS // 2
+
+
+def test_too_many_blocked_rows_block_their_topic(monkeypatch):
+    monkeypatch.setattr(limits, "MAX_BLOCKED_ROWS", 100)
+    blocking = Blocking()
+    for number in range(101):
+        assert blocking.admits(row(999))
+        blocking.reject(row(number, b"%d" % number), "invalid", 0)
+    assert not blocking.admits(row(999)) and blocking.admits(row(999, topic="other"))
+
+
+def test_retries_take_turns_and_speed_up_once_they_succeed():
+    blocking, rows = Blocking(), [row(number) for number in range(10 * MIN_RETRIED_ROWS)]
+
+    def run_pass(now, *, succeeds):
+        blocking.begin_pass(now)
+        tried = [each for each in rows if blocking.admits(each)]
+        for each in tried:
+            rows.remove(each) if succeeds else blocking.reject(each, "invalid", now)
+        blocking.end_pass(now)
+        return tried
+
+    assert len(run_pass(0, succeeds=False)) == len(blocking.take_new()) == len(rows)
+    assert not run_pass(RETRY_SECONDS - 1, succeeds=False)
+    assert run_pass(20, succeeds=False) + run_pass(40, succeeds=False) == rows[: 2 * MIN_RETRIED_ROWS]
+    assert not blocking.take_new() and len(blocking.rows) == len(rows)
+    assert [len(run_pass(now, succeeds=True)) / MIN_RETRIED_ROWS for now in range(60, 64)] == [1, 2, 4, 3]
+    assert not blocking.rows
+
+
+def test_a_key_stays_blocked_when_partitions_are_added_and_slow_failures_delay_its_retry():
+    blocking, rows = Blocking(), [row(number, b"%d" % number) for number in range(20)]
+    blocking.set_unavailable("t", {0: "offline"}, KeyHash(Random()), 2)
+    before = [*map(blocking.admits, rows)]
+    blocking.set_unavailable("t", {0: "offline"}, KeyHash(Random()), 3)
+    blocking.add_failure_time(5)
+    blocking.end_pass(0)
+    blocking.begin_pass(19)
+    assert [*map(blocking.admits, rows)] == before and {*before} == {True, False}
+    blocking.begin_pass(20)
+    assert all(map(blocking.admits, rows))
+
+
+def test_a_copy_that_ran_beside_its_original_waits_through_a_long_outage():
+    move = MoveDetector()
+    move.observe(False, 55)
+    move.observe(True, 5)
+    assert move.seconds_left == 60
+    move.observe(True, 3595)
+    move.observe(False, 600)
+    assert move.seconds_left == 3000
