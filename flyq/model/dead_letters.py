@@ -102,6 +102,16 @@ class Settled(NamedTuple):
         length = max(0, stop - first)
         return length if timestamp_ms > self.newest_ms else length - bits.bit_count() + (bits >> length).bit_count()
 
+    def is_waiting(self, offset: int, timestamp_ms: int) -> bool:
+        return bool(self.count_waiting(offset, offset + 1, timestamp_ms))
+
+    def waiting_end(self, offset: int, timestamp_ms: int) -> int:
+        """Return the end of the waiting offsets before the record with this offset and timestamp."""
+        length = offset - self.offset
+        if timestamp_ms > self.newest_ms or not 0 < length <= 8 * len(self.bitmap):
+            return offset
+        return self.offset + (~int.from_bytes(self.bitmap, "little") & ((1 << length) - 1)).bit_length()
+
     def metadata(self) -> bytes:
         """Return the metadata to commit with `offset`. It may exceed `MAX_OFFSET_METADATA`."""
         if not self.bitmap:
@@ -170,6 +180,7 @@ def merge_waiting(parts: Iterable[WaitingDeadLetters]) -> list[WaitingDeadLetter
         total = totals.setdefault(part.topic, WaitingDeadLetters(part.topic))
         total.waiting += part.waiting
         total.oldest_ms = max(total.oldest_ms, part.oldest_ms)
+        total.retention_ratio = max(total.retention_ratio, part.retention_ratio)
     return [totals[topic] for topic in sorted(totals)]
 
 

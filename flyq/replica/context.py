@@ -11,6 +11,7 @@ from typing import Any, ParamSpec, TypeVar
 
 from flyq.host.clock import Clock
 from flyq.model.errors import FlyqError, StorageFull
+from flyq.model.ids import PartitionId
 from flyq.replica.read_pool import ReadPool
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.flusher import Flusher
@@ -52,6 +53,8 @@ class ReplicaContext:
         self.disk_reserve = disk_reserve
         self.maintenance_requested = asyncio.Event()
         """Set to start the next housekeeping round immediately."""
+        self.before_retention: Callable[[PartitionId, int], Awaitable[Callable[[], None]]] | None = None
+        """Awaited with the new log start offset before retention deletes records. Its result is called if it does."""
         self._on_fatal = on_fatal
         self.failed = False
         """Whether a fatal error has occurred. If so, nothing more is acknowledged or sent (S3)."""

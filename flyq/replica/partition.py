@@ -404,13 +404,19 @@ class Partition:
             or len(log.segments) < 2
         ):
             return False
+        role, config, notify = self.replica.role, log.config, self._context.before_retention
         retention = segments_to_delete(log, wall_ms)
         start = retention.next_offset if retention.segments else await self._start_within_segment(wall_ms)
         if start <= log.log_start_offset and not retention.segments:
             return False
+        report = None if notify is None else await notify(self.id, start)
+        if self._close_reason is not None or self.replica.role is not role or log.config != config:
+            return False  # the decision is out of date
         leader = self._driver.engine.leader(self.id)
         if leader.serving:
             leader.move_start(start, self._driver.now())
+            if report is not None:
+                report()
             self._driver.execute_outputs()
             await self._driver.runner.idle(self.id)
         return retention.more

@@ -206,6 +206,9 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                _GROUP_PARTITION, "above 300"),
         Metric("flyq_queue_at_limit", GAUGE, "1 if so many jobs are unfinished that no new ones are delivered",
                _GROUP_PARTITION, "1"),
+        Metric("flyq_queue_retention_ratio", GAUGE,
+               "Fraction of `retention.ms` or `retention.bytes` that the oldest unfinished job has used",
+               _GROUP_PARTITION, "above 0.5"),
         Metric("flyq_queue_outcomes_total", COUNTER,
                "Jobs `delivered`, `accepted`, `released`, `expired`, `dead_lettered` by the broker, `dropped`, or "
                "`removed` by retention", ("group", "outcome"), "`dropped` or `removed` increases"),
@@ -214,6 +217,11 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                "above 0"),
         Metric("flyq_dead_letters_oldest_seconds", GAUGE, "Age of the oldest waiting dead letter", _PARTITION,
                "near the topic's `retention.ms`"),
+        Metric("flyq_dead_letters_retention_ratio", GAUGE,
+               "Fraction of `retention.ms` or `retention.bytes` that the oldest waiting dead letter has used",
+               _PARTITION, "above 0.5"),
+        Metric("flyq_dead_letters_removed_total", COUNTER, "Waiting dead letters that retention removed", ("topic",),
+               "any increase"),
     ),
     "Transactions": (
         Metric("flyq_transactions_open", GAUGE, "Open transactions in the cluster"),

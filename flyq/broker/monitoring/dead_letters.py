@@ -7,7 +7,9 @@ which is read once. Its batch headers are then counted incrementally, so that tr
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+import logging
+from collections import Counter
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -17,23 +19,28 @@ from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.broker.services.reads.visible_reads import Reader, read_visible
 from flyq.host.filesystem import Buffer
-from flyq.host.tasks import start_loop
+from flyq.host.tasks import reporting_failures, start_loop
 from flyq.metadata.image.group_image import OffsetEntry
-from flyq.model.dead_letters import DEAD_LETTER_GROUP, ORIGIN_HEADERS, decode_settled, merge_waiting
+from flyq.model.dead_letters import DEAD_LETTER_GROUP, ORIGIN_HEADERS, Settled, decode_settled, merge_waiting
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, UnsupportedCodec
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB
 from flyq.model.messages.history import WaitingDeadLetters
 from flyq.model.names import is_internal
+from flyq.model.retention_notice import retention_ratio
 from flyq.records.decoding import budget
 from flyq.records.decoding.slices import open_slices
 from flyq.records.header import check_batch, iter_headers
 from flyq.telemetry.exposition import Snapshot
 
+_log = logging.getLogger("flyq.broker")
+
 WAIT_SECONDS = 0.5
 """How long a report waits for the counting. After that, it uses earlier counts and the counting continues."""
 MAX_COUNTING_READS = 16
 """The limit per partition and refresh. The offsets that remain are assumed to hold one letter each."""
+RETENTION_WAIT_SECONDS = 2.0
+"""How long retention waits for the counting, after which the same assumption applies."""
 _READ_BYTES = 256 * KIB
 _PARTITIONS_PER_YIELD = 200
 
@@ -46,6 +53,7 @@ class _Count:
     position: int
     letters: int = 0
     oldest_at_ms: int | None = None
+    oldest_offset: int = 0
 
 
 class DeadLetterMonitor:
@@ -58,6 +66,10 @@ class DeadLetterMonitor:
         self._holds_letters: dict[PartitionId, bool] = {}
         self._counts: dict[PartitionId, _Count] = {}
         self._rows: dict[PartitionId, WaitingDeadLetters] = {}
+        self._removed: Counter[int] = Counter()
+        """The waiting letters that retention has removed, by topic ID."""
+        self._removed_until: dict[PartitionId, int] = {}
+        """Prevents counting letters again if their deletion is delayed."""
         self._task: asyncio.Task[None] | None = None
 
     async def refresh(self) -> None:
@@ -75,19 +87,61 @@ class DeadLetterMonitor:
     def snapshots(self) -> Iterator[Snapshot]:
         waiting = Series("flyq_dead_letters_waiting", self._by_topic)
         oldest = Series("flyq_dead_letters_oldest_seconds", self._by_topic)
+        retention = Series("flyq_dead_letters_retention_ratio", self._by_topic)
+        removed = Series("flyq_dead_letters_removed_total")
         for partition, row in self._rows.items():
-            waiting.add((row.topic, str(partition.partition)), row.waiting)
-            oldest.add((row.topic, str(partition.partition)), row.oldest_ms / 1000)
-        yield waiting.snapshot()
-        yield oldest.snapshot()
+            labels = row.topic, str(partition.partition)
+            waiting.add(labels, row.waiting)
+            oldest.add(labels, row.oldest_ms / 1000)
+            retention.add(labels, row.retention_ratio)
+        # The counter starts at 0 with the first letter, so that Prometheus sees its first increase.
+        for topic_id in {*self._removed, *(partition.topic_id for partition in self._rows)}:
+            if (topic := self._context.image().topic_by_id(topic_id)) is None:
+                del self._removed[topic_id]
+            else:
+                removed.add((topic.name,), self._removed[topic_id])
+        yield from (series.snapshot() for series in (waiting, oldest, retention, removed))
+
+    async def before_retention(self, partition_id: PartitionId, end: int) -> Callable[[], None]:
+        """Count the waiting letters below `end`. Return a function to call when retention removes them."""
+        partition = self._context.partitions.local(partition_id)
+        entries, count, settled = self._entries(), None, Settled()
+        # Retention must continue even if the log cannot be read.
+        with reporting_failures("flyq-dead-letters"), suppress(FlyqError, TimeoutError):
+            async with asyncio.timeout(RETENTION_WAIT_SECONDS):
+                tracked = any(topic_id == partition.id.topic_id for topic_id, _ in entries)
+                if tracked or await self._is_recognized(partition):
+                    settled = _settled(entries.get(partition.id))
+                    start = max(settled.offset, partition.log_start_offset, self._removed_until.get(partition.id, 0))
+                    count = _Count((), start)
+                    while count.position < min(end, partition.last_stable_offset):
+                        await self._count_more(partition, count, settled, end)
+        letters = 0 if count is None else count.letters + settled.count_waiting(count.position, end, settled.newest_ms)
+        return partial(self._report_removed, partition, end, letters)
+
+    def _report_removed(self, partition: ServedPartition, end: int, letters: int) -> None:
+        if letters:
+            self._removed[partition.id.topic_id] += letters
+            self._removed_until[partition.id] = end
+            _log.warning(
+                "retention removed %d waiting dead letters from %s-%d",
+                letters,
+                partition.topic,
+                partition.id.partition,
+                extra={"fields": {"event": "dead_letters_removed"}},
+            )
+
+    def _entries(self) -> dict[tuple[int, int], OffsetEntry]:
+        groups = self._context.image().groups
+        group = None if groups is None else groups.group(DEAD_LETTER_GROUP)
+        return {} if group is None else dict(group.offsets.items())
 
     async def _count_all(self) -> None:
-        image, led = self._context.image(), await self._led_partitions()
-        for cache in (self._holds_letters, self._counts, self._rows):
+        led = await self._led_partitions()
+        for cache in (self._holds_letters, self._counts, self._rows, self._removed_until):
             for moved in cache.keys() - led.keys():
                 del cache[moved]
-        group = None if image.groups is None else image.groups.group(DEAD_LETTER_GROUP)
-        entries = {} if group is None else dict(group.offsets.items())
+        entries = self._entries()
         tracked = {topic_id for topic_id, _ in entries}
         candidates = [p for p in led.values() if p.id.topic_id in tracked or self._holds_letters.get(p.id, True)]
         # Short logs come first, because they are the likeliest to hold dead letters.
@@ -125,7 +179,7 @@ class DeadLetterMonitor:
         return self._holds_letters[partition.id]
 
     async def _count(self, partition: ServedPartition, entry: OffsetEntry | None) -> WaitingDeadLetters:
-        settled = decode_settled(0, b"") if entry is None else decode_settled(entry.offset, entry.metadata)
+        settled = _settled(entry)
         start, end = max(settled.offset, partition.log_start_offset), partition.latest_offset(committed=True)
         version = (partition.leader_epoch, start, 0 if entry is None else entry.index)
         count = self._counts.get(partition.id)
@@ -134,19 +188,28 @@ class DeadLetterMonitor:
         for _ in range(MAX_COUNTING_READS):
             if count.position >= end:
                 break
-            for _, header in iter_headers(await self._read(partition, Reader(), count.position, _READ_BYTES)):
-                first, count.position = max(count.position, header.base_offset), header.next_offset
-                waiting = settled.count_waiting(first, header.next_offset, header.max_timestamp)
-                count.letters += min(waiting, header.record_count)
-                if count.letters and count.oldest_at_ms is None:
-                    count.oldest_at_ms = header.max_timestamp
+            await self._count_more(partition, count, settled, end)
         age_ms = 0 if count.oldest_at_ms is None else max(0, self._context.wall_ms() - count.oldest_at_ms)
         uncounted = settled.count_waiting(count.position, end, settled.newest_ms)
-        return WaitingDeadLetters(partition.topic, count.letters + uncounted, age_ms)
+        ratio = retention_ratio(partition.config, partition.log, count.oldest_offset, age_ms) if count.letters else 0.0
+        return WaitingDeadLetters(partition.topic, count.letters + uncounted, age_ms, ratio)
+
+    async def _count_more(self, partition: ServedPartition, count: _Count, settled: Settled, end: int) -> None:
+        """Advance `count` by one read, at most to `end`."""
+        for _, header in iter_headers(await self._read(partition, Reader(), count.position, _READ_BYTES)):
+            first, count.position = max(count.position, header.base_offset), min(end, header.next_offset)
+            waiting = settled.count_waiting(first, count.position, header.max_timestamp)
+            count.letters += min(waiting, header.record_count)
+            if count.letters and count.oldest_at_ms is None:
+                count.oldest_at_ms, count.oldest_offset = header.max_timestamp, first
 
     async def _read(self, partition: ServedPartition, reader: Reader, offset: int, max_bytes: int) -> Buffer:
         await asyncio.sleep(0)  # a read from memory would not yield
         return (await read_visible(self._pacer, partition, reader, offset, max_bytes, partition.leader_epoch)).data
+
+
+def _settled(entry: OffsetEntry | None) -> Settled:
+    return Settled() if entry is None else decode_settled(entry.offset, entry.metadata)
 
 
 def _starts_with_letter(data: Buffer) -> bool:

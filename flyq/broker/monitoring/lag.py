@@ -29,6 +29,7 @@ from flyq.model.limits import KIB
 from flyq.model.messages.history import JobCounts
 from flyq.model.messages.offset import ShareState
 from flyq.model.names import group_text
+from flyq.model.retention_notice import retention_ratio
 from flyq.records.decoding.slices import find_first_timestamp
 from flyq.telemetry.exposition import Snapshot
 from flyq.telemetry.metrics import metric_snapshot, single_snapshot
@@ -63,6 +64,7 @@ class Lag(NamedTuple):
     seconds: float | None
     jobs: JobCounts | None = None
     wait_seconds: float | None = None
+    retention_ratio: float = 0.0
 
 
 class _Committed(NamedTuple):
@@ -183,7 +185,9 @@ class GroupLag:
         undelivered = await self._compute_row(group, partition, queue.next) if queue.next > offset else row
         age = None if undelivered is None else undelivered.seconds
         wait = None if age is None else max(0.0, age - partition.config.share_delay_ms / 1000)
-        return row._replace(records=records, jobs=jobs, wait_seconds=wait)
+        age_ms = (row.seconds or 0) * 1000
+        ratio = retention_ratio(partition.config, partition.log, offset, age_ms) if records else 0.0
+        return row._replace(records=records, jobs=jobs, wait_seconds=wait, retention_ratio=ratio)
 
     async def _compute_row(self, group: bytes, partition: ServedPartition, offset: int) -> Lag | None:
         """Compute one row. Return None, rather than zero lag, if the partition's end offset is unknown."""
@@ -253,6 +257,7 @@ class GroupLag:
         jobs = Series("flyq_queue_jobs", self._by_topic)
         at_limit = Series("flyq_queue_at_limit", self._by_topic)
         wait = Series("flyq_queue_wait_seconds", self._by_topic)
+        retention = Series("flyq_queue_retention_ratio", self._by_topic)
         for number, row in enumerate(self.rows):
             labels = _labels(row)
             lag.add(labels, row.records)
@@ -260,13 +265,14 @@ class GroupLag:
                 seconds.add(labels, row.seconds)
             if row.jobs is not None:
                 at_limit.add(labels, int(row.jobs.at_limit))
+                retention.add(labels, row.retention_ratio)
                 for state in JOB_STATES:
                     jobs.add((*labels, state), getattr(row.jobs, state))
             if row.wait_seconds is not None:
                 wait.add(labels, row.wait_seconds)
             if number % _ROWS_PER_YIELD == _ROWS_PER_YIELD - 1:
                 yield None
-        yield from (series.snapshot() for series in (lag, seconds, jobs, at_limit, wait))
+        yield from (series.snapshot() for series in (lag, seconds, jobs, at_limit, wait, retention))
         yield single_snapshot("flyq_consumer_group_lag_left_out", self.left_out)
         yield from self._group_metrics()
 

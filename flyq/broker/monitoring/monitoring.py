@@ -43,6 +43,7 @@ def start_monitoring(
     logs = PartitionCollector(partitions, context.secondary, context.wall_ms, by_topic=by_topic)
     lag = GroupLag(context, groups, by_topic=by_topic)
     dead_letters = DeadLetterMonitor(context, by_topic=by_topic)
+    partitions.context.before_retention = dead_letters.before_retention
     for prepare in (monitor.prepare, logs.prepare, lag.refresh, dead_letters.refresh):
         metrics.before_scrape(prepare)
     collector = BrokerCollector(context, registry, partitions, control_plane, health_facts, certificates)

@@ -217,7 +217,7 @@ async def show(client: Client, topic: str, letter_id: str, form: str) -> None:
     if (record := await read_one(client, tp, offset)) is None:
         raise FlyqError(f"{topic} has no record {letter_id}; see flyq dead-letters list {topic}")
     letter = Letter.of(record)
-    waiting = bool((await stored_state(client, [tp]))[tp].count_waiting(offset, offset + 1, record.timestamp))
+    waiting = (await stored_state(client, [tp]))[tp].is_waiting(offset, record.timestamp)
     if form == JSON:
         emit_json(letter.document() | {"waiting": waiting})
         return
@@ -295,7 +295,13 @@ async def _settle(
         _print_letters(selection)
     if extra := total - selection.count:
         note(f"other letters of the same records are included ({extra:,}), because their groups receive the replay too")
-    details = await _preview_groups(client, replays, destination, form) if previews and destination else {}
+    details: dict[str, Any] = {}
+    if destination is not None and (previews or destination.addressed):
+        readers = await groups_by_topic(client)
+        if destination.addressed:
+            _warn_of_absent_groups(replays, readers)
+        if previews:
+            details["other_groups"] = _preview_groups(other_groups(replays, destination, readers), destination, form)
     if dry_run:
         await settler.rehearse(plans)
     elif selection.count:
@@ -319,26 +325,28 @@ async def _settle(
     return OK if not failed else PARTLY_FAILED if settler.settled else FAILED
 
 
-async def _preview_groups(client: Client, replays: list[Replay], destination: Destination, form: str) -> dict[str, Any]:
-    """Name the groups that will fetch records on which they did not fail. Return them as a JSON field."""
-    readers = await groups_by_topic(client)
-    others = {id_text(group): count for group, count in sorted(other_groups(replays, destination, readers).items())}
+def _warn_of_absent_groups(replays: list[Replay], readers: dict[str | None, set[bytes]]) -> None:
+    """If a group was renamed, every handler skips the records that are addressed to it."""
+    absent = {
+        group for it in replays for group in failed_groups(it) if group not in readers.get(it[0].source_topic, ())
+    }
+    for group in sorted(absent):
+        note(f"flyq: warning: group {id_text(group)} no longer reads its topic, or you may not describe it")
+
+
+def _preview_groups(counts: dict[bytes, int], destination: Destination, form: str) -> dict[str, int]:
+    """Name the groups that will fetch records on which they did not fail. Return their counts for JSON."""
+    others = {id_text(group): count for group, count in sorted(counts.items())}
     listed = ", ".join(f"{group} ({_records(count)})" for group, count in others.items())
     report = note if form == JSON else print
-    if destination.addressed:
-        absent = {
-            group for it in replays for group in failed_groups(it) if group not in readers.get(it[0].source_topic, ())
-        }
-        for group in sorted(absent):
-            note(f"flyq: warning: group {id_text(group)} no longer reads its topic, or you may not describe it")
-        if others:
-            report(f"FlyQ's handlers in these groups will skip the replay: {listed}")
-            report("Kafka clients, consumer loops and FlyQ 0.4 or older still receive it.")
+    if others and destination.addressed:
+        report(f"FlyQ's handlers in these groups will skip the replay: {listed}")
+        report("Kafka clients, consumer loops and FlyQ 0.4 or older still receive it.")
     elif others:
         report(f"Other groups will also receive the replay: {listed}")
         if destination.topic is None:
             report("With --only-failed-groups, their handlers skip it.")
-    return {"other_groups": others}
+    return others
 
 
 def _records(count: int) -> str:

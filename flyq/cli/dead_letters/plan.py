@@ -31,7 +31,7 @@ class PartitionPlan:
     def add(self, offset: int, timestamp_ms: int) -> bool:
         """Return whether the record is waiting."""
         self._end, self._newest_ms = offset + 1, max(self._newest_ms, timestamp_ms)
-        if not self.stored.count_waiting(offset, offset + 1, timestamp_ms):
+        if not self.stored.is_waiting(offset, timestamp_ms):
             self._settled_end = offset + 1
             return False
         byte, bit = divmod(offset - self._start, 8)

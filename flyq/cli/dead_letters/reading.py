@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.output import note
 from flyq.cli.common.topic_names import find_partitions
@@ -14,7 +14,7 @@ from flyq.client.records import ConsumerRecord
 from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, decode_settled, fingerprint
 from flyq.model.errors import OffsetOutOfRange, RequestTimedOut, UnknownPartition, UnknownTopic
 from flyq.model.ids import TopicPartition
-from flyq.model.limits import KIB, MIB
+from flyq.model.limits import KIB, MAX_DECOMPRESSED_BYTES, MIB
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
@@ -25,6 +25,10 @@ _MAX_GAP = 1_000
 """Reading this many unwanted letters costs about as much as a seek."""
 _POLL_MS = 200
 _MAX_CLOCK_SKEW_MS = 60_000
+
+
+def _reader(client: Client, **settings: Any) -> Consumer:
+    return client.consumer(auto_offset_reset="none", max_decompressed_bytes=MAX_DECOMPRESSED_BYTES, **settings)
 
 
 async def stored_state(client: Client, tps: Sequence[TopicPartition]) -> dict[TopicPartition, Settled]:
@@ -41,7 +45,7 @@ async def scan(
     """Call `select` for each waiting letter, by partition and offset, and return plans with the selected ones."""
     tps = await find_partitions(client, [topic], None, regex=False)
     stored, plans = await stored_state(client, tps), []
-    async with client.consumer(auto_offset_reset="none") as consumer:
+    async with _reader(client) as consumer:
         starts, ends = await consumer.beginning_offsets(tps), await consumer.end_offsets(tps)
         for tp in tps:
             start = max(starts[tp], stored[tp].offset)
@@ -84,7 +88,7 @@ async def _read_positions(
     for partition, offset in sorted(positions):
         near = ranges and ranges[-1][0] == partition and offset - ranges[-1][2] <= _MAX_GAP
         ranges.append((partition, ranges.pop()[1] if near else offset, offset + 1))
-    async with client.consumer(auto_offset_reset="none") as consumer:
+    async with _reader(client) as consumer:
         return {
             (partition, record.offset): record
             for partition, start, end in ranges
@@ -132,7 +136,7 @@ async def read_range(
 
 async def read_one(client: Client, tp: TopicPartition, offset: int) -> ConsumerRecord | None:
     """Return the record at an offset, or None if there is none."""
-    async with client.consumer(auto_offset_reset="none", max_partition_fetch_bytes=KIB) as consumer:
+    async with _reader(client, max_partition_fetch_bytes=KIB) as consumer:
         try:
             if not (await consumer.beginning_offsets([tp]))[tp] <= offset < (await consumer.end_offsets([tp]))[tp]:
                 return None

@@ -12,6 +12,7 @@ from flyq.model import reasons as codes
 from flyq.model.dead_letters import describe_waiting
 from flyq.model.group_lag import QUEUE_LIMIT_TEXT, is_lagging
 from flyq.model.messages.core import TopicDescription
+from flyq.model.retention_notice import retention_notice
 
 MAX_RAFT_LAG = 10_000
 """Tolerated lag in Raft entries; a healthy follower is only a few behind."""
@@ -147,6 +148,20 @@ def dead_letters(facts: Facts) -> Iterator[Finding]:
         if letters.waiting:
             advice = f"see flyq dead-letters list {letters.topic}; fix the cause, then replay or discard them"
             yield Finding(WARNING, codes.DEAD_LETTERS, f"topic {letters.topic}", describe_waiting(letters), advice)
+
+
+def retention(facts: Facts) -> Iterator[Finding]:
+    """Report dead letters and jobs that retention will remove, as an error if it can do so already."""
+    oldest = [
+        (codes.DEAD_LETTERS_EXPIRING, f"topic {it.topic}", "dead letter", it.retention_ratio, "replay or discard it")
+        for it in facts.dead_letters
+    ]
+    for group, ratio in dict(sorted((queue.group, queue.retention_ratio) for queue in facts.queues)).items():
+        oldest.append((codes.JOBS_EXPIRING, f"queue {_text(group)}", "unfinished job", ratio, "check the workers"))
+    for code, subject, record, ratio, fix in oldest:
+        if notice := retention_notice(record, ratio):
+            advice = f"{fix}, or raise retention.ms and retention.bytes with flyq admin topics alter"
+            yield Finding(ERROR if ratio >= 1 else WARNING, code, subject, notice, advice)
 
 
 def indexes(facts: Facts) -> Iterator[Finding]:

@@ -37,6 +37,7 @@ CHECKS = (
     cluster.group_lag,
     cluster.queues,
     cluster.dead_letters,
+    cluster.retention,
     transactions.unfinished,
     transactions.id_limit,
     cluster.compaction,

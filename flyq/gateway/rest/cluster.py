@@ -22,6 +22,7 @@ from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import history as h
 from flyq.model.reasons import runbook
+from flyq.model.retention_notice import retention_notice
 from flyq.protocol import apis
 
 MAX_REASONS = 200
@@ -90,7 +91,7 @@ class RestCluster:
         full = [row["group"] for row in groups if "jobs" in row and row["jobs"]["at_limit"]]
         problems += [(f"group {group}", codes.QUEUE_LIMIT, QUEUE_LIMIT_TEXT) for group in full]
         problems += [(f"topic {it.topic}", codes.DEAD_LETTERS, describe_waiting(it)) for it in letters if it.waiting]
-        problems += overdue
+        problems += _retention_problems(groups, letters) + overdue
         extra = {"lagging": groups[:MAX_LAGGING_GROUPS]} if with_lag else {}
         reasons = [
             {"what": subject, "code": code, "reason": reason, "runbook": runbook(code)}
@@ -105,7 +106,12 @@ class RestCluster:
     async def dead_letters(self, request: web.Request) -> web.Response:
         """List the dead-letter topics, with the number of waiting letters and the age of the oldest."""
         rows = [
-            {"topic": letters.topic, "waiting": letters.waiting, "oldest_seconds": letters.oldest_ms / 1000}
+            {
+                "topic": letters.topic,
+                "waiting": letters.waiting,
+                "oldest_seconds": letters.oldest_ms / 1000,
+                "retention_ratio": letters.retention_ratio,
+            }
             for letters in await self._dead_letters(request, True)
         ]
         return json_response({"topics": rows})
@@ -184,6 +190,18 @@ class RestCluster:
                 row["at_ms"] = min(row["at_ms"], event.at_ms)  # a broker that lagged saw the change later
         events = sorted(rows.values(), key=lambda row: -row["at_ms"])
         return json_response({"events": events[:limit]})
+
+
+def _retention_problems(
+    groups: list[dict[str, Any]], letters: list[h.WaitingDeadLetters]
+) -> list[tuple[str, str, str]]:
+    oldest = [
+        (f"group {it['group']}", codes.JOBS_EXPIRING, "unfinished job", it.get("retention_ratio", 0)) for it in groups
+    ]
+    oldest += [(f"topic {it.topic}", codes.DEAD_LETTERS_EXPIRING, "dead letter", it.retention_ratio) for it in letters]
+    return [
+        (subject, code, text) for subject, code, record, ratio in oldest if (text := retention_notice(record, ratio))
+    ]
 
 
 def _broker_problems(

@@ -179,6 +179,7 @@ class RestGroups:
             total.lag_ms = max(total.lag_ms, group_lag.lag_ms)
             total.jobs = total_jobs((total.jobs, group_lag.jobs))
             total.wait_ms = max(total.wait_ms, group_lag.wait_ms)
+            total.retention_ratio = max(total.retention_ratio, group_lag.retention_ratio)
             total.trend = sum_trends(total.trend, group_lag.trend)
         return found, max((response.trend_ms for response in successes), default=0)
 
@@ -277,6 +278,7 @@ def _total_lag(listing: o.GroupListing, lags: GroupTrend) -> dict[str, Any]:
         "late": _is_late(lags),
         "trend": lags.trend if lag_is_known else [],
         **jobs_field(lags.jobs),
+        **({} if lags.jobs is None else {"retention_ratio": lags.retention_ratio}),
     }
 
 

@@ -9,6 +9,7 @@ import asyncio
 import heapq
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -17,8 +18,10 @@ from aiohttp import web
 from flyq.gateway.dispatcher import RequestDispatcher, number, partition_of, reads_uncommitted
 from flyq.gateway.responses import json_response
 from flyq.gateway.rest.browsing import Filter, Page, PageRequest, fill_page, fill_page_backwards, json_size
+from flyq.gateway.rest.dead_letters import settled_letters
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import InvalidRequest, UsageError, error_from_code
+from flyq.model.dead_letters import ORIGIN_HEADERS
+from flyq.model.errors import FlyqError, InvalidRequest, UsageError, error_from_code
 from flyq.model.limits import KIB, MIB
 from flyq.model.messages import core as m
 from flyq.model.times import parse_time_ms
@@ -68,7 +71,7 @@ class RestRecords:
         and `value`. To continue, pass the previous response's `cursor` instead of `from`. With `backwards`, the
         records below `from` are returned, newest first. `cut` is the size in bytes at which keys and values are
         truncated. `key`, `header` and `value` filter the records. With `isolation_level=read_uncommitted`, the records
-        of open and aborted transactions are included.
+        of open and aborted transactions are included. `dead_letters=1` adds `waiting` to dead letters.
         """
         query = request.query
         limit = number(query.get("limit", "50"), "limit", 1, MAX_PAGE_RECORDS)
@@ -79,6 +82,8 @@ class RestRecords:
         async with self._slots:
             pages = await self._pages(request, ranges, page_request, backwards)
         records, next_offsets = _merged(ranges, pages, limit, backwards)
+        if query.get("dead_letters") in ("1", "true"):
+            await self._mark_letters(request, ranges[0].topic_id, records)
         name = request.match_info["name"]
         return json_response(
             {
@@ -97,6 +102,13 @@ class RestRecords:
                 ),
             }
         )
+
+    async def _mark_letters(self, request: web.Request, topic_id: int, records: list[dict[str, Any]]) -> None:
+        letters = [record for record in records if any(name in ORIGIN_HEADERS for name, _ in record["headers"])]
+        with suppress(FlyqError):  # the records stay readable without a controller or permission for the group
+            settled = await settled_letters(self._dispatch, request, topic_id) if letters else {}
+            for letter in letters:
+                letter["waiting"] = settled[letter["partition"]].is_waiting(letter["offset"], letter["timestamp"])
 
     async def _pages(
         self, request: web.Request, ranges: list[_ReadRange], page_request: PageRequest, backwards: bool

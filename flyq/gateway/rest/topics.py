@@ -11,6 +11,7 @@ from aiohttp import web
 from flyq.gateway.dispatcher import RequestDispatcher, broker_of
 from flyq.gateway.responses import json_response, message_to_dict
 from flyq.gateway.rest.cluster import RestCluster
+from flyq.gateway.rest.dead_letters import RestDeadLetters
 from flyq.gateway.rest.groups import RestGroups
 from flyq.gateway.rest.lookup import RestLookup
 from flyq.gateway.rest.records import RestRecords
@@ -36,6 +37,7 @@ class Rest:
         self._dispatcher = RequestDispatcher(handler)
         self._parts = (
             RestCluster(self._dispatcher, wall_ms),
+            RestDeadLetters(self._dispatcher, wall_ms),
             RestGroups(self._dispatcher, wall_ms),
             RestTransactions(self._dispatcher),
             RestLookup(self._dispatcher),

@@ -15,7 +15,7 @@ const PAGES = [
   ["compaction", "Compaction", "compaction"],
   ["activity", "Activity", "activity"],
 ];
-const DETAIL_PAGES = { topics: "topic", groups: "group" };
+const DETAIL_PAGES = { topics: "topic", groups: "group", "dead-letters": "letters" };
 
 const main = document.getElementById("main");
 const problemBadge = h("span", { class: "count", hidden: true });

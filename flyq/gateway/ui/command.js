@@ -9,11 +9,12 @@ export const quoted = (text) => {
   return `$'${escaped}'`;
 };
 
-/** Build a `flyq consume` or `flyq tail` command. An option set to `true` is a flag; empty options are omitted. */
-export function flyq(name, topic, options) {
-  const words = Object.entries(options).filter(([, value]) => value !== "" && value !== null && value !== undefined && value !== false);
-  const parts = [`flyq ${name}`, quoted(topic), ...words.map(([name, value]) => (value === true ? name : `${name} ${quoted(value)}`))];
-  return [...parts, ...bootstrapOption()].join(" ");
+/** Build a command for a topic. An option set to `true` is a flag; empty options are omitted. */
+export function flyq(name, topic, options = {}, ...more) {
+  const given = Object.entries(options).filter(([, value]) => value !== "" && value !== null && value !== undefined && value !== false);
+  const flags = [...given.map(([name, value]) => (value === true ? name : `${name} ${quoted(value)}`)), ...bootstrapOption()];
+  const operands = [topic, ...more].map(quoted);
+  return [`flyq ${name}`, ...(topic.startsWith("-") ? [...flags, "--", ...operands] : [...operands, ...flags])].join(" ");
 }
 
 const bootstrapOption = () => (location.host === "localhost:7171" || location.host === "127.0.0.1:7171" ? [] : [`-b ${quoted(location.host)}`]);

@@ -41,7 +41,7 @@ export class Reasons {
     const entries = this.entries.get(key) ?? this.createEntry(reason);
     this.entries.set(key, entries);
     const href = linkFor(reason.what);
-    setChildren(entries.what, state(CRITICAL_CODES.has(reason.code) ? "bad" : "warn", href ? h("a", { href: what === reason.what || !href.startsWith("#/topics/") ? href : "#/partitions?problems=1" }, what) : what));
+    setChildren(entries.what, state(CRITICAL_CODES.has(reason.code) ? "bad" : "warn", href ? h("a", { href: what === reason.what ? href : href.startsWith("#/topics/") ? "#/partitions?problems=1" : href.split("/", 2).join("/") }, what) : what));
     setChildren(entries.why, text);
     return entries.line;
   }

@@ -4,13 +4,16 @@ import { count, duration } from "./format.js";
 import { sparkline } from "./plot.js";
 import { state } from "./status.js";
 
-export const groupState = (name, members) => state(name === "stable" ? "ok" : name === "empty" ? "off" : "warn", name === "empty" && !members ? "no members" : name);
+export const groupState = (name, members) => state(name === "stable" ? "ok" : name === "empty" || name === "running" ? "off" : "warn", name === "empty" && !members ? "no members" : name);
+
+/** A stable queue can have failing or hung jobs, so the state of its jobs takes precedence. */
+export const stateOf = (row) => (row.state === "stable" && ["retrying", "running"].find((name) => row.jobs?.[name])) || row.state;
 
 const timeLag = (row) => (row.lag && row.lag_seconds !== null ? duration(row.lag_seconds * 1000) : "–");
 
 export const GROUP_COLUMNS = [
   { title: "Group", of: (row) => row.group, draw: (name, row) => h("a", { href: `#/groups/${row.path.slice("/v1/groups/".length)}`, title: name }, name), by: (row) => row.group },
-  { title: "State", of: (row) => [row.state, row.members], draw: ([name, members]) => groupState(name, members), by: (row) => row.state },
+  { title: "State", of: (row) => [stateOf(row), row.members], draw: ([name, members]) => groupState(name, members), by: stateOf },
   { title: "Members", numeric: true, hideIfNarrow: true, of: (row) => count(row.members), by: (row) => row.members },
   { title: "Partitions", numeric: true, hideIfNarrow: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
   { title: "Lag", numeric: true, of: (row) => count(row.lag), by: (row) => row.lag ?? -1 },

@@ -1,8 +1,10 @@
 // Record details: key, headers and value.
 import { h, visibleText, setChildren } from "./dom.js";
 import { asCbor, asHex, asJson, asText, toBytes } from "./bytes.js";
+import { flyq } from "./command.js";
 import { bytes, formatTime, count } from "./format.js";
-import { definitionList } from "./status.js";
+import { get } from "./live.js";
+import { definitionList, state } from "./status.js";
 
 const MAX_CHARACTERS = 200_000;
 
@@ -61,16 +63,36 @@ export function command(text) {
   return h("div", { class: "command" }, h("code", {}, text), button);
 }
 
+/** Fetch the whole record of a table row. */
+export async function loadRecord(topic, { partition, offset }) {
+  const [found] = (await get(`/v1/topics/${encodeURIComponent(topic)}/records?partition=${partition}&from=${offset}&limit=1&dead_letters=1`)).records;
+  if (found?.offset !== offset) throw new Error("This record was removed by retention or compaction.");
+  return found;
+}
+
+/** The badge of a dead letter, or false for another record. */
+export const letterState = (record) => "waiting" in record && (record.waiting ? state("warn", "waiting") : state("off", "replayed or discarded"));
+
+function replayCommand(record) {
+  const namesGroup = record.headers.some(([name, value]) => value && (name === "flyq-group" || name === "__dlq.errors.group"));
+  return command(flyq("dead-letters replay", record.topic, { "--only-failed-groups": namesGroup }, `${record.partition}:${record.offset}`));
+}
+
 export function recordDetails(record, chosen, close, commandText) {
+  const headers = record.headers.map(([name, value]) => [name, preview(value)]);
+  const isBlock = ([name, text]) => name === "flyq-traceback" || text.includes("\n");
   const size = (name) => { const data = toBytes(record[name]); return data === null ? "null" : bytes(record.cut?.[name] ?? data.length); };
   return h("section", { class: "record", "aria-label": "Record" },
     h("header", {}, h("h2", {}, `${visibleText(record.topic)}-${record.partition} at ${count(record.offset)}`), h("button", { type: "button", class: "button", on: { click: close } }, "Close")),
+    headers.filter(isBlock).map(([name, text]) => [h("h3", {}, name === "flyq-traceback" ? "Traceback" : `header ${name}`), h("pre", { class: "content lines", tabIndex: 0 }, text)]),
+    record.waiting && replayCommand(record),
     h("br"),
     definitionList([
+      "waiting" in record && ["Dead letter", letterState(record)],
       ["Time", formatTime(record.timestamp, { withMillis: true, full: true })],
       ["Key", record.key === null ? h("span", { class: "quiet" }, "null") : h("code", {}, preview(record.key))],
       ["Size", `key ${size("key")}, value ${size("value")}`],
-      ...record.headers.map(([name, value]) => [h("span", {}, h("span", { class: "quiet" }, "header "), h("code", {}, name)), h("code", {}, preview(value))]),
+      ...headers.filter((header) => !isBlock(header)).map(([name, text]) => [h("span", {}, h("span", { class: "quiet" }, "header "), h("code", {}, name)), h("code", {}, text)]),
     ]),
     record.cut?.value && h("p", { class: "notice" }, `The first ${bytes(toBytes(record.value).length)} are shown; use the command to read the full value.`),
     viewer(record.value, chosen), command(commandText));

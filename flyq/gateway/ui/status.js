@@ -34,7 +34,7 @@ export function problemSummary(problems) {
 export function linkFor(subject) {
   if (/^broker \d+$/.test(subject)) return "#/brokers";
   if (subject.startsWith("group ")) return "#/groups";
-  if (subject.startsWith("topic ")) return "#/dead-letters";
+  if (subject.startsWith("topic ")) return `#/dead-letters/${encodeURIComponent(subject.slice("topic ".length))}`;
   if (subject.startsWith("transaction ")) return "#/transactions";
   const found = /^(.+)-\d+$/.exec(subject);
   return found ? `#/topics/${encodeURIComponent(found[1])}` : null;

@@ -90,6 +90,7 @@ class GroupTrend(Message):
         trend: Earlier values of `lag`, oldest first.
         jobs: The counts of a queue, or None for a consumer group.
         wait_ms: For a queue, the longest time that a job has been due without a first delivery.
+        retention_ratio: For a queue, the greatest fraction of its topic's retention that an unfinished job has used.
     """
 
     group: bytes
@@ -99,14 +100,19 @@ class GroupTrend(Message):
     trend: list[int] = field(default_factory=list)
     jobs: JobCounts | None = None
     wait_ms: int = 0
+    retention_ratio: float = 0.0
 
 
 class WaitingDeadLetters(Message):
-    """The number of a topic's dead letters that are neither replayed nor discarded, and the age of the oldest."""
+    """The number of a topic's dead letters that are neither replayed nor discarded, and the age of the oldest.
+
+    `retention_ratio` is the greatest fraction of the topic's retention that one of them has used.
+    """
 
     topic: str
     waiting: int = 0
     oldest_ms: int = 0
+    retention_ratio: float = 0.0
 
 
 class DescribeHistoryResponse(Message):

@@ -229,6 +229,7 @@ _PATHS = (
     "/v1/cluster/brokers",
     "/v1/history?last=60",
     "/v1/dead-letters",
+    "/v1/dead-letters/t?limit=5&error_type=E",
     "/v1/activity?last=60&limit=5",
     "/v1/groups?lag=1&after=%ff",
     "/v1/groups/g%00%ff",

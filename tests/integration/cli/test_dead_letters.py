@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import select
 import subprocess
 import sys
@@ -20,6 +21,7 @@ from flyq.cli.dead_letters.settling import Settler
 from flyq.client.producer.transaction import Transaction
 from flyq.model.dead_letters import skips_replay
 from flyq.model.errors import FencedProducer
+from tests.integration.cli.test_queues import page
 from tests.support.commands import START_SECONDS, environment
 
 
@@ -75,6 +77,11 @@ def test_filters_leave_the_other_letters_waiting(flyq, address, topic, dlq, lett
     for other in ("--until=1h", "--source=x", "--group=x", "--error-type=Error", "--header=own=2"):
         assert waiting(flyq, dlq, other) == []
 
+    listed = json.loads(get(address, f"/v1/dead-letters/{dlq}?limit=2"))
+    assert [(row["error_type"], row["waiting"]) for row in listed["errors"]] == [("OSError", 6)]
+    assert ([row["key"] for row in listed["letters"]], listed["more"]) == (["k10", "k8"], False)
+    records = json.loads(get(address, f"/v1/topics/{dlq}/records?dead_letters=1"))["records"]
+    assert sorted(int(record["value"]) for record in records if record["waiting"]) == [1, 2, 5, 7, 8, 10]
     assert topic not in wait_for_count(address, dlq, 6)
     metrics = get(address, "/metrics")
     assert f'flyq_dead_letters_waiting{{partition="0",topic="{dlq}"}} 4.0' in metrics
@@ -265,6 +272,7 @@ def test_a_replay_to_another_topic_leaves_the_letters_of_other_groups(flyq, addr
     assert waiting(flyq, dlq) == waiting(flyq, dlq, "-g", "b") == [0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("timestamps", ["CreateTime", "LogAppendTime"])
 def test_the_preview_and_an_addressed_replay(flyq, address, topic, dlq, timestamps):
     a, b, c = groups = [f"{topic}-{name}" for name in "abc"]
@@ -292,3 +300,28 @@ def test_the_preview_and_an_addressed_replay(flyq, address, topic, dlq, timestam
             for r in (reader.getone() for _ in range(3))
         ] == [[a], [a], [b]]
     assert waiting(flyq, dlq) == [0]
+
+
+@pytest.mark.slow
+def test_retention_gives_notice(flyq, address, topic, dlq):
+    async def start_queue():
+        async with connect(address) as client, client.producer() as producer:
+            for name, days, headers in ((topic, 4, {}), (dlq, 8, {"flyq-topic": topic})):
+                timestamp = int(time.time() - days * 86_400) * 1000
+                await producer.send_and_wait(name, b"v", headers=headers, timestamp=timestamp)
+            async with client.worker(topic, group_id=topic) as worker:
+                await anext(aiter(worker))
+
+    asyncio.run(start_queue())
+    texts = "the oldest unfinished job has used 57%", "can remove the oldest dead letter at any moment"
+    for text in texts:
+        asyncio.run(page(address, "/v1/cluster/health?lag=1", text))
+    findings = {it["code"]: it for it in json.loads(flyq("doctor", "--format", "json").out)["findings"]}
+    assert [
+        (findings[code]["what"], findings[code]["severity"]) for code in ("jobs-expiring", "dead-letters-expiring")
+    ] == [(f"queue {topic}", "warning"), (f"topic {dlq}", "error")]
+    assert re.search(rf'flyq_queue_retention_ratio.*"{topic}"}} 0.57', metrics := get(address, "/metrics"))
+    assert re.search(rf'flyq_dead_letters_retention_ratio.*"{dlq}"}} 1.14', metrics)
+    assert f'flyq_dead_letters_removed_total{{topic="{dlq}"}} 0.0' in metrics
+    for name in (topic, dlq):
+        assert flyq("admin", "topics", "alter", name, "-c", "retention.ms=-1", "-c", "retention.bytes=-1").code == 0

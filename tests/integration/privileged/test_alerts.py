@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from flyq.model.retention_notice import NOTICE_RATIO
 from tests.support.prometheus import CONFIGURATION, Programs
 
 pytestmark = pytest.mark.privileged
@@ -44,6 +45,13 @@ def slow(alert: str, name: str, labels: str = "") -> Case:
 
 def above_zero(alert: str, after: float, series: str) -> Case:
     return Case(alert, after, {series: (1, 0)}, {series: (0, 0)})
+
+
+def retention(kind: str, ratio: str, removed: str) -> list[Case]:
+    return [
+        Case(f"Flyq{kind}Expiring", 1, {ratio: (NOTICE_RATIO + 0.01, 0)}, {ratio: (NOTICE_RATIO, 0)}),
+        Case(f"Flyq{kind}Removed", 0.25, {removed: (0, 1)}, {removed: (7, 0)}),
+    ]
 
 
 AT = 'group="g",topic="t",partition="0"'
@@ -126,6 +134,8 @@ CASES = [
     Case("FlyqGroupWithoutMembers", 10, {LAG: (5, 0), MEMBERS: (0, 0)}, {MEMBERS: (1, 0)}),
     above_zero("FlyqQueueAtLimit", 1, f"flyq_queue_at_limit{{{AT}}}"),
     above_zero("FlyqDeadLetters", 1, f"flyq_dead_letters_waiting{{{AT}}}"),
+    *retention("DeadLetters", "flyq_dead_letters_retention_ratio", "flyq_dead_letters_removed_total"),
+    *retention("Jobs", "flyq_queue_retention_ratio", 'flyq_queue_outcomes_total{outcome="removed"}'),
 ]  # fmt: skip
 
 

@@ -36,6 +36,8 @@ def test_only_the_selected_letters_are_settled(seed):
             done.update(selected)
         start, end = sorted(random.sample(range(400), 2))
         assert stored.count_waiting(start, end, 0) == sum(stored.count_waiting(n, n + 1, 0) for n in range(start, end))
+        ends = [n + 1 for n in range(end) if stored.is_waiting(n, 0)]
+        assert stored.waiting_end(end, 0) == max(ends, default=min(end, stored.offset))
 
 
 def test_letters_that_reuse_offsets_after_a_data_loss_are_waiting():

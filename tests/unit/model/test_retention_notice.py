@@ -1,5 +1,7 @@
 """How close retention is to removing a record."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from flyq.model.retention_notice import retention_notice, retention_ratio
@@ -24,7 +26,7 @@ SEGMENTS = [SegmentInfo(*each, 0, True) for each in ((0, 10, 900), (10, 20, 400)
     ],
 )
 def test_the_nearer_limit_counts(settings, ratio):
-    assert retention_ratio(TopicConfig(**settings), SEGMENTS, 15, 600) == ratio
+    assert retention_ratio(TopicConfig(**settings), SimpleNamespace(segments=SEGMENTS), 15, 600) == ratio
 
 
 def test_notice_starts_after_half():

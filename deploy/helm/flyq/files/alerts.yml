@@ -352,3 +352,37 @@ groups:
           summary: "{{ $value }} dead letters are waiting in {{ $labels.topic }}"
           description: "Replay or discard them before retention removes them; see flyq dead-letters list."
           runbook: docs/runbook.md#dead-letters
+
+      - alert: FlyqDeadLettersExpiring
+        expr: max by (cluster, topic) (flyq_dead_letters_retention_ratio) > 0.5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A dead letter in {{ $labels.topic }} has used {{ $value | humanizePercentage }} of its retention"
+          description: "Replay or discard it, or raise the topic's retention."
+          runbook: docs/runbook.md#dead-letters-expiring
+
+      - alert: FlyqDeadLettersRemoved
+        expr: sum by (cluster, topic) (increase(flyq_dead_letters_removed_total[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Retention removed waiting dead letters from {{ $labels.topic }}"
+          description: "They can no longer be replayed. Raise the topic's retention to keep the others."
+          runbook: docs/runbook.md#dead-letters-expiring
+
+      - alert: FlyqJobsExpiring
+        expr: max by (cluster, group, topic) (flyq_queue_retention_ratio) > 0.5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A job of queue {{ $labels.group }} has used {{ $value | humanizePercentage }} of the retention of {{ $labels.topic }}"
+          description: "Start or repair the workers, or raise the topic's retention."
+          runbook: docs/runbook.md#jobs-expiring
+
+      - alert: FlyqJobsRemoved
+        expr: sum by (cluster, group) (increase(flyq_queue_outcomes_total{outcome="removed"}[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Retention removed unfinished jobs of queue {{ $labels.group }}"
+          description: "They will not run. Raise the topic's retention to keep the others."
+          runbook: docs/runbook.md#jobs-expiring

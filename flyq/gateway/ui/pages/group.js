@@ -1,7 +1,8 @@
 // A consumer group's offsets, lag and members.
 import { h, setChildren, pageUrl } from "../dom.js";
 import { formatTime, count, duration, plural } from "../format.js";
-import { JOB_COLUMNS, groupState } from "../lag.js";
+import { JobList } from "../jobs.js";
+import { JOB_COLUMNS, groupState, stateOf } from "../lag.js";
 import { MILLISECONDS, Plot } from "../plot.js";
 import { Table } from "../table.js";
 
@@ -39,13 +40,21 @@ export default function group(page) {
       { title: "", of: (row) => (row.away ? "away" : "") },
     ],
   });
-  page.cleanups.push(() => { offsets.close(); jobs.close(); members.close(); });
+  const jobLists = [new JobList("running", "Running jobs", memberLabel), new JobList("retrying", "Retrying jobs", memberLabel)];
+  const summary = h("span");
+  page.sub.append(...jobLists.map((list) => list.summary), summary);
+  page.cleanups.push(() => { for (const table of [offsets, jobs, members, ...jobLists.map((list) => list.table)]) table.close(); });
   const points = [];
   const timeLagPoints = [];
-  page.node.append(h("div", { class: "plots" }, lag.node, timeLag.node), h("h2", {}, "Partitions"), partitions, h("h2", {}, "Members"), members.node);
-  page.follow({ [path]: (response) => {
+  page.node.append(h("div", { class: "plots" }, lag.node, timeLag.node), ...jobLists.map((list) => list.node), h("h2", {}, "Partitions"), partitions, h("h2", {}, "Members"), members.node);
+  let followsJobs = false;
+  function show(response) {
+    if (response.queue && !followsJobs) {
+      followsJobs = true;
+      page.follow({ [path]: show, ...Object.fromEntries(jobLists.map((list) => [`${path}/jobs?state=${list.name}&limit=50`, (found) => list.set(found)])) }, 2);
+    }
     setChildren(page.title, response.group);
-    setChildren(page.sub, groupState(response.state, response.members.length), ` · ${plural(response.members.length, response.queue ? "worker" : "member")} · ${response.coordinator === null ? "no coordinator" : `coordinated by broker ${response.coordinator}`}`);
+    setChildren(summary, stateOf(response) === response.state && [groupState(response.state, response.members.length), " · "], `${plural(response.members.length, response.queue ? "worker" : "member")} · ${response.coordinator === null ? "no coordinator" : `coordinated by broker ${response.coordinator}`}`);
     owners.clear();
     for (const member of response.members) for (const assignment of member.assigned) owners.set(`${assignment.topic_id}:${assignment.partition}`, memberLabel(member));
     const now = Date.now();
@@ -59,5 +68,6 @@ export default function group(page) {
     if (partitions.firstChild !== table.node) partitions.replaceChildren(table.node);
     table.set(response.offsets);
     members.set(response.members.map((member) => ({ ...member, queue: response.queue })));
-  } }, 2);
+  }
+  page.follow({ [path]: show }, 2);
 }

@@ -3,7 +3,7 @@ import { flyq } from "../command.js";
 import { h, setChildren, pageUrl } from "../dom.js";
 import { formatTime, count, plural } from "../format.js";
 import { get } from "../live.js";
-import { preview, recordDetails } from "../record.js";
+import { letterState, loadRecord, preview, recordDetails } from "../record.js";
 import { notice, errorNotice } from "../status.js";
 import { Table } from "../table.js";
 import { topicPicker } from "./topics.js";
@@ -92,6 +92,7 @@ class QueryForm {
       if (prefix) query.set("prefix", "1");
       return `${base}/lookup?${query}`;
     }
+    set("dead_letters", 1);
     set("cut", PREVIEW_BYTES);
     set("key", this.key.value);
     set("header", this.header.value);
@@ -126,6 +127,8 @@ class QueryForm {
   }
 }
 
+const version = (record) => `${record.partition}:${record.offset}:${record.waiting}`;
+
 /** The table of records. `opened` is called with the record that the user selects. */
 class Records {
   constructor(opened) {
@@ -142,7 +145,8 @@ class Records {
       h("td", { class: "num" }, h("button", { type: "button", class: "plain", title: "Show record details" }, count(record.offset))),
       h("td", {}, formatTime(record.timestamp, { withMillis: true })),
       h("td", { class: "low code" }, record.key === null ? h("span", { class: "quiet" }, "null") : preview(record.key)),
-      h("td", { class: "value" }, record.value === null ? h("span", { class: "quiet" }, "null") : preview(record.value).slice(0, PREVIEW_BYTES)));
+      h("td", { class: "value" }, letterState(record), record.value === null ? h("span", { class: "quiet" }, "null") : preview(record.value).slice(0, PREVIEW_BYTES)));
+    line.dataset.version = version(record);
     line.dataset.at = `${record.partition}:${record.offset}`;
     return line;
   }
@@ -156,8 +160,8 @@ class Records {
 
   /** Replace the displayed records, reusing the rows of those that remain. */
   replaceRows(records) {
-    const existing = new Map([...this.body.children].map((line) => [line.dataset.at, line]));
-    const lines = records.map((record) => existing.get(`${record.partition}:${record.offset}`) ?? this.line(record));
+    const existing = new Map([...this.body.children].map((line) => [line.dataset.version, line]));
+    const lines = records.map((record) => existing.get(version(record)) ?? this.line(record));
     const keep = new Set(lines);
     for (const line of existing.values()) if (!keep.has(line)) line.remove();
     lines.forEach((line, at) => { if (this.body.children[at] !== line) this.body.insertBefore(line, this.body.children[at] ?? null); });
@@ -178,11 +182,8 @@ export default async function messages(page) {
   const side = h("div", { class: "side", hidden: true });
   const close = () => { side.hidden = true; split.classList.remove("open"); records.mark(null); };
   const records = new Records(async (row) => {
-    const path = `/v1/topics/${encodeURIComponent(topic)}/records?partition=${row.partition}&from=${row.offset}&limit=1`;
     try {
-      const found = (await get(path)).records[0];
-      if (found?.offset !== row.offset) throw new Error("This record was removed by retention or compaction.");
-      setChildren(side, recordDetails(found, chosen, close, flyq("consume", topic, { "-p": row.partition, "-o": row.offset, "-n": 1 })));
+      setChildren(side, recordDetails(await loadRecord(topic, row), chosen, close, flyq("consume", topic, { "-p": row.partition, "-o": row.offset, "-n": 1 })));
     } catch (error) { setChildren(side, errorNotice(error)); }
     side.hidden = false;
     split.classList.add("open");

@@ -1,0 +1,106 @@
+"""Collects waiting dead letters from record batches, and groups them by the type of their error. No I/O."""
+
+from __future__ import annotations
+
+import heapq
+from collections import defaultdict, deque
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from flyq.host.filesystem import Buffer
+from flyq.model.dead_letters import Failure, Settled
+from flyq.model.group_lag import age_seconds
+from flyq.model.limits import MAX_GROUP_ID, MIB
+from flyq.model.names import group_text
+from flyq.records.decoding.slices import open_slices
+from flyq.records.header import check_batch, iter_headers
+from flyq.records.message import StoredRecord
+
+MAX_ERROR_TYPES = 50
+_MAX_GROUPS = 10
+_MAX_TEXT = 250
+_DECODED_BYTES = 8 * MIB
+
+
+class ListedLetter(NamedTuple):
+    """A letter with shortened texts. Letters sort by time."""
+
+    timestamp: int
+    partition: int
+    offset: int
+    key: str | None
+    source_topic: str | None
+    group: str | None
+    attempts: int | None
+    error_type: str | None
+    error: str | None
+
+    @classmethod
+    def of(cls, partition: int, record: StoredRecord) -> ListedLetter:
+        failure = Failure.of(record.headers)
+        return cls(
+            record.timestamp,
+            partition,
+            record.offset,
+            None if record.key is None else record.key[:_MAX_TEXT].decode(errors="replace"),
+            failure.source_topic and failure.source_topic[:_MAX_TEXT],
+            group_text(failure.group[:MAX_GROUP_ID]) if failure.group else None,
+            failure.attempts,
+            failure.error_type,
+            failure.error and failure.error[:_MAX_TEXT],
+        )
+
+
+def newest_waiting(
+    data: Buffer, partition: int, offsets: range, settled: Settled, limit: int
+) -> tuple[list[ListedLetter], int]:
+    """Return up to `limit` of the last waiting letters in `offsets`, and the offset below which to continue.
+
+    Call this function through `flyq.records.decoding.budget.run`. Raises `CorruptBatch`.
+    """
+    letters: list[ListedLetter] = []
+    end, decoded = offsets.stop, 0
+    for position, _ in reversed(list(iter_headers(data))):
+        header = check_batch(data, position, len(data) - position)
+        if header.record_count:
+            with open_slices(memoryview(data)[position : position + header.size], header) as slices:
+                records = (
+                    r for r in slices.records() if r.offset in offsets and settled.is_waiting(r.offset, r.timestamp)
+                )
+                letters += reversed(deque((ListedLetter.of(partition, r) for r in records), limit - len(letters)))
+                decoded += slices.size
+        if len(letters) == limit:
+            return letters, letters[-1].offset
+        end = min(end, header.base_offset)
+        if header.record_count:
+            end = settled.waiting_end(end, header.max_timestamp)
+        if decoded >= _DECODED_BYTES or end < header.base_offset:
+            break
+    return letters, end
+
+
+def summarize(letters: Sequence[ListedLetter], error_type: str | None, limit: int, now_ms: int) -> dict[str, Any]:
+    """Return the most frequent error types, and the newest letters, optionally of one type ("" for no error)."""
+    by_type: dict[str, list[ListedLetter]] = defaultdict(list)
+    for letter in letters:
+        by_type[letter.error_type or ""].append(letter)
+    matching = letters if error_type is None else by_type.get(error_type, [])
+    errors = [
+        {
+            "error_type": name,
+            "waiting": len(found),
+            "groups": sorted({letter.group for letter in found if letter.group})[:_MAX_GROUPS],
+            "latest_error": max(found).error,
+            "newest_seconds": age_seconds(max(found).timestamp, now_ms),
+            "oldest_seconds": age_seconds(min(found).timestamp, now_ms),
+        }
+        for name, found in sorted(by_type.items(), key=lambda item: (-len(item[1]), item[0]))[:MAX_ERROR_TYPES]
+    ]
+    rows = [it._asdict() | {"age_seconds": age_seconds(it.timestamp, now_ms)} for it in heapq.nlargest(limit, matching)]
+    return {
+        "waiting": len(letters),
+        "error_types": len(by_type),
+        "errors": errors,
+        "matching": len(matching),
+        "letters": rows,
+    }
