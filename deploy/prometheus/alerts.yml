@@ -99,6 +99,15 @@ groups:
           description: "flyq admin cluster health lists them, until flyq admin partitions acknowledge-loss is run."
           runbook: docs/runbook.md#data-loss
 
+      - alert: FlyqRecordsSetAside
+        expr: max by (cluster, instance) (flyq_log_set_aside_tails) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} holds records that may have been acknowledged, but are not served"
+          description: "Read, resend and acknowledge them, as the runbook describes."
+          runbook: docs/runbook.md#records-set-aside
+
       - alert: FlyqPartitionsUnderReplicated
         expr: max by (cluster) (flyq_partitions_under_replicated) > 0
         for: 1m

@@ -499,6 +499,7 @@ class BrokerCore:
             offline={partition: error.message for partition, error in self.offline.items()},
             damaged=self.damaged,
             producer_limit_warnings=self._producer_limit_warnings(),
+            set_aside=self._partitions.context.logs.unacknowledged_tails if self._partitions is not None else (),
             quarantined=self._partitions.quarantined if self._partitions is not None else (),
             removal_errors=self._partitions.removal_errors if self._partitions is not None else (),
             membership_problems=tuple(self._control_plane.not_ready()) if self._control_plane is not None else (),

@@ -49,8 +49,10 @@ MANAGED_LEVEL = 9
 """The record of what `flyq admin apply` manages."""
 VOTERS_LEVEL = 9
 """Changes of the Raft voters, and the removal of a founding broker."""
+LOG_COMPARISON_LEVEL = 10
+"""Comparing logs after a restart. The leader and the follower must support this level, but it need not be enabled."""
 
 ROLLBACK_LEVEL = 5
 """The highest level of any release that lacks `BACKUP_LEVEL`. A cluster above it cannot roll back to such a release."""
-HIGHEST_LEVEL = 9
+HIGHEST_LEVEL = 10
 """The highest level that this version supports."""

@@ -26,6 +26,7 @@ FOLLOWER_LAG = "follower-lag"
 REASSIGNMENT_STUCK = "reassignment-stuck"
 DAMAGED_DATA = "damaged-data"
 DATA_LOSS = "data-loss"
+RECORDS_SET_ASIDE = "records-set-aside"  # a follower has kept records that its leader lacks
 PRODUCER_LIMIT = "producer-limit"  # a partition's limit on tracked idempotent producers
 QUARANTINED = "quarantined"  # data that does not match the metadata is kept in a separate directory
 REMOVAL_FAILED = "removal-failed"

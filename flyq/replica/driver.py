@@ -37,6 +37,7 @@ _log = logging.getLogger("flyq.replica")
 BUSY_TICK_SECONDS = 0.025
 """Tick interval while the engine has timed work, such as interval flushes or push retries."""
 IDLE_TICK_SECONDS = 0.1
+_SAVE_RETRY_SECONDS = 5.0
 
 
 class FrameSender(Protocol):
@@ -124,6 +125,8 @@ class ReplicationDriver:
         """Whether appends may be deferred until `combining` ends."""
         self._scheduled = self._stopped = False
         self._timer: asyncio.TimerHandle | None = None
+        self._saving: asyncio.Task[None] | None = None
+        self._save_after = 0.0
         self._schedule_tick()
 
     def now(self) -> Now:
@@ -297,6 +300,21 @@ class ReplicationDriver:
         self.execute_outputs()
         if not self._scheduled:
             self._flush_outputs()  # heartbeats may be due even without other output
+        if self._saving is None and self.shared.peer_restarts.unsaved and self._clock.monotonic() >= self._save_after:
+            self._saving = self.loop.create_task(self._save_peer_digests())
+
+    async def _save_peer_digests(self) -> None:
+        """Nothing waits for this write, because outdated digests are safe (F8). A single broker needs none."""
+        restarts = self.shared.peer_restarts
+        unsaved, restarts.unsaved = restarts.unsaved, False
+        try:
+            if unsaved and self._peers is not None and not self._context.failed:
+                await self._context.run(self._context.logs.record_peer_digests, dict(restarts.digests))
+        except FlyqError as error:
+            _log.debug("cannot store the peer digests: %s", error.message)
+            restarts.unsaved, self._save_after = True, self._clock.monotonic() + _SAVE_RETRY_SECONDS
+        finally:
+            self._saving = None
 
     # -- shutdown -----------------------------------------------------------------------------------------
 
@@ -315,3 +333,6 @@ class ReplicationDriver:
                 outcome.request.complete(
                     WriteOutcome(outcome.request, error=error) if outcome.error is not None else outcome
                 )
+        if self._saving is not None:
+            await self._saving
+        await self._save_peer_digests()

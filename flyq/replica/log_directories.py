@@ -154,12 +154,14 @@ class LogDirectories:
             self.quarantined = [str(list_error)]
 
     async def retry(self) -> None:
-        """Retry failed deletions, and notice when an operator has emptied `quarantine/`. Raises `StorageFailed`."""
+        """Retry failed deletions, and notice changes in `quarantine/` and `set-aside/`. Raises `StorageFailed`."""
         await self.remove(list(self._to_remove))
         if self._purge_error:
             await self.purge()
         if self.quarantined:
             await self.quarantine(())
+        if self._context.logs.unacknowledged_tails:
+            await self._context.run(self._context.logs.refresh_tails)
 
     async def record_creation_times(self, created_ms: Mapping[int, int]) -> None:
         """Add the topic's creation time to each `partition.meta` that lacks it. `created_ms` is keyed by topic id.

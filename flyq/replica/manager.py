@@ -45,7 +45,7 @@ from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, Indexer, IndexerS
 from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, Scrubber, ScrubSettings
 from flyq.replica.opening import describe_truncated_batches, log_open_report, offline_errors
 from flyq.replica.partition import Partition
-from flyq.replica.reconcile import reconcile
+from flyq.replica.reconcile import drop_quarantined, reconcile
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.files.failures import is_disk_failure
 from flyq.storage.files.identity import PartitionIdentity
@@ -115,6 +115,7 @@ class PartitionManager:
         self._found_on_disk: list[PartitionIdentity] = []
         self._ahead_of_metadata: set[PartitionId] = set()
         """Offline partitions whose log has a newer leader epoch than the metadata."""
+        self._quarantined: set[PartitionId] = set()
         self._creation_failed: set[PartitionId] = set()
         """Offline partitions whose creation failed and is retried."""
         self._moved_away: set[PartitionId] = set()
@@ -210,6 +211,7 @@ class PartitionManager:
             self._broker_id, self._logs.incarnation_tracker.incarnation, image, limits=self._limits
         )
         shared.admit = self.context.admit
+        shared.peer_restarts.digests.update(self.report.peer_digests)
         shared.lease = lease or EndlessLease(shared.incarnation)
         self.driver = ReplicationDriver(
             self.context,
@@ -232,6 +234,7 @@ class PartitionManager:
         for partition_id in [p for p in self.offline if p not in self.directory.online]:
             await self._replace_damaged(partition_id)
         await self._create([p for p in assigned if p not in self.directory.online and p not in self.offline])
+        self._drop_quarantined()
         self.indexer.start(lambda: self.partitions)
         self._tasks = [
             # A restart would skip the deltas that the task had taken from its queue.
@@ -253,7 +256,7 @@ class PartitionManager:
                 self.report.logs.pop(identity.partition_id, None)
                 if identity.partition_id in assigned:
                     self.offline[identity.partition_id] = PartitionOffline(f"its directory is quarantined: {reason}")
-        self._ahead_of_metadata = set(plan.offline)
+        self._ahead_of_metadata, self._quarantined = set(plan.offline), set(plan.quarantine)
         for partition, reason in plan.offline.items():
             self.offline[partition] = PartitionOffline(f"{reason}; see docs/runbook.md#quarantined")
         await self._log_dirs.purge()
@@ -269,6 +272,11 @@ class PartitionManager:
         await self._log_dirs.record_creation_times({t.topic_id: t.created_ms for t in image.topics_by_id.values()})
         offsets_topic = image.groups.topic_id if image.groups is not None else None
         self.internal_logs = {p: log for p, log in self.report.logs.items() if p.topic_id == offsets_topic}
+
+    def _drop_quarantined(self) -> None:
+        self._quarantined.intersection_update(self.offline)
+        if command := drop_quarantined(self._quarantined, self.directory.image, self._broker_id):
+            self._propose(command)
 
     def _assigned_partitions(self, image: MetadataImage) -> dict[PartitionId, tuple[str, TopicConfig]]:
         assigned = {}
@@ -495,6 +503,7 @@ class PartitionManager:
 
     async def housekeeping(self) -> None:
         """Run one round of log maintenance, and retry failed directory changes."""
+        self._drop_quarantined()
         await self._maintainer.run_pass(self.directory.online.values())
         self.compactor.maybe_start_round(self.directory.online.values())
         try:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from flyq.metadata.commands.commands import MAX_PARTITIONS_PER_COMMAND, DropReplica, PartitionAtEpoch
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.ids import PartitionId
@@ -60,6 +61,20 @@ def reconcile(
             # other leader, so it stays in place, offline.
             (result.offline if state.is_sole_replica(broker_id) else result.quarantine)[partition] = reason
     return result
+
+
+def drop_quarantined(partitions: Iterable[PartitionId], image: MetadataImage, broker_id: int) -> DropReplica | None:
+    """Return a command for the quarantined replicas that are still electable, and so could block their partitions."""
+    electable = [
+        PartitionAtEpoch(*partition, state.leader_epoch)
+        for partition in sorted(partitions)
+        if (state := image.partition(partition)) is not None
+        and broker_id in state.isr + state.elr
+        and not state.is_sole_replica(broker_id)
+    ]
+    if not electable:
+        return None
+    return DropReplica(broker_id, image.brokers[broker_id].incarnation, electable[:MAX_PARTITIONS_PER_COMMAND])
 
 
 def _state_of(identity: PartitionIdentity, topic: TopicState | None) -> PartitionState | None:

@@ -196,6 +196,8 @@ class StepRunner:
         if isinstance(step, MarkDamaged):
             self._context.damaged_replicas += 1
             _log.error("the replica of partition %s is damaged and no longer serves requests", partition)
+        if isinstance(step, Truncate) and step.keep and result is None:
+            _log.warning("the records of partition %s from offset %d were set aside", partition, step.offset)
         if isinstance(step, SetAside):
             self.forget_flush(partition)
             _log.warning("the replica of partition %s was set aside and will be replicated again", partition)

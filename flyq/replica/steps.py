@@ -8,9 +8,11 @@ from typing import Any, Protocol
 from flyq.model.errors import FlyqError, OffsetOutOfRange, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
+from flyq.records.header import parse_header
 from flyq.replica.core.outputs import (
     ApplyConfig,
     BeginEpoch,
+    CompareBatch,
     FlushAll,
     ForgetEpochs,
     MarkDamaged,
@@ -38,7 +40,8 @@ class MarkerStore(Protocol):
     def mark_unflushed(self, partitions: Iterable[PartitionId]) -> None: ...
     def unmark_unflushed(self, partitions: Iterable[PartitionId]) -> None: ...
     def mark_damaged(self, partitions: Iterable[PartitionId]) -> None: ...
-    def set_aside(self, partition: PartitionId) -> str | None: ...
+    def set_aside(self, partition: PartitionId, report_from: int | None = None) -> str | None: ...
+    def keep_tail(self, log: Log, offset: int) -> None: ...
     def create(self, identity: PartitionIdentity, config: TopicConfig) -> Log: ...
 
 
@@ -71,12 +74,25 @@ def _truncate(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
     because corruption only marks the replica as damaged (S5), whereas a real attempt to truncate committed records
     stops the broker (I8).
     """
+    if step.keep:
+        markers.keep_tail(log, step.offset)
     try:
         log.truncate_to(step.offset)
     except OffsetOutOfRange:
         for _ in log.stream_from_offset(log.log_start_offset):
             pass  # raises CorruptLog if the log is damaged
         raise
+
+
+def _compare_batch(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> bool:
+    """Return whether the local batch differs from the leader's in a way that compaction cannot explain (F9)."""
+    pushed = step.header
+    local = parse_header(next(log.stream_from_offset(max(pushed.base_offset, log.log_start_offset), chunk_bytes=1)))
+    if any(header.record_count <= header.last_offset_delta for header in (local, pushed)):
+        return False  # compaction has removed records
+    if local.attributes != pushed.attributes:  # compaction clears the transactional flag
+        return (local.base_offset, local.base_timestamp) != (pushed.base_offset, pushed.base_timestamp)
+    return bool(local != pushed)
 
 
 def _reset(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
@@ -140,7 +156,7 @@ def _set_aside(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> Log:
     disk the step is retried.
     """
     identity, config = log.identity, log.config
-    markers.set_aside(identity.partition_id)
+    markers.set_aside(identity.partition_id, step.report_from)
     return markers.create(identity, config)
 
 
@@ -156,6 +172,7 @@ _HANDLERS: dict[type[Step], Callable[[Log, MarkerStore, Any, int], Any]] = {
     BeginEpoch: lambda log, markers, step, wall_ms: log.begin_epoch(step.epoch, step.start),
     ForgetEpochs: lambda log, markers, step, wall_ms: log.forget_unused_epochs(),
     Truncate: _truncate,
+    CompareBatch: _compare_batch,
     Reset: _reset,
     MoveStart: _move_start,
     Swap: _swap,

@@ -40,7 +40,9 @@ from flyq.storage.datadir.inventory import (
 )
 from flyq.storage.datadir.manifest import Manifest
 from flyq.storage.datadir.metadata_index import write_metadata_index
+from flyq.storage.datadir.peer_digests import read_peer_digests, write_peer_digests
 from flyq.storage.datadir.quarantine import list_quarantined, new_quarantine_directory
+from flyq.storage.datadir.set_aside import copy_tail, find_tails, write_note
 from flyq.storage.files.directory_names import choose_names
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity, write_identity
@@ -88,6 +90,8 @@ class LogManager:
         """Directories that are out of service and still have to be moved to `quarantine/`."""
         self._recovery_points = RecoveryPoints(fs, self._data_dir)
         self._notes: list[str] = []
+        self.unacknowledged_tails: Sequence[str] = ()
+        """A description of each tail in `set-aside/` that no operator has acknowledged (F8)."""
         self.flush_failed = False
         """Whether the flush at startup failed. If so, the page cache may hold records that are not on disk (S3)."""
 
@@ -182,6 +186,8 @@ class LogManager:
             # apply the old high watermark to those new records.
             self._recovery_points.write(self._open_logs_by_id())
             incarnation_tracker.mark_recovered()
+            report.peer_digests = read_peer_digests(self._fs, self._data_dir, found)
+            self.refresh_tails()
             return report
 
     def _flush_after_crash(self, flush: Callable[[str], None], path: str) -> None:
@@ -386,17 +392,41 @@ class LogManager:
         with self._lock, translate_os_errors("writing the metadata index", self._data_dir):
             write_metadata_index(self._fs, self._data_dir, index)
 
-    def set_aside(self, partition: PartitionId) -> str | None:
-        """Remove a damaged log from the manifest and move it to `set-aside/`, so that it can be replicated again.
+    def record_peer_digests(self, digests: Mapping[PartitionId, bytes]) -> None:
+        """Store the digests that the next `open_logs` reports (F8). Calls must not overlap."""
+        with translate_os_errors("writing the peer digests", self._data_dir):
+            write_peer_digests(self._fs, self._data_dir, digests)
 
-        Returns the new path, or None if the partition had no directory.
+    def keep_tail(self, log: Log, offset: int) -> None:
+        """Copy a log's tail to `set-aside/` and report it (F8). Raises `StorageFull`, `StorageFailed`, `CorruptLog`."""
+        with translate_os_errors("setting records aside", self._data_dir):  # slow, so it runs without the lock
+            copy_tail(self._fs, self._data_dir, log, offset)
+        self.refresh_tails()
+
+    def refresh_tails(self) -> None:
+        """Update `unacknowledged_tails` from the disk, where operators acknowledge them."""
+        with self._lock:
+            try:
+                tails = find_tails(self._fs, self._data_dir)
+                self.unacknowledged_tails = [tail.describe() for tail in tails if not tail.acknowledged]
+            except OSError as error:
+                self.unacknowledged_tails = [f"cannot check for records that were set aside: {error}"]
+
+    def set_aside(self, partition: PartitionId, report_from: int | None = None) -> str | None:
+        """Remove a log from the manifest and move it to `set-aside/`, so that it can be replicated again.
+
+        Records from `report_from` on are reported (F8). Returns the new path, or None if there was no directory.
         """
         with self._lock, translate_os_errors("moving a log aside", self._data_dir):
+            if report_from is not None and (log := self._logs.get(partition)) is not None:
+                log.sync()
+                write_note(self._fs, log.directory, log, report_from)
             self._state().manifest.remove([partition])
             directory = self._close(partition)
             moved_to = directory and move_to_set_aside(self._fs, self._data_dir, directory.rpartition("/")[2])
             self._directories.pop(partition, None)
             self._state().incarnation_tracker.damaged.discard([partition])
+            self.refresh_tails()
             return moved_to
 
     def accept_loss(self, partition: PartitionId, topic: str, config: TopicConfig) -> Log:
@@ -525,6 +555,7 @@ class OpenReport(msgspec.Struct):
             metadata is current (B1).
         set_aside: Directories that were moved to `set-aside/`.
         notes: Messages for the operator.
+        peer_digests: The stored digest of each log (F8).
     """
 
     logs: dict[PartitionId, Log] = msgspec.field(default_factory=dict)
@@ -534,3 +565,4 @@ class OpenReport(msgspec.Struct):
     unassigned: list[PartitionIdentity] = msgspec.field(default_factory=list)
     set_aside: list[SetAsideDirectory] = msgspec.field(default_factory=list)
     notes: list[str] = msgspec.field(default_factory=list)
+    peer_digests: dict[PartitionId, bytes] = msgspec.field(default_factory=dict)

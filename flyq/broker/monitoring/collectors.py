@@ -159,6 +159,7 @@ class BrokerCollector:
         partitions = self._partitions
         yield single_snapshot("flyq_log_deleted_segments_total", partitions.context.deleted_segments)
         yield single_snapshot("flyq_log_damaged_copies_total", partitions.context.damaged_replicas)
+        yield single_snapshot("flyq_log_set_aside_tails", len(partitions.context.logs.unacknowledged_tails))
         yield single_snapshot("flyq_scrub_read_bytes_total", partitions.scrubber.read_bytes)
         yield single_snapshot("flyq_scrub_oldest_seconds", partitions.scrubber.longest_unverified_seconds())
         if partitions.driver is not None:

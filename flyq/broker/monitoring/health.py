@@ -50,6 +50,8 @@ class HealthFacts(msgspec.Struct, frozen=True):
     """Partitions where the limit on the number of tracked producers can make a send fail, each with the reason."""
     quarantined: Sequence[str] = ()
     """Partition directories that the metadata does not account for."""
+    set_aside: Sequence[str] = ()
+    """A description of each log tail that was set aside, and that no operator has acknowledged."""
     removal_errors: Sequence[str] = ()
     """Why directories of deleted partitions are still on disk."""
     link_problems: Sequence[tuple[str, str]] = ()
@@ -133,6 +135,9 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
         shown = ", ".join(paths[:_MAX_LISTED_PATHS])
         more = f" and {len(paths) - _MAX_LISTED_PATHS} more" if len(paths) > _MAX_LISTED_PATHS else ""
         found.append(Reason(reasons.QUARANTINED, f"data that does not match the metadata is kept in {shown}{more}"))
+    found += [Reason(reasons.RECORDS_SET_ASIDE, text) for text in facts.set_aside[:_MAX_LISTED]]
+    if (unlisted := len(facts.set_aside) - _MAX_LISTED) > 0:
+        found.append(Reason(reasons.RECORDS_SET_ASIDE, f"{unlisted} more log tails were set aside"))
     for error in facts.removal_errors[:_MAX_LISTED]:
         found.append(Reason(reasons.REMOVAL_FAILED, f"cannot remove the data of a deleted or moved partition: {error}"))
     found += [Reason(reasons.PRODUCER_LIMIT, reason) for reason in facts.producer_limit_warnings[:_MAX_LISTED]]

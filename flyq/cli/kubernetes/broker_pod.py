@@ -43,7 +43,6 @@ from flyq.model.errors import (
     StorageFull,
 )
 from flyq.raft.machine_types import RaftBroken
-from flyq.replica.core.follower import LogsDisagree
 
 _log = logging.getLogger("flyq.broker")
 
@@ -103,7 +102,7 @@ class BrokerPod:
                     partial(self._repeat, "upkeep", _SCALE_SECONDS, partial(self._upkeep, broker, volume)),
                     partial(self._delay_stop, broker, volume.broker_id, stay),
                 )
-            except (LogsDisagree, RaftBroken):
+            except RaftBroken:
                 _log.error("if volumes were restored from snapshots, see %s#volume-snapshots", state.MANUAL)
                 raise
             except FlyqError as error:

@@ -24,13 +24,13 @@ from flyq.cli.log.rows import (
     record_row,
     stat_document,
 )
+from flyq.cli.log.set_aside import set_aside
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.config_input import normalize_config
-from flyq.model.errors import CorruptLog, UnknownPartition
+from flyq.model.errors import UnknownPartition
 from flyq.model.topic_config import parse_topic_config
 from flyq.secondary.offline import find_files
 from flyq.storage.datadir.directory import DIRECTORY_META, partition_directories
-from flyq.storage.segment.scan import Damage
 from flyq.storage.tools import offline
 from flyq.storage.tools import verify as offline_verify
 
@@ -44,6 +44,9 @@ def log() -> None:
 
     PATH is a data directory, a partition directory or a .log file.
     """
+
+
+log.add_command(set_aside)
 
 
 @log.command(epilog=EXIT_CODES)
@@ -60,7 +63,8 @@ def dump(path: str, print_data: bool, from_offset: int, count: int | None, form:
     With --format json, prints one JSON document per line.
     """
     remaining = count
-    for number, batch in enumerate(_batches(path, from_offset)):
+    batches = (batch for directory in _directories(path) for batch in offline.read_batches(FS, directory, from_offset))
+    for number, batch in enumerate(batches):
         if number == 0 and form != JSON:
             print("  ".join(f"{title:>{width}}" for title, width in BATCH_COLUMNS))
         row: dict[str, Any] = batch_row(batch)
@@ -80,21 +84,6 @@ def _print_batch(row: dict[str, Any], form: str) -> None:
     for record in row.get("data", ()):
         sys.stdout.flush()
         sys.stdout.buffer.write(b"    " + json_line(record, terminal=sys.stdout.isatty()))
-
-
-def _batches(path: str, from_offset: int) -> Iterator[offline.FoundBatch]:
-    """Yield the batches that end at or after `from_offset`. Raises `CorruptLog` at the first corruption."""
-    for directory in _directories(path):
-        for segment in offline.find_segments(FS, directory):
-            try:
-                for batch in offline.iter_batches(FS, segment):
-                    if batch.header.last_offset >= from_offset:
-                        yield batch
-            except Damage as damage:
-                raise CorruptLog(
-                    f"{segment.path}: at byte {damage.position}, offset {damage.offset}: {damage.reason}; "
-                    "flyq log verify lists all damage"
-                ) from None
 
 
 @log.command(epilog=EXIT_CODES)

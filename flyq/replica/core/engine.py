@@ -136,6 +136,7 @@ class ReplicationEngine:
     def remove(self, partition: PartitionId) -> None:
         """Remove a replica that was deleted or reassigned. Its pending requests fail."""
         replica = self.replicas.pop(partition, None)
+        self.shared.peer_restarts.forget(partition)
         if replica is not None and replica.role is not None:
             replica.role.end()
 

@@ -1,4 +1,4 @@
-"""The follower state machine for one partition and leader epoch (F1 to F6, L10).
+"""The follower state machine for one partition and leader epoch (F1 to F9, L10, L14).
 
 Unlike in Kafka, the leader sends batches without being asked, in messages called pushes. The follower replies with an
 ack or a rejection. Both echo the push's `round`, which counts how often the leader has gone back to an earlier offset.
@@ -13,7 +13,8 @@ To set a log aside is to move it to `set-aside/` and continue with an empty log.
 that may lack committed records; `recovery_epoch` is the leader epoch of the latest such election.
 
 Invariants: the offset `matched` is at most the log end offset, and the log below `matched` equals the leader's.
-Only F2 and F4 truncate, and never below the local high watermark (I8).
+Only F2 and F4 truncate, and never below the local high watermark (I8). Records that may have been acknowledged are
+kept in `set-aside/` (I23).
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from flyq.metadata.commands.commands import PartitionAtEpoch
 from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import (
     CorruptBatch,
@@ -36,7 +38,9 @@ from flyq.model.errors import (
 from flyq.records.builder import clip_hole
 from flyq.records.header import BatchHeader, parse_header
 from flyq.records.markers import is_marker
+from flyq.replica.core.comparison import compares_logs, is_ahead, supersedes
 from flyq.replica.core.messages import (
+    AHEAD,
     DIVERGED,
     FENCED,
     GAP,
@@ -48,7 +52,19 @@ from flyq.replica.core.messages import (
     copy_if_small_slice,
     pushed_batches,
 )
-from flyq.replica.core.outputs import BeginEpoch, ForgetEpochs, MoveStart, Now, Prepare, Reset, SetAside, Step, Truncate
+from flyq.replica.core.outputs import (
+    BeginEpoch,
+    CompareBatch,
+    FlushAll,
+    ForgetEpochs,
+    MoveStart,
+    Now,
+    Prepare,
+    Reset,
+    SetAside,
+    Step,
+    Truncate,
+)
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import Store
 from flyq.storage.producers.snapshot import decode_snapshot
@@ -61,16 +77,13 @@ _FROM_LEADER_START: Final = 0
 Batches = list[tuple[int, BatchHeader]]
 
 
-class LogsDisagree(StorageFailed):
-    """The leader asked to truncate committed records (I8). The broker must stop so that an operator can investigate."""
-
-
 class Follower:
     """The follower role. While the partition has no leader, `leader` is None and every push is rejected."""
 
-    def __init__(self, shared: ReplicationState, store: Store, state: PartitionState) -> None:
+    def __init__(self, shared: ReplicationState, store: Store, state: PartitionState, min_insync: int) -> None:
         self.leader_epoch = state.leader_epoch
         self.leader = state.leader
+        self.state = state
         self.matched = NONE
         self._recovery_epoch = state.recovery_epoch
         self._shared = shared
@@ -80,6 +93,18 @@ class Follower:
         self._round = 0
         self._leader_log_start = NONE
         self._last_ack: tuple[int, int, int, int] | None = None
+        restarted = not store.settled and shared.peer_restarts.occurred(shared.image, state, min_insync)
+        self._doubts_leader = bool(restarted)
+        """Whether a restart may have left the leader without acknowledged records that this log has (F8)."""
+        self._may_take_over = restarted is not False
+        self._reported_ahead = self._end_matches = self._content_differs = False
+        self._compared_to = self._epoch_start = NONE
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the leader has this whole log, and has committed the records with which its epoch began (F8)."""
+        log = self._store.log
+        return self.matched >= log.log_end_offset and NONE < self._epoch_start <= log.high_watermark
 
     def end(self) -> None:
         """End the role and drop the pushes that were not yet applied (I10)."""
@@ -136,11 +161,15 @@ class Follower:
     def _try_apply_push(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
         """Validate and apply a push. Returns True when it is finished, or False if a step must run first."""
         log = self._store.log
-        if self._log_start_is_stale(push):
-            return self._set_aside()
+        if self._may_take_over:
+            if self._can_take_over(push):
+                return self._report_ahead(push)
+            self._may_take_over = False
+        if self._content_differs or self._log_start_is_stale(push, batches):
+            return self._set_aside(log.log_start_offset)
         start = batches[0][1].base_offset if batches else push.prev_offset + 1
         if self._must_reset(push, start):
-            return self._reset(push, start)
+            return self._check_end_and_reset(push, batches, start)
         stale_offset = self._stale_tail_offset(push)
         if stale_offset != NONE:
             return self._truncate(stale_offset)
@@ -148,7 +177,68 @@ class Follower:
             return self._nack(self._leader(), push, GAP, log.log_end_offset)
         if not self._previous_record_matches(push, batches):
             return self._handle_divergence(push, start)
+        if self._doubts_leader and self.matched < log.log_end_offset:
+            header = self._last_common_batch(batches)
+            if header is not None and header.next_offset > self._compared_to:
+                self._store.exclusive(CompareBatch(header))
+                return False
+            if max(self._compared_to, self.matched, log.log_start_offset, push.log_start) <= push.prev_offset:
+                return self._nack(self._leader(), push, GAP, push.prev_offset)  # to get a batch to compare (F9)
         return self._apply_batches(push, batches, now)
+
+    def _is_electable(self) -> bool:
+        return self._shared.me in self.state.isr + self.state.elr
+
+    def _can_take_over(self, push: PartitionPush) -> bool:
+        """Return whether this replica has a later log than the leader, and can safely lead instead (L14)."""
+        log = self._store.log
+        if not (compares_logs(self._shared.image, self._leader()) and is_ahead(log, push, self._recovery_epoch)):
+            return False
+        return log.log_end_offset >= push.log_start and (supersedes(log, push) or self._is_electable())
+
+    def _report_ahead(self, push: PartitionPush) -> bool:
+        """Respond `AHEAD`, after flushing and adopting the leader's log start offset, as an ISR member must (L7)."""
+        store, log = self._store, self._store.log
+        if log.flushed_offset < log.log_end_offset:
+            store.exclusive(FlushAll())
+            return False
+        if log.log_start_offset < push.log_start:
+            store.exclusive(MoveStart(push.log_start, self.leader_epoch))
+            return False
+        self._reported_ahead = True
+        ack = PartitionAck(
+            *store.id,
+            self.leader_epoch,
+            push.round,
+            AHEAD,
+            matched=push.epoch_start if supersedes(log, push) else NONE,
+            log_start=log.log_start_offset,
+            hint=log.log_end_offset,
+            epoch=store.epoch_of(log.log_end_offset - 1),
+            rejected_offset=push.prev_offset,
+        )
+        store.out.ack(self._leader(), ack)
+        return True
+
+    def _last_common_batch(self, batches: Batches) -> BatchHeader | None:
+        """Return the last pushed batch whose offsets the local log has with the same epoch."""
+        log = self._store.log
+        for _, header in reversed(batches):
+            offset = max(header.base_offset, log.log_start_offset)
+            is_stored = offset < min(header.next_offset, log.log_end_offset)
+            if is_stored and self._store.epoch_of(offset) == header.leader_epoch:
+                return header
+        return None
+
+    def batch_compared(self, step: CompareBatch, differs: bool) -> None:
+        """Record the result of a comparison. Batches differ only if lost metadata let two leaders share an epoch."""
+        self._compared_to, self._content_differs = step.header.next_offset, differs
+
+    def _may_be_acknowledged(self, offset: int) -> bool:
+        """Return whether local records from `offset` on may have been acknowledged although the leader lacks them."""
+        return offset < self._store.log.log_end_offset and (
+            self._doubts_leader or self._store.epoch_of(offset) < self._recovery_epoch
+        )
 
     def _stale_tail_offset(self, push: PartitionPush) -> int:
         """Return the offset of a stale tail that must be truncated, or `NONE` (F2).
@@ -160,10 +250,19 @@ class Follower:
         is_stale = log.log_end_offset > offset and self._store.epoch_of(offset) < push.leader_epoch
         return offset if is_stale else NONE
 
-    def _log_start_is_stale(self, push: PartitionPush) -> bool:
-        """Return whether the local log start exceeds the leader's and was set before an unclean recovery (F5)."""
+    def _log_start_is_stale(self, push: PartitionPush, batches: Batches) -> bool:
+        """Return whether the local log start exceeds the leader's, and follows records that the leader lacks (F5)."""
         log = self._store.log
-        return log.log_start_offset > push.log_start and log.log_start_advanced_in_epoch < self._recovery_epoch
+        start = log.log_start_offset
+        if start <= push.log_start:
+            return False
+        if log.log_start_advanced_in_epoch < self._recovery_epoch:
+            return True
+        if not self._doubts_leader:
+            return False
+        local = self._store.epoch_of(start - 1)
+        leaders = push.leader_epoch if start > push.epoch_start else pushed_epoch(push, batches, start - 1)
+        return NONE not in (local, leaders) and local != leaders
 
     def _must_reset(self, push: PartitionPush, start: int) -> bool:
         """Return whether the log must be discarded and replicated again from the leader's log start (F6).
@@ -183,6 +282,19 @@ class Follower:
             push.generation,
         )
 
+    def _check_end_and_reset(self, push: PartitionPush, batches: Batches, start: int) -> bool:
+        """Reset the log. If it may have acknowledged records, first check that the leader has its last one (F8)."""
+        log = self._store.log
+        first, last = max(log.log_start_offset, push.log_start), log.log_end_offset - 1
+        if not self._end_matches and self.matched <= last and self._may_be_acknowledged(first):
+            epoch = pushed_epoch(push, batches, last)
+            if epoch == NONE:
+                return self._nack(self._leader(), push, GAP, last)
+            if epoch != self._store.epoch_of(last):
+                return self._set_aside(first)
+            self._end_matches = True
+        return self._reset(push, start)
+
     def _reset(self, push: PartitionPush, start: int) -> bool:
         """Discard the log and restart at the leader's log start (F6).
 
@@ -197,7 +309,7 @@ class Follower:
         # A log that ends below the leader's log start or tombstone horizon may be discarded even if `start` is below
         # the local high watermark: the batch that holds the leader's log start may be a hole that begins far earlier.
         if start < log.high_watermark and log.log_end_offset >= max(push.horizon, push.log_start):
-            return self._handle_truncation_below_watermark(start)
+            return self._set_aside(start)
         try:
             producers = decode_snapshot(bytes(push.producers), "a push", start) if len(push.producers) else ()
             ProducerTable().load(producers, 0)
@@ -229,7 +341,8 @@ class Follower:
     def _handle_divergence(self, push: PartitionPush, start: int) -> bool:
         """Report the diverging epoch and its start (F3), or reset if the leader cannot rewind any further (L10)."""
         if start <= push.log_start:
-            return self._reset(push, start)
+            first = max(self._store.log.log_start_offset, push.log_start)
+            return self._set_aside(first) if self._may_be_acknowledged(first) else self._reset(push, start)
         epochs = self._store.log.leader_epochs
         epoch_start_at = max(epochs.epoch_start_at(push.prev_offset), self._store.log.log_start_offset)
         return self._nack(self._leader(), push, DIVERGED, epoch_start_at, epochs.epoch_at(push.prev_offset))
@@ -309,29 +422,22 @@ class Follower:
         return not missing_epochs
 
     def _truncate(self, offset: int) -> bool:
-        """Request a truncation (F5), unless it is below the high watermark (I8)."""
+        """Request a truncation (F5, F8), or set the log aside if it would go below the high watermark (I8)."""
         if offset < self._store.log.high_watermark:
-            return self._handle_truncation_below_watermark(offset)
-        self._store.exclusive(Truncate(offset))
+            return self._set_aside(offset)
+        self._store.exclusive(Truncate(offset, self._may_be_acknowledged(offset)))
         return False
 
-    def _handle_truncation_below_watermark(self, offset: int) -> bool:
-        """Set the log aside if its high watermark predates an unclean recovery, or else stop the broker (F5)."""
-        log = self._store.log
-        if log.high_watermark_epoch < self._recovery_epoch:
-            return self._set_aside()
-        self._store.fail(
-            LogsDisagree(
-                f"partition {self._store.id}: refusing the request of the leader of epoch {self.leader_epoch} to "
-                f"truncate to offset {offset}, below the high watermark {log.high_watermark} from epoch "
-                f"{log.high_watermark_epoch}"
-            )
-        )
-        return True
-
-    def _set_aside(self) -> bool:
-        self.matched = NONE
-        self._store.exclusive(SetAside())
+    def _set_aside(self, offset: int) -> bool:
+        """Replace the log with an empty one, and report its records from `offset` on (F5)."""
+        store, log = self._store, self._store.log
+        if self._reported_ahead or self._is_electable():
+            # An empty log must not be electable. The request starts a new leader epoch, whose pushes lead here again.
+            store.out.replicas_to_drop.append(PartitionAtEpoch(*store.id, self.leader_epoch))
+            return True
+        self.matched, self._content_differs = NONE, False
+        offset = max(offset, log.log_start_offset)
+        store.exclusive(SetAside(offset if offset < log.log_end_offset else None))
         return False
 
     # -- sending acks -------------------------------------------------------------------------------------------
@@ -341,7 +447,7 @@ class Follower:
         log = self._store.log
         self.matched = max(self.matched, end)
         log.raise_high_watermark(min(push.high_watermark, self.matched), self.leader_epoch)
-        self._round = push.round
+        self._round, self._epoch_start = push.round, push.epoch_start
         self._leader_log_start = max(self._leader_log_start, push.log_start)
         self._store.flush_if_due(now)
         # With flush.policy `group`, unflushed records are acknowledged when their flush completes.
@@ -400,7 +506,7 @@ class Follower:
 
     def step_failed(self, step: Step, error: FlyqError, now: Now) -> None:
         """Handle a step that found the disk full by dropping its push or log start move. The leader will retry."""
-        if self._queue and not isinstance(step, MoveStart):
+        if self._queue and (self._may_take_over or not isinstance(step, MoveStart)):
             push, _ = self._queue.popleft()
             self._queued_bytes -= push.size
         self._leader_log_start = NONE
@@ -409,6 +515,13 @@ class Follower:
     def flushed(self, now: Now) -> None:
         """Acknowledge after the flushed offset has advanced."""
         self._acknowledge()
+
+
+def pushed_epoch(push: PartitionPush, batches: Batches, offset: int) -> int:
+    """Return the epoch of `offset` in the leader's log, or `NONE` if the push does not show it."""
+    if offset <= push.prev_offset:
+        return push.prev_epoch if offset == push.prev_offset else NONE
+    return next((header.leader_epoch for _, header in batches if offset < header.next_offset), NONE)
 
 
 def first_epoch_mismatch(epochs: LeaderEpochCache, header: BatchHeader, start: int, end: int) -> int:

@@ -1,4 +1,4 @@
-"""The leader state machine for one partition and leader epoch (L1, L2, L5 to L10, C1 to C3, T4, T7).
+"""The leader state machine for one partition and leader epoch (L1, L2, L5 to L14, C1 to C3, T4, T7).
 
 Invariants: the high watermark never exceeds what every quorum member has acknowledged in this epoch (L5), and only the
 leader advances it. `epoch_start` is the leader epoch start offset: the log end offset when the epoch began.
@@ -30,6 +30,7 @@ from flyq.model.errors import (
     StorageFull,
 )
 from flyq.replica.core.backup_cuts import BackupCuts
+from flyq.replica.core.comparison import REVIEW_SECONDS, LogComparison
 from flyq.replica.core.isr import (
     LAG_SECONDS,
     NEARLY_CAUGHT_UP_SECONDS,
@@ -42,7 +43,7 @@ from flyq.replica.core.isr import (
     without_impaired,
     without_unreachable,
 )
-from flyq.replica.core.messages import NONE, PartitionAck
+from flyq.replica.core.messages import AHEAD, FENCED, NONE, NOT_READY, PartitionAck
 from flyq.replica.core.outputs import (
     BeginEpoch,
     FlushAll,
@@ -87,19 +88,28 @@ class Leader:
         self._pending_deletes: list[tuple[int, Any]] = []
         self._target_log_start = NONE
         self._resigned_at = float("-inf")
+        self._comparison: LogComparison | None = None
+        self._has_served = False
 
     # -- the epoch --------------------------------------------------------------------------------------------
 
     def begin(self, now: Now) -> None:
-        """Start serving. If the epoch began with an unclean recovery, flush the whole log first (L1)."""
+        """Start serving. First flush the log after an unclean recovery (L1), or compare it after a restart (L13)."""
         if self.leader_epoch == self.state.recovery_epoch:
             self._store.exclusive(FlushAll())
-        else:
+        elif self._store.compared or self.state.is_sole_replica(self._shared.me):
             self._serve(now)
+        else:
+            self._comparison = LogComparison(self._shared, self.pusher.followers, now.seconds)
+            self._review_comparison(now)
 
     def _serve(self, now: Now) -> None:
-        self.serving = True
-        self.markers.begin(self.state, now)
+        self.serving = self._store.compared = True
+        if self._has_served:
+            self.markers.update(now)
+        else:
+            self.markers.begin(self.state, now)
+        self._has_served = True
         self.produce_queue.drain(now)
         self._store.flush_if_due(now)
         self.reevaluate(now)
@@ -117,6 +127,7 @@ class Leader:
         if self.serving:
             self.reevaluate(now)
             self._schedule_push()
+        self._review_comparison(now)
 
     def transactions_changed(self, now: Now) -> None:
         """Write a marker for each transaction that the metadata newly shows as committed or aborted (T4)."""
@@ -133,6 +144,60 @@ class Leader:
         for _, request in self._pending_deletes:
             self._store.out.outcomes.append(WriteOutcome(request, error=_not_leader(self._store)))
         self._pending_deletes.clear()
+
+    # -- comparing logs ---------------------------------------------------------------------------------------
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether every electable replica has the records with which this epoch began (F8)."""
+        start = self.epoch_start
+        in_sync = min_position(start, self._shared.me, self._members, self.pusher.position) == start
+        return self.serving and in_sync and not self.state.elr
+
+    def _compare(self, sender: int, incarnation: int, ack: PartitionAck, now: Now) -> None:
+        """Handle a response during a comparison, or stop serving if a follower that is ahead can take over (L14)."""
+        log = self._store.log
+        if ack.code in (FENCED, NOT_READY) or incarnation != self._shared.incarnation_of(sender):
+            self.pusher.acknowledged(sender, incarnation, ack, now)
+            return
+        comparison = self._comparison or LogComparison(self._shared, (), now.seconds)
+        comparison.responded(sender, incarnation, ack)
+        if self._comparison is None:
+            is_unchanged = log.log_end_offset == self.epoch_start and not isinstance(self._store.busy, MoveStart)
+            if not is_unchanged or comparison.successor(self.state, log.log_start_offset) is None:
+                return
+            self.end()
+            self._comparison = comparison
+        self._review_comparison(now)
+
+    def _review_comparison(self, now: Now) -> None:
+        """Wait for the followers. Then serve, or make the successor the only other ISR member and resign (L13, L14)."""
+        comparison, proposer, shared = self._comparison, self.isr_proposer, self._shared
+        if comparison is None:
+            return
+        comparison.review_at = now.seconds + REVIEW_SECONDS
+        if comparison.is_waiting(now.seconds):
+            for peer in sorted(comparison.awaited):
+                self.pusher.probe_log_end(peer, now)
+            return
+        if proposer.held_until is not None:
+            proposer.withdraw(now.seconds)
+        if proposer.proposal is None:
+            successor = comparison.successor(self.state, self._store.log.log_start_offset)
+            if successor is None:
+                self._comparison = None
+                self.update(self.state, self.min_insync, now)
+                self.pusher.restart_probing()
+                self._serve(now)
+                return
+            self._store.compared = self._store.settled = False
+            shared.peer_restarts.assume(self._store.id)
+            if (isr := {shared.me, successor}) == set(self.state.isr):
+                self.resign(now)
+            else:
+                proposer.propose(self.state, isr, {broker: shared.incarnation_of(broker) for broker in isr})
+        if (proposal := proposer.due(now.seconds)) is not None:
+            self._store.out.isr_proposals.append(proposal)
 
     # -- produce ----------------------------------------------------------------------------------------------
 
@@ -344,7 +409,11 @@ class Leader:
 
     def acknowledged(self, sender: int, incarnation: int, ack: PartitionAck, now: Now) -> None:
         """Handle a follower's ack. Acks from other leader epochs are ignored (L4)."""
-        if ack.leader_epoch != self.leader_epoch or not self.serving:
+        if ack.leader_epoch != self.leader_epoch:
+            return
+        if self._comparison is not None or (ack.code == AHEAD and self.serving):
+            self._compare(sender, incarnation, ack, now)
+        if not self.serving:
             return
         if self.pusher.acknowledged(sender, incarnation, ack, now):
             self.reevaluate(now)
@@ -396,6 +465,7 @@ class Leader:
     def tick(self, now: Now) -> None:
         """Run the timers that are due."""
         if not self.serving:
+            self._review_comparison(now)
             return
         self.pusher.tick(now)
         self.markers.resend_reports(now)
@@ -406,7 +476,7 @@ class Leader:
     def next_due(self) -> float:
         """Return when `tick` must next be called."""
         if not self.serving:
-            return FOREVER
+            return FOREVER if self._comparison is None else self._comparison.review_at
         return min(self.pusher.next_due(), self.isr_proposer.next_due(), self.markers.next_due())
 
     def resign(self, now: Now) -> None:

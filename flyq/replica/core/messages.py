@@ -30,8 +30,8 @@ NONE: Final = -1
 """An absent or unknown offset or epoch."""
 _MAX_VALUE = 2**62
 
-OK, GAP, DIVERGED, FENCED, NOT_READY = range(5)
-"""Ack codes (F1, F3). Every code except `OK` is a rejection (nack)."""
+OK, GAP, DIVERGED, FENCED, NOT_READY, AHEAD = range(6)
+"""Ack codes (F1, F3, L14). Every code except `OK` is a rejection (nack)."""
 
 
 class PartitionPush(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -82,6 +82,8 @@ class PartitionAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     - `GAP`: the follower's log end offset, or 0 to resume from the leader's log start.
     - `DIVERGED`: the first offset of `epoch`, which is the epoch of `rejected_offset` in the follower's log.
     - `FENCED`, `NOT_READY`: the follower's leader epoch.
+    - `AHEAD`: the follower's log end offset. `epoch` is that of its last record, and `log_start` is set. `matched` is
+      the leader's log end offset if the follower's log supersedes the leader's, and otherwise -1.
     """
 
     topic_id: int
@@ -173,7 +175,7 @@ _ACK = _Layout(
     *_PARTITION,
     _Range("leader_epoch", 0, _EPOCH_MAX),
     _Range("round", 0, _MAX_VALUE),
-    _Range("code", OK, NOT_READY),
+    _Range("code", OK, AHEAD),
     _Range("matched", NONE, _MAX_VALUE),
     _Range("flushed", NONE, _MAX_VALUE),
     _Range("log_start", NONE, _MAX_VALUE),

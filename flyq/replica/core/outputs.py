@@ -15,6 +15,7 @@ from flyq.metadata.commands.transaction_commands import ReportMarker
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
+from flyq.records.header import BatchHeader
 from flyq.replica.core.messages import NONE, OK, PartitionAck, PartitionPush
 from flyq.storage.compaction.cleaner import PreparedSwap
 from flyq.storage.producers.snapshot import ProducerRows
@@ -93,9 +94,16 @@ class ForgetEpochs(Step, frozen=True):
 
 
 class Truncate(Step, frozen=True):
-    """Truncate from the start of the batch that holds `offset` (F5)."""
+    """Truncate from the start of the batch that holds `offset` (F5). `keep` first copies the tail to `set-aside/`."""
 
     offset: int
+    keep: bool = False
+
+
+class CompareBatch(Step, frozen=True):
+    """Compare one of the leader's batches with the local batch at its offset (F9). Result: True if they differ."""
+
+    header: BatchHeader
 
 
 class Reset(Step, frozen=True):
@@ -118,10 +126,12 @@ class Reset(Step, frozen=True):
 
 
 class SetAside(Step, frozen=True):
-    """Move a log that is damaged, or outdated by an unclean recovery, to `set-aside/` (F5, S5).
+    """Move a log that is damaged, or conflicts with the leader's, to `set-aside/` (F5, S5).
 
-    Result: a new, empty log.
+    Records from `report_from` on, if it is set, are reported to operators (F8). Result: a new, empty log.
     """
+
+    report_from: int | None = None
 
 
 class MoveStart(Step, frozen=True):
@@ -210,7 +220,7 @@ class Outbox:
         self.resigns: list[PartitionAtEpoch] = []
         """Partitions that this broker leads and for which it asks the controller to elect another leader."""
         self.replicas_to_drop: list[PartitionAtEpoch] = []
-        """Damaged replicas that the controller must remove from the ISR and ELR (S5)."""
+        """Damaged or conflicting replicas that the controller must remove from the ISR and ELR (S5, F5)."""
         self.marker_reports: list[ReportMarker] = []
         self.swept: list[SweptTransaction] = []
         self.advanced: list[PartitionId] = []

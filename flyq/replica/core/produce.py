@@ -334,6 +334,7 @@ class ProduceQueue:
         for _, _, outcome in (*self._awaiting_leader, *self._awaiting_quorum):
             self._store.out.outcomes.append(WriteOutcome(outcome.request, error=unknown))
         self._queue.clear()
+        self._queued_bytes = 0
         self._awaiting_leader.clear()
         self._awaiting_quorum.clear()
 

@@ -15,7 +15,7 @@ from flyq.model.limits import KIB
 from flyq.model.token_bucket import Throttle
 from flyq.replica.core.copying import STALLED_SECONDS, THROTTLED_PUSH_BYTES, NewReplica
 from flyq.replica.core.isr import LAG_SECONDS, must_leave, quorum
-from flyq.replica.core.messages import DIVERGED, GAP, NONE, NOT_READY, OK, PartitionAck, PartitionPush
+from flyq.replica.core.messages import AHEAD, DIVERGED, GAP, NONE, NOT_READY, OK, PartitionAck, PartitionPush
 from flyq.replica.core.outputs import MoveStart, Now, ReadAhead
 from flyq.replica.core.progress import NOT_READY_SECONDS, RESEND_SECONDS, WATERMARK_SECONDS, Progress
 from flyq.replica.core.state import ReplicationState
@@ -192,6 +192,18 @@ class Pusher:
             progress.next_watermark_push_at = now.seconds + WATERMARK_SECONDS
         self._push(peer, progress, max(progress.next, log.log_start_offset), _NO_DATA, 0, now)
 
+    def probe_log_end(self, peer: int, now: Now) -> None:
+        """Send an empty push from the log end, unless one is in flight (L13)."""
+        progress, end = self.followers[peer], self._store.log.log_end_offset
+        if progress.may_send(now.seconds) or self._is_ack_overdue(peer, progress, now):
+            progress.rewind(end)
+            self._push(peer, progress, end, _NO_DATA, 0, now)
+
+    def restart_probing(self) -> None:
+        """Probe every follower again, because their responses were ignored during a comparison of logs."""
+        for progress in self.followers.values():
+            progress.rewind(self._store.log.log_end_offset)
+
     def _push_data(self, peer: int, progress: Progress, now: Now) -> bool:
         """Send one push of records. Returns False if it must wait for a throttle, an ack or a disk read."""
         throttled = peer not in self._members
@@ -359,6 +371,8 @@ class Pusher:
             # Two logs that contain the same epoch have the same records up to where that epoch first ends in either.
             offset = end if epoch == ack.epoch and end <= ack.rejected_offset else ack.hint
             progress.rewind(min(max(offset, log.log_start_offset), log.log_end_offset))
+        elif ack.code == AHEAD and log.log_end_offset > self._epoch_start:
+            progress.rewind(self._epoch_start)  # the records show the follower that it can no longer take over (L14)
         elif ack.code == NOT_READY:
             progress.rewind(progress.probe_offset, now.seconds + NOT_READY_SECONDS)
 

@@ -21,6 +21,7 @@ from flyq.replica.core.leader import Leader
 from flyq.replica.core.messages import PartitionAck, PartitionPush, copy_if_empty
 from flyq.replica.core.outputs import (
     ApplyConfig,
+    CompareBatch,
     MarkDamaged,
     MarkUnflushed,
     Now,
@@ -64,6 +65,11 @@ class Replica:
         self._retry_at = FOREVER
         """When to retry a step that found the disk full. The log stays busy until that step succeeds."""
         self._update_flush()
+        # Registration starts a leader epoch and leaves the ISR (M1), so these hold only for a new partition.
+        is_new = shared.me in state.isr and (len(state.isr) > 1 or not state.leader_epoch)
+        self.store.compared, self.store.settled = is_new, is_new and not log.log_end_offset
+        if not log.log_end_offset:
+            shared.peer_restarts.accept(shared.image, state, min_insync)
         self._start_role(now)
 
     @property
@@ -84,13 +90,27 @@ class Replica:
         epoch_changed = state.leader_epoch != self.state.leader_epoch
         self.state, self.min_insync = state, min_insync
         self._update_flush()
+        self.store.compared |= self.is_in_sync_follower
         if epoch_changed:
             self._end_role()
+            self.store.settled &= self._shared.me in state.isr
             if self.damage is not None and not self._is_dropped():
                 self._request_drop(now)
             self._run_deferred(now)
         elif isinstance(self.role, Leader):
             self._call_role(lambda role: role.update(state, min_insync, now), now)
+        elif self.role is not None:
+            self.role.state = state
+        self._accept_restarts()
+
+    def _accept_restarts(self) -> None:
+        """Record that the brokers that have restarted so far cannot lead without this log's records (F8)."""
+        store = self.store
+        if not store.settled and self.role is not None and self.role.is_settled:
+            store.settled = store.compared = True
+        # A restarted broker must catch up before it is electable, unless it is in the ELR.
+        if store.settled and not self.state.elr:
+            self._shared.peer_restarts.accept(self._shared.image, self.state, self.min_insync)
 
     def _update_flush(self) -> None:
         """Flush continuously, whatever the flush policy, while a reassignment is adding this replica (A3)."""
@@ -105,6 +125,7 @@ class Replica:
         """Update the leader role after brokers have registered or been fenced, or throttles have changed."""
         if isinstance(self.role, Leader):
             self._call_role(lambda role: role.update(self.state, self.min_insync, now), now)
+        self._accept_restarts()
 
     def transactions_changed(self, now: Now) -> None:
         """See `Leader.transactions_changed`."""
@@ -140,7 +161,7 @@ class Replica:
             self.role = Leader(self._shared, self.store, self.state, self.min_insync, now)
             self._call_role(lambda role: role.begin(now), now)
         else:
-            self.role = Follower(self._shared, self.store, self.state)
+            self.role = Follower(self._shared, self.store, self.state, self.min_insync)
             if early_push is not None:
                 self.pushed(*early_push, now)
 
@@ -234,6 +255,8 @@ class Replica:
                 self.role.pushed(sender, push, now)
             except CorruptLog as error:
                 self.damaged(error, now)
+            if not self.store.settled:
+                self._accept_restarts()
         elif self.role is None and self.damage is None and (early_push := copy_if_empty(push)) is not None:
             self._early_push = sender, early_push
 
@@ -244,6 +267,8 @@ class Replica:
                 self.role.acknowledged(sender, incarnation, ack, now)
             except CorruptLog as error:
                 self.damaged(error, now)
+            if not self.store.settled:
+                self._accept_restarts()
 
     def peer_lost(self, peer: int, now: Now) -> None:
         """Resend the pushes in flight to `peer`, whose connection broke."""
@@ -269,9 +294,13 @@ class Replica:
                 self.damage = None
                 self.store.replace(result)
                 self._update_flush()
+            if isinstance(step, CompareBatch) and isinstance(self.role, Follower):
+                self.role.batch_compared(step, result)
             if self.role is not None:
                 self._call_role(lambda role: role.resume(step, now), now)
             self._run_deferred(now)
+        if not self.store.settled:
+            self._accept_restarts()
         self.store.flush_if_due(now)
 
     def _read_done(self, step: ReadAhead, result: Any, now: Now) -> None:

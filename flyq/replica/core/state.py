@@ -14,6 +14,7 @@ from flyq.replica.core.copying import NewReplicaTracker
 from flyq.replica.core.lease import Lease
 from flyq.replica.core.links import Link
 from flyq.replica.core.outputs import Outbox
+from flyq.replica.core.peer_restarts import PeerRestarts
 from flyq.replica.core.tail import Tails
 
 
@@ -46,6 +47,7 @@ class ReplicationState:
         """The unfenced peers that leaders keep out of the ISR, because their links have failed (L11)."""
         self.tails = Tails()
         """Limits the total size of the caches in which leaders keep their latest appends."""
+        self.peer_restarts = PeerRestarts(me)
         self.lease = Lease(incarnation)
         self.limits = limits or Limits()
         self.throttle = Throttle(self.limits.catch_up_bytes_per_second or None)

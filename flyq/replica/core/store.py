@@ -107,6 +107,10 @@ class Store:
         Those policies acknowledge records before flushing them; `group` flushes first.
         """
         self.log = log
+        self.compared = False
+        """Whether this log was compared with other replicas in this incarnation, so that it may lead at once (L13)."""
+        self.settled = False
+        """Whether the ISR has had every record of this log that may be acknowledged, and cannot have lost any (F8)."""
         self.flush = FlushPolicy(log.config, log.flushed_offset)
         self.policy = self.flush.policy
         """The flush policy in force: `group`, `interval` or `os`."""

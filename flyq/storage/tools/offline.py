@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import msgspec
 
 from flyq.host.filesystem import FileSystem
-from flyq.model.errors import CorruptState, ForeignFolder, UnknownPartition
+from flyq.model.errors import CorruptLog, CorruptState, ForeignFolder, UnknownPartition
 from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.records.message import StoredRecord
@@ -130,6 +130,20 @@ def iter_batches(fs: FileSystem, segment: SegmentFile, *, verify: bool = True) -
             yield FoundBatch(segment.path, position, BatchHeader(*fields), data)
     finally:
         file.close()
+
+
+def read_batches(fs: FileSystem, path: str, from_offset: int) -> Iterator[FoundBatch]:
+    """Yield the batches that end at or after `from_offset`. Raises `CorruptLog` at the first corruption."""
+    for segment in find_segments(fs, path):
+        try:
+            for batch in iter_batches(fs, segment):
+                if batch.header.last_offset >= from_offset:
+                    yield batch
+        except Damage as damage:
+            raise CorruptLog(
+                f"{segment.path}: at byte {damage.position}, offset {damage.offset}: {damage.reason}; "
+                "flyq log verify lists all damage"
+            ) from None
 
 
 def iter_records(batch: FoundBatch) -> list[StoredRecord]:

@@ -75,6 +75,7 @@ CASES = [
     above_zero("FlyqPartitionsLeaderless", 0.5, "flyq_partitions_leaderless"),
     above_zero("FlyqPartitionsUnderMinIsr", 0.5, "flyq_partitions_under_min_isr"),
     above_zero("FlyqDataLoss", 0.5, "flyq_partitions_data_loss"),
+    above_zero("FlyqRecordsSetAside", 0.5, "flyq_log_set_aside_tails"),
     above_zero("FlyqPartitionsUnderReplicated", 1, "flyq_partitions_under_replicated"),
     above_zero("FlyqReassignmentStuck", 10, "flyq_reassignments_stuck"),
     Case("FlyqCorruptBatches", 0.25, {"flyq_corrupt_batches_total": (0, 1)}, {"flyq_corrupt_batches_total": (7, 0)}),

@@ -42,12 +42,23 @@ class Losses(Commits):
         log = node.log(partition)
         if log is not None:
             self._watermark_before = (log.high_watermark, log.log_end_offset)
+        if log is not None and isinstance(step, SetAside):
+            self._may_set_aside = self._has_abandoned_history(partition, log)
         self._before_step = []
         replica = node.engine.replicas.get(partition) if node.engine is not None else None
         if isinstance(step, MoveStart | Reset):
             self._before_step = self.ledger.before(node, partition, view.by_base.values())
         elif isinstance(step, SetAside) and replica is not None and replica.damage is not None:
             self._before_step = self.ledger.before(node, partition, self.known_batches(partition))
+
+    def _has_abandoned_history(self, partition: PartitionId, log: Any) -> bool:
+        """Return whether the log predates an unclean recovery (F5), or ends with an uncommitted tail (F8)."""
+        history, last = self.histories[partition], log.log_end_offset - 1
+        if min(log.high_watermark_epoch, log.log_start_advanced_in_epoch) < history.recovery_epoch:
+            return True
+        epoch = log.leader_epochs.epoch_at(last)
+        is_committed = any(b.base <= last < b.end and b.epoch == epoch for b in history.committed)
+        return last >= log.high_watermark and not is_committed
 
     def step_ended(self, node: Node, partition: PartitionId, step: Step, result: Any) -> None:
         """Check that the step removed only data that it may remove (I8)."""
@@ -64,7 +75,7 @@ class Losses(Commits):
                 if state is not None and node.engine is not None:
                     replica = node.engine.replicas.get(partition)
                     if replica is not None and replica.damage is None:
-                        assert self.histories[partition].recovery_epoch >= 0, "I8: an intact replica was quarantined"
+                        assert self._may_set_aside, "I8: an intact replica was set aside"
             return
         watermark, end = self._watermark_before
         if isinstance(step, Truncate):

@@ -68,8 +68,8 @@ def i10_queued_pushes_survive_the_epoch() -> Patches:
         leftover[self._store] = list(self._queue)
         end(self)
 
-    def inherit(self: Follower, shared: Any, store: Any, state: Any) -> None:
-        begin(self, shared, store, state)
+    def inherit(self: Follower, shared: Any, store: Any, *args: Any) -> None:
+        begin(self, shared, store, *args)
         self._queue.extend(leftover.pop(store, ()))
 
     yield Follower, "__init__", inherit
@@ -109,13 +109,7 @@ def f5_old_flushes_count() -> Patches:
 @mutant
 def f5_unclean_recovery_is_ignored() -> Patches:
     """F5, M5: a high watermark from before an unclean recovery still prevents truncation."""
-    init = Follower.__init__
-
-    def forget(self: Follower, shared: Any, store: Any, state: Any) -> None:
-        init(self, shared, store, state)
-        self._recovery_epoch = -1
-
-    yield Follower, "__init__", forget
+    yield Follower, "_set_aside", lambda self, offset: True
 
 
 @mutant

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from flyq.metadata.image.delta import delta_between
@@ -87,6 +88,7 @@ class Node:
         self.queues: dict[PartitionId, deque[Callable[[], None]]] = {}
         self.offline: set[PartitionId] = set()
         self.reassigned_away: set[PartitionId] = set()
+        self.peer_digests: dict[PartitionId, bytes] = {}
         self.clean_stop_at: float | None = None
         self._now, self._skew = Now(-1.0, 0), 0
         self.expired_at = 0.0
@@ -114,7 +116,7 @@ class Node:
         report = self.manager.open_logs(configs, threads=1)
         world.oracle.recovered(self, report.logs)
         damaged = {*report.damaged, *report.missing, *tracker.damaged.partitions}
-        self.offline = damaged
+        self.offline, self.peer_digests = damaged, report.peer_digests
         self.registration = Registration(
             self.id, {}, lossy=tracker.lossy.partitions, damaged=damaged, level=HIGHEST_LEVEL
         )
@@ -163,6 +165,7 @@ class Node:
         shared = ReplicationState(self.id, manager.incarnation_tracker.incarnation, image, limits=LIMITS)
         assert self.lease is not None
         shared.lease = self.lease
+        shared.peer_restarts.digests.update(self.peer_digests)
         if world.reports_disks:
             self.disk = Disk(self, DATA)
             shared.admit = self.disk.reserve.admit
@@ -459,10 +462,17 @@ class Node:
             self.engine.tick(self.now())
             self.flush_outputs()
             self._expire()
+            self._save_peer_digests()
             if self.disk is not None:
                 self.disk.tick()
             if self.clean_stop_at is not None and world.now >= self.clean_stop_at:
                 world.clean_stop(self)
+
+    def _save_peer_digests(self) -> None:
+        if self.engine is not None and (restarts := self.engine.shared.peer_restarts).unsaved:
+            with suppress(StorageFull, StorageFailed):
+                self.manager.record_peer_digests(restarts.digests)
+                restarts.unsaved = False
 
     def _expire(self) -> None:
         """Expire idle producers once a second (P4)."""

@@ -9,6 +9,7 @@ Each seed chooses its features, unless a flag sets them for all seeds:
 - About half of the seeds reassign partitions (`--moves`, `--no-moves`).
 - In about half of the seeds, brokers report full disks (`--disks`). One seed in eight ends with a broker that is dead
   or full for 30 s (`--outage`, which implies `--disks`). Both flags have a `--no-` form.
+- One seed in five instead reverts disks to earlier states, with its own checker (`--reverts`, `--no-reverts`).
 
 `--evict` limits each partition to two producers.
 
@@ -30,6 +31,7 @@ from tests.sim.replication.liveness import Liveness
 from tests.sim.replication.moves import Moves
 from tests.sim.replication.node import Node
 from tests.sim.replication.raft_world import RaftFaults, RaftWorld
+from tests.sim.replication.reverts import RevertFaults, RevertWorld
 from tests.sim.replication.world import World
 from tests.sim.seeds import run_seeds, seed_options
 
@@ -41,6 +43,7 @@ COMPACT_EVERY = 4
 LATE_ACKS_EVERY = 4
 """About one seed in this many repeatedly sets the `late_acks` trap."""
 OUTAGE_EVERY = 8
+REVERTS_EVERY = 5
 
 
 def run_seed(
@@ -111,6 +114,22 @@ def run_seed(
     return world
 
 
+def run_reverts(seed: int, steps: int = STEPS) -> World:
+    """Like `run_seed`, but with disks that return to earlier states (I23)."""
+    world = RevertWorld(seed, random.Random(seed).choice((3, 3, 3, 5)))
+    faults = RevertFaults(world)
+    try:
+        faults.begin()
+        world.run(2 * steps)  # the steps are cheaper, and restarts use many
+        faults.heal()
+    except Exception as error:
+        raise AssertionError(
+            f"seed {seed} failed at step {world.steps}: {type(error).__name__}: {error}\n{world.format_trace(80)}\n"
+            f"replay: python -m tests.sim.replication.run --first {seed} --seeds 1 --steps {steps} --reverts"
+        ) from error
+    return world
+
+
 def main() -> int:
     parser = seed_options("Seeded simulation of replication", STEPS)
     mode = parser.add_mutually_exclusive_group()
@@ -124,11 +143,19 @@ def main() -> int:
     parser.add_argument("--disks", action=argparse.BooleanOptionalAction, help="disk reports in every seed or in none")
     parser.add_argument("--outage", action=argparse.BooleanOptionalAction, help="an outage in every seed or in none")
     parser.add_argument("--trap", choices=("late_join", "slow_join"), help="set this trap often")
+    parser.add_argument("--reverts", action=argparse.BooleanOptionalAction, help="reverts in every seed or in none")
     options = parser.parse_args()
     logging.disable(logging.WARNING)  # full disks are expected
     modes = ("raft", "compact", "late_acks", "evict", "moves", "disks", "outage", "trap")
     chosen = {name: getattr(options, name) for name in modes}
-    return run_seeds(options, lambda seed: run_seed(seed, options.steps, **chosen))
+    is_mixed = all(getattr(options, name) == parser.get_default(name) for name in (*modes, "reverts"))
+
+    def run(seed: int) -> World:
+        if options.reverts or (is_mixed and seed % REVERTS_EVERY == 2):
+            return run_reverts(seed, options.steps)
+        return run_seed(seed, options.steps, **chosen)
+
+    return run_seeds(options, run)
 
 
 if __name__ == "__main__":

@@ -6,11 +6,15 @@ is the reliable regression test.
 
 from __future__ import annotations
 
+import errno
 from functools import partial
 
 import pytest
 
+from flyq.metadata.commands.commands import CreateTopic, PartitionTarget, ReassignPartitions, SetFeatureLevel
+from tests.sim.replication.faults import Faults
 from tests.sim.replication.run import run_seed
+from tests.sim.replication.world import World
 
 without_late_acks = partial(run_seed, late_acks=False)
 """These seeds were found without the `late_acks` trap, which changes the random draws."""
@@ -95,4 +99,21 @@ def test_regression_seeds_under_raft(seed: int) -> None:
 
 def test_a_flush_fails_on_a_sole_replica_that_has_not_applied_its_reassignment() -> None:
     """S3 allows the loss, although the committed metadata already lists more replicas."""
-    assert run_seed(1_991_816_543, 1500, moves=True).counts["sole replica flush failed"]
+    world = World(0, 3)
+    faults, node = Faults(world), world.nodes[1]
+    for broker in world.all_nodes:
+        world.begin(broker)
+    world.elect()
+    world.run_until(3.0)
+    world.apply_command(SetFeatureLevel(5))
+    world.apply_command(CreateTopic("t", 1, 1, {"flush.policy": "interval", "flush.ms": "500"}, replicas=[[1]]))
+    world.run_until(4.0)
+    [partition] = world.partitions()
+    node.metadata_stalled_until = 6.0
+    assert world.apply_command(ReassignPartitions([PartitionTarget(*partition, [1, 2])])).reply.ok
+    world.clients.produce_at(node, partition)
+    world.run_until(4.2)
+    node.fs.fail("sync", error=errno.EIO)
+    world.run_until(6.0)
+    faults.heal()
+    assert world.counts["sole replica flush failed"]

@@ -131,12 +131,16 @@ def test_an_empty_epoch_is_replaced(bench: Bench) -> None:
     assert [tuple(entry) for entry in bench.log.leader_epochs.entries] == [(1, 0), (2, 1)]
 
 
-def test_f5_truncation_below_the_high_watermark_ends_the_process(bench: Bench) -> None:
+def test_f5_a_conflict_below_the_high_watermark_leaves_the_isr_and_sets_the_log_aside(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), watermark=2)
     bench.apply_state(leader_epoch=2)
     bench.push(prev=(0, 1), epoch=2, epoch_start=1)
-    assert bench.out.steps == [] and bench.out.fatal is not None
+    assert bench.out.steps == [] and len(bench.out.replicas_to_drop) == 1
     assert bench.log.log_end_offset == 2
+    bench.apply_state(leader_epoch=3, isr=(1, 3))
+    bench.push(prev=(0, 1), epoch=3, epoch_start=1)
+    assert bench.run() == [SetAside(1)]
+    assert bench.manager.unacknowledged_tails[0].startswith("offsets 1 to 1 of t-0")
 
 
 def test_f5_a_damaged_header_is_not_fatal(bench: Bench) -> None:
@@ -152,7 +156,7 @@ def test_f5_a_damaged_header_is_not_fatal(bench: Bench) -> None:
 
 def test_f5_after_an_unclean_recovery_the_replica_is_quarantined(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), watermark=2)
-    bench.apply_state(leader_epoch=2, recovery_epoch=2)
+    bench.apply_state(leader_epoch=2, recovery_epoch=2, isr=(1,))
     bench.push(batch(0, 2), epoch=2)
     assert isinstance(bench.run()[0], SetAside)
     assert bench.log.log_end_offset == 1 and bench.log.leader_epochs.latest == 2

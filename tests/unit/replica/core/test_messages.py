@@ -135,7 +135,7 @@ def head(
         head(pushes=[(*PUSH[:-2], -1, 1)]),
         head(pushes=[(0, *PUSH[1:])]),
         head(pushes=[(*PUSH[:4], -2, *PUSH[5:])]),
-        head(acks=[(*ACK[:4], 5, *ACK[5:])]),
+        head(acks=[(*ACK[:4], 6, *ACK[5:])]),
         head(acks=[(*ACK[:5], -2, *ACK[6:])]),
     ],
 )

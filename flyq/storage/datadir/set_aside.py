@@ -1,0 +1,106 @@
+"""Log tails in `set-aside/` that may hold acknowledged records which the partition's leader lacks (F8).
+
+A tail is a directory with segment files and a note that names its partition and offsets. The note's file name says
+whether an operator has acknowledged the tail. The broker never deletes a tail.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import hashlib
+from typing import NamedTuple
+
+import msgspec
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptState, FlyqError
+from flyq.records.header import parse_header
+from flyq.storage.datadir.directory import SET_ASIDE_DIRECTORY
+from flyq.storage.files.checked_file import read_checked, write_checked
+from flyq.storage.files.directory_names import NEW_SUFFIX, qualified_name, with_suffix
+from flyq.storage.log.log import Log
+from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
+
+_UNACKNOWLEDGED, _ACKNOWLEDGED = "unacknowledged", "acknowledged"
+_KIND = b"FQSA"
+
+
+class SetAsideTail(NamedTuple):
+    """The offsets [first_offset, end_offset) of a partition. If the note is damaged, `topic` is empty."""
+
+    path: str
+    topic: str
+    partition: int
+    first_offset: int
+    end_offset: int
+    acknowledged: bool
+
+    def describe(self) -> str:
+        """Return a description for operators."""
+        offsets = f"offsets {self.first_offset} to {self.end_offset - 1} of {self.topic}-{self.partition}"
+        return f"{offsets if self.topic else 'records'} may have been acknowledged, but are kept only in {self.path}"
+
+
+def write_note(fs: FileSystem, directory: str, log: Log, first_offset: int) -> None:
+    """Durably mark `directory` as holding the tail of `log` from `first_offset`. Raises `OSError`."""
+    content = [log.identity.topic, log.identity.partition, first_offset, log.log_end_offset]
+    write_checked(fs, f"{directory}/{_UNACKNOWLEDGED}", _KIND, content)
+
+
+def copy_tail(fs: FileSystem, data_dir: str, log: Log, offset: int) -> None:
+    """Durably copy the batch that holds `offset`, and all later ones, to `set-aside/`.
+
+    The name depends on the content, so a retry makes no second copy. Raises `OSError`, or the errors of `Log.read`.
+    """
+    first = next(log.stream_from_offset(offset, chunk_bytes=1), None)
+    if first is None:
+        return
+    base_offset, parent = parse_header(first).base_offset, f"{data_dir}/{SET_ASIDE_DIRECTORY}"
+    temporary = f"{parent}/{qualified_name(log.identity)}{NEW_SUFFIX}"
+    digest = hashlib.blake2b(digest_size=6)
+    try:
+        fs.remove_tree(temporary)
+        fs.make_dirs(temporary)
+        with contextlib.closing(fs.open_append(stem_of(temporary, base_offset) + LOG_SUFFIX)) as file:
+            for chunk in log.stream_from_offset(offset):
+                if file.append([chunk]) != len(chunk):
+                    raise OSError(errno.ENOSPC, "short write", temporary)
+                digest.update(chunk)
+            file.sync()
+        write_note(fs, temporary, log, max(base_offset, log.log_start_offset))
+        target = f"{parent}/" + with_suffix(qualified_name(log.identity), f".{digest.hexdigest()}")
+        if fs.exists(target):
+            fs.remove_tree(temporary)
+        else:
+            fs.rename(temporary, target)
+    except (OSError, FlyqError):
+        with contextlib.suppress(OSError):
+            fs.remove_tree(temporary)
+        raise
+    fs.sync_dir(parent)
+    fs.sync_dir(data_dir)
+
+
+def find_tails(fs: FileSystem, data_dir: str) -> list[SetAsideTail]:
+    """Return the tails in a data directory, by partition and offset. Raises `OSError`."""
+    parent, tails = f"{data_dir}/{SET_ASIDE_DIRECTORY}", []
+    for name in sorted(fs.list_dir(parent)) if fs.is_dir(parent) else ():
+        if name.endswith(NEW_SUFFIX):
+            continue  # an unfinished copy, whose records are still in the log
+        for note in (_UNACKNOWLEDGED, _ACKNOWLEDGED):
+            try:
+                fields = msgspec.convert(read_checked(fs, f"{parent}/{name}/{note}", _KIND), tuple[str, int, int, int])
+            except (FileNotFoundError, NotADirectoryError):
+                continue
+            except (CorruptState, msgspec.ValidationError):
+                fields = "", -1, -1, -1
+            tails.append(SetAsideTail(f"{parent}/{name}", *fields, note == _ACKNOWLEDGED))
+            break
+    return sorted(tails, key=lambda tail: (tail.topic, tail.partition, tail.first_offset))
+
+
+def acknowledge_tail(fs: FileSystem, tail: SetAsideTail) -> None:
+    """Stop reporting an unacknowledged tail, and keep its records. Raises `OSError`."""
+    fs.rename(f"{tail.path}/{_UNACKNOWLEDGED}", f"{tail.path}/{_ACKNOWLEDGED}")
+    fs.sync_dir(tail.path)

@@ -1,0 +1,92 @@
+"""A broker boots from a disk snapshot. Acknowledged records are served, or else kept and reported (I23)."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shutil
+
+from tests.chaos.reports import command
+from tests.support.cluster import TIMEOUT, NodeExited
+
+PARTITIONS = 3
+
+
+async def write(cluster, prefix):
+    values = {f"{prefix}-{partition}": partition for partition in range(PARTITIONS)}
+    async with cluster.connect("", "") as client, client.producer() as producer:
+        for value, partition in values.items():
+            await producer.send_and_wait("orders", value.encode(), partition=partition)
+    return set(values)
+
+
+async def values(cluster, *arguments):
+    code, output, errors = await command(cluster, *arguments)
+    assert code == 0, errors
+    return {json.loads(line)["value"] for line in output.splitlines()}
+
+
+async def served(cluster):
+    return await values(cluster, "consume", "orders", "-o", "start", "-e", "-f", "json")
+
+
+async def snapshot(cluster, node):
+    await (await cluster.client()).admin.create_topics({"orders": {"num_partitions": PARTITIONS}})
+    written = await write(cluster, "early")
+    await cluster.in_sync()
+    node.pause()
+    shutil.copytree(node.data, cluster.directory / "snapshot")
+    node.resume()
+    return written
+
+
+def revert(cluster, node):
+    shutil.rmtree(node.data)
+    shutil.copytree(cluster.directory / "snapshot", node.data)
+
+
+async def until_health(cluster, node, expected):
+    async def is_reported():
+        status, body = await node.get("/healthz")
+        return expected in body if expected else status == 200
+
+    await cluster.until(is_reported, f"{node!r} reports {expected or 'nothing'}", TIMEOUT)
+
+
+async def test_the_intact_replicas_lead_after_an_outage(cluster):
+    one, two, three = cluster.nodes.values()
+    written = await snapshot(cluster, two) | await write(cluster, "late")
+    await asyncio.gather(one.kill(), two.kill(), three.kill())
+    revert(cluster, two)
+    await cluster.start()
+    written |= await write(cluster, "new")
+    await cluster.in_sync()
+    assert await served(cluster) == written
+    for node in (one, two, three):
+        await until_health(cluster, node, "")
+
+
+async def test_a_quorum_of_a_reverted_and_a_stale_broker_is_reported(cluster):
+    intact, reverted, stale = cluster.nodes.values()
+    early = await snapshot(cluster, reverted)
+    await stale.kill()
+    lost = await write(cluster, "lost")
+    await asyncio.gather(intact.kill(), reverted.kill())
+    revert(cluster, reverted)
+    await cluster.start([reverted, stale])
+    new = await write(cluster, "new")
+    try:
+        await intact.start()
+    except NodeExited:  # it had recorded that the lost metadata was committed
+        assert "docs/runbook.md#" in intact.tail()
+        (intact.data / "raft").rename(cluster.directory / "raft.old")
+        (intact.data / "metadata.accept-older").touch()
+        await intact.start()
+    await cluster.in_sync()
+    assert await served(cluster) == early | new
+    await until_health(cluster, intact, "records-set-aside")
+    assert f"flyq_log_set_aside_tails {PARTITIONS}" in (await intact.get("/metrics", TIMEOUT))[1]
+    assert "records-set-aside" in (await command(cluster, "admin", "cluster", "health"))[1]
+    assert await values(cluster, "log", "set-aside", "read", str(intact.data)) == lost
+    assert (await command(cluster, "log", "set-aside", "acknowledge", str(intact.data), "--yes"))[0] == 0
+    await until_health(cluster, intact, "")

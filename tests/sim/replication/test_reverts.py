@@ -1,0 +1,241 @@
+"""Reverted disks (I23): scripted outages in every order of restart, random faults, and mutants of the rules."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import permutations
+
+import pytest
+
+from flyq.metadata.commands.commands import CreateTopic
+from flyq.replica import steps
+from flyq.replica.core import comparison
+from flyq.replica.core.follower import Follower
+from flyq.replica.core.leader import Leader
+from flyq.replica.core.replica import Replica
+from flyq.storage.manager import LogManager
+from tests.sim.replication.node import UP
+from tests.sim.replication.producers import Request
+from tests.sim.replication.reverts import RevertFaults, RevertWorld
+from tests.sim.replication.run import run_reverts
+from tests.support.mutation import Edit, FunctionEdit, check_detection
+from tests.support.seed import FIRST
+
+ORDERS = list(permutations((1, 2, 3)))
+LATE = comparison.COMPARISON_SECONDS + 3
+every_order = pytest.mark.parametrize("order", ORDERS, ids=str)
+
+
+class Script:
+    """Three brokers, of which each is the first replica of one partition."""
+
+    def __init__(self, min_insync=2):
+        self.world = world = RevertWorld(FIRST, 3)
+        self.faults, self.nodes = RevertFaults(world), world.nodes
+        for node in world.all_nodes:
+            world.begin(node)
+        world.elect()
+        self.converge()
+        world.apply_command(CreateTopic("t", 3, 3, {"min.insync.replicas": str(min_insync)}))
+        self.converge()
+        self.write()
+
+    def wait(self, seconds):
+        self.world.run_until(self.world.now + seconds)
+
+    def converge(self):
+        problems = self.faults.convergence_problems
+        assert self.world.run_until(self.world.now + 30, lambda: not problems()), problems()
+        self.wait(0.2)
+
+    def send(self):
+        clients = self.world.clients
+        for partition in self.world.partitions():
+            node = self.nodes.get(self.world.consensus.image.partition(partition).leader)
+            if node is not None and node.state == UP:
+                clients.number += 1
+                clients.deliver(node, Request(clients.number, partition, -1, 1, b"<%d>" % clients.number))
+
+    def write(self):
+        expected = self.world.oracle.expected
+        count = len(expected) + 3
+        self.send()
+        assert self.world.run_until(self.world.now + 5, lambda: len(expected) == count)
+
+    def send_for(self, seconds):
+        for _ in range(int(seconds / 0.1)):
+            self.send()
+            self.wait(0.1)
+
+    def checkpoint(self):
+        self.wait(0.2)
+        for node in self.world.all_nodes:
+            if node.state == UP:
+                node.manager.checkpoint()
+
+    def assert_all_served(self):
+        self.converge()
+        assert not self.world.oracle.unserved()
+        assert not any(node.fs.exists("/data/set-aside") for node in self.world.all_nodes)
+
+    def assert_loss_reported(self):
+        self.converge()
+        assert self.world.oracle.unserved(), "the script lost nothing"
+        self.faults.check_final_state()
+
+
+@every_order
+@pytest.mark.parametrize("gap", [0.05, 2.0])
+@pytest.mark.parametrize(("min_insync", "checkpoint"), [(2, False), (2, True), (1, False), (3, False)])
+def test_the_latest_log_leads_after_an_outage(order, gap, min_insync, checkpoint):
+    script = Script(min_insync)
+    snapshot = script.world.snapshot(script.nodes[2])
+    script.write()
+    if checkpoint:
+        script.checkpoint()
+    script.world.stop_all({broker: 1 + gap * place for place, broker in enumerate(order)})
+    script.world.revert(script.nodes[2], snapshot)
+    script.send_for(2 + 2 * gap)
+    script.assert_all_served()
+
+
+@every_order
+def test_a_disk_from_a_clean_shutdown_does_not_lead(order):
+    script = Script()
+    script.world.clean_stop(script.nodes[2])
+    snapshot = script.world.snapshot(script.nodes[2])
+    script.converge()
+    script.write()
+    script.world.stop_all({broker: 1 + 0.3 * place for place, broker in enumerate(order)})
+    script.world.revert(script.nodes[2], snapshot)
+    script.assert_all_served()
+
+
+def without_the_intact_broker(order, *, away=LATE, checkpoint=False, forget=False):
+    reverted, stale, intact = order
+    script = Script()
+    snapshot = script.world.snapshot(script.nodes[reverted])
+    script.world.die(script.nodes[stale], power=True, back_in=1000)
+    script.wait(4)
+    script.write()
+    if checkpoint:
+        script.checkpoint()
+    script.world.stop_all({reverted: 0.1, stale: 0, intact: 3 + away})
+    if forget:
+        script.world.forget_metadata(snapshot.applied)
+    script.world.revert(script.nodes[reverted], snapshot)
+    script.world.begin(script.nodes[stale])
+    return script
+
+
+@every_order
+def test_a_restarted_leader_waits_for_the_other_replicas(order):
+    script = without_the_intact_broker(order, away=1.5)
+    script.send_for(6)
+    script.assert_all_served()
+
+
+@every_order
+@pytest.mark.parametrize("forget", [False, True])
+def test_a_late_follower_takes_over_if_nothing_was_written(order, forget):
+    without_the_intact_broker(order, forget=forget).assert_all_served()
+
+
+@every_order
+@pytest.mark.parametrize("checkpoint", [False, True])
+@pytest.mark.parametrize("forget", [False, True])
+def test_a_late_follower_reports_what_was_overwritten(order, checkpoint, forget):
+    script = without_the_intact_broker(order, away=LATE + 3, checkpoint=checkpoint, forget=forget)
+    script.wait(LATE + 2)
+    script.write()
+    script.assert_loss_reported()
+
+
+def test_records_of_a_reused_leader_epoch_are_reported():
+    script = Script()
+    world = script.world
+    snapshots = [world.snapshot(node) for node in world.all_nodes]
+    for forget in (False, True):  # the same elections happen twice, and broker 3 has the records of the first time
+        world.stop_all({1: 0.1, 2: 0.1, 3: 1000})
+        if forget:
+            world.forget_metadata(snapshots[0].applied)
+            world.revert(script.nodes[1], snapshots[0])
+            world.revert(script.nodes[2], snapshots[1])
+        script.wait(LATE + 2)
+        script.write()
+        world.begin(script.nodes[3])
+        script.converge()
+    script.assert_loss_reported()
+
+
+@pytest.mark.parametrize("down", [0.05, 4.0])
+@pytest.mark.parametrize("min_insync", [1, 2, 3])
+def test_one_failure_at_a_time_sets_nothing_aside(down, min_insync):
+    script = Script(min_insync)
+    world = script.world
+    for partition in world.partitions() * 2:
+        leader = world.nodes[world.consensus.image.partition(partition).leader]
+        world.network.cut.add((leader.id, leader.id % 3 + 1))  # its last records reach only one follower
+        script.send_for(0.2)
+        world.die(leader, power=True, back_in=down)
+        world.network.cut.clear()
+        script.send_for(down + 0.5)
+        script.assert_all_served()
+
+
+@every_order
+def test_an_outage_under_load_sets_nothing_aside(order):
+    script = Script()
+    script.world.network.cut.update({(1, 2), (2, 1), (2, 3)})
+    script.send_for(0.3)
+    script.world.stop_all({broker: 1 + 0.5 * place for place, broker in enumerate(order)})
+    script.world.network.cut.clear()
+    script.send_for(3)
+    script.assert_all_served()
+
+
+def test_random_reverts_erase_nothing():
+    assert sum(run_reverts(seed).counts["disk reverted"] for seed in range(FIRST, FIRST + 6))
+
+
+def random_faults():
+    for seed in range(100_000, 100_100):
+        run_reverts(seed)
+
+
+_overwritten = partial(test_a_late_follower_reports_what_was_overwritten, ORDERS[0], forget=False)
+MUTANTS = {
+    "L13: a restarted leader serves at once": (
+        Edit(Leader, "begin", "elif self._store.compared", "elif True"),
+        partial(test_a_restarted_leader_waits_for_the_other_replicas, ORDERS[0]),
+    ),
+    "L14: a follower is never ahead": (
+        FunctionEdit(comparison.is_ahead, "return epoch >=", "return False and epoch >="),
+        partial(test_a_late_follower_takes_over_if_nothing_was_written, ORDERS[0], False),
+    ),
+    "F8: tails are not kept": (FunctionEdit(steps._truncate, "if step.keep", "if False"), random_faults),
+    "F8: a whole log is not reported": (
+        Edit(LogManager, "set_aside", "report_from is not None", "False"),
+        partial(_overwritten, checkpoint=True),
+    ),
+    "F8: restarts are accepted at startup": (
+        Edit(Replica, "__init__", "if not log.log_end_offset", "if True"),
+        partial(_overwritten, checkpoint=False),
+    ),
+    "F8: restarts are never accepted": (
+        Edit(Replica, "_accept_restarts", "not self.state.elr", "False"),
+        partial(test_one_failure_at_a_time_sets_nothing_aside, 4.0, 2),
+    ),
+    "F9: equal epochs are trusted": (
+        Edit(Follower, "batch_compared", "next_offset, differs", "next_offset, False"),
+        test_records_of_a_reused_leader_epoch_are_reported,
+    ),
+}
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_mutant_is_detected(name):
+    edit, check = MUTANTS[name]
+    with edit.applied(), pytest.raises(AssertionError) as failure:
+        check()
+    check_detection(failure.value)

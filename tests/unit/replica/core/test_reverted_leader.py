@@ -1,0 +1,124 @@
+"""A follower whose leader may have lost acknowledged records (L14, F8)."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+
+import pytest
+
+from flyq.metadata.commands.commands import RegisterBroker
+from flyq.replica.core.messages import AHEAD, GAP
+from flyq.replica.core.outputs import Reset, SetAside, Truncate
+from flyq.storage.datadir.peer_digests import NO_MATCH, NOT_RECORDED, read_peer_digests
+from flyq.storage.datadir.set_aside import find_tails
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.manager import LogManager
+from flyq.storage.tools.offline import read_batches
+from tests.support.replicas import TP, Bench, batch
+from tests.support.sim_filesystem import SimulatedCrash
+
+
+def follower(watermark=0, level=10, **state):
+    """Broker 2 has one record of epoch 1 and two of epoch 3. Broker 1 has restarted, and leads epoch 5."""
+    bench = Bench(2)
+    bench.apply_state(leader=1, leader_epoch=3)
+    bench.push(batch(0, 1), batch(1, 3), batch(2, 3), epoch=3, epoch_start=1, high_watermark=watermark)
+    bench.run()
+    if level:
+        bench.commit(RegisterBroker(1, 2, bytes(8), {}, level=level))
+        bench.shared.set_image(bench.machine.image)
+    bench.apply_state(leader_epoch=5, isr=(1,), **state)
+    return bench
+
+
+def kept(bench):
+    tails = find_tails(bench.fs, "/data")
+    return [b.header.base_offset for tail in tails for b in read_batches(bench.fs, tail.path, tail.first_offset)]
+
+
+@pytest.mark.parametrize(
+    ("last", "options", "ahead"),
+    [
+        ((-1, -1), {}, True),
+        ((1, 3), {}, True),
+        ((2, 3), {}, False),
+        ((1, 4), {"elr": (2,)}, False),
+        ((1, 1), {}, False),  # the leader may have committed offset 1 in epoch 4
+        ((1, 1), {"watermark": 1}, False),
+        ((1, 1), {"watermark": 2}, True),
+        ((1, 1), {"elr": (2,)}, True),
+        ((1, 3), {"recovery_epoch": 5}, False),
+        ((1, 3), {"level": 9}, False),
+    ],
+)
+def test_a_later_log_takes_over_only_if_that_is_safe(last, options, ahead):
+    bench = follower(**options)
+    bench.push(prev=last, epoch=5, epoch_start=last[0] + 1)
+    bench.run()
+    assert (bench.out.acks[1][-1].code == AHEAD) == ahead
+    assert kept(bench) == list(range(bench.log.log_end_offset, 3))
+
+
+def test_a_successor_does_not_bring_back_deleted_records():
+    bench = follower()
+    bench.push(prev=(1, 3), epoch=5, epoch_start=2, log_start=1)
+    bench.run()
+    assert (bench.out.acks[1][-1].code, bench.log.log_start_offset) == (AHEAD, 1)
+
+
+@pytest.mark.parametrize(("recovery_epoch", "expected"), [(-1, []), (5, [1, 2])])
+def test_without_a_restart_only_a_recovery_keeps_the_tail(recovery_epoch, expected):
+    bench = follower(level=0, recovery_epoch=recovery_epoch)
+    bench.push(prev=(0, 1), epoch=5, epoch_start=1)
+    bench.run()
+    assert (bench.log.log_end_offset, kept(bench)) == (1, expected)
+
+
+@pytest.mark.parametrize(("epoch", "step"), [(3, Reset), (4, SetAside)])
+def test_a_reset_for_removed_tombstones_keeps_a_log_that_diverges(epoch, step):
+    bench, fields = follower(), {"epoch": 5, "epoch_start": 9, "horizon": 8}
+    bench.push(prev=(8, 4), **fields)
+    assert (bench.out.acks[1][-1].code, bench.out.acks[1][-1].hint) == (GAP, 2)
+    bench.push(batch(2, epoch), prev=(1, 3), **fields)
+    bench.push(batch(0, 1), **fields)
+    assert isinstance(bench.run()[0], step)
+    assert kept(bench) == ([0, 1, 2] if step is SetAside else [])
+
+
+def test_a_full_disk_postpones_the_truncation():
+    bench = follower()
+    for space in itertools.count(0, 20):
+        bench.fs.limit_space(space)
+        bench.push(batch(1, 5), prev=(0, 1), epoch=5, epoch_start=1)
+        assert bench.step() == Truncate(1, keep=True)
+        if bench.log.log_end_offset < 3:
+            break
+    assert space and kept(bench) == [1, 2]
+
+
+@pytest.mark.parametrize("watermark", [0, 3])
+def test_a_crash_leaves_the_tail_in_the_log_or_reported(watermark):
+    for operation in itertools.count(1):
+        bench = follower(watermark)
+        assigned = {TP: ("t", bench.log.config)}
+        bench.push(batch(1, 5), prev=(0, 1), epoch=5, epoch_start=1)
+        bench.fs.crash_at(operation)
+        with contextlib.suppress(SimulatedCrash):
+            bench.step()
+            break
+        bench.fs.crash()
+        manager = LogManager(bench.fs, "/data", "c", bench.clock, FileCache(), broker_id=2)
+        manager.lock()
+        log = manager.open_logs(assigned, threads=1).logs.get(TP)
+        assert (log and log.log_end_offset == 3) or (manager.unacknowledged_tails and kept(bench) == [1, 2])
+    assert operation > 10
+
+
+def test_a_damaged_digest_file_means_doubt():
+    bench = Bench(2)
+    assert read_peer_digests(bench.fs, "/data", [TP]) == {TP: NOT_RECORDED}
+    bench.manager.record_peer_digests({TP: b"12345678"})
+    assert read_peer_digests(bench.fs, "/data", [TP]) == {TP: b"12345678"}
+    bench.fs.flip_bit("/data/peer-digests", 20)
+    assert read_peer_digests(bench.fs, "/data", [TP]) == {TP: NO_MATCH}
