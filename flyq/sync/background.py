@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import os
+import sys
 import threading
 from asyncio import _get_running_loop
 from collections.abc import Callable, Coroutine
@@ -16,6 +17,7 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, ParamSpec, Protocol, TypeVar
 
+from flyq.client.events import log
 from flyq.host import threads
 from flyq.host.daemon_executor import DaemonExecutor
 from flyq.model.errors import ClientClosed, ClientForked, UsageError
@@ -28,6 +30,7 @@ T = TypeVar("T")
 
 _EXIT_GRACE_SECONDS = 2.0
 """Seconds that interpreter exit may take beyond the longest `close_seconds` of the open clients."""
+_UWSGI_HOOKS = "py-call-uwsgi-fork-hooks"
 
 
 class Closable(Protocol):
@@ -171,9 +174,20 @@ def current() -> Background:
         if _current is None:
             _current = Background()
             at_child_exit(_at_exit)
+            _warn_in_uwsgi_master()
         if _current.stopped:
             raise ClientClosed("the interpreter is shutting down")
         return _current
+
+
+def _warn_in_uwsgi_master() -> None:
+    """By default, uWSGI copies the GIL as it is. A child hangs if another thread held or awaited it during the fork."""
+    uwsgi: Any = sys.modules.get("uwsgi")
+    if hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == uwsgi.mule_id() == 0 and _UWSGI_HOOKS not in uwsgi.opt:
+        log.warning(
+            "a client connected before uWSGI forked its workers, which can make them hang; set %s or lazy-apps",
+            _UWSGI_HOOKS,
+        )
 
 
 def raise_blocking_in_loop() -> None:

@@ -1,4 +1,4 @@
-"""Exit handlers for `multiprocessing` children started by fork or forkserver, which skip inherited `atexit` ones."""
+"""Exit handlers for forked children of `multiprocessing` and Celery, which skip inherited `atexit` ones."""
 
 from __future__ import annotations
 
@@ -12,6 +12,12 @@ _PRIORITY = -1000
 
 def at_child_exit(handler: Callable[[], None]) -> None:
     """In a fork or forkserver child, call `handler` after the child's target and non-daemon threads have ended."""
+    if (celery_signals := sys.modules.get("celery.signals")) is not None:
+        # Only a child of the prefork pool sends this, just before it calls `os._exit`. Receivers run in the order of
+        # connection, and the application's may still send records, so an inherited receiver is moved to the end.
+        shutdown = celery_signals.worker_process_shutdown
+        shutdown.disconnect(dispatch_uid=__name__)
+        shutdown.connect(lambda **_: handler(), weak=False, dispatch_uid=__name__)
     if "multiprocessing.util" not in sys.modules:
         return
     from multiprocessing import get_start_method, parent_process, util

@@ -240,6 +240,8 @@ def test_dead_letter_commands(broker, capfd):
         *writable, last = letters = expected(topic)
         assert json_rows(command("list", topic)["letters"]) == letters
         assert json_rows([command("show", topic, f"0:{last[1]}")]) == [last]
+        if not topic.endswith("producer"):  # these keep every codec, and replays read as `list` does
+            continue
         broker.create_topic(target := f"replayed-{topic}")
         command("replay", topic, "--all", "--yes", "--to", target, f"--count={len(writable)}")
         assert [(r.key, r.value) for r in broker.read_records(target)] == [row[2:4] for row in writable]
