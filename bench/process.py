@@ -48,6 +48,11 @@ def memory_mib(pid: int, field: str = "VmRSS") -> float:
     raise ValueError(f"/proc/{pid}/status has no {field}")
 
 
+def proportional_memory_mib(pid: int) -> float:
+    """Return a process's resident memory, with each shared page divided among the processes that map it (PSS)."""
+    return int(Path(f"/proc/{pid}/smaps_rollup").read_text().partition("\nPss:")[2].split()[0]) / 1024
+
+
 def count_sockets(pid: int) -> int:
     return sum(path.is_socket() for path in Path(f"/proc/{pid}/fd").iterdir())
 

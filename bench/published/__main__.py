@@ -15,15 +15,15 @@ from pathlib import Path
 import msgspec
 
 from bench.fleet import plan as fleet
-from bench.fleet.clients import franz_go
+from bench.fleet.clients import FRANZ_GO, franz_go
 from bench.headline import plan as headline
 from bench.headline import report
 from bench.headline.command import positive
 from bench.machine import describe_machine, describe_versions, measured_commit
 from bench.options import Options
 from bench.published.idle_polling import idle_polling
-from bench.published.page import RESULTS_FILE
-from bench.published.plan import ROWS, STAGES, Group
+from bench.published.page import RESULTS_FILE, load
+from bench.published.plan import ROWS, SECTIONS, STAGES, Group
 from bench.published.results import Results
 from bench.published.session import Session
 from bench.queues import plan as queues
@@ -45,6 +45,7 @@ def arguments() -> argparse.ArgumentParser:
     add("--smoke", action="store_true", help="run each row once and briefly; never publishes")
     add("--report", action="store_true", help="publish the saved runs without measuring")
     add("--partial", action="store_true", help="publish even if rows lack valid runs; those rows get no figure")
+    add("--supplement", action="store_true", help="measure and add only the sections that the last full run lacks")
     add("--minutes", type=positive(float), default=45, help="time limit, excluding downloads  [45]")
     add("--directory", type=Path, help="data directory, on the disk to measure  [temporary]")
     add("--results", type=Path, help="the file of saved runs  [build/bench/COMMIT.json]")
@@ -61,15 +62,27 @@ def select_stages(patterns: Sequence[str]) -> list[list[Group]]:
     return [[group for group in stage if rows.intersection(group.rows)] for stage in STAGES]
 
 
-def install() -> dict[str, str]:
+def supplement_rows() -> list[headline.Row]:
+    """Return the rows of the sections that the last full run lacks. Raises `ValueError` if there are none."""
+    measured = load(RESULTS_FILE).runs
+    sections = ([row for line in section.lines for row in line.rows] for section in SECTIONS)
+    if not (missing := [row for rows in sections if measured.keys().isdisjoint(map(str, rows)) for row in rows]):
+        raise ValueError("the last full run has every section")
+    return list(dict.fromkeys(missing))
+
+
+def install(rows: Sequence[headline.Row]) -> dict[str, str]:
     """Download the other systems before any run is timed, and return all versions. Raises `Unavailable`."""
-    franz_go()
+    if any(row.client == FRANZ_GO for row in rows):
+        franz_go()
+    kafka = {}
+    if any(row.system == "kafka" for row in rows):
+        kafka = Kafka.install() | {"java": run(["java", "--version"], ROOT).split()[1]}
     need_python_package(CELERY)
     return {
         **describe_versions(),
-        **Kafka.install(),
+        **kafka,
         "accelerator": "on" if accelerator.ENABLED else "off",
-        "java": run(["java", "--version"], ROOT).split()[1],
         "celery": CELERY.rpartition("=")[2],
         "valkey": run([server_program(), "--version"], ROOT).partition(" sha=")[0],
     }
@@ -79,7 +92,10 @@ def measure(args: argparse.Namespace, stages: Sequence[Sequence[Group]], path: P
     """Add the missing runs to the file. Raises `ValueError` at once if they could not be published."""
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # an installed FlyQ starts from cached bytecode
     with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=args.directory, ignore_cleanup_errors=True) as directory:
-        options, versions = Options(Path(directory), smoke=args.smoke), install()
+        options, versions = (
+            Options(Path(directory), smoke=args.smoke),
+            install(supplement_rows() if args.supplement else ROWS),
+        )
         results = Results(describe_machine(options.directory), versions)
         if not args.smoke:
             if path.exists():
@@ -99,19 +115,23 @@ def target_table(results: Results) -> str:
     targets = [*headline.make_targets(False), *fleet.make_targets(False), *queues.TARGETS, *transactions.TARGETS]
     lines = {}
     for target in targets:
-        if target.bound is not None and set(target.rows) <= set(ROWS):
+        if target.bound is not None and set(target.rows) <= set(ROWS) and str(target.row) in results.runs:
             *cells, verdict = report.target_line(counted, target)[2:]
             lines[target.row, target.metric] = [str(target.row), *cells, verdict.partition(",")[0].strip("*")]
     header = ("row", "FlyQ", "reference", "runs", "ratio", "target", "")
     return text_table(header, list(lines.values()), range(1, 6))
 
 
-def publish(results: Results, partial: bool) -> int:
-    if reasons := results.refusals(() if partial else ROWS):
+def publish(results: Results, partial: bool, supplement: bool = False) -> int:
+    rows = supplement_rows() if supplement else ROWS
+    if reasons := results.refusals(() if partial else rows):
         print("bench: not published:", *reasons, sep="\n  ", file=sys.stderr)
         if not results.refusals():
             print("Run again to measure these rows, or omit their figures with --report --partial.", file=sys.stderr)
         return 1
+    if supplement:
+        results.runs = {str(row): results.runs.get(str(row), []) for row in rows}
+        results = msgspec.structs.replace(load(RESULTS_FILE), supplement=results)
     report.save_json(results, RESULTS_FILE)
     print(f"Published {RESULTS_FILE.relative_to(ROOT)}.")
     return subprocess.run([sys.executable, "tools/write_docs.py"], cwd=ROOT, check=False).returncode
@@ -121,9 +141,10 @@ def main(argv: Sequence[str]) -> int:
     """Return the exit status: 1 if the results are refused or a smoke run fails, 2 if nothing can be measured."""
     args = arguments().parse_intermixed_args(argv)
     directory = ROOT / "build" / "bench"
-    path = directory / "smoke.json" if args.smoke else args.results or directory / f"{measured_commit()}.json"
+    name = measured_commit() + "-supplement" * args.supplement
+    path = directory / "smoke.json" if args.smoke else args.results or directory / f"{name}.json"
     try:
-        stages = select_stages(args.patterns)
+        stages = select_stages(list(map(str, supplement_rows())) if args.supplement else args.patterns)
         groups = [group for stage in stages for group in stage]
         if args.list:
             for group in groups:
@@ -138,7 +159,7 @@ def main(argv: Sequence[str]) -> int:
         passed = {name for name, runs in results.runs.items() if not any(run.error for run in runs)}
         return 0 if passed >= {str(row) for group in groups for row in group.rows} else 1
     print(target_table(results), flush=True)
-    return publish(results, args.partial)
+    return publish(results, args.partial, args.supplement)
 
 
 if __name__ == "__main__":

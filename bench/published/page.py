@@ -48,7 +48,10 @@ def _cells(results: Results, line: Line, spread: bool) -> list[str]:
 
 def table(section: Section, results: Results) -> str:
     header = ["Workload", "FlyQ", *((section.other, "FlyQ compared") if section.other else ())]
-    return markdown_table(header, [[line.label, *_cells(results, line, True)] for line in section.lines], {1, 2})
+    text = markdown_table(header, [[line.label, *_cells(results, line, True)] for line in section.lines], {1, 2})
+    if results.supplement and str(section.lines[0].row) in results.supplement.runs:
+        return f"{text}\n\nMeasured separately: {environment(results.supplement)}"
+    return text
 
 
 def headlines(results: Results) -> str:
@@ -58,7 +61,11 @@ def headlines(results: Results) -> str:
 
 def environment(results: Results) -> str:
     machine, versions = results.machine, results.versions
-    others = ", ".join(f"{name} {versions[name.lower()]}" for name in ("Kafka", "Java", "confluent-kafka", "Celery"))
+    others = ", ".join(
+        f"{name} {versions[name.lower()]}"
+        for name in ("Kafka", "Java", "confluent-kafka", "Celery")
+        if name.lower() in versions
+    )
     return (
         f"FlyQ {versions['flyq']} at commit `{versions['commit']}`, with its accelerator and uvloop, on Python "
         f"{versions['python']}. {others}.\n{machine['cores']} cores of {machine['cpu']}, "

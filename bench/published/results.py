@@ -64,12 +64,14 @@ def rejection(row: Row, run: Run) -> str:
     return ""
 
 
-class Results(msgspec.Struct):
+class Results(msgspec.Struct, omit_defaults=True):
     """Every attempt, including the rejected ones, by row name and in order."""
 
     machine: dict[str, Any]
     versions: dict[str, str]
     runs: dict[str, list[Run]] = {}
+    supplement: Results | None = None
+    """The runs of sections that were added later, from another commit."""
 
     def add(self, row: Row, run: Run) -> None:
         self.runs.setdefault(str(row), []).append(run)
@@ -88,6 +90,8 @@ class Results(msgspec.Struct):
 
     def figure(self, row: Row, metric: str) -> Figure | None:
         """Return None if too few runs count."""
+        if self.supplement and str(row) in self.supplement.runs:
+            return self.supplement.figure(row, metric)
         values = [sample[metric] for sample in self.samples(row)]
         return Figure(statistics.median(values), min(values), max(values)) if len(values) >= RUNS else None
 
@@ -107,4 +111,4 @@ class Results(msgspec.Struct):
                 rejected = Counter(rejection(row, run) for run in self.runs.get(str(row), []))
                 causes = "".join(f"; {cause}: {number}" for cause, number in rejected.items() if cause)
                 reasons.append(f"{row} has {count} of {RUNS} runs{causes}")
-        return reasons
+        return reasons + (self.supplement.refusals() if self.supplement else [])

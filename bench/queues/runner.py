@@ -20,6 +20,7 @@ from bench.headline.runner import Runner, alternate_workloads
 from bench.options import Options
 from bench.process import Child, cpu_seconds
 from bench.queues.plan import KAFKA_BACKLOG, PACED_RATE
+from bench.queues.pools import measure_pool
 from bench.queues.progress import payloads
 from bench.queues.valkey import CELERY, running_valkey
 from bench.stats import latency_ms
@@ -29,7 +30,7 @@ from bench.systems.system import System
 
 _CLIENT_SECONDS = 90
 """The time after which a client counts as hung."""
-_JOBS_PER_SECOND = {"async": 100_000, "sync": 50_000, "confluent": 500_000, "celery": 2_000}
+_JOBS_PER_SECOND = {"async": 100_000, "sync": 50_000, "confluent": 500_000, "isolate": 20_000, "celery": 2_000}
 """The size of the backlog for each second of a run."""
 _WARM_UP_RUNS = 3
 
@@ -88,6 +89,8 @@ class QueueRunner(Runner):
         await self._wait_until_idle()
         backlog = int(_JOBS_PER_SECOND[row.client] * seconds) + 2
         job = Job(row.action, row.client, address, topic, row.setup.partitions, row.setup.shape, seconds, backlog, pids)
+        if row.action == "pool":
+            return await measure_pool(job, self._options.directory)
         command = sys.executable, "-m", "bench.queues.worker", msgspec.json.encode(job).decode()
         # Celery's variables would override the broker's address.
         environment = {name: value for name, value in os.environ.items() if not name.startswith("CELERY_")}

@@ -20,7 +20,7 @@ from bench.systems.programs import need_python_package
 from flyq.cli.common.runtime import loop_factory
 
 
-def _fill(job: Job) -> None:
+def fill(job: Job) -> None:
     with flyq.sync.connect(job.address) as client, client.producer() as producer:
         for value in payloads(job.records):
             producer.send(job.topic, value)
@@ -34,13 +34,13 @@ def async_worker(job: Job, progress: Progress) -> None:
         async with flyq.connect(job.address) as client, client.worker(job.topic, group_id=job.topic) as worker:
             await worker.run(handle, concurrency=CONCURRENCY[job.action], dead_letter_topic=None)
 
-    _fill(job)
+    fill(job)
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         runner.run(work())
 
 
 def sync_worker(job: Job, progress: Progress) -> None:
-    _fill(job)
+    fill(job)
     with flyq.sync.connect(job.address) as client, client.worker(job.topic, group_id=job.topic) as worker:
         worker.run(lambda r: progress.handle(r.offset), concurrency=CONCURRENCY[job.action], dead_letter_topic=None)
 

@@ -53,14 +53,18 @@ def need_program(name: str, package: str) -> str:
 @functools.cache
 def need_python_package(package: str) -> None:
     """Make a package importable in this process. It comes last on `sys.path`, so FlyQ's dependencies take priority."""
+    for site_packages in python_environment(package).glob("lib/python*/site-packages"):
+        site.addsitedir(str(site_packages))
+
+
+def python_environment(package: str) -> Path:
+    """Return a virtual environment with a package."""
 
     def fetch(directory: Path) -> None:
         run([sys.executable, "-m", "venv", str(directory)], directory)
         run([str(directory / "bin" / "python"), "-m", "pip", "install", "--quiet", package], directory)
 
-    directory = cached(f"{package}-python{sys.version_info[0]}.{sys.version_info[1]}", fetch)
-    for site_packages in directory.glob("lib/python*/site-packages"):
-        site.addsitedir(str(site_packages))
+    return cached(f"{package}-python{sys.version_info[0]}.{sys.version_info[1]}", fetch)
 
 
 def maven_jars(group: str, artifact: str, version: str) -> Path:

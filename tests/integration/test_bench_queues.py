@@ -11,6 +11,7 @@ import pytest
 import flyq
 from bench.headline.meter import Job
 from bench.process import Child
+from bench.queues.pools import measure_pool
 from bench.queues.progress import Progress
 from tests.support.cluster import TIMEOUT
 from tests.support.kafka import kafka_broker
@@ -28,6 +29,15 @@ async def test_a_client_handles_every_job(name: str, tmp_path: Path) -> None:
         finally:
             await child.kill()
     assert sample["records"] == 149  # the first job starts the clock
+
+
+@pytest.mark.slow
+async def test_isolated_handlers_are_timed_from_outside(tmp_path: Path) -> None:
+    async with kafka_broker(tmp_path / "broker") as broker, flyq.connect(broker.address) as client:
+        await client.admin.create_topics({"t": {"num_partitions": 1}})
+        sample = await measure_pool(Job("pool", "isolate", broker.address, "t", 1, "standard", 3600, 500, []), tmp_path)
+        assert [lag.records for lag in (await client.admin.group_lag("t")).values()] == [0]
+    assert sample["records"] <= 450 and sample["memory"] > 0
 
 
 def test_a_repeated_job_fails_the_run(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,6 +7,7 @@ import os
 import re
 from collections.abc import AsyncGenerator, Iterable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -89,6 +90,22 @@ def test_refused_results_are_neither_saved_nor_rendered(tmp_path: Path, monkeypa
     assert list(tmp_path.iterdir()) == [path]
     with pytest.raises(ValueError, match="the accelerator is off"):
         page.load(path)
+
+
+def test_a_supplement_adds_a_section_and_names_its_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(command, "RESULTS_FILE", path := tmp_path / "published.json")
+    monkeypatch.setattr(command, "ROOT", tmp_path)
+    monkeypatch.setattr("subprocess.run", lambda *_, **__: SimpleNamespace(returncode=0))
+    [section] = (section for section in SECTIONS if section.title == "Isolated handlers")
+    full, rows = page.load(), section.lines[0].rows
+    full.runs = {str(row): [make_run(commit=full.versions["commit"])] * 3 for row in ROWS if row not in rows}
+    save_json(full, path)
+    added = Results(full.machine, full.versions | {"commit": "abc"})
+    assert command.publish(added, partial=False, supplement=True) == 1
+    added.runs = {str(row): [make_run(777)] * 3 for row in ROWS}
+    assert command.publish(added, partial=False, supplement=True) == 0
+    assert re.search(r"777/s.*at commit `abc`", page.table(section, page.load(path)), re.DOTALL)
+    assert page.table(SECTIONS[0], page.load(path)) == page.table(SECTIONS[0], full)
 
 
 def test_every_row_is_measured_once_and_beside_its_reference() -> None:
