@@ -47,17 +47,20 @@ class SignalHandler:
 
     def remove(self) -> None:
         """Restore Python's default, unless another handler has replaced this one."""
-        if signal.getsignal(self._number) is self:
+        if self._is_current():
             if self._loop is not None:
                 self._loop.remove_signal_handler(self._number)
             self._restore_default()
         if _installed.get(self._number) is self:
             del _installed[self._number]
 
+    def _is_current(self) -> bool:
+        return signal.getsignal(self._number) is self
+
     def _reset_in_child(self) -> None:
         if self._loop is not None:
             signal.set_wakeup_fd(-1)
-        if signal.getsignal(self._number) is self:
+        if self._is_current():
             self._restore_default()
 
     def _restore_default(self) -> None:
