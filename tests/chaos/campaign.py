@@ -13,7 +13,21 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flyq.model.errors import FlyqError
-from tests.chaos import damage, disks, network, outages, ports, processes, quiet, recovery, scaling, slowed, voters
+from tests.chaos import (
+    damage,
+    disks,
+    narrow,
+    network,
+    outages,
+    ports,
+    processes,
+    quiet,
+    recovery,
+    reverts,
+    scaling,
+    slowed,
+    voters,
+)
 from tests.chaos.context import LIMITS, RECOVERY_SECONDS, FaultContext, Limits, NoEffect, log_tail
 from tests.chaos.environment import open_environment
 from tests.chaos.schedule import Step, schedule
@@ -26,14 +40,19 @@ from tests.support.cluster import NodeExited
 Fault = Callable[[FaultContext, Step], Awaitable[None]]
 UNPRIVILEGED: dict[str, Fault] = {
     **processes.FAULTS, **disks.FAULTS, **damage.FAULTS, **scaling.FAULTS, **outages.FAULTS, **outages.QUIET,
-    **quiet.FAULTS, **recovery.FAULTS, **sole_tail.FAULTS, **voters.FAULTS,
+    **quiet.FAULTS, **recovery.FAULTS, **sole_tail.FAULTS, **voters.FAULTS, **reverts.FAULTS, **reverts.QUIET,
 }  # fmt: skip
 PRIVILEGED: dict[str, Fault] = (
-    disks.PRIVILEGED | network.PRIVILEGED | ports.PRIVILEGED | outages.PRIVILEGED | outages.QUIET_PRIVILEGED
+    disks.PRIVILEGED
+    | network.PRIVILEGED
+    | ports.PRIVILEGED
+    | outages.PRIVILEGED
+    | outages.QUIET_PRIVILEGED
+    | narrow.PRIVILEGED
 )
 ALL = UNPRIVILEGED | PRIVILEGED
-LONG_OUTAGES = frozenset({*outages.FAULTS, *outages.PRIVILEGED})
-QUIET = frozenset({*outages.QUIET, *outages.QUIET_PRIVILEGED, *quiet.FAULTS, *recovery.FAULTS})
+LONG_OUTAGES = frozenset({*outages.FAULTS, *outages.PRIVILEGED, *narrow.PRIVILEGED, *reverts.FAULTS})
+QUIET = frozenset({*outages.QUIET, *outages.QUIET_PRIVILEGED, *quiet.FAULTS, *recovery.FAULTS, *reverts.QUIET})
 """These run after the workload has ended, for `QUIET_SHARE` of the time."""
 QUIET_SHARE = 0.25
 MIN_ACKNOWLEDGED_SHARE = 0.36

@@ -80,7 +80,7 @@ async def _divergence(context, emptied):
     return difference(data_dirs, {str(tp): state.replicas for tp, state in partitions.items()}, compacted=COMPACTED)
 
 
-async def _create_topic(context, step, replication_factor):
+async def create_topic(context, step, replication_factor):
     """Create a topic with a partition for each broker."""
     await context.wait_until_healthy()
     topic, count = f"{step.kind}-{step.number}", len(context.cluster.brokers)
@@ -103,13 +103,13 @@ async def _delete_records(context, tps):
         raise NoEffect(f"no records were deleted: {starts}")
 
 
-async def _delete_topic(context, tps):
+async def delete_topic(context, tps):
     await retried(context, lambda admin: repeated(lambda: admin.delete_topics([tps[0].topic]), UnknownTopic))
 
 
 async def emptied_log(context, step):
     """All records are deleted while a replica that lacks some of them is down."""
-    tps, node = await _create_topic(context, step, 3), step.random().choice(context.nodes)
+    tps, node = await create_topic(context, step, 3), step.random().choice(context.nodes)
     await _write(context, tps, KIB)
     await node.kill()
     await _write(context, tps, KIB)
@@ -117,12 +117,12 @@ async def emptied_log(context, step):
     await node.launch()
     await node.ready(RECOVERY_SECONDS)
     await expect_converged(context, str(step), tps[0].topic)
-    await _delete_topic(context, tps)
+    await delete_topic(context, tps)
 
 
 async def emptied_move(context, step):
     """All records are deleted while a throttled move copies them."""
-    tps = await _create_topic(context, step, 1)
+    tps = await create_topic(context, step, 1)
     await _write(context, tps, 300 * KIB)
     plan = await retried(context, lambda admin: admin.plan_reassignments([tps[0].topic], replication_factor=3))
     await retried(context, lambda admin: admin.reassign_partitions(plan, throttle=200 * KIB))
@@ -130,7 +130,7 @@ async def emptied_move(context, step):
     moving = await retried(context, lambda admin: admin.list_reassignments([tps[0].topic]))
     await _delete_records(context, tps)
     await expect_converged(context, str(step), tps[0].topic)
-    await _delete_topic(context, tps)
+    await delete_topic(context, tps)
     if not moving:
         raise NoEffect("the moves had finished")
 
@@ -151,12 +151,12 @@ async def _expect_no_records(context, tp):
 
 async def lost_replica(context, step):
     """A sole replica is wiped. The loss is reported, also after a restart, until it is acknowledged."""
-    tps, node = await _create_topic(context, step, 1), context.corruption_target
+    tps, node = await create_topic(context, step, 1), context.corruption_target
     await _write(context, tps, KIB)
     partitions = await context.cluster.partitions()
     lost = [tp for tp in tps if [*partitions[tp].replicas] == [node.node_id]]
     if not lost:
-        await _delete_topic(context, tps)
+        await delete_topic(context, tps)
         raise NoEffect(f"{node!r} has no partition of the topic")
     await _acknowledge_losses(context, step)  # The metric counts those of earlier faults too.
     async with across_loss(context, step, tps, lost):
@@ -173,7 +173,7 @@ async def lost_replica(context, step):
     await reports.expect_shown(context, step, healthy_node, predicate)
     await _acknowledge_losses(context, step)
     await reports.expect_cleared(context, step, healthy_node, predicate)
-    await _delete_topic(context, tps)
+    await delete_topic(context, tps)
 
 
 FAULTS = {"emptied-log": emptied_log, "emptied-move": emptied_move, "lost-replica": lost_replica}

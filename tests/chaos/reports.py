@@ -21,6 +21,7 @@ UNRELATED = frozenset({
     reasons.DEAD_LETTERS,
     # Earlier faults can leave these behind.
     reasons.SLOW_FSYNC, reasons.QUARANTINED, reasons.DAMAGED_DATA, reasons.COMPACTION, reasons.DATA_LOSS,
+    reasons.RECORDS_SET_ASIDE,
 })  # fmt: skip
 """Codes that neither show an impaired broker nor have to clear after it has recovered."""
 _GAUGES = {
@@ -136,6 +137,11 @@ def about_broker(broker):
     """Select the problems that show that this broker is impaired."""
     name = re.compile(rf"broker {broker}\b|flyq_cluster_brokers$")
     return lambda problem: problem.code not in UNRELATED and bool(name.match(problem.text))
+
+
+def about_code(broker, code):
+    """Select this broker's problems with this code."""
+    return lambda problem: problem.code == code and bool(re.match(rf"broker {broker}\b", problem.text))
 
 
 def about_loss(tp):

@@ -25,13 +25,15 @@ def _tc(namespace: str, *arguments: str) -> str:
 
 
 @contextlib.asynccontextmanager
-async def limited(namespace: str, device: str, bytes_per_second: int) -> AsyncIterator[Callable[[], bool]]:
-    """Limit what `device` sends, and drop packets that would queue for over 0.4 s.
+async def limited(
+    namespace: str, device: str, bytes_per_second: int, queue_ms: int = 400, burst_kib: int = 4
+) -> AsyncIterator[Callable[[], bool]]:
+    """Limit what `device` sends, and drop packets that would queue for over `queue_ms`.
 
     Yields a function that returns whether a packet has had to wait.
     """
-    rate = f"{bytes_per_second}bps"
-    _tc(namespace, "qdisc", "add", "dev", device, "root", "tbf", "rate", rate, "burst", "4k", "latency", "400ms")
+    limits = "rate", f"{bytes_per_second}bps", "burst", f"{burst_kib}k", "latency", f"{queue_ms}ms"
+    _tc(namespace, "qdisc", "add", "dev", device, "root", "tbf", *limits)
     try:
         yield lambda: bool(re.search(r"overlimits [1-9]", _tc(namespace, "-s", "qdisc", "show", "dev", device)))
     finally:

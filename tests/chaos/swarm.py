@@ -15,7 +15,7 @@ from tests.chaos.workload import EXACT, MIXED, WORKLOADS
 
 NAMES = {"workloads": (*WORKLOADS, *slowed.WORKLOADS), "faults": tuple(ALL), "settings": tuning.SETTINGS}
 _PRIVILEGED = frozenset({*PRIVILEGED, *slowed.PRIVILEGED, *tuning.PRIVILEGED})
-_NEED_REPLICAS = frozenset(damage.FAULTS) - {"damaged-index"} | {"read-only", "held-read-only"}
+_NEED_REPLICAS = frozenset(damage.FAULTS) - {"damaged-index"} | {"read-only", "held-read-only", "reverted-disk"}
 """These destroy a replica's records or make them unreadable, so the workloads need another replica."""
 
 
@@ -68,6 +68,8 @@ def draw(mode: str, seed: int, choices: Choices, *, privileged: bool) -> Draw:
     excluded = {*choices.excluded, *(name for group in choices.only for name in NAMES[group] if name not in forced)}
     if not forced.isdisjoint(_NEED_REPLICAS):
         excluded.add("one-replica")
+    if "narrow-links" in forced:  # The queues of `slow-links` are deeper than I22 allows.
+        excluded.add("slow-links")
     if unavailable := forced - chances.keys():
         raise ValueError(f"not available in this campaign, or without privileges: {' '.join(sorted(unavailable))}")
     if both := forced & excluded:
@@ -77,6 +79,7 @@ def draw(mode: str, seed: int, choices: Choices, *, privileged: bool) -> Draw:
     impossible = {
         *(_NEED_REPLICAS if "one-replica" in drawn else ()),
         *(() if MIXED.topic in drawn else scaling.FAULTS),
+        *(["narrow-links"] if "slow-links" in drawn else ()),
     }
     drawn -= impossible
     main = set(rounds.MAIN.get(mode, ALL))

@@ -66,6 +66,17 @@ async def test_groups_and_retention_resume_after_a_fault(tmp_path: Path) -> None
 
 
 @pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
+async def test_narrow_links_and_a_reverted_disk_lose_nothing(tmp_path: Path) -> None:
+    privileged = not why_unprivileged()
+    kinds = [*["narrow-links"] * privileged, "reverted-with-stale"]
+    outcome = await campaign(
+        tmp_path / "cluster", Plan(SEED, kinds, steps=1, workloads=["exact"]), privileged=privileged
+    )
+    assert not outcome.violations
+    assert sorted(outcome.faults) == kinds
+
+
+@pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
 async def test_limits_only_slow_a_workload(tmp_path: Path) -> None:
     privileged = not why_unprivileged()
     slowed = ["slowed-run-quota", "slowed-producer-quota"]

@@ -44,6 +44,7 @@ def test_every_pair_of_settings_meets_transactions(mode):
 def test_every_draw_can_run(mode):
     for drawn in (features(mode, seed) for seed in SEEDS):
         assert drawn & set(rounds.MAIN.get(mode, NAMES["faults"]))
+        assert not drawn >= {"narrow-links", "slow-links"}
         assert "mixed" in drawn or drawn.isdisjoint(scaling.FAULTS)
         assert "one-replica" not in drawn or drawn & damage.FAULTS.keys() <= {"damaged-index"}
 
