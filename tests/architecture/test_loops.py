@@ -5,6 +5,8 @@ import ast
 import pytest
 
 BARE_STARTS = {"create_task", "ensure_future", "Task", "run_coroutine_threadsafe", "spawn", "_spawn"}
+COMMON_NAMES = {"aclose", "close", "read", "start", "stop", "wait"}
+"""Names that so many objects have that they identify no loop in another module."""
 
 SUPERVISED = {
     "broker/groups/patterns.py: _catch_up",
@@ -51,10 +53,10 @@ def bare_loops(tree, loops_elsewhere):
     """The loops that a module starts as bare tasks. Functions of other modules and objects are matched by name."""
     nodes, own_loops = list(ast.walk(tree)), loops(tree)
     defined = {node.name for node in nodes if isinstance(node, ast.AsyncFunctionDef)}
-    assigned = {ast.unparse(node.targets[0]): node.value for node in nodes if isinstance(node, ast.Assign)}
+    assigned = {getattr(node.targets[0], "id", None): node.value for node in nodes if isinstance(node, ast.Assign)}
     for node in nodes:
         if isinstance(node, ast.Call) and last_name(node.func) in BARE_STARTS and node.args:
-            work = assigned.get(ast.unparse(node.args[0]), node.args[0])
+            work = assigned.get(getattr(node.args[0], "id", ""), node.args[0])
             if isinstance(work, ast.Call):
                 called = ast.unparse(work.func).removeprefix("self.")
                 if last_name(work.func) in (own_loops if called in defined else loops_elsewhere):
@@ -62,7 +64,8 @@ def bare_loops(tree, loops_elsewhere):
 
 
 def test_no_loop_runs_in_a_bare_task(modules):
-    all_loops = set().union(*(loops(module.tree) for module in modules.values())) - {"wait", "read"}  # also asyncio's
+    modules = {path: module for path, module in modules.items() if "async" in module.text or "spawn" in module.text}
+    all_loops = set().union(*(loops(module.tree) for module in modules.values())) - COMMON_NAMES
     found = {
         f"{path.removeprefix('flyq/')}: {name}"
         for path, module in modules.items()

@@ -78,9 +78,10 @@ class Scrubber:
                     verified = 0
                 if not verified:
                     await asyncio.sleep(pause)
-        finally:
+        except asyncio.CancelledError:  # after any other error, the restarted loop needs the thread
             self._stopping.set()
             await asyncio.to_thread(self._pool.shutdown)
+            raise
 
     async def round(self, partitions: Iterable[Partition]) -> int:
         """Verify due segments for about a minute, and return how many were verified.

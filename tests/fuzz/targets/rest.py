@@ -21,6 +21,7 @@ from aiohttp import web
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.gateway.app import Gateway
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
+from flyq.host.tasks import task_failures
 from flyq.model.messages import core as m
 from flyq.model.messages.lookup import SEARCH_COMPLETE, LookupResponse, LookupResult
 from flyq.model.security import ANONYMOUS, MIN_SCRAM_ITERATIONS, Acl, Operation, ResourceKind, SecurityView, Token, User
@@ -161,7 +162,9 @@ class _Port:
         self._failures.clear()
         _set_running_loop(self.loop)
         try:
+            task_failures()._times.clear()
             self._serve(data)
+            assert not task_failures()._times, "a background task failed"
         finally:
             _set_running_loop(None)
         if self._failures:

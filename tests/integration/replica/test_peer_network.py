@@ -14,6 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from flyq.host.filesystem import Buffer
+from flyq.host.tasks import task_failures
 from flyq.model.errors import BrokerBusy, BrokerUnreachable, ConfigError, FlyqError, OutcomeUnknown
 from flyq.model.limits import MAX_PAYLOAD, MAX_PEER_UNSENT
 from flyq.net.peer import tls as transport_tls
@@ -137,6 +138,7 @@ async def end(net: Net) -> None:
         writer.transport.abort()
     await asyncio.gather(*(broker.network.stop() for broker in net.brokers))
     assert net.faults == []
+    assert not task_failures()._times
 
 
 def frame(sender: int, seq: int, data: Buffer = b"") -> PeerFrame:
