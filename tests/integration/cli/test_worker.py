@@ -244,6 +244,29 @@ def test_django_models_and_broken_connections(flyq, worker, topic, tmp_path, han
     assert stop(process)[0] == 0
 
 
+TRACED = """
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+trace.set_tracer_provider(TracerProvider())
+
+def handle(record, producer):
+    span = trace.get_current_span()
+    print(span.name, span.context.trace_id)
+    if record.value:
+        producer.send(record.topic)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("option", ["--isolate", "--processes=1"])
+def test_a_plain_handler_continues_its_trace(flyq, worker, topic, tmp_path, option):
+    (tmp_path / "traced.py").write_text(TRACED)
+    flyq("produce", topic, "x")
+    process = worker("traced:handle", "--concurrency=1", option)
+    assert (first := read_line(process.stdout)) == read_line(process.stdout)
+    assert first.startswith(b"process ")
+
+
 def test_a_missing_topic_is_an_error(worker):
     process = worker("jobs:show", "--topic", "mistyped")
     assert b"mistyped" in process.communicate(timeout=START_SECONDS)[1].splitlines()[-1]
@@ -260,6 +283,7 @@ def test_a_missing_topic_is_an_error(worker):
         ("jobs:generator -t t", "is a generator function"),
         ("jobs:two -t t", "must take one record"),
         ("jobs:show", "--topic"),
+        ("jobs:show -t t --max-jobs 1", "need --isolate"),
         ("jobs:show -q t", "--dead-letter-topic or --drop-failed"),
         ("jobs:show -q t --drop-failed --ordering key", "need --topic"),
         ("jobs:show -t t --value-codec yaml", "takes text, json, cbor"),

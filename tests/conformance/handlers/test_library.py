@@ -1,0 +1,137 @@
+"""The parts of the contract that only the `run` methods have."""
+
+import asyncio
+import multiprocessing
+import threading
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from datetime import timedelta
+
+import pytest
+
+import flyq
+from flyq import errors as e
+from tests.conformance.handlers.application import TOO_LARGE, ResponseError
+from tests.support.client_transactions import until
+from tests.support.timeouts import HANG_SECONDS, LONG_MS
+
+ONCE = {"retry": flyq.Retry(1), "dead_letter_topic": "dead"}
+SOURCES = pytest.mark.parametrize("source", ["group", "queue"])
+
+
+@pytest.fixture
+async def client(flyq_broker):
+    async with flyq.connect(flyq_broker.bootstrap_servers) as client:
+        topic = {"num_partitions": 2, "configs": {"max.message.bytes": 10_000}}
+        await client.admin.create_topics({"in": topic, "dead": topic})
+        await client.producer().send_and_wait("in", b"v", partition=0)
+        yield client
+
+
+def reader_of(client, source, limit_ms=LONG_MS):
+    if source == "queue":
+        return client.worker("in", group_id="g", job_timeout_ms=limit_ms)
+    return client.consumer("in", group_id="g", auto_offset_reset="earliest", max_poll_interval_ms=limit_ms)
+
+
+@SOURCES
+async def test_mistakes_with_the_producer_are_refused(client, source):
+    def handle(record, producer): ...
+
+    plain = client.producer()
+    async with reader_of(client, source) as reader, asyncio.timeout(HANG_SECONDS):
+        with ProcessPoolExecutor() as pool:
+            for handler, options, message in [
+                (handle, {}, "pass producer= to run"),
+                (lambda record: None, {"producer": plain}, "an argument named `producer`"),
+                (handle, {"producer": "p"}, "producer must be"),
+                (handle, {"producer": client.producer(acks=0)}, "acks=0"),
+                (handle, {"producer": client.producer(transactional_id="t")}, "exactly_once"),
+                (handle, {"producer": plain, "executor": pool}, "process pool"),
+            ]:
+                with pytest.raises(e.UsageError, match=message):
+                    await reader.run(handler, **ONCE, **options)
+        await plain.aclose()
+        with pytest.raises(e.HandlerFailed, match="ClientClosed"):
+            await reader.run(lambda record, producer: producer.send("in"), producer=plain, **ONCE)
+    assert not client.events.counts["dead_letter"]
+
+
+@pytest.mark.slow
+@SOURCES
+async def test_a_run_whose_threads_are_used_up_raises(client, source, monkeypatch):
+    monkeypatch.setattr("flyq.client.handlers.run._MIN_HUNG_SECONDS", 0)
+    end = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        async with reader_of(client, source, 1_000) as reader, asyncio.timeout(HANG_SECONDS):
+            with pytest.raises(e.HandlerFailed, match="prevent progress: in-0 offset 0"):
+                await reader.run(lambda _: end.wait(HANG_SECONDS), executor=pool, **ONCE)
+        end.set()
+
+
+@pytest.mark.slow
+@SOURCES
+async def test_a_thread_that_returns_late_is_retried_afterwards(client, flyq_broker, source):
+    def handle(record):
+        steps.append("start")
+        end.wait(HANG_SECONDS)
+        steps.append("end")
+
+    steps, end = [], threading.Event()
+    with ThreadPoolExecutor(2) as pool:
+        async with asyncio.TaskGroup() as tasks, reader_of(client, source, 1_000) as reader:
+            tasks.create_task(reader.run(handle, executor=pool, retry=flyq.Retry(50, "1ms"), dead_letter_topic="dead"))
+            await until(lambda: client.events.counts["record_retried"] >= 2)
+            end.set()
+            await flyq_broker.aio.wait_for_group("g", "in", timeout=HANG_SECONDS)
+    assert steps == ["start", "end"] * 2
+
+
+@pytest.mark.slow
+async def test_a_requested_delay_does_not_hold_up_a_rebalance(client):
+    async def handle(record):
+        seen.append(record)
+        if record.offset == 0:
+            raise flyq.RetryAfter(timedelta(days=1))
+
+    seen = []
+    for partition in (0, 1, 1):
+        await client.producer().send_and_wait("in", b"v", partition=partition)
+    async with asyncio.TaskGroup() as tasks, reader_of(client, "group") as first:
+        tasks.create_task(first.run(handle))
+        await until(lambda: len(seen) == 4)
+        async with reader_of(client, "group") as second, asyncio.timeout(HANG_SECONDS):
+            assert (await second.getone()).offset == 0
+
+
+async def test_a_failure_of_another_producer_names_the_tracked_form(client, flyq_broker, caplog):
+    def handle(record):
+        with flyq.sync.connect(flyq_broker.bootstrap_servers) as own, own.producer() as producer:
+            producer.send_and_wait("dead", b"caches the topic's limit")
+            producer.send("dead", TOO_LARGE)
+            producer.send("mistyped", b"v")
+
+    with ThreadPoolExecutor(1) as pool:
+        async with asyncio.TaskGroup() as tasks, reader_of(client, "queue") as reader:
+            tasks.create_task(reader.run(handle, executor=pool, **ONCE))
+            await flyq_broker.aio.wait_for_group("g", "in", timeout=HANG_SECONDS)
+    assert caplog.text.count("`handle(record, producer)`") == 2
+
+
+def raise_unpicklable(record):
+    raise ResponseError(flyq.current_attempt().number, {})
+
+
+@pytest.mark.slow
+async def test_an_exception_that_cannot_be_unpickled_does_not_break_a_process_pool(client, flyq_broker):
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        async with asyncio.TaskGroup() as tasks, reader_of(client, "queue") as reader:
+            tasks.create_task(reader.run(raise_unpicklable, executor=pool, **ONCE | {"retry": flyq.Retry(2, "1ms")}))
+            [letter] = await flyq_broker.aio.read_records("dead", 1, timeout=HANG_SECONDS)
+    assert dict(letter.headers)["flyq-error"] == b"RuntimeError: ResponseError: 2"
+
+
+def test_outside_a_run():
+    assert flyq.current_attempt() == flyq.Attempt(1, 1)
+    assert [flyq.RetryAfter(delay).seconds for delay in (-1, float("nan"), "2", 1e99)] == [0, 0, 2, 24 * 86_400]
+    with pytest.raises(e.UsageError, match="seconds or a timedelta"):
+        flyq.RetryAfter("soon")
