@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
 import sys
 import threading
 import traceback
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from math import inf
-from os import getpid
 from types import CoroutineType
 from typing import Any
 
@@ -38,6 +38,17 @@ _NOT_ASYNC_WARNING = (
     "run() was given a plain function, which blocks the event loop and handles one record at a time despite "
     "concurrency=%d; use a coroutine function, or pass executor= or concurrency=1"
 )
+
+_forks = 0
+"""Differs between a process and its forks. Unlike the PID, it takes no system call to read."""
+
+
+def _count_fork() -> None:
+    global _forks
+    _forks += 1
+
+
+os.register_at_fork(after_in_child=_count_fork)
 
 
 class Abandoned(Exception):
@@ -72,11 +83,12 @@ class Attempts:
         self._take_next = take_next
         self._on_call, children = settings.supervision or Supervision()
         self._tracked_producer = settings.producer if settings.exactly_once is None else None
+        self._is_supervised = settings.supervision is not None
         self._is_blocking = settings.has_blocking_producer
         self._caller = children or self._new_caller(checked_handler(handler, settings))
         self._series_lock = threading.Lock()  # a thread must not accept a job while the loop abandons its call
         self._warn_if_not_async = settings.concurrency > 1
-        self._pid = getpid()
+        self._forks = _forks
         self.make: Callable[[Call], Coroutine[Any, Any, Failure | None]] = self._traced if spans.is_on else self._make
 
     def _new_caller(self, handler: Callable[..., Any]) -> Caller:
@@ -103,7 +115,8 @@ class Attempts:
         if self._tracked_producer is not None:
             call.sends = TrackedSends(self._tracked_producer, self._is_blocking)
         self.running[call] = failure = None
-        token: Any = current_call.set(call)
+        # The run's context already describes a first attempt. Only the default executor needs the call itself.
+        token = current_call.set(call) if call.number > 1 or self._is_supervised else None
         call.started = started = boot_time()
         try:
             result = self._caller(call)
@@ -113,7 +126,7 @@ class Attempts:
             elif self._warn_if_not_async:
                 self._warn_if_not_async = False
                 log.warning(_NOT_ASYNC_WARNING, self._settings.concurrency)
-            if getpid() != self._pid:
+            if _forks != self._forks:
                 exit_fork(None)
             if call.timed_out_at is not None or call.is_abandoned:
                 raise Abandoned  # the handler may have swallowed its cancellation, so its return proves nothing
@@ -143,7 +156,7 @@ class Attempts:
 
     async def _failure(self, call: Call, error: BaseException) -> Failure:
         assert call.task is not None
-        if getpid() != self._pid:
+        if _forks != self._forks:
             exit_fork(error)
         if call.timed_out_at is not None and (threads := list(call.blocking_calls or ())):
             self._give_up(call)
@@ -160,7 +173,7 @@ class Attempts:
             cause, error = error, RuntimeError(CANCELLED_OPERATION)
             error.__cause__ = cause
         # On an application's own event loop, `SystemExit` and `KeyboardInterrupt` keep their meaning.
-        elif kind is ExecutorFailed or (not issubclass(kind, Exception) and self._settings.supervision is None):
+        elif kind is ExecutorFailed or (not issubclass(kind, Exception) and not self._is_supervised):
             raise error
         return assess(error, call, self._settings.retry)
 

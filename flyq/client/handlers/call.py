@@ -65,6 +65,8 @@ Caller = Callable[[Call], Any]
 """Decodes a record and calls the handler. It returns the handler's result, which may be awaitable."""
 
 current_call: ContextVar[Call | None] = ContextVar("flyq_call", default=None)
+"""In a first attempt on the event loop, this may be None instead, and `attempt_limit` is set."""
+attempt_limit: ContextVar[int] = ContextVar("flyq_attempt_limit", default=1)
 
 
 def name_of(record: ConsumerRecord) -> str:

@@ -7,7 +7,7 @@ from datetime import timedelta
 import msgspec
 
 from flyq.client.arguments import to_seconds
-from flyq.client.handlers.call import current_call
+from flyq.client.handlers.call import attempt_limit, current_call
 from flyq.model.errors import UsageError
 
 MAX_DELAY_MS = 24 * 24 * 3_600_000
@@ -38,7 +38,7 @@ def current_attempt() -> Attempt:
         The attempt. Outside a run, as when a test calls the handler itself, it is the first of one.
     """
     call = current_call.get()
-    return Attempt(1, 1) if call is None else Attempt(call.number, call.limit)
+    return Attempt(1, attempt_limit.get()) if call is None else Attempt(call.number, call.limit)
 
 
 class RetryAfter(Exception):

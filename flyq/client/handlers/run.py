@@ -15,7 +15,7 @@ from flyq.client import tracing
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import Notifier, log
 from flyq.client.handlers.attempts import CLEANUP_SECONDS, Attempts
-from flyq.client.handlers.call import Call, name_of, position_of
+from flyq.client.handlers.call import Call, attempt_limit, current_call, name_of, position_of
 from flyq.client.handlers.dead_letters import DeadLetters
 from flyq.client.handlers.default_executor import DefaultExecutor
 from flyq.client.handlers.failure import Failed, Failure, describe
@@ -71,6 +71,8 @@ class HandlerRun(ABC):
         self._tasks: set[asyncio.Task[None]] = set()
         self._context = copy_context()
         self._context.run(stop_current_run.set, self._on_lost_output)
+        self._context.run(attempt_limit.set, settings.retry.attempts)
+        self._context.run(current_call.set, None)
         self._stopping = asyncio.Event()
         self._ended = asyncio.Event()
         self._error: BaseException | None = None
