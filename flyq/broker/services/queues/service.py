@@ -56,14 +56,14 @@ class Queues:
         self.write_dead_letters: DeadLetterWriter | None = None
         self._scan(cluster.image())
 
-    def changed(self, before: MetadataImage, after: MetadataImage, records: Iterable[object]) -> None:
+    def changed(self, before: MetadataImage, after: MetadataImage, records: Iterable[object] | None) -> None:
         """Apply a metadata change."""
         self._driver.moment()
         if before.topics_by_id is not after.topics_by_id:
             self._scan(after)
             self._driver.leader.flush()  # an election may have become possible (Q3)
             self._driver.execute_outputs()
-        elif any(isinstance(record, GroupsChanged) and _has_empty_queue(record) for record in records):
+        elif records is None or any(isinstance(each, GroupsChanged) and _has_empty_queue(each) for each in records):
             self._scan(after)  # a reset or restore writes entries that no fetch loads
 
     def _scan(self, image: MetadataImage) -> None:
