@@ -28,7 +28,10 @@ _MAX_CLOCK_SKEW_MS = 60_000
 
 
 def _reader(client: Client, **settings: Any) -> Consumer:
-    return client.consumer(auto_offset_reset="none", max_decompressed_bytes=MAX_DECOMPRESSED_BYTES, **settings)
+    consumer: Consumer = client.consumer(
+        auto_offset_reset="none", max_decompressed_bytes=MAX_DECOMPRESSED_BYTES, **settings
+    )
+    return consumer
 
 
 async def stored_state(client: Client, tps: Sequence[TopicPartition]) -> dict[TopicPartition, Settled]:
