@@ -187,6 +187,7 @@ class Runner(HandlerRun):
         for order_key in [key for key, record in self._hung_keys.items() if not self.attempts.is_hung(record)]:
             del self._hung_keys[order_key]
             self._scheduler.done(order_key)
+            self._capacity_freed.set()
             self._dispatch()
         if self._suspended or self._paused:
             self._pause_held_back_partitions()
@@ -223,6 +224,7 @@ class Runner(HandlerRun):
         self._report_progress()
         if not self.attempts.is_hung(item.record):
             self._scheduler.release_slot(self._order_key(item.record))
+            self._capacity_freed.set()
             self._dispatch()
 
     async def _wait_suspended(self, item: _Item, seconds: float) -> None:
@@ -242,7 +244,9 @@ class Runner(HandlerRun):
         await self._dead_letters.check()
         while True:
             capacity = self._max_outstanding - self._outstanding()
-            if capacity <= 0:
+            # While every handler is busy and records are waiting, poll later instead of one record at a time.
+            has_enough = not self._scheduler.has_room and (self._backlog or self._scheduler.waiting)
+            if capacity <= (self._max_outstanding // 4 if has_enough else 0):
                 self._capacity_freed.clear()
                 await self._capacity_freed.wait()
                 continue
