@@ -8,7 +8,7 @@ from __future__ import annotations
 import traceback
 from collections.abc import Callable
 from gzip import BadGzipFile
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, cast
 
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.control import Fail, RetryAfter
@@ -125,7 +125,7 @@ def _or_default(function: Callable[[], T], default: Any) -> T:
     try:
         return function()
     except BaseException:
-        return default
+        return cast(T, default)
 
 
 def _printable(text: str) -> str:
