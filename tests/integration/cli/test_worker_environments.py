@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from flyq.cli.common.exit_codes import UNREACHABLE
-from flyq.host.ports import free_ports
+from flyq.host.ports import reserved_ports
 from tests.support.commands import START_SECONDS, environment, read_line, stop
 
 SHOW = "def handle(record): print(record.value.decode())"
@@ -99,9 +99,14 @@ def test_reloading_beside_an_unreadable_directory(worker, tmp_path):
     assert stop(process)[0] == 0
 
 
+@pytest.fixture
+def port():
+    with reserved_ports(1) as [reserved]:
+        yield reserved
+
+
 @SOURCES
-def test_a_replaced_cluster_ends_the_worker(flyq, spawn, worker, topic, source):
-    [port] = free_ports(1)
+def test_a_replaced_cluster_ends_the_worker(flyq, spawn, worker, topic, source, port):
     command = ("dev", "--port", str(port), "-t", topic)
     old = spawn(*command)
     address = read_line(old.stdout).split()[-1].decode()
@@ -109,8 +114,12 @@ def test_a_replaced_cluster_ends_the_worker(flyq, spawn, worker, topic, source):
     process = worker(SHOW, "-b", address, source=source)
     assert read_line(process.stdout) == b"x\n"
     stop(old)
-    spawn(*command)
-    log = process.communicate(timeout=START_SECONDS)[1].decode()
+    new = spawn(*command)
+    assert read_line(new.stdout), new.stderr.read()
+    try:
+        log = process.communicate(timeout=START_SECONDS)[1].decode()
+    except subprocess.TimeoutExpired as error:
+        pytest.fail(f"the worker did not exit: {error.stderr}")
     assert process.returncode == UNREACHABLE and "cluster was replaced" in log.splitlines()[-1], log
 
 
