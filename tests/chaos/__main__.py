@@ -26,6 +26,7 @@ from tests.chaos.environment import why_unprivileged
 from tests.chaos.rounds import plan_rounds
 from tests.chaos.swarm import NAMES, Choices, Draw, draw
 from tests.chaos.tuning import Tuning
+from tests.support import conda
 
 CLUSTER_MINUTES = 5.0
 CLUSTER_ROUNDS = 5
@@ -107,6 +108,8 @@ def run_cluster(args: argparse.Namespace, seed: int, drawn: Draw, *, privileged:
     keep_directory = False
     try:
         plan = make_plan(args, seed, drawn)
+        if "outbox" in drawn.workloads:
+            conda.program("postgres")  # It cannot be installed from inside the network namespaces.
         outcome = asyncio.run(_run_cancellable(directory / "cluster", plan, privileged=privileged))
         keep_directory = bool(outcome.violations)
         return outcome

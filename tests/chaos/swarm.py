@@ -14,7 +14,7 @@ from tests.chaos.campaign import ALL, LONG_OUTAGES, PRIVILEGED, QUIET
 from tests.chaos.workload import EXACT, MIXED, WORKLOADS
 
 NAMES = {"workloads": (*WORKLOADS, *slowed.WORKLOADS), "faults": tuple(ALL), "settings": tuning.SETTINGS}
-_PRIVILEGED = frozenset({*PRIVILEGED, *slowed.PRIVILEGED, *tuning.PRIVILEGED})
+_PRIVILEGED = frozenset({*PRIVILEGED, *slowed.PRIVILEGED, *tuning.PRIVILEGED, "outbox"})
 _NEED_REPLICAS = frozenset(damage.FAULTS) - {"damaged-index"} | {"read-only", "held-read-only", "reverted-disk"}
 """These destroy a replica's records or make them unreadable, so the workloads need another replica."""
 

@@ -33,11 +33,11 @@ async def wait_for_progress(context: FaultContext, workload: Workload, step: Ste
 @pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
 async def test_acknowledged_records_survive_chaos(tmp_path: Path) -> None:
     privileged = not why_unprivileged()
-    # Voter changes and queues are left to the campaigns: their extra processes would slow every step.
+    # Voter changes, queues and the outbox are left to the campaigns: their extra processes would slow every step.
     kinds = sorted(
         {*(ALL if privileged else UNPRIVILEGED)} - LONG_OUTAGES - QUIET - {"damaged-sole-tail", *voters.FAULTS}
     )
-    plan = Plan(SEED, kinds, steps=STEPS, workloads={*WORKLOADS} - {*GROUPS}, after=wait_for_progress)
+    plan = Plan(SEED, kinds, steps=STEPS, workloads={*WORKLOADS} - {*GROUPS, "outbox"}, after=wait_for_progress)
     outcome = await campaign(tmp_path / "cluster", plan, privileged=privileged)
     assert not outcome.violations, f"make chaos SEED={SEED}: {outcome.violations}"
     effective = STEPS * 2 // 3  # Some faults find nothing to act on.

@@ -12,6 +12,7 @@ import flyq
 from flyq.model.errors import FlyqError
 from tests.chaos.context import RECOVERY_SECONDS
 from tests.chaos.kafka_traffic import MixedTraffic
+from tests.chaos.outbox.workload import OutboxWorkload, open_outbox_workload
 from tests.chaos.queues.worker import GROUPS
 from tests.chaos.queues.workload import QueueWorkload, open_queues
 from tests.chaos.topic_changes import TopicChanges
@@ -54,7 +55,16 @@ PROFILES = (
     ProducerProfile("quick", 1, 20.0, {"acks": 1}, frozenset({"duplicate"}), keeps_acknowledged=False),
     MIXED,
 )
-WORKLOADS = (*(profile.topic for profile in PROFILES), "group", "admin", "topic-changes", *KINDS, "takeover", *GROUPS)
+WORKLOADS = (
+    *(profile.topic for profile in PROFILES),
+    "group",
+    "admin",
+    "topic-changes",
+    *KINDS,
+    "takeover",
+    "outbox",
+    *GROUPS,
+)
 """`exact` is part of every run, because faults choose brokers and files by its partitions."""
 _GROUP_RATE = 40.0
 
@@ -128,6 +138,7 @@ class Workload:
         self.transactions: TransactionWorkload | None = None
         self.takeovers: TakeoverWorkload | None = None
         self.queues: QueueWorkload | None = None
+        self.outbox: OutboxWorkload | None = None
         self._admin_task: asyncio.Task[None] | None = None
 
     @property
@@ -153,12 +164,12 @@ class Workload:
 
     def stop_worker_faults(self) -> None:
         """Stop the workers' input, and stop killing and pausing them."""
-        for each in filter(None, (self.transactions, self.queues)):
+        for each in filter(None, (self.transactions, self.queues, self.outbox)):
             each.stop_faults()
 
     async def worker_progress(self) -> None:
-        """Wait until the transactional and the queue workers have made progress. Raises `TimeoutError`."""
-        for each in filter(None, (self.transactions, self.queues)):
+        """Wait until the workers and the outbox relays have made progress. Raises `TimeoutError`."""
+        for each in filter(None, (self.transactions, self.queues, self.outbox)):
             await each.progress(RECOVERY_SECONDS)
 
     async def final_check(self, timeout: float) -> list[str]:
@@ -170,7 +181,10 @@ class Workload:
         steps = [self._check_traffic(profile, traffic, timeout) for profile, traffic in self.traffics]
         steps.append(self._check_topic_changes(timeout))
         steps.append(self._check_group(timeout))
-        steps += [each.final_check(timeout) for each in filter(None, (self.takeovers, self.transactions, self.queues))]
+        steps += [
+            each.final_check(timeout)
+            for each in filter(None, (self.takeovers, self.transactions, self.queues, self.outbox))
+        ]
         for step in (*steps, self._check_topics(), self._check_replicas(timeout)):
             try:
                 found += await step
@@ -219,6 +233,8 @@ async def open_workload(
     async with contextlib.AsyncExitStack() as stack:
         enter, traffics, group = stack.enter_async_context, [], None
         limits = {"client": tuning.client, "consumer": tuning.consumer, **tuning.producer}
+        # First, because starting PostgreSQL blocks the event loop.
+        outbox = await enter(open_outbox_workload(cluster, seed, tuning)) if "outbox" in names else None
         for p in PROFILES:
             if p.topic in names:
                 options = p.settings if p is MIXED else p.settings | limits  # Its large records would take minutes.
@@ -229,6 +245,7 @@ async def open_workload(
         if "group" in names:
             group = await enter(GroupWorkload(cluster, 4, rate=_GROUP_RATE, replicas=tuning.replicas))
         workload = Workload(cluster, traffics, group)
+        workload.outbox = outbox
         if kinds := [kind for kind in KINDS if kind in names]:
             workload.transactions = await enter(open_transactions(cluster, kinds, seed, tuning))
         if queues := [name for name in GROUPS if name in names]:
