@@ -21,7 +21,7 @@ from flyq.cli.common.topic_names import find_partitions
 from flyq.cli.consume.group import until_sigterm
 from flyq.cli.dead_letters.letter import Letter, LetterFilter, own_headers
 from flyq.cli.dead_letters.reading import content_of, groups_by_topic, read_one, scan, stored_state
-from flyq.cli.dead_letters.replays import Destination, Replay, failed_groups, other_groups
+from flyq.cli.dead_letters.replays import Destination, other_groups
 from flyq.cli.dead_letters.settling import Settler
 from flyq.cli.produce.record_lines import parse_header
 from flyq.host.clock import SystemClock
@@ -287,21 +287,19 @@ async def _settle(
         raise UsageError(f"no record of {topic} has dead-letter headers; flyq dead-letters list shows the topics")
     for partition, offset in sorted(selection.missing_ids):
         note(f"flyq: warning: {partition}:{offset} is not a waiting letter")
+    previews = dry_run or (not yes and sys.stdin.isatty())
+    if destination is not None and (previews or destination.addressed or selection.count < selection.waiting):
+        destination = destination._replace(readers=await groups_by_topic(client))
     settler = Settler(client, topic, destination)
     replays = settler.prepare(plans)
     total = sum(map(len, replays)) or selection.count
-    previews = dry_run or (not yes and sys.stdin.isatty())
     if previews and selection.count and form != JSON:
         _print_letters(selection)
     if extra := total - selection.count:
         note(f"other letters of the same records are included ({extra:,}), because their groups receive the replay too")
     details: dict[str, Any] = {}
-    if destination is not None and (previews or destination.addressed):
-        readers = await groups_by_topic(client)
-        if destination.addressed:
-            _warn_of_absent_groups(replays, readers)
-        if previews:
-            details["other_groups"] = _preview_groups(other_groups(replays, destination, readers), destination, form)
+    if destination is not None and previews:
+        details["other_groups"] = _preview_groups(other_groups(replays, destination), destination, form)
     if dry_run:
         await settler.rehearse(plans)
     elif selection.count:
@@ -323,15 +321,6 @@ async def _settle(
             outcome += f" as {_records(settler.written)}"
         print(f"would {verb}" if dry_run else f"{verb}ed", outcome)
     return OK if not failed else PARTLY_FAILED if settler.settled else FAILED
-
-
-def _warn_of_absent_groups(replays: list[Replay], readers: dict[str | None, set[bytes]]) -> None:
-    """If a group was renamed, every handler skips the records that are addressed to it."""
-    absent = {
-        group for it in replays for group in failed_groups(it) if group not in readers.get(it[0].source_topic, ())
-    }
-    for group in sorted(absent):
-        note(f"flyq: warning: group {id_text(group)} no longer reads its topic, or you may not describe it")
 
 
 def _preview_groups(counts: dict[bytes, int], destination: Destination, form: str) -> dict[str, int]:

@@ -15,12 +15,17 @@ from flyq.model.dead_letters import fingerprint
 class Destination(NamedTuple):
     """Where to replay: `topic`, or else each letter's source. `partition_counts` has the topics that exist.
 
-    If `addressed`, the records are only for the groups in which they failed.
+    If `addressed`, the records are only for the groups in which they failed. `readers` has each topic's groups.
     """
 
     topic: str | None
     partition_counts: Mapping[str, int]
     addressed: bool = False
+    readers: Mapping[str | None, Collection[bytes]] = {}
+
+    def reaches_group(self, letter: LetterSummary) -> bool:
+        """Return whether the group in which the record failed is known to read this destination."""
+        return letter.group in self.readers.get(self.topic or letter.source_topic, ())
 
 
 class LetterSummary(Struct, gc=False):
@@ -78,7 +83,7 @@ def needing_content(letters: Sequence[LetterSummary]) -> list[LetterSummary]:
 def plan_replays(letters: Sequence[LetterSummary], destination: Destination) -> list[Replay]:
     """Return one replay for each record that has a selected letter.
 
-    A replay also settles the record's other letters if their groups receive it.
+    A replay also settles the record's other letters if their groups are known to receive it.
     """
     replays: dict[Hashable, Replay] = defaultdict(list)
     for letter in letters:
@@ -87,13 +92,15 @@ def plan_replays(letters: Sequence[LetterSummary], destination: Destination) -> 
     for letter in letters:
         if not letter.selected and destination.topic in (None, letter.source_topic):
             replay = replays.get(_identity(letter, destination))
-            if replay and (not destination.addressed or letter.group in failed_groups(replay)):
+            receives = not destination.addressed and destination.reaches_group(letter)
+            if replay and (receives or letter.group in failed_groups(replay)):
                 replay.append(letter)
     return _in_source_order(list(replays.values()))
 
 
 def _identity(letter: LetterSummary, destination: Destination) -> Hashable:
-    if letter.origin is None or letter.content is None or (destination.addressed and not letter.group):
+    stays_waiting = destination.addressed and not destination.reaches_group(letter)
+    if letter.origin is None or letter.content is None or stays_waiting:
         return letter.id
     return letter.origin, letter.content
 
@@ -116,11 +123,11 @@ def failed_groups(replay: Replay) -> list[bytes]:
     return sorted({letter.group for letter in replay if letter.group})
 
 
-def other_groups(
-    replays: Iterable[Replay], destination: Destination, readers: Mapping[str | None, Collection[bytes]]
-) -> Counter[bytes]:
-    """Count for each group the records that it will fetch without having failed on them. `readers` is by topic."""
+def other_groups(replays: Iterable[Replay], destination: Destination) -> Counter[bytes]:
+    """Count for each group the records that it will fetch without having failed on them."""
     counts: Counter[bytes] = Counter()
     for replay in replays:
-        counts.update({*readers.get(destination.topic or replay[0].source_topic, ())} - {*failed_groups(replay)})
+        if not destination.addressed or destination.reaches_group(replay[0]):
+            readers = destination.readers.get(destination.topic or replay[0].source_topic, ())
+            counts.update({*readers} - {*failed_groups(replay)})
     return counts

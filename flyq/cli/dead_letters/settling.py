@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
+from flyq.cli.common.group_names import id_text
 from flyq.cli.common.output import note
 from flyq.cli.dead_letters.letter import Letter, own_headers
 from flyq.cli.dead_letters.plan import PartitionPlan
@@ -133,7 +134,7 @@ class Settler:
         sends: list[_Send] = []
         async for _, letter in read_letters(self._client, self._topic, [replay[0] for replay in replays.values()]):
             replay = replays[letter.id]
-            send = await self._route(letter, failed_groups(replay), self._destination)
+            send = await self._route(letter, replay, self._destination)
             if isinstance(send, str):
                 for each in (each for each in replay if each.selected):
                     note(f"flyq: warning: {each.id} stays waiting: {send}")
@@ -152,9 +153,9 @@ class Settler:
         if sends:
             yield offsets, sends
 
-    async def _route(self, letter: Letter, groups: list[bytes], destination: Destination) -> _Send | str:
-        """Return what to send for a record that failed in `groups`, or why it cannot be replayed."""
-        source = letter.failure.source_topic
+    async def _route(self, letter: Letter, replay: Replay, destination: Destination) -> _Send | str:
+        """Return what to send for the first letter of `replay`, or why it cannot be replayed."""
+        source, groups = letter.failure.source_topic, failed_groups(replay)
         topic, partition = destination.topic or source, letter.failure.source_partition
         if destination.addressed and not groups:
             return "it does not name its group; replay it without --only-failed-groups"
@@ -162,6 +163,11 @@ class Settler:
             return "it does not name its source topic; use --to"
         if topic not in destination.partition_counts:
             return f"there is no topic {topic!r} that this user may write; create it, allow `write`, or use --to"
+        if destination.addressed and not destination.reaches_group(replay[0]):  # every handler would skip it
+            return (
+                f"group {id_text(groups[0])} no longer reads {topic}, or you may not describe it; "
+                "start it, allow `describe`, or replay without --only-failed-groups"
+            )
         if (record := await content_of(self._client, letter)) is None:
             return f"it has no copy of the record, which is no longer in {source}"
         # The first producer may have had another partitioner, so the key alone does not give the partition.

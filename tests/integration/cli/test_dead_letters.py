@@ -224,8 +224,22 @@ def fail(address, topic, dlq, *failures):
             producer.send(dlq, b"%d" % facts.get("value", offset), headers=headers, partition=partition)
 
 
+def store_offsets(flyq, group, topic):
+    assert flyq("admin", "groups", "reset-offsets", group, topic, "--to-earliest", "-y").code == 0
+
+
+@pytest.mark.parametrize(("options", "code"), [("--all --only-failed-groups", 3), ("0:1", 0)])
+def test_the_letters_of_a_deleted_group_stay_waiting(flyq, address, topic, dlq, options, code):
+    store_offsets(flyq, topic, topic)
+    fail(address, topic, dlq, ("deleted", 0, 0), (topic, 0, 0), ("deleted", 1, 0))
+    result = flyq("dead-letters", "replay", dlq, *options.split(), "-y")
+    assert (waiting(flyq, dlq), written(flyq, topic), result.code) == ([0, 1], ["0"], code)
+    assert flyq("dead-letters", "replay", dlq, "-g", "deleted", "-y").out == b"replayed 2 of 2 letters\n"
+
+
 def test_a_record_that_failed_in_two_groups_is_written_once_and_in_order(flyq, address, topic, dlq, monkeypatch):
     fail(address, topic, dlq, ("a", 2, 0), ("b", 1, 0), ("a", 3, 0), ("b", 2, 1), ("b", 3, 1), ("a", 1, 1), ("a", 1, 1))
+    store_offsets(flyq, "b", topic)
     flush, calls = Transaction._flush, []
 
     async def fail_the_second_record(self):
