@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 import shutil
 
 import aiohttp
 import pytest
 
 from flyq import errors
+from flyq.cli.root import run
 from flyq.client.backup.manifest import decode_manifest, encode_manifest
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore import RestoreRun
@@ -209,9 +212,11 @@ async def test_each_cluster_expires_only_its_own_backups_by_its_own_retention(ol
 
 
 @pytest.mark.slow
-async def test_a_restore_skips_unconfirmed_backups(tmp_path, old, new, path):
+async def test_a_restore_skips_unconfirmed_backups(tmp_path, old, new, path, capsys):
     await old.admin.create_backup(path)
     await rehearse(new, path)
+    assert await asyncio.to_thread(run, ["admin", "backup", "verify", str(path), "--format=json"]) == 0
+    assert json.loads("".join(capsys.readouterr()))["unconfirmed"]
     async with broker(tmp_path / "third") as third:
         assert "using the older backup" in await admin_command(third, "backup", "restore", path, "--yes")
         assert await contents(third) == await contents(old)

@@ -29,7 +29,7 @@ from flyq.cli.common.options import (
 )
 from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, note
 from flyq.cli.common.runtime import Target
-from flyq.client.backup.catalog import default_backup, list_backups, missing_topic
+from flyq.client.backup.catalog import default_backup, list_backups, missing_topic, update_guest
 from flyq.client.backup.create import BackupRun
 from flyq.client.backup.directory import MANIFEST, BackupDirectory, manifest_name
 from flyq.client.backup.location import open_storage
@@ -217,7 +217,9 @@ def verify(path: str, backup_id: str | None, name: str, no_progress: bool, form:
     directory = BackupDirectory(path, _warn_of)
     with directory.opened():
         manifest = _read_manifest(directory, backup_id, name)
-        if manifest.guest and manifest.history is not None:
+        if manifest.history is None:
+            update_guest(directory, manifest)
+        if manifest.guest and form != JSON:
             _warn_of(f"this backup is unconfirmed: a restore uses it only with --backup {manifest.backup_id}")
         problems = _verify(directory, manifest, None, no_progress)
         document = _describe(directory, manifest)
@@ -397,6 +399,7 @@ def _describe(directory: BackupDirectory, manifest: Manifest) -> dict[str, Any]:
             for name, partitions in manifest.partitions.items()
         ],
         "kept_manifests": kept,
+        "unconfirmed": bool(manifest.guest),
     }
 
 

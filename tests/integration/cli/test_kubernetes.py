@@ -492,6 +492,7 @@ async def test_the_ca_is_replaced_without_its_key_and_a_pod_that_was_down_catche
     await pods.ready(2)
     assert await pods.read() == RECORDS
     new = pods.api.secrets["q-authority"].data["ca.crt"]
+    assert pods.api.secrets["q-authority"].data["new-ca.crt"] == new
     keys = [data["ca.key"].splitlines()[2] for data in (founded, pods.api.secrets["q-cluster"].data)]
     for ordinal in range(3):
         assert old not in (pods.root / f"{ordinal}/run/authority.pem").read_bytes() == new
