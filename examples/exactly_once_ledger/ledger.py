@@ -37,7 +37,7 @@ async def run(name: str) -> None:
             value_deserializer=codecs.json(Transfer),
         )
 
-        async def book(record: flyq.ConsumerRecord[bytes, Transfer]) -> None:
+        async def book(record: flyq.ConsumerRecord[bytes, Transfer], producer: flyq.Producer[str, int]) -> None:
             transfer = record.value
             if transfer is None or transfer.cents <= 0:
                 raise ValueError("a transfer needs a positive amount")
@@ -45,7 +45,9 @@ async def run(name: str) -> None:
             await producer.send(ENTRIES, transfer.cents, key=transfer.payee)
 
         async with producer, consumer:
-            await consumer.run(book, exactly_once=producer, retry=flyq.Retry(attempts=1), dead_letter_topic=REJECTED)
+            await consumer.run(
+                book, producer=producer, exactly_once=producer, retry=flyq.Retry(attempts=1), dead_letter_topic=REJECTED
+            )
 
 
 if __name__ == "__main__":
