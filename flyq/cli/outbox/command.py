@@ -20,6 +20,7 @@ from flyq.cli.outbox.status import show_status
 from flyq.cli.outbox.stores import open_store
 from flyq.client.api import Client
 from flyq.client.cluster.bootstrap import Address
+from flyq.host.signals import SignalHandler
 from flyq.outbox.relay import Relay
 from flyq.outbox.store import Store
 
@@ -68,7 +69,7 @@ async def _run(target: Target, store: Store, poll_ms: int, address: Address | No
         instance = Relay(connect, store, poll_ms)
         await stack.enter_async_context(serve_probes(address, probes(instance), logging.getLogger("flyq.outbox")))
         task = asyncio.ensure_future(instance.run())
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+        SignalHandler(signal.SIGTERM, task.cancel, asyncio.get_running_loop())
         try:
             await task
         except asyncio.CancelledError:

@@ -267,6 +267,19 @@ def test_a_plain_handler_continues_its_trace(flyq, worker, topic, tmp_path, opti
     assert first.startswith(b"process ")
 
 
+@pytest.mark.slow
+def test_isolated_handlers_use_the_connection_in_djangos_settings(flyq, address, topic, tmp_path):
+    (tmp_path / "settings.py").write_text(f"FLYQ_CONNECTION = {{'BOOTSTRAP_SERVERS': {address!r}}}")
+    (tmp_path / "shop.py").write_text("def handle(record): pass")
+    env = environment(DJANGO_SETTINGS_MODULE="settings")
+    options = "-t", topic, "-g", topic, "--isolate", "--concurrency=1"
+    with start("worker", "shop:handle", *options, env=env, cwd=tmp_path) as process:
+        try:
+            wait_for_log(process, "joined as")
+        finally:
+            stop(process)
+
+
 def test_a_missing_topic_is_an_error(worker):
     process = worker("jobs:show", "--topic", "mistyped")
     assert b"mistyped" in process.communicate(timeout=START_SECONDS)[1].splitlines()[-1]
