@@ -42,7 +42,8 @@ class _Session:
 
     def __init__(self, expires_at: float) -> None:
         self.expires_at = expires_at
-        self.incarnation = self.number = 0
+        self.incarnation = 0
+        self.number = -1
         self.registered_incarnation: int | None = None
         """The broker's incarnation in the metadata at the last tick."""
         self.applied_index = 0
@@ -74,9 +75,11 @@ class Sessions:
         session = self._session(broker)
         if heartbeat.incarnation < session.incarnation:
             return True
-        is_overtaken = heartbeat.incarnation == session.incarnation and heartbeat.number < session.number
-        if is_overtaken and now <= session.expires_at:
-            return False  # heartbeats that drain from a full link must not delay a failover (B10)
+        is_overtaken = heartbeat.incarnation == session.incarnation and heartbeat.number <= session.number
+        # Heartbeats that drain from a full link must not delay a failover (B10). They count again well after the
+        # expiry, because a broker with a restored disk may reuse an incarnation.
+        if is_overtaken and now <= session.expires_at + SESSION_SECONDS:
+            return heartbeat.number == session.number  # its first copy has extended the session
         if (heartbeat.incarnation, heartbeat.applied_index) != (session.incarnation, session.applied_index):
             session.behind_since = None
         elif session.behind_since is not None and now - session.behind_since >= STALE_SECONDS:

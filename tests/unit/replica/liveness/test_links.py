@@ -132,10 +132,11 @@ def test_arriving_data_spares_a_broker_until_its_raft_connection_closes():
     assert Connectivity(peer, raft, full={2, 3, 4}).delayed_by_load() == {2}
 
 
-def test_an_overtaken_heartbeat_extends_neither_lease_nor_session():
+def test_an_overtaken_or_repeated_heartbeat_extends_no_session():
     sessions, metadata, commands = Sessions(1, 0), image(brokers=2), []
     assert sessions.record_heartbeat(2, BrokerHeartbeat(50, 1, 2), 0)
     for tick in range(1, 18):
-        assert tick > 14 or not sessions.record_heartbeat(2, BrokerHeartbeat(tick, 1, 2), tick / 10)
+        assert not sessions.record_heartbeat(2, BrokerHeartbeat(tick, 1, 2), tick / 10)
+        assert sessions.record_heartbeat(2, BrokerHeartbeat(50, 1, 2), tick / 10)
         commands += sessions.tick(metadata, tick / 10)
     assert commands == [FenceBroker(2, 1)]
