@@ -18,7 +18,7 @@ from flyq.client.group.consumer import GroupConsumer
 from flyq.host.clock import SystemClock
 from flyq.model.errors import AuthenticationFailed, ClientClosed, ConfigError, FlyqError, NotAuthorized, UsageError
 from flyq.outbox.checkpoint import Checkpoint, count_relays, create_topic, last_checkpoint, outbox_name
-from flyq.outbox.copies import MoveDetector, copy_message
+from flyq.outbox.copies import MIN_ABSENCE_SECONDS, MoveDetector, copy_message
 from flyq.outbox.database import Database
 from flyq.outbox.publisher import Publisher
 from flyq.outbox.store import Backlog, Store
@@ -47,7 +47,7 @@ class Relay:
         self._logged_at: dict[str, float] = {}
         self._backlog, self._measured_at = Backlog(), 0.0
         self.database = Database(store)
-        self.name = ""
+        self.name = self._location = ""
         self.publisher: Publisher | None = None
         """Set while this relay is active."""
         self.is_ready = False
@@ -83,12 +83,16 @@ class Relay:
                 _log.warning("the outbox relay will retry after %s: %s", type(error).__name__, error)
             await asyncio.sleep(seconds)
 
-    async def _identify(self) -> str:
+    async def _identify(self) -> tuple[str, str]:
         name = outbox_name(await self.database.call(self._store.identity))
+        location = await self.database.call(self._store.location)  # a proxy or DNS can change it without an error
         if self.name and name != self.name:
             _log.warning("the table flyq_outbox_identity has changed from %s to %s", self.name, name)
-        self.name = name
-        return name
+        self.name, self._location = name, location
+        return name, location
+
+    def _is_current(self, name: str, location: str) -> bool:
+        return (name, location) == (self.name, self._location)
 
     async def _measure(self) -> None:
         await self._identify()
@@ -104,8 +108,7 @@ class Relay:
         return is_due
 
     async def _take_part(self) -> None:
-        name = await self._identify()
-        location = await self.database.call(self._store.location)
+        name, location = await self._identify()
         client = self._client = self._client or await self._connect()
         await create_topic(client, name)
         await client.admin.alter_group(
@@ -113,7 +116,7 @@ class Relay:
         )
         self.is_ready = True  # also on a moved database, or a rolling update would never stop the old relays
         try:
-            while name == self.name:
+            while self._is_current(name, location):
                 if original := self._original(await last_checkpoint(client, name), location):
                     await self._wait_as_copy(client, name, location, original)
                 else:
@@ -131,7 +134,8 @@ class Relay:
         move = self._moves[original]
         if self._may_log("copy"):
             message = copy_message(name, location, original)
-            _log.error("%s; this relay takes over after %d s without them", message, move.seconds_left)
+            hint = ", or after a minute if it is then restarted" if move.seconds_left > MIN_ABSENCE_SECONDS else ""
+            _log.error("%s; this relay takes over after %d s without them%s", message, move.seconds_left, hint)
         await asyncio.sleep(CHECK_SECONDS)
         move.observe(await count_relays(client, name) > 0, CHECK_SECONDS)
         if move.seconds_left <= 0:
@@ -140,8 +144,8 @@ class Relay:
     async def _run_as_member(self, client: Client, name: str, location: str) -> None:
         async with client.consumer(name, group_id=name) as member:
             _log.info("joining the relays of %s", name)
-            while name == self.name:
-                if not await self._is_chosen(member, name, self._poll_ms):
+            while self._is_current(name, location):
+                if not await self._is_chosen(member, name, location, self._poll_ms):
                     continue
                 async with BatchWriter(client, name) as writer:
                     last = await last_checkpoint(client, name)
@@ -153,23 +157,23 @@ class Relay:
                     _log.info("this relay is now active")
                     self.publisher = publisher
                     try:
-                        await self._publish(publisher, member, name)
+                        await self._publish(publisher, member, name, location)
                     finally:
                         self.publisher = None
 
-    async def _publish(self, publisher: Publisher, member: GroupConsumer[Any, Any], name: str) -> None:
+    async def _publish(self, publisher: Publisher, member: GroupConsumer[Any, Any], name: str, location: str) -> None:
         wait_ms = 0
-        while await self._is_chosen(member, name, wait_ms):
+        while await self._is_chosen(member, name, location, wait_ms):
             before, started = self.published, _clock.monotonic()
             async with contextlib.aclosing(publisher.publish_pass()) as steps:
                 async for count in steps:
                     self.published += count
-                    if not await self._is_chosen(member, name, 0):
+                    if not await self._is_chosen(member, name, location, 0):
                         return
             # Skipping many blocked rows takes time, and must not keep the database busy without a pause.
             pause_ms = int(1000 * min(_RESTART_SECONDS, _clock.monotonic() - started))
             wait_ms = 0 if self.published > before else max(self._poll_ms, pause_ms)
 
-    async def _is_chosen(self, member: GroupConsumer[Any, Any], name: str, wait_ms: int) -> bool:
+    async def _is_chosen(self, member: GroupConsumer[Any, Any], name: str, location: str, wait_ms: int) -> bool:
         await member.getmany(timeout_ms=wait_ms)
-        return bool(member.assignment) and name == self.name
+        return bool(member.assignment) and self._is_current(name, location)

@@ -198,7 +198,9 @@ class SqlAlchemyStore(Store):
         return Backlog(count)
 
     def disconnect(self) -> None:
-        self._engine.dispose()
+        # An in-memory database ends with its only connection, which the caller of `run_relay` shares.
+        if self.is_async or not (self._is_sqlite and isinstance(self._engine.pool, sa.StaticPool)):
+            self._engine.dispose()
 
     def log_advice(self) -> None:
         if self._is_sqlite:  # by default, sqlite3 begins a transaction only at its first write, which can wait

@@ -7,12 +7,13 @@ import threading
 from collections import defaultdict
 
 import pytest
+import sqlalchemy as sa
 
 import flyq
 from flyq.errors import UsageError
 from flyq.outbox import apublish_pending, copies, relay, run_relay
-from flyq.outbox.checkpoint import outbox_name
-from flyq.outbox.sqlalchemy import SqlAlchemyStore
+from flyq.outbox.checkpoint import last_checkpoint, outbox_name
+from flyq.outbox.sqlalchemy import SqlAlchemyStore, add_tables
 from flyq.records.partitioner import crc32c
 from tests.support.client_transactions import until
 from tests.support.outbox import execute, open_outbox, save, waiting
@@ -107,6 +108,36 @@ async def test_a_moved_database_continues_from_its_checkpoint(engine, flyq_broke
         await apublish_pending(client, store)
     async with running(flyq_broker, moved):
         assert await values(flyq_broker, 2) == ["published but not deleted", "new"]
+
+
+async def test_a_move_behind_the_same_url_is_noticed_without_an_error(engine, flyq_broker, monkeypatch):
+    """Otherwise the relay keeps the old location, and every other relay takes the database for a copy."""
+    monkeypatch.setattr(copies, "MIN_ABSENCE_SECONDS", 0.2)
+    await flyq_broker.aio.create_topic("orders")
+    name = outbox_name(SqlAlchemyStore(engine).identity())
+    save(engine, "before")
+    async with running(flyq_broker, engine), flyq.connect(flyq_broker.bootstrap_servers) as client:
+        await until(lambda: waiting(engine) == 0)
+        moved = SqlAlchemyStore(copy_of(engine)).location()
+        engine.pool = sa.create_engine(f"sqlite:///{moved}", poolclass=sa.NullPool).pool
+        async with asyncio.timeout(30), client.consumer(name, auto_offset_reset="earliest") as checkpoints:
+            while (await last_checkpoint(client, name)).location != moved:
+                await checkpoints.getone()
+        save(engine, "after")
+        assert await values(flyq_broker, 2) == ["before", "after"]
+
+
+async def test_stopping_a_relay_keeps_an_in_memory_database(flyq_broker):
+    await flyq_broker.aio.create_topic("orders")
+    engine = sa.create_engine("sqlite://", poolclass=sa.StaticPool, connect_args={"check_same_thread": False})
+    add_tables(metadata := sa.MetaData())
+    metadata.create_all(engine)
+    save(engine, "a")
+    identity = SqlAlchemyStore(engine).identity()
+    async with running(flyq_broker, engine):
+        assert await values(flyq_broker, 1) == ["a"]
+    assert SqlAlchemyStore(engine).identity() == identity
+    engine.dispose()
 
 
 async def test_a_standby_warns_of_old_rows(engine, flyq_broker, caplog):
