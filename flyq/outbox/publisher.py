@@ -10,6 +10,7 @@ The publisher holds no database lock or transaction while it waits for a broker.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections import deque
 from collections.abc import AsyncGenerator, Mapping, Sequence
@@ -129,6 +130,7 @@ class Publisher:
                     await self._check_topic(row.topic)
                 if self.blocking.admits(row):
                     row.decode()
+                    await self._check_size(row)
                     admitted.append(row)
             except _REJECTIONS as error:
                 self._reject(row, error)
@@ -139,6 +141,15 @@ class Publisher:
         if offline := [number for number, partition in enumerate(view.partitions) if partition.leader is None]:
             self._set_unavailable(view, {number: view.no_leader_message(number) for number in offline})
             self._cluster.refresh_soon([name])
+
+    async def _check_size(self, row: Row) -> None:
+        """Spare the aborted transactions that would find an oversized row. The producer applies the exact limit."""
+        size = len(row.key or b"") + len(row.value or b"")
+        if 0 < (await self._cluster.topic(row.topic)).max_message_bytes < size:
+            with contextlib.suppress(FlyqError):
+                await self._cluster.refresh([row.topic])  # the limit may have been raised
+            if 0 < (limit := (await self._cluster.topic(row.topic)).max_message_bytes) < size:
+                raise RecordTooLarge(f"a record of {size} bytes exceeds max.message.bytes={limit} of topic {row.topic}")
 
     def _set_unavailable(self, view: TopicView, reasons: Mapping[int, str]) -> None:
         partitioner = PARTITIONERS.get(view.partitioner or DEFAULT_PARTITIONER)(self._cluster.random)

@@ -59,8 +59,9 @@ class OutboxWorkload:
             with contextlib.suppress(sa.exc.DBAPIError):
                 async with self._engine.connect() as connection:
                     version = await connection.scalar(_NEXT_VERSION, {"topic": topic, "key": key})
-                    is_oversized = version == 3 and key in ("blocked", KEYLESS)
-                    value = str(version if commits else 0).ljust(2 * _MAX_MESSAGE_BYTES if is_oversized else 0)
+                    # The first size exceeds the limit only with its batch header, and so aborts transactions.
+                    size = {"blocked": _MAX_MESSAGE_BYTES - 10, KEYLESS: 2 * _MAX_MESSAGE_BYTES}.get(key, 0)
+                    value = str(version if commits else 0).ljust(size if version == 3 else 0)
                     await apublish(connection, topic, value, key=None if key == KEYLESS else key)
                     await asyncio.sleep(rng.expovariate(10))  # other writers commit higher ids meanwhile
                     await (connection.commit() if commits else connection.rollback())

@@ -112,7 +112,7 @@ def test_an_engine_is_not_a_transaction(engine):
 def test_a_row_that_cannot_be_published_delays_no_unrelated_row(engine, client, flyq_broker, monkeypatch):
     monkeypatch.setattr(publisher, "PAGE_ROWS", 3)
     changes = ["headers = x'ff'", "headers = x'05'", "headers = '{}'", "token = 'x'", "token = upper(token) || '-'"]
-    changes += ["topic = 'a b'", "topic = '__consumer_offsets'", "value = zeroblob(20000)"]
+    changes += ["topic = 'a b'", "topic = '__consumer_offsets'", "value = zeroblob(20000)", "value = zeroblob(9999)"]
     for change in changes:
         save(engine, "bad", "ok", key=None)
         execute(engine, f"UPDATE flyq_outbox SET {change} WHERE id = (SELECT max(id) - 1 FROM flyq_outbox)")  # noqa: S608
