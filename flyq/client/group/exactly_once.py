@@ -175,6 +175,9 @@ class ExactlyOnceRunner(Runner):
         entry.report = await self._dead_letters.write(record, attempts, failure, hold)
         self._has_dead_letters = True
 
+    def _is_full_of_held_output(self) -> bool:
+        return self._outputs.held_size >= self._max_output_bytes
+
     def _outstanding(self) -> int:
         outputs, budget = self._outputs, self._pacing.budget
         outputs.release_held()

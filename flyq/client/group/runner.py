@@ -176,6 +176,10 @@ class Runner(HandlerRun):
     ) -> None:
         await self._dead_letters.send(record, attempts, failure)
 
+    def _is_full_of_held_output(self) -> bool:
+        """Whether output that waits for earlier records keeps every partition from being polled."""
+        return False
+
     # -- hung handlers and suspended records -----------------------------------------------------------------
 
     def _check(self, now: float) -> None:
@@ -189,7 +193,9 @@ class Runner(HandlerRun):
             self._scheduler.done(order_key)
             self._capacity_freed.set()
             self._dispatch()
+        self.stall = None
         if self._suspended or self._paused:
+            self._release_slots(self._suspended)
             self._pause_held_back_partitions()
         super()._check(now)
 
@@ -198,11 +204,11 @@ class Runner(HandlerRun):
 
     def _is_blocked(self, lacks_threads: bool) -> bool:
         # Records with attempts left finish first. A new process would count from 1, and so might never get past them.
-        hung = self._hung_keys
+        hung, starved = self._hung_keys, self.attempts.starved
         if lacks_threads:
             return len(hung) == len(self.attempts.hung)
-        is_needed = len(hung) >= self._settings.slots or any(map(self._scheduler.has_waiting, hung))
-        return is_needed and self._scheduler.running_count == len(hung)
+        is_needed = starved > 0 or len(hung) >= self._settings.slots or any(map(self._scheduler.has_waiting, hung))
+        return is_needed and self._scheduler.running_count == len(hung) + starved
 
     def _pause_held_back_partitions(self) -> None:
         held_back = {item.owned for item in self._suspended if not item.is_stale}
@@ -214,18 +220,22 @@ class Runner(HandlerRun):
             self._paused.update(owned for owned in longest if self._session.set_paused(owned, True))
             self._capacity_freed.set()
         refused = {item.owned: error for item, error in self._suspended.items() if error and not error.retriable}
-        self.stall = None
-        if refused and len(refused.keys() & self._paused) == len(self._session.assignments.by_key):
+        are_all_paused = 0 < len(refused.keys() & self._paused) == len(self._session.assignments.by_key)
+        if refused and (are_all_paused or self._is_full_of_held_output()):
             self.stall = f"every partition waits for a dead letter: {next(iter(refused.values())).message}"
 
     def _suspend(self, item: _Item) -> None:
         self._suspended[item] = None
         self._handler_start_times.pop(item, None)
         self._report_progress()
-        if not self.attempts.is_hung(item.record):
-            self._scheduler.release_slot(self._order_key(item.record))
-            self._capacity_freed.set()
-            self._dispatch()
+        self._release_slots([item])
+
+    def _release_slots(self, suspended: Iterable[_Item]) -> None:
+        for item in suspended:
+            if not self.attempts.is_hung(item.record):
+                self._scheduler.release_slot(self._order_key(item.record))
+        self._capacity_freed.set()
+        self._dispatch()
 
     async def _wait_suspended(self, item: _Item, seconds: float) -> None:
         """Raises `_Stopped` if the partition is revoked, so that its next owner need not wait."""

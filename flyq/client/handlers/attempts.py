@@ -63,6 +63,7 @@ class Attempts:
             exception that must end the run.
         running: The attempts in progress, including hung ones.
         hung: The hung calls.
+        starved: The number of calls that have waited for a thread or the decoder for a whole time limit.
     """
 
     def __init__(
@@ -76,6 +77,7 @@ class Attempts:
     ) -> None:
         self.running: dict[Call, None] = {}
         self.hung: set[Call] = set()
+        self.starved = 0
         self._settings = settings
         self._group_id = group_id
         self._spans = spans
@@ -194,12 +196,18 @@ class Attempts:
 
     # -- the time limit --------------------------------------------------------------------------------------
 
-    def enforce_time_limit(self, now: float) -> None:
-        limit = self._settings.time_limit.seconds
+    def enforce_time_limit(self, now: float, lacks_threads: bool) -> None:
+        """`lacks_threads` says that hung calls are filling the default executor."""
+        limit, self.starved = self._settings.time_limit.seconds, 0
         with self._series_lock:
             for call in [call for call in self.running if now - call.started >= limit and not call.is_abandoned]:
                 assert call.task is not None
                 if call.timed_out_at is None:
+                    if call.is_queued or (lacks_threads and call.blocking_calls and not _holds_thread(call)):
+                        self.starved += 1
+                        continue
+                    if now - call.started < limit:  # its wait has just ended, in another thread
+                        continue
                     call.timed_out_at = now
                     if not call.in_executor:
                         call.task.cancel()
@@ -227,11 +235,19 @@ class Attempts:
     def is_hung(self, record: ConsumerRecord) -> bool:
         return any(_is_same(call.record, record) for call in self.hung)
 
+    def uses_default_executor(self) -> bool:
+        """Whether an attempt without an outcome occupies one of its threads."""
+        return any(_holds_thread(call) for call in self.running if not call.is_abandoned)
+
     def abandon_all(self) -> None:
         """Ignore the results of the attempts in progress."""
         with self._series_lock:
             for call in self.running:
                 call.is_abandoned = True
+
+
+def _holds_thread(call: Call) -> bool:
+    return any(future.running() for future in list(call.blocking_calls or ()))
 
 
 def _is_same(a: ConsumerRecord, b: ConsumerRecord) -> bool:

@@ -39,6 +39,7 @@ class Call(msgspec.Struct, eq=False):
         task: The task that makes the attempt.
         started: When the time limit began, or infinity while no application code runs.
         in_executor: Whether the handler is in a pool, where it cannot be cancelled.
+        is_queued: Whether it has waited since `started` for a thread or the decoder. That cannot fail it.
         thread: The identifier of the handler's thread, once it runs in one.
         blocking_calls: The unfinished calls that a coroutine has passed to the event loop's default executor.
         timed_out_at: When the time limit ended the attempt.
@@ -54,6 +55,7 @@ class Call(msgspec.Struct, eq=False):
     sends: Sends | None = None
     started: float = inf
     in_executor: bool = False
+    is_queued: bool = False
     thread: int | None = None
     blocking_calls: set[Future[Any]] | None = None
     timed_out_at: float | None = None

@@ -91,18 +91,25 @@ class ThreadCaller:
         work = partial(self._spans.bind(self._in_thread), call, record, producer, stop_current_run.get())
         # The producer of an exactly-once run finds the attempt in a context variable.
         is_exactly_once = self._settings.exactly_once is not None
+        call.is_queued = True
         return await _submit(self._executor, call, partial(copy_context().run, work) if is_exactly_once else work)
 
     def _decode(self, call: Call) -> AnyRecord:
         if (deserializer := self._settings.deserializer) is None:
             return call.record
-        with self._decoding:
+        if not self._decoding.acquire(blocking=False):
+            call.is_queued = True
+            self._decoding.acquire()
+            call.started, call.is_queued = boot_time(), False
+        try:
             return deserializer.deserialize(call.record)
+        finally:
+            self._decoding.release()
 
     def _in_thread(self, call: Call, record: AnyRecord | None, producer: Any, stop_run: Any) -> Any:
-        if call.is_abandoned:  # it timed out in the pool's queue
+        if call.is_abandoned:  # the run has ended
             return None
-        call.thread, call.started = threading.get_ident(), boot_time()
+        call.thread, call.started, call.is_queued = threading.get_ident(), boot_time(), False
         tokens = current_call.set(call), stop_current_run.set(stop_run)
         try:
             return self._call_series(call, record, producer)
@@ -118,6 +125,8 @@ class ThreadCaller:
         deadline, take_next = call.started + _SERIES_SECONDS, self._take_next
         while True:
             record = self._decode(call) if decoded is None else decoded
+            if call.is_abandoned:
+                return None
             result = self._handler(record) if producer is None else self._handler(record, producer=producer)
             if os.getpid() != self._pid:
                 exit_fork(None)

@@ -20,6 +20,8 @@ class DefaultExecutor(ThreadPoolExecutor):
     def __init__(self) -> None:
         super().__init__(thread_name_prefix="asyncio")
         self._started: dict[int, float] = {}
+        self._outside_attempts = ThreadPoolExecutor(thread_name_prefix="asyncio")
+        """The client needs threads to log in and to close, even when handlers have used up theirs."""
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         def run() -> T:
@@ -29,15 +31,20 @@ class DefaultExecutor(ThreadPoolExecutor):
             finally:
                 del self._started[threading.get_ident()]
 
+        if (call := current_call.get()) is None:
+            return self._outside_attempts.submit(fn, *args, **kwargs)
         future = super().submit(run)
-        if (call := current_call.get()) is not None:
-            if call.blocking_calls is None:
-                call.blocking_calls = set()
-            call.blocking_calls.add(future)
-            future.add_done_callback(call.blocking_calls.discard)
+        if call.blocking_calls is None:
+            call.blocking_calls = set()
+        call.blocking_calls.add(future)
+        future.add_done_callback(call.blocking_calls.discard)
         return future
 
-    def is_busy_since(self, time: float) -> bool:
-        """Whether every thread has been in one call since `time`."""
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        self._outside_attempts.shutdown(wait, cancel_futures=cancel_futures)
+        super().shutdown(wait, cancel_futures=cancel_futures)
+
+    def busy_seconds(self, now: float) -> float:
+        """Return for how long every thread has been in one call."""
         started = self._started.copy().values()
-        return len(started) >= self._max_workers and max(started) <= time
+        return now - max(started) if len(started) >= self._max_workers else 0.0

@@ -207,10 +207,11 @@ class HandlerRun(ABC):
             self._check(boot_time())
 
     def _check(self, now: float) -> None:
-        self.attempts.enforce_time_limit(now)
         limit = self._settings.time_limit.seconds
-        lacks_threads = self._default_executor is not None and self._default_executor.is_busy_since(now - limit)
-        if not self._is_blocked(lacks_threads):
+        busy_seconds = 0.0 if self._default_executor is None else self._default_executor.busy_seconds(now)
+        # The calls in its threads may have started a little later than the attempts that wait for those threads.
+        self.attempts.enforce_time_limit(now, busy_seconds >= 0.8 * limit)
+        if not self._is_blocked(busy_seconds >= limit and not self.attempts.uses_default_executor()):
             self._unblocked_at = now
         elif self._is_supervised or now - self._unblocked_at >= max(limit, _MIN_HUNG_SECONDS):
             self._stop_as_blocked()
@@ -224,6 +225,8 @@ class HandlerRun(ABC):
         if not self._stopping.is_set():
             names = ", ".join(sorted(name_of(call.record) for call in self.attempts.hung)[:_MAX_NAMED_RECORDS])
             message = f"handlers that exceeded {self._settings.time_limit.setting} still run and prevent progress"
+            if not names:
+                message = f"no thread of the executor became free within {self._settings.time_limit.setting}"
             self._error = HandlerFailed(f"{message}: {names}" if names else message, {HUNG: len(self.attempts.hung)})
             log.warning("the run is stopping: %s", self._error.message)
             self._stopping.set()

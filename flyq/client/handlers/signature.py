@@ -49,10 +49,19 @@ def check_parameters(name: str, handler: Callable[..., Any], *, takes_producer: 
     try:
         signature.bind(None, **({"producer": None} if takes_producer else {}))
     except TypeError as error:
+        if _has_borrowed_signature(handler):
+            return
         if takes_producer:
             raise UsageError(f"{name} must take one record and an argument named `producer`: {error}") from None
         advice = "; pass producer= to run()" if "'producer'" in str(error) else ""
         raise UsageError(f"{name} must take one record as its argument: {error}{advice}") from None
+
+
+def _has_borrowed_signature(handler: Callable[..., Any]) -> bool:
+    """Some decorators, such as those of wrapt, show the parameters of the function to which they supply arguments."""
+    function = handler.func if isinstance(handler, partial) else handler
+    is_proxy = type(function) is not function.__class__
+    return is_proxy or (hasattr(function, "__wrapped__") and hasattr(function, "__signature__"))
 
 
 def signature_of(function: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:

@@ -142,7 +142,12 @@ class JobRunner(HandlerRun):
         self._spawn(self._on_failure(call.item, call.number, failure))
 
     def _is_blocked(self, lacks_threads: bool) -> bool:
-        return lacks_threads or len(self.attempts.hung) >= self._settings.slots
+        hung, starved = self.attempts.hung, self.attempts.starved
+        # Their dead letters come first. A job that is returned at shutdown would hang the next process too.
+        if any(self._jobs.is_running(call.item) for call in hung):
+            return False
+        is_starved = starved > 0 and starved + len(hung) == len(self.attempts.running)
+        return lacks_threads or is_starved or len(hung) >= self._settings.slots
 
     async def _on_still_running(self, job: HeldJob, failure: Failure) -> None:
         """The job has returned to the process in which its handler hangs."""

@@ -41,6 +41,8 @@ def decode(data):
     note(kind)
     if kind == "malformed":
         gzip.decompress(data)  # an `OSError`, but no outage
+    if kind == "decoder_hangs":
+        threading.Event().wait()
     if kind == "decoder_outage" and is_first():
         raise RuntimeError("the schema service is down") from ConnectionRefusedError()
     return kind
@@ -179,6 +181,8 @@ async def coroutine(record, producer):
                     await asyncio.Event().wait()
         case "hangs_in_thread":
             await asyncio.to_thread(threading.Event().wait)
+        case "uses_thread":
+            await producer.send(out, await asyncio.to_thread(kind.encode))
         case "task_exits":
             await asyncio.create_task(coroutine(flyq.ConsumerRecord("", 0, 0, 0, None, "exits"), producer))
         case "failed_send":

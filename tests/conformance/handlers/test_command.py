@@ -5,6 +5,7 @@ import signal
 import subprocess
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -50,6 +51,36 @@ def test_a_key_does_not_continue_beside_its_hung_thread(start):
     run.until(lambda: run.calls("later"))
     assert "replacing this process" in run.log()
     assert len(run.calls("hangs")) == len(run.letters()) == 1
+
+
+@pytest.mark.parametrize(("source", "attempts"), [("group", 2), ("queue", 1)])
+def test_only_the_records_that_fill_the_default_executor_become_dead_letters(start, source, attempts):
+    hanging = ["hangs_in_thread"] * ThreadPoolExecutor()._max_workers
+    options = f"--attempts={attempts}", "--shutdown-timeout=0s"
+    run = start(RunPath("command", source, "coroutine"), *options, limit_ms=2_000)
+    run.send(*hanging)
+    run.until(lambda: len(run.calls("hangs_in_thread")) >= len(hanging))
+    run.send("uses_thread")
+    run.until(lambda: run.finished() > len(hanging) or len(run.calls("hangs_in_thread")) > len(hanging))
+    assert ([kind for kind, _ in run.letters()], run.outputs()) == (hanging, ["uses_thread"])
+
+
+@pytest.mark.parametrize("source", ["group", "queue"])
+def test_a_hung_decoder_fails_only_its_own_record(start, source):
+    run = start(RunPath("command", source, "thread"), "--attempts=1", "--shutdown-timeout=0s", limit_ms=1_000)
+    run.send("decoder_hangs")
+    run.until(lambda: run.calls("decoder_hangs"))
+    run.send("later")
+    run.until(lambda: run.finished() == 2)
+    assert ([kind for kind, _ in run.letters()], run.outputs()) == (["decoder_hangs"], ["later"])
+
+
+def test_a_kept_record_frees_its_handler_when_its_hung_call_returns(start):
+    run = start(RunPath("command", "group", "thread"), "--concurrency=1", limit_ms=1_000)
+    run.send("waits" + "\0" * 20_000, "later")
+    run.until(lambda: "is kept" in run.log())
+    (run.directory / "go").touch()
+    run.until(lambda: run.calls("later"))
 
 
 def test_a_record_is_kept_until_its_dead_letter_fits(start):

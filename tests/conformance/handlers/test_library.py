@@ -1,6 +1,8 @@
 """The parts of the contract that only the `run` methods have."""
 
 import asyncio
+import functools
+import inspect
 import multiprocessing
 import threading
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
@@ -10,6 +12,7 @@ import pytest
 
 import flyq
 from flyq import errors as e
+from flyq.client.handlers.settings import RunSettings, Supervision
 from tests.conformance.handlers.application import TOO_LARGE, ResponseError
 from tests.support.client_transactions import until
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
@@ -84,6 +87,67 @@ async def test_a_thread_that_returns_late_is_retried_afterwards(client, flyq_bro
             end.set()
             await flyq_broker.aio.wait_for_group("g", "in", timeout=HANG_SECONDS)
     assert steps == ["start", "end"] * 2
+
+
+@pytest.mark.slow
+@SOURCES
+async def test_waiting_for_a_shared_pool_fails_no_record(client, source, monkeypatch):
+    monkeypatch.setattr("flyq.client.handlers.run._MIN_HUNG_SECONDS", 0)
+    end, seen = threading.Event(), []
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(end.wait, HANG_SECONDS)
+        async with reader_of(client, source, 1_000) as reader, asyncio.timeout(HANG_SECONDS):
+            with pytest.raises(e.HandlerFailed) as raised:
+                await reader.run(seen.append, executor=pool, shutdown_timeout_ms=0, **ONCE)
+        end.set()
+    assert (client.events.counts["dead_letter"], seen) == (0, [])
+    raised.match("no thread of the executor became free")
+
+
+class Proxy:
+    """Like a decorator that is made with wrapt."""
+
+    __class__ = property(lambda self: type(self.function))
+
+    def __init__(self, function):
+        self.function = function
+
+    def __getattr__(self, name):
+        return getattr(self.function, name)
+
+    def __call__(self, record):
+        return self.function(record, "database")
+
+
+def with_signature(function):
+    wrapper = functools.wraps(function)(lambda record: function(record, "database"))
+    wrapper.__signature__ = inspect.signature(function)
+    return wrapper
+
+
+@pytest.mark.parametrize("decorator", [Proxy, with_signature])
+async def test_a_decorator_may_show_a_parameter_that_it_supplies(client, decorator):
+    seen = []
+    async with asyncio.TaskGroup() as tasks, reader_of(client, "group") as reader:
+        tasks.create_task(reader.run(decorator(lambda record, database: seen.append(database)), concurrency=1))
+        await until(lambda: seen == ["database"])
+
+
+@pytest.mark.slow
+async def test_output_that_fills_the_buffer_behind_a_kept_record_is_a_stall(client):
+    async def handle(record):
+        assert record.value == b"v"
+        await producer.send("dead", bytes(9_000))
+
+    await client.admin.create_topics({"small": {"configs": {"max.message.bytes": 2_000}}})
+    await client.producer().send_many("in", [bytes(5_000), *[b"v"] * 200], partition=0)
+    producer = client.producer(transactional_id="t", buffer_memory=1_500_000)
+    settings = RunSettings(1, "key", flyq.Retry(1), "small", 0, False, exactly_once=producer, supervision=Supervision())
+    async with asyncio.TaskGroup() as tasks, reader_of(client, "group") as reader:
+        tasks.create_task(reader._run_handler(handle, settings))
+        await until(lambda: reader._runner and reader._runner.stall)
+        reader.seek(flyq.TopicPartition("in", 0), 202)
+        await until(lambda: reader._runner.stall is None)
 
 
 @pytest.mark.slow
