@@ -207,8 +207,16 @@ class Runner(HandlerRun):
         hung, starved = self._hung_keys, self.attempts.starved
         if lacks_threads:
             return len(hung) == len(self.attempts.hung)
-        is_needed = starved > 0 or len(hung) >= self._settings.slots or any(map(self._scheduler.has_waiting, hung))
+        is_needed = starved > 0 or len(hung) >= self._settings.slots or any(map(self._needs_restart, hung))
         return is_needed and self._scheduler.running_count == len(hung) + starved
+
+    def _needs_restart(self, hung_key: Hashable) -> bool:
+        """False behind a suspended record, because a new process would only repeat the hung one."""
+        hung = self._hung_keys[hung_key]
+        return self._scheduler.has_waiting(hung_key) and not any(
+            (each.topic, each.partition) == (hung.topic, hung.partition) and each.offset < hung.offset
+            for each in (item.record for item in self._suspended)
+        )
 
     def _pause_held_back_partitions(self) -> None:
         held_back = {item.owned for item in self._suspended if not item.is_stale}

@@ -92,6 +92,7 @@ RAISED = {
     "fail": lambda: flyq.Fail("no such customer"),
     "fail_in_group": lambda: ExceptionGroup("tasks", [flyq.Fail()]),
     "retry_after": lambda: flyq.RetryAfter(0.01),
+    "retry_soon": lambda: flyq.RetryAfter(3),
     "retry_tomorrow": lambda: flyq.RetryAfter(86_400),
 }
 

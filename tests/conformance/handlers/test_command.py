@@ -75,6 +75,14 @@ def test_a_hung_decoder_fails_only_its_own_record(start, source):
     assert ([kind for kind, _ in run.letters()], run.outputs()) == (["decoder_hangs"], ["later"])
 
 
+def test_a_process_is_not_replaced_before_its_hung_record_can_be_committed(start):
+    run = start(RunPath("command", "group", "thread"), limit_ms=1_000)
+    run.send("retry_soon")
+    run.send("hangs", "later", key=b"k")
+    run.until(lambda: run.calls("later") or len(run.calls("hangs")) > 1)
+    assert ([attempt for attempt, _ in run.calls("retry_soon")], len(run.calls("hangs"))) == ([1, 2], 1)
+
+
 def test_a_kept_record_frees_its_handler_when_its_hung_call_returns(start):
     run = start(RunPath("command", "group", "thread"), "--concurrency=1", limit_ms=1_000)
     run.send("waits" + "\0" * 20_000, "later")
