@@ -96,11 +96,17 @@ def test_the_time_limit(start, api_and_mode):
     # These processes mostly wait, so they run at the same time.
     paths = [path for path in PATHS if (path.api, path.mode) == api_and_mode]
     runs = [(start(path, limit_ms=2_000), calls) for path in paths for calls in hanging_kinds(path)]
+    for run, _ in runs:  # starting them all can take longer than the limit
+        run.send("succeeds")
+    for run, _ in runs:
+        run.until(run.finished)
+    losses = [run.log().count("partitions_lost") for run, _ in runs]
     for run, calls in runs:
         run.send(*calls)
     for run, calls in runs:
-        check(run, {kind: (count, "TimeoutError: the handler exceeded") for kind, count in calls.items()})
-        assert "partitions_lost" not in run.log()
+        kinds = {kind: (count, "TimeoutError: the handler exceeded") for kind, count in calls.items()}
+        check(run, kinds | {"succeeds": (1, None)})
+    assert [run.log().count("partitions_lost") for run, _ in runs] == losses
 
 
 @pytest.mark.slow
