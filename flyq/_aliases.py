@@ -76,3 +76,14 @@ def forward_released_names(package: str) -> None:
         raise AttributeError(f"module {package!r} has no attribute {name!r}")
 
     vars(sys.modules[package])["__getattr__"] = find
+
+
+def forward_moved_names(module: str, target: str, *names: str) -> None:
+    """Resolve `names` as attributes of `module`, which cannot import `target` without a cycle."""
+
+    def find(name: str) -> Any:
+        if name in names:
+            return getattr(import_module(target), name)
+        raise AttributeError(f"module {module!r} has no attribute {name!r}")
+
+    vars(sys.modules[module])["__getattr__"] = find

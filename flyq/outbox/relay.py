@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from flyq._aliases import forward_moved_names
 from flyq.client.api import Client
 from flyq.client.group.consumer import GroupConsumer
 from flyq.host.clock import SystemClock
@@ -23,6 +24,8 @@ from flyq.outbox.database import Database
 from flyq.outbox.publisher import Publisher
 from flyq.outbox.store import Backlog, Store
 from flyq.outbox.writer import BatchWriter
+
+forward_moved_names(__name__, "flyq.outbox.api", "publish_pending", "run_relay")
 
 _log = logging.getLogger("flyq.outbox")
 _clock = SystemClock()
