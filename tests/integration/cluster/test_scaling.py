@@ -22,6 +22,7 @@ async def round_trip(client: Client, tag: bytes) -> None:
         async with client.producer() as producer:
             for number in range(40):
                 await producer.send("orders", tag, key=b"%d" % number, headers=[("tag", tag)], partition=number % 4)
+            await producer.flush()  # a restarted leader may wait longer for absent replicas than closing does
         async with client.consumer("orders", group_id="billing", auto_offset_reset="earliest") as consumer:
             records = [await consumer.getone() for _ in range(40)]
             await consumer.commit()
