@@ -14,7 +14,7 @@ PARTITIONS = 3
 
 async def write(cluster, prefix):
     values = {f"{prefix}-{partition}": partition for partition in range(PARTITIONS)}
-    async with cluster.connect("", "") as client, client.producer() as producer:
+    async with cluster.connect(cluster.access.user, cluster.access.password) as client, client.producer() as producer:
         for value, partition in values.items():
             await producer.send_and_wait("orders", value.encode(), partition=partition)
     return set(values)

@@ -1,0 +1,32 @@
+"""A reverted disk after a rolling upgrade from a release that does not compare logs (L13)."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.compat.deployment import deploy, replace, start
+from tests.compat.versions import CURRENT, on_releases
+from tests.integration.cluster.test_reverted_disk import revert, snapshot, write
+
+
+@pytest.mark.slow
+@on_releases("0.4.0")
+async def test_an_upgraded_cluster_survives_a_reverted_disk_and_can_roll_back(release, tmp_path):
+    async with deploy(release, tmp_path, "cluster") as cluster:
+        one, two, three = cluster.nodes.values()
+        client = await cluster.client()
+        await client.admin.create_topics(["before"])
+        await replace(cluster, CURRENT, two)
+        written = await snapshot(cluster, two)
+        await replace(cluster, CURRENT, one, three)
+        written |= await write(cluster, "late")
+        await asyncio.gather(one.kill(), two.kill(), three.kill())
+        revert(cluster, two)
+        await start(CURRENT, one, two, three)
+        await cluster.in_sync()
+        await replace(cluster, release, one)
+        async with asyncio.timeout(60), client.consumer("orders", auto_offset_reset="earliest") as consumer:
+            assert {(await consumer.getone()).value.decode() for _ in written} == written
+        assert not list(tmp_path.glob("*/data/set-aside"))
