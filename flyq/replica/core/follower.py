@@ -177,7 +177,7 @@ class Follower:
             return self._nack(self._leader(), push, GAP, log.log_end_offset)
         if not self._previous_record_matches(push, batches):
             return self._handle_divergence(push, start)
-        if self._doubts_leader and self.matched < log.log_end_offset:
+        if self._must_compare_content():
             header = self._last_common_batch(batches)
             if header is not None and header.next_offset > self._compared_to:
                 self._store.exclusive(CompareBatch(header))
@@ -185,6 +185,10 @@ class Follower:
             if max(self._compared_to, self.matched, log.log_start_offset, push.log_start) <= push.prev_offset:
                 return self._nack(self._leader(), push, GAP, push.prev_offset)  # to get a batch to compare (F9)
         return self._apply_batches(push, batches, now)
+
+    def _must_compare_content(self) -> bool:
+        """Return whether equal epochs may hide different records (F9), as they can after a takeover too."""
+        return not self._store.settled and self.matched < self._store.log.log_end_offset
 
     def _is_electable(self) -> bool:
         return self._shared.me in self.state.isr + self.state.elr
@@ -236,9 +240,8 @@ class Follower:
 
     def _may_be_acknowledged(self, offset: int) -> bool:
         """Return whether local records from `offset` on may have been acknowledged although the leader lacks them."""
-        return offset < self._store.log.log_end_offset and (
-            self._doubts_leader or self._store.epoch_of(offset) < self._recovery_epoch
-        )
+        end = self._store.log.log_end_offset
+        return offset < end and (self._doubts_leader or self._store.epoch_of(end - 1) < self._recovery_epoch)
 
     def _stale_tail_offset(self, push: PartitionPush) -> int:
         """Return the offset of a stale tail that must be truncated, or `NONE` (F2).

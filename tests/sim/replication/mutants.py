@@ -86,6 +86,7 @@ def f2_stale_tail_is_kept() -> Patches:
 def f3_previous_record_is_not_checked() -> Patches:
     """F3: the record before a push is not compared."""
     yield Follower, "_previous_record_matches", lambda self, push, batches: True
+    yield Follower, "_must_compare_content", lambda self: False  # F9 compares that record again
 
 
 @mutant

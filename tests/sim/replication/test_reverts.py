@@ -239,3 +239,25 @@ def test_a_mutant_is_detected(name):
     with edit.applied(), pytest.raises(AssertionError) as failure:
         check()
     check_detection(failure.value)
+
+
+def test_every_replica_notices_a_takeover_with_a_reused_leader_epoch():
+    script = Script()
+    world = script.world
+    snapshots = [world.snapshot(node) for node in world.all_nodes]
+    world.stop_all({1: 0.1, 2: 0.5, 3: 1000})
+    script.wait(LATE + 2)
+    script.write()
+    script.write()
+    world.begin(script.nodes[3])
+    script.converge()
+    world.stop_all({1: 0.1, 2: 0.5, 3: 1000})
+    world.forget_metadata(snapshots[0].applied)
+    world.revert(script.nodes[1], snapshots[0])
+    world.revert(script.nodes[2], snapshots[1])
+    script.wait(LATE + 2)
+    script.write()
+    world.stop_all({1: 0.1, 2: 0.5, 3: 1000})  # the next leaders write nothing, so the longer log can take over
+    script.wait(LATE + 2)
+    world.begin(script.nodes[3])
+    script.assert_loss_reported()

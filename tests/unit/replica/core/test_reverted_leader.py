@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import struct
 
 import pytest
 
 from flyq.metadata.commands.commands import RegisterBroker
+from flyq.records.builder import hole_batch
+from flyq.records.markers import marker_batch
 from flyq.replica.core.messages import AHEAD, GAP
 from flyq.replica.core.outputs import Reset, SetAside, Truncate
 from flyq.storage.datadir.peer_digests import NO_MATCH, NOT_RECORDED, read_peer_digests
@@ -84,6 +87,45 @@ def test_a_reset_for_removed_tombstones_keeps_a_log_that_diverges(epoch, step):
     bench.push(batch(0, 1), **fields)
     assert isinstance(bench.run()[0], step)
     assert kept(bench) == ([0, 1, 2] if step is SetAside else [])
+
+
+def test_an_earlier_recovery_does_not_make_a_reset_keep_the_log():
+    bench, fields = follower(level=0, recovery_epoch=3), {"epoch": 5, "epoch_start": 9, "horizon": 8}
+    bench.push(batch(2, 4), prev=(1, 3), **fields)
+    bench.push(batch(0, 1), **fields)
+    assert isinstance(bench.run()[0], Reset)
+    assert not kept(bench)
+
+
+def marker(index):
+    data = marker_batch(7, 0, commit=True, index=index, now_ms=0)
+    struct.pack_into(">q", data, 0, 1)  # the offset
+    struct.pack_into(">i", data, 12, 3)  # the leader epoch
+    return data
+
+
+@pytest.mark.parametrize(
+    ("local", "pushed", "differs"),
+    [
+        (marker(10), marker(10), False),
+        (marker(10), hole_batch(1, 1, 3), False),
+        (marker(10), marker(11), True),
+        (marker(10), batch(1, 3), True),
+        (batch(1, 3), marker(10), True),
+    ],
+    ids=["same", "expired", "another marker", "local marker", "pushed marker"],
+)
+def test_a_marker_reveals_a_reused_leader_epoch(local, pushed, differs):
+    bench = Bench(2)
+    bench.apply_state(leader=1, leader_epoch=3)
+    bench.push(batch(0, 3), local, epoch=3, epoch_start=0)
+    bench.run()
+    bench.commit(RegisterBroker(1, 2, bytes(8), {}, level=10))
+    bench.shared.set_image(bench.machine.image)
+    bench.apply_state(leader_epoch=5, isr=(1,))
+    bench.push(pushed, prev=(0, 3), epoch=5, epoch_start=2)
+    bench.run()
+    assert kept(bench) == ([0, 1] if differs else [])
 
 
 def test_a_full_disk_postpones_the_truncation():
