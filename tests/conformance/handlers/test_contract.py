@@ -25,13 +25,12 @@ def ordinary_kinds(path):
         "fail": (1, "Fail: no such customer"),
         "fail_in_group": (1, "ExceptionGroup"),
         "retry_after": (2, "RetryAfter"),
+        "mistyped_topic": (2, "UnknownTopic"),
         "uses_results": (1, None),
         "catches_error": (2, "RecordTooLarge") if path.source == "exactly_once" else (1, None),
     }
     kinds |= dict.fromkeys(["failed_send", "failed_send_nowait", "failed_send_many"], (2, "RecordTooLarge"))
     kinds |= dict.fromkeys(["pool", "terminates_subprocess", "fork_exits", "fork_returns"], (1, None))
-    if path.source != "exactly_once":
-        kinds["mistyped_topic"] = 2, "UnknownTopic"
     if path.is_async and "forgets_await" not in stopping_kinds(path):
         kinds["forgets_await"] = 2, "UsageError: a send was not awaited"
         kinds |= {"send_in_task": (1, None), "failed_send_in_task": (2, "RecordTooLarge")}
@@ -61,8 +60,8 @@ def hanging_kinds(path):
 def stopping_kinds(path):
     """The kinds that end the run, and leave their record unfinished."""
     kinds = ["exits"] if (path.api, path.mode) == ("asyncio", "coroutine") else []
-    if path.source == "exactly_once":
-        kinds += ["mistyped_topic", *["forgets_await"] * (path.mode == "coroutine")]
+    if (path.source, path.mode) == ("exactly_once", "coroutine"):
+        kinds.append("forgets_await")
     return kinds
 
 
