@@ -238,6 +238,7 @@ def test_every_modifying_command_has_a_dry_run() -> None:
         "describe",
         "list-offsets",
         "list-reassignments",
+        "jobs",
         "export",
         "export-offsets",
         "verify",
