@@ -230,6 +230,8 @@ class BrokerCore:
             scrubbing=settings.scrubbing,
             limits=settings.replication,
         )
+        self._partitions.removed_replicas.call = None if control_plane.calls is None else control_plane.calls.call
+        control_plane.serve(Method.COMPARE_LOG, self._partitions.removed_replicas.respond)
         report = await self._partitions.open(control_plane.machine.image)
         control_plane.follow(self._partitions)
         self._security.start(self.registry, control_plane, self.facts)

@@ -53,6 +53,8 @@ class LogDirectories:
         self._context = context
         self._to_remove: dict[PartitionId, str] = {}
         """Partitions whose removal failed, with the reason."""
+        self.held: set[PartitionId] = set()
+        """Partitions whose removal waits for a comparison with the leader's log (A11)."""
         self._purge_error = ""
         self.quarantined: list[str] = []
         """The partition directories that are in `quarantine/` or still have to be moved there."""
@@ -130,8 +132,8 @@ class LogDirectories:
             self.cancel_removal(partitions)
 
     def removal_pending(self, partition: PartitionId) -> bool:
-        """Whether `retry` will delete this partition's directory."""
-        return partition in self._to_remove
+        """Whether this partition's directory will be deleted later."""
+        return partition in self._to_remove or partition in self.held
 
     def cancel_removal(self, partitions: Iterable[PartitionId]) -> None:
         """Stop retrying the removal of these partitions."""

@@ -33,6 +33,7 @@ from flyq.replica.context import ReplicaContext
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.lease import EndlessLease, Lease
 from flyq.replica.core.messages import PeerFrame
+from flyq.replica.core.peer_restarts import PeerRestarts
 from flyq.replica.core.state import Limits, ReplicationState
 from flyq.replica.directory import PartitionDirectory
 from flyq.replica.disk_failure import flush_all, mark_all_untrusted, mark_untrusted_replicas
@@ -46,6 +47,7 @@ from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, Scrubber, ScrubSet
 from flyq.replica.opening import describe_truncated_batches, log_open_report, offline_errors
 from flyq.replica.partition import Partition
 from flyq.replica.reconcile import drop_quarantined, reconcile
+from flyq.replica.removed_replicas import RemovedReplicas
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.files.failures import is_disk_failure
 from flyq.storage.files.identity import PartitionIdentity
@@ -108,10 +110,11 @@ class PartitionManager:
         """The `__consumer_offsets` logs found at startup (O5). `OffsetsLogs` writes them, not this class."""
         self.driver: ReplicationDriver | None = None
         """None until `start` is called."""
-        self._logs = logs
-        self._cluster_id = cluster_id
+        self._logs, self._cluster_id = logs, cluster_id
         self._maintainer = LogMaintainer(self.context)
         self._log_dirs = LogDirectories(self.context)
+        self.removed_replicas = RemovedReplicas(broker_id, self.context, self.directory, self._log_dirs)
+        self._peer_restarts = PeerRestarts(broker_id)
         self._found_on_disk: list[PartitionIdentity] = []
         self._ahead_of_metadata: set[PartitionId] = set()
         """Offline partitions whose log has a newer leader epoch than the metadata."""
@@ -126,8 +129,7 @@ class PartitionManager:
         self._tasks: list[asyncio.Task[None]] = []
         self._housekeeping_seconds = housekeeping_seconds
         self._topic_defaults = topic_defaults
-        self._peers = peers
-        self._limits, self._on_event = limits, on_event
+        self._peers, self._limits, self._on_event = peers, limits, on_event
         self._propose = propose or (lambda _: None)
 
     def _make_flusher(
@@ -193,6 +195,9 @@ class PartitionManager:
                 await self.context.run(mark_all_untrusted, self._logs.owned, image, self._logs)
             raise
         log_open_report(self.report)
+        self._peer_restarts.digests.update(self.report.peer_digests)
+        for identity in found:  # `apply` does not receive the changes that arrive while the logs are opened
+            self.removed_replicas.before_change(image, identity.partition_id, self._peer_restarts)
         self.offline.update(offline_errors(self.report, assigned, self._logs.incarnation_tracker.damaged.partitions))
         return self.report
 
@@ -211,7 +216,7 @@ class PartitionManager:
             self._broker_id, self._logs.incarnation_tracker.incarnation, image, limits=self._limits
         )
         shared.admit = self.context.admit
-        shared.peer_restarts.digests.update(self.report.peer_digests)
+        shared.peer_restarts = self._peer_restarts
         shared.lease = lease or EndlessLease(shared.incarnation)
         self.driver = ReplicationDriver(
             self.context,
@@ -266,7 +271,8 @@ class PartitionManager:
         # The partitions in `stale` have no directory now, but are still listed in the manifest file. Remove those
         # entries, or they would block a new topic that reuses the topic id.
         stale = [p for p in (*plan.quarantine, *self.report.missing) if p not in assigned]
-        await self._log_dirs.remove([*plan.delete, *stale])
+        await self.removed_replicas.remove(plan.delete)
+        await self._log_dirs.remove(stale)
         # Do not retry a failed removal of those entries: the retry could delete the new topic's directory.
         self._log_dirs.cancel_removal(stale)
         await self._log_dirs.record_creation_times({t.topic_id: t.created_ms for t in image.topics_by_id.values()})
@@ -385,8 +391,11 @@ class PartitionManager:
 
     def apply(self, image: MetadataImage, delta: Delta) -> None:
         """Apply a metadata change to the replicas immediately, and queue the directory changes."""
-        self.directory.image = image
+        previous, self.directory.image = self.directory.image, image
         local_delta = delta.on_broker(self._broker_id)
+        for change in local_delta.changed:
+            if change.before.replicas != change.after.replicas:
+                self.removed_replicas.before_change(previous, change.after.id, self._peer_restarts)
         for entry in local_delta.deleted:
             self._close(entry.partition.id, f"topic {entry.topic.name} was deleted")
         if self.driver is not None:
@@ -485,7 +494,7 @@ class PartitionManager:
         for partition_id in deleted:
             await self._finish_steps(partition_id)
         if deleted:
-            await self._log_dirs.remove(deleted)
+            await self.removed_replicas.remove(deleted)
         self._moved_away.difference_update(moved_away)
         added = [entry.partition.id for entry in delta.created]
         added += [change.after.id for change in delta.changed if self._broker_id not in change.before.replicas]
@@ -508,6 +517,7 @@ class PartitionManager:
         self.compactor.maybe_start_round(self.directory.online.values())
         try:
             await self._log_dirs.retry()
+            await self.removed_replicas.compare_held()
             await self._retry_creation(sorted(self._creation_failed))
         except StorageFailed as error:
             self.context.on_fatal(error)

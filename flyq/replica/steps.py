@@ -8,7 +8,7 @@ from typing import Any, Protocol
 from flyq.model.errors import FlyqError, OffsetOutOfRange, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
-from flyq.records.header import parse_header
+from flyq.records.header import BatchHeader, parse_header
 from flyq.records.markers import is_marker
 from flyq.replica.core.outputs import (
     ApplyConfig,
@@ -86,8 +86,11 @@ def _truncate(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
 
 
 def _compare_batch(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> bool:
+    return batch_differs(log, step.header)
+
+
+def batch_differs(log: Log, pushed: BatchHeader) -> bool:
     """Return whether the local batch differs from the leader's in a way that compaction cannot explain (F9)."""
-    pushed = step.header
     local = parse_header(next(log.stream_from_offset(max(pushed.base_offset, log.log_start_offset), chunk_bytes=1)))
     if any(header.record_count <= header.last_offset_delta and not is_marker(header) for header in (local, pushed)):
         return False  # compaction has removed records

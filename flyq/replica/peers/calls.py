@@ -41,6 +41,8 @@ class Method(IntEnum):
     """Request the state of the receiver's links to other brokers (B11)."""
     DESCRIBE_RETENTION = 12
     """Request the receiver's `log` settings that keep more records than the defaults."""
+    COMPARE_LOG = 13
+    """Ask a partition's leader how much of a removed replica's log it has (A11)."""
 
 
 class Quota:

@@ -6,7 +6,11 @@ import asyncio
 import json
 import shutil
 
+import pytest
+
+from flyq.model.ids import TopicPartition
 from tests.chaos.reports import command
+from tests.integration.cluster.test_reassignment import move
 from tests.support.cluster import TIMEOUT, NodeExited
 
 PARTITIONS = 3
@@ -90,3 +94,30 @@ async def test_a_quorum_of_a_reverted_and_a_stale_broker_is_reported(cluster):
     assert await values(cluster, "log", "set-aside", "read", str(intact.data)) == lost
     assert (await command(cluster, "log", "set-aside", "acknowledge", str(intact.data), "--yes"))[0] == 0
     await until_health(cluster, intact, "")
+
+
+@pytest.mark.parametrize("reverted", [True, False])
+async def test_a_replica_that_moved_away_keeps_only_what_the_leader_lacks(cluster, reverted):
+    away, two, three = cluster.nodes.values()
+    admin = (await cluster.client()).admin
+    await admin.create_topics({"orders": {"num_partitions": PARTITIONS}})
+    partitions = [TopicPartition("orders", number) for number in range(PARTITIONS)]
+    await asyncio.gather(*(move(cluster, tp, [2, 1]) for tp in partitions))
+    await write(cluster, "early")
+    two.pause()
+    shutil.copytree(two.data, cluster.directory / "snapshot")
+    two.resume()
+    late = await write(cluster, "late")
+    await asyncio.gather(away.kill(), two.kill(), three.kill())
+    if reverted:
+        revert(cluster, two)
+    await cluster.start([two, three])
+    await asyncio.gather(*(move(cluster, tp, [2, 3]) for tp in partitions))
+    await write(cluster, "new")
+    await away.start()
+    await cluster.until(lambda: not list(away.data.glob("orders-*")), "the replicas are deleted")
+    await until_health(cluster, away, "records-set-aside" if reverted else "")
+    if reverted:
+        assert await values(cluster, "log", "set-aside", "read", str(away.data)) == late
+    else:
+        assert not list(away.data.rglob("orders*"))
