@@ -17,6 +17,7 @@ from flyq.model.errors import UsageError
 
 YAML_SUFFIXES = (".yaml", ".yml")
 _MAX_DEPTH = 32
+_SECTION_DEPTH = 2
 _MAX_VALUES = 1_000_000
 """An alias counts as all the values that it repeats, and long text as one value for each `_VALUE_CHARACTERS`."""
 _VALUE_CHARACTERS = 64
@@ -123,6 +124,7 @@ class _Builder:
         lines: dict[str, int] = {}
         merged = _Mapping()
         merged.lines = {}
+        without_value = []
         for event in self._children():
             key = self.value(event, depth)
             if isinstance(event, yaml.ScalarEvent):
@@ -133,12 +135,7 @@ class _Builder:
                 raise self.error(event, f"the key {key[:100]!r} appears twice")
             value = self.value(start := next(self._events), depth)
             if in_braces and value is None and isinstance(start, yaml.ScalarEvent) and not start.value:
-                # The key is not quoted here, because it may be part of a value.
-                raise self.error(
-                    event,
-                    f"the key at column {event.start_mark.column + 1} has no value; inside {{}}, a comma ends a value, "
-                    "so write a list as [a, b], and an empty entry as `name: {}`",
-                )
+                without_value.append(event)
             if key != "<<":
                 found[key], lines[key] = value, event.start_mark.line + 1
                 continue
@@ -147,6 +144,14 @@ class _Builder:
                     raise self.error(event, "<< must merge a mapping or a list of mappings")
                 merged.update(source)
                 merged.lines.update(source.lines)
+        # A section of names alone, such as `topics: {a, b}`, has no value that a comma could have ended.
+        if without_value and (depth != _SECTION_DEPTH or len(without_value) != len(found)):
+            # The key is not quoted here, because it may be part of a value.
+            raise self.error(
+                without_value[0],
+                f"the key at column {without_value[0].start_mark.column + 1} has no value; inside {{}}, a comma ends a "
+                "value, so write a list as [a, b], and an empty entry as `name: {}`",
+            )
         merged.update(found)
         merged.lines.update(lines)
         return merged

@@ -88,6 +88,7 @@ def test_unquoted_keys_and_rendered_values(text: str) -> None:
         ("defaults: {cleanup.policy: compact,delete}", "line 1 of f: the key at column 36 has no value"),
         ("acls:\n- {topics: orders, users, deny: true}", "line 2 of f: the key at column 20 has no value"),
         ("users: {a: {password: my,secret}}", "has no value"),
+        ("defaults: {log.retention.ms: }", "has no value"),
         ("acls:\n- topics: t\n  deny:", "deny has no value (line 3)"),
         ("acls:\n- topics:\n  groups: g\n  deny: true", "topics has no value (line 2)"),
         ("acls:\n- topics: [*]", "quote a value that starts with *"),
