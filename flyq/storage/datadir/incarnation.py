@@ -20,6 +20,7 @@ from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState
 from flyq.model.ids import PartitionId
 from flyq.storage.datadir.markers import DAMAGED_FILE, LOSSY_FILE, UNFLUSHED_FILE, Marker
+from flyq.storage.datadir.peer_digests import PEER_DIGESTS_FILE
 from flyq.storage.files.checked_file import read_checked, write_checked
 
 INCARNATION_FILE = "incarnation"
@@ -40,12 +41,15 @@ class Incarnation(msgspec.Struct, frozen=True):
     `tried` lists the incarnations, as (number, nonce), that the controller may have on record for this broker: the last
     one whose registration was confirmed, and all later ones. If the controller's record is not among them, the data
     directory was replaced or restored from a backup (B1).
+
+    `updates_digests` is missing after a run of 0.4.0 or earlier, which leaves `peer-digests` outdated (F8).
     """
 
     incarnation: int = 0
     boot: str = ""
     nonce: bytes = b""
     tried: tuple[tuple[int, bytes], ...] = ()
+    updates_digests: bool = False
 
 
 def _read_incarnation(fs: FileSystem, path: str) -> Incarnation:
@@ -116,6 +120,8 @@ class IncarnationTracker:
         self.power_failed = bool(all_partitions) and not self.was_clean and previous.boot != self._boot
         """Whether the logs may have lost unflushed writes, and have not been recovered since."""
         self.lossy.add(self.unflushed.partitions if self.power_failed else ())
+        if previous.incarnation and not previous.updates_digests:
+            fs.unlink(f"{data_dir}/{PEER_DIGESTS_FILE}")
         self._current = previous
         self.raise_incarnation(0)
         self._remove_clean_file()
@@ -140,7 +146,7 @@ class IncarnationTracker:
         number = max(self._current.incarnation, above) + 1
         nonce = self._random_bytes(16)
         tried = (*self._current.tried, (number, nonce))[-MAX_TRIED_INCARNATIONS:]
-        self._replace(Incarnation(number, "" if self.power_failed else self._boot, nonce, tried))
+        self._replace(Incarnation(number, "" if self.power_failed else self._boot, nonce, tried, updates_digests=True))
         return number
 
     def mark_recovered(self) -> None:

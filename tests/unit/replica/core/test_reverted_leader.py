@@ -13,8 +13,10 @@ from flyq.records.builder import hole_batch
 from flyq.records.markers import marker_batch
 from flyq.replica.core.messages import AHEAD, GAP
 from flyq.replica.core.outputs import Reset, SetAside, Truncate
+from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.storage.datadir.peer_digests import NO_MATCH, NOT_RECORDED, read_peer_digests
 from flyq.storage.datadir.set_aside import find_tails
+from flyq.storage.files.checked_file import write_checked
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager
 from flyq.storage.tools.offline import read_batches
@@ -164,3 +166,16 @@ def test_a_damaged_digest_file_means_doubt():
     assert read_peer_digests(bench.fs, "/data", [TP]) == {TP: b"12345678"}
     bench.fs.flip_bit("/data/peer-digests", 20)
     assert read_peer_digests(bench.fs, "/data", [TP]) == {TP: NO_MATCH}
+
+
+@pytest.mark.parametrize("last_run", ["current", "damaged", "earlier release"])
+def test_only_a_rollback_discards_the_digests(last_run):
+    bench = follower()
+    bench.manager.record_peer_digests({TP: b"12345678"})
+    if last_run == "damaged":
+        bench.fs.flip_bit("/data/incarnation", 20)
+    elif last_run == "earlier release":
+        write_checked(bench.fs, "/data/incarnation", b"FQLF", {"incarnation": 2, "boot": "", "nonce": b"", "tried": []})
+    IncarnationTracker(bench.fs, "/data", [TP])
+    expected = NOT_RECORDED if last_run == "earlier release" else b"12345678"
+    assert read_peer_digests(bench.fs, "/data", [TP]) == {TP: expected}
