@@ -72,6 +72,8 @@ async def test_the_intact_replicas_lead_after_an_outage(cluster):
 
 async def test_a_quorum_of_a_reverted_and_a_stale_broker_is_reported(cluster):
     intact, reverted, stale = cluster.nodes.values()
+    # An election after the snapshot would let the quorum reuse its term, which stops `intact` with `metadata-differs`.
+    await cluster.make_raft_leader(intact)
     early = await snapshot(cluster, reverted)
     await stale.kill()
     lost = await write(cluster, "lost")
