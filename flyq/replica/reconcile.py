@@ -60,6 +60,10 @@ def reconcile(
             # Quarantine the log, because replication from another leader could truncate it. A sole replica can have no
             # other leader, so it stays in place, offline.
             (result.offline if state.is_sole_replica(broker_id) else result.quarantine)[partition] = reason
+        elif log is not None and state is not None and _would_reuse_epoch(log, state, broker_id):
+            result.quarantine[partition] = (
+                f"its log already has leader epoch {state.leader_epoch}, which the metadata has only just begun"
+            )
     return result
 
 
@@ -75,6 +79,16 @@ def drop_quarantined(partitions: Iterable[PartitionId], image: MetadataImage, br
     if not electable:
         return None
     return DropReplica(broker_id, image.brokers[broker_id].incarnation, electable[:MAX_PARTITIONS_PER_COMMAND])
+
+
+def _would_reuse_epoch(log: Log, state: PartitionState, broker_id: int) -> bool:
+    """Return whether this broker would lead followers in an epoch that its log already has.
+
+    Registration ends every leadership (M1), so the log's epoch comes from lost metadata. Followers would reject its
+    batches, which lie before the leader epoch start offset.
+    """
+    has_followers = state.leader == broker_id and not state.is_sole_replica(broker_id)
+    return has_followers and log.leader_epochs.latest == state.leader_epoch
 
 
 def _state_of(identity: PartitionIdentity, topic: TopicState | None) -> PartitionState | None:

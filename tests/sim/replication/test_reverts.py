@@ -7,8 +7,8 @@ from itertools import permutations
 
 import pytest
 
-from flyq.metadata.commands.commands import CreateTopic
-from flyq.replica import steps
+from flyq.metadata.commands.commands import CreateTopic, FenceBroker, SetFeatureLevel
+from flyq.replica import reconcile, steps
 from flyq.replica.core import comparison
 from flyq.replica.core.follower import Follower
 from flyq.replica.core.leader import Leader
@@ -27,16 +27,21 @@ every_order = pytest.mark.parametrize("order", ORDERS, ids=str)
 
 
 class Script:
-    """Three brokers, of which each is the first replica of one partition."""
+    """Three brokers, of which each is by default the first replica of one partition."""
 
-    def __init__(self, min_insync=2):
+    def __init__(self, min_insync=2, replicas=()):
         self.world = world = RevertWorld(FIRST, 3)
         self.faults, self.nodes = RevertFaults(world), world.nodes
         for node in world.all_nodes:
             world.begin(node)
         world.elect()
         self.converge()
-        world.apply_command(CreateTopic("t", 3, 3, {"min.insync.replicas": str(min_insync)}))
+        configs = {"min.insync.replicas": str(min_insync)}
+        if replicas:
+            world.apply_command(SetFeatureLevel(5))
+            world.apply_command(CreateTopic("t", 3, len(replicas[0]), configs, replicas=replicas))
+        else:
+            world.apply_command(CreateTopic("t", 3, 3, configs))
         self.converge()
         self.write()
 
@@ -168,6 +173,22 @@ def test_records_of_a_reused_leader_epoch_are_reported():
     script.assert_loss_reported()
 
 
+def test_a_broker_does_not_lead_an_epoch_that_its_log_already_has():
+    script = Script(min_insync=1, replicas=[[1, 3]] * 3)
+    world = script.world
+    world.die(script.nodes[3], power=True, back_in=1000)
+    script.wait(LATE)
+    applied = len(world.consensus.committed)
+    world.apply_command(FenceBroker(1, world.consensus.image.brokers[1].incarnation))  # it is unfenced and elected
+    script.wait(LATE + 2)
+    script.write()
+    world.stop_all({1: 0.1, 2: 0.1, 3: 1000})
+    world.forget_metadata(applied)  # broker 1's registration begins the same epoch again
+    script.wait(LATE + 2)
+    script.faults.heal()
+    script.assert_loss_reported()
+
+
 @pytest.mark.parametrize("down", [0.05, 4.0])
 @pytest.mark.parametrize("min_insync", [1, 2, 3])
 def test_one_failure_at_a_time_sets_nothing_aside(down, min_insync):
@@ -205,6 +226,10 @@ def random_faults():
 
 _overwritten = partial(test_a_late_follower_reports_what_was_overwritten, ORDERS[0], forget=False)
 MUTANTS = {
+    "B1: a leader reuses an epoch of its log": (
+        FunctionEdit(reconcile._would_reuse_epoch, "return has_followers", "return False"),
+        test_a_broker_does_not_lead_an_epoch_that_its_log_already_has,
+    ),
     "L13: a restarted leader serves at once": (
         Edit(Leader, "begin", "elif self._store.compared", "elif True"),
         partial(test_a_restarted_leader_waits_for_the_other_replicas, ORDERS[0]),
