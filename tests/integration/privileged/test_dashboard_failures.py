@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from flyq import Retry
+from flyq import Retry, TopicPartition
 from tests.integration.privileged import test_dashboard
 from tests.integration.privileged.test_dashboard import HOSTILE, show
 from tests.support.commands import environment
@@ -81,6 +81,7 @@ async def test_from_a_failure_to_its_replay(cluster, browser, tmp_path):
     assert await browser.evaluate("document.querySelectorAll('main img, main script').length") == 0
     await browser.evaluate("document.querySelector('a[href*=echo]').click()")
     await rows(browser, ".letters", 1)
+    await client.admin.reset_group_offsets(HOSTILE, {TopicPartition("orders", 0): 0})  # the replay needs its group
     assert await run_command(browser, ".replay") == "replayed 1 of 3 letters"
 
     await cluster.nodes[3].kill()
