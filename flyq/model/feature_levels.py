@@ -51,6 +51,8 @@ VOTERS_LEVEL = 9
 """Changes of the Raft voters, and the removal of a founding broker."""
 LOG_COMPARISON_LEVEL = 10
 """Comparing logs after a restart. The leader and the follower must support this level, but it need not be enabled."""
+PARKING_LEVEL = 10
+"""Pages of parked records in the entries of share groups."""
 
 ROLLBACK_LEVEL = 5
 """The highest level of any release that lacks `BACKUP_LEVEL`. A cluster above it cannot roll back to such a release."""

@@ -111,14 +111,14 @@ def backlog(behind: int, end: int, queue: ShareState | None) -> Backlog:
         return Backlog(behind)
     waiting = offsets_behind(queue.next, end - behind, end)
     at_limit = queue.at_limit and waiting + queue.unfinished > queue.running  # otherwise it holds back no job
-    jobs = JobCounts(waiting, queue.running, queue.retrying, queue.dead, at_limit)
+    jobs = JobCounts(waiting, queue.running, queue.retrying, queue.dead, at_limit, queue.not_due)
     return Backlog(waiting + queue.unfinished, jobs)
 
 
 def total_jobs(parts: Iterable[JobCounts | None]) -> JobCounts | None:
     """Sum the counts of partitions. Return None if there are none."""
     known = [part for part in parts if part is not None]
-    counts = {state: sum(getattr(part, state) for part in known) for state in JOB_STATES}
+    counts = {state: sum(getattr(part, state) for part in known) for state in (*JOB_STATES, "not_due")}
     return JobCounts(**counts, at_limit=any(part.at_limit for part in known)) if known else None
 
 

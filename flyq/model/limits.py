@@ -204,6 +204,10 @@ MAX_UNFINISHED_RECORDS = 4_000
 """Delivered but unfinished records of one share group in one partition. Every checkpoint lists them all (Q8)."""
 MAX_SHARE_STATE_BYTES = 128 * KIB
 """The encoding of those records. It allows 32 bytes for each; scattered records take about 8."""
+MAX_PARKED_RECORDS = 250_000
+"""Further records of that group and partition that have a long wait. Each takes about 7 bytes of metadata (Q16)."""
+MAX_PARKED_PAGES = 2_048
+"""The pages that hold them. A leader makes at most half as many, because it merges those that are nearly empty."""
 MAX_OFFSETS_EPOCHS = 1_000
 """Leader epochs remembered per offsets partition. Beyond it, the oldest epoch is merged into its successor."""
 MAX_OFFSETS_TOMBSTONES = 50_000

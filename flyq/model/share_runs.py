@@ -66,9 +66,13 @@ class Run(msgspec.Struct, eq=False):
         self.count, self.state, self.token = max(self.count - 1, 0), RunState.AVAILABLE, 0
 
 
-def encode_runs(runs: Sequence[Run], next_offset: int) -> tuple[int, ShareState]:
-    """Return the group's offset and state, for runs in offset order."""
+def encode_runs(
+    runs: Sequence[Run], next_offset: int, parked: int = 0, first_parked: int | None = None
+) -> tuple[int, ShareState]:
+    """Return the group's offset and state, for runs in offset order. The caller adds the pages."""
     offset = end = runs[0].first if runs else next_offset
+    if first_parked is not None:
+        offset = end = min(offset, first_parked)
     token = due_ms = running = retrying = dead = 0
     numbers: list[int] = []
     for run in runs:
@@ -84,7 +88,8 @@ def encode_runs(runs: Sequence[Run], next_offset: int) -> tuple[int, ShareState]
                 retrying += length
         numbers += (run.first - end, length, run.count, run.state + _UNANSWERED * run.unanswered, difference)
         end = run.end
-    return offset, ShareState(next_offset, running, retrying, dead, runs=cbor.encode(numbers) if numbers else b"")
+    data = cbor.encode(numbers) if numbers else b""
+    return offset, ShareState(next_offset, running, retrying + parked, dead, runs=data, parked=parked)
 
 
 def decode_runs(offset: int, state: ShareState) -> list[Run]:
@@ -118,10 +123,13 @@ def runs_below(runs: Sequence[Run], end: int) -> list[Run]:
     return [msgspec.structs.replace(run, end=min(run.end, end)) for run in runs if run.first < end]
 
 
-def restored_state(offset: int, state: ShareState, log_end: int) -> tuple[int, ShareState]:
-    """Return an offset and state without locks, for a copy of the log that ends at `log_end` (Q12)."""
-    runs = runs_below(decode_runs(offset, state), log_end)
-    for run in runs:
-        if run.state in LOCK_STATES:
-            run.give_back()
-    return encode_runs(runs, min(state.next, log_end))
+def delayed_runs(state: ShareState) -> list[tuple[int, int]]:
+    """Return the due time and length of each available run with a delay. It trusts the state, unlike `decode_runs`."""
+    numbers = cbor.decode(state.runs) if state.runs and state.retrying > state.parked else []
+    found, due_ms = [], 0
+    for length, stored, difference in zip(numbers[1::5], numbers[3::5], numbers[4::5], strict=True):
+        if (run_state := _STORED_STATES[stored][0]) not in LOCK_STATES:
+            due_ms += difference
+            if due_ms and run_state not in DEAD_STATES:
+                found.append((due_ms, length))
+    return found

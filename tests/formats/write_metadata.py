@@ -79,7 +79,9 @@ from flyq.metadata.commands.security_commands import (
     SwitchSecurity,
 )
 from flyq.metadata.machine import MetadataMachine
+from flyq.model.messages.offset import ShareState
 from flyq.model.security import Operation, ResourceKind, ScramHash
+from flyq.model.share_pages import encode_page
 from flyq.model.share_runs import Run, RunState, encode_runs
 from flyq.raft.hints import encode_hint
 from flyq.raft.journal_format import (
@@ -286,6 +288,24 @@ def share_machine(commands: int = len(SHARE_COMMANDS), cluster: str = CLUSTER) -
     return made
 
 
+PARKED_RUNS = [Run(70_000, 70_001, 0, due_ms=20_000), Run(3, 4, 2, due_ms=21_000, unanswered=True)]
+
+
+def parking_machine() -> MetadataMachine:
+    """A share group with a page of `PARKED_RUNS`."""
+    made = MetadataMachine(CLUSTER)
+    state = ShareState(80_000, retrying=2, parked=2, pages=(encode_page(-1, PARKED_RUNS, 5),))
+    setup = [
+        RegisterBroker(1, 7, bytes(range(16)), {}, level=10),
+        SetFeatureLevel(10),
+        CreateTopic("jobs", 1, 1, {}, 10),
+    ]
+    reset = ResetOffsets(1, b"workers", [OffsetReset(3, 0, 3)], 9, [state])
+    for index, command in enumerate([*setup, CreateOffsetsTopic(1), reset], 1):
+        made.apply(index, encode_command(command)).reply.unwrap()
+    return made
+
+
 def disk_state_machine() -> MetadataMachine:
     """One broker with a full disk, at feature level 6."""
     made = MetadataMachine(CLUSTER)
@@ -429,6 +449,7 @@ def files() -> dict[str, bytes]:
     found |= {f"command_{name}": encode_command(command) for name, command in SHARE_COMMANDS.items()}
     found["metadata_snapshot_v9_share"] = share_machine().snapshot()
     found["metadata_snapshot_v8"] = backup_machine().snapshot()
+    found["metadata_snapshot_v10"] = parking_machine().snapshot()
     found["metadata_snapshot_v7"] = transactions_machine().snapshot()
     found["metadata_snapshot_v6"] = disk_state_machine().snapshot()
     found["metadata_snapshot_v6_throttled"] = throttled_machine().snapshot()

@@ -87,6 +87,11 @@ class ShareMember:
         response = await self.call(apis.SHARE_ACKNOWLEDGE, sh.ShareAcknowledgeRequest(self.group, items, True, 60_000))
         return [first for result in map(check, response.partitions) for first, _, _ in result.refused]
 
+    async def postpone(self, records: int, delay_ms: int) -> None:
+        """Release the next records with a delay, a thousand at a time."""
+        for _ in range(records // 1_000):
+            assert await self.acknowledge(await self.take(1_000), sh.RELEASE, delay_ms) == []
+
     async def stored(self) -> CommittedPartition:
         [group] = (await self.call(apis.DESCRIBE_GROUPS, DescribeGroupsRequest([self.group]))).groups
         assert check(group).share

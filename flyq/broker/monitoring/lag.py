@@ -11,8 +11,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple, TypeAlias
+
+from msgspec.structs import replace
 
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.monitoring.series import Series
@@ -30,6 +33,7 @@ from flyq.model.messages.history import JobCounts
 from flyq.model.messages.offset import ShareState
 from flyq.model.names import group_text
 from flyq.model.retention_notice import retention_ratio
+from flyq.model.share_state import delays_of
 from flyq.records.decoding.slices import find_first_timestamp
 from flyq.telemetry.exposition import Snapshot
 from flyq.telemetry.metrics import metric_snapshot, single_snapshot
@@ -53,8 +57,8 @@ _ROWS_PER_YIELD = 200
 class Lag(NamedTuple):
     """One group's lag in one partition. `seconds` is None if unknown.
 
-    For a queue, `wait_seconds` is how long its first undelivered job has been due. Unlike `seconds`, it does not grow
-    because of a long job, a retry or the topic's delay.
+    For a queue, `wait_seconds` is how long a job has been due without being delivered. Unlike `seconds`, it does not
+    grow because of a long job, a backoff or a delay. `due_jobs` counts the jobs that are running or could run now.
     """
 
     group: bytes
@@ -65,6 +69,7 @@ class Lag(NamedTuple):
     jobs: JobCounts | None = None
     wait_seconds: float | None = None
     retention_ratio: float = 0.0
+    due_jobs: int = 0
 
 
 class _Committed(NamedTuple):
@@ -181,13 +186,28 @@ class GroupLag:
         row = await self._compute_row(group, partition, offset)
         if row is None or queue is None:
             return row
-        records, jobs = backlog(row.records, end, queue)
+        delays = delays_of(queue, self._context.wall_ms())
+        if queue.retrying:
+            await asyncio.sleep(0)  # that may have read thousands of runs
+        records, jobs = backlog(row.records, end, replace(queue, not_due=delays.not_due))
+        delayed = await self._delayed_by_topic(partition, end - (records - queue.unfinished), end)
+        due = records - queue.dead - delays.not_due - delayed
         undelivered = await self._compute_row(group, partition, queue.next) if queue.next > offset else row
         age = None if undelivered is None else undelivered.seconds
-        wait = None if age is None else max(0.0, age - partition.config.share_delay_ms / 1000)
+        wait = None if age is None else max(delays.overdue_ms / 1000, age - partition.config.share_delay_ms / 1000)
         age_ms = (row.seconds or 0) * 1000
         ratio = retention_ratio(partition.config, partition.log, offset, age_ms) if records else 0.0
-        return row._replace(records=records, jobs=jobs, wait_seconds=wait, retention_ratio=ratio)
+        return row._replace(records=records, jobs=jobs, wait_seconds=wait, retention_ratio=ratio, due_jobs=due)
+
+    async def _delayed_by_topic(self, partition: ServedPartition, first: int, end: int) -> int:
+        """Return how many offsets from `first` up to `end` wait for `share.delay.ms`, or 0 if that is unknown."""
+        if (delay_ms := partition.config.share_delay_ms) and first < end and self._reads_left > 0:
+            self._reads_left -= 1
+            with suppress(FlyqError, TimeoutError):
+                async with asyncio.timeout_at(self._read_deadline):
+                    found = await partition.offset_for_timestamp(max(0, self._context.wall_ms() - delay_ms + 1), False)
+                return 0 if found is None else offsets_behind(found[0], first, end)
+        return 0
 
     async def _compute_row(self, group: bytes, partition: ServedPartition, offset: int) -> Lag | None:
         """Compute one row. Return None, rather than zero lag, if the partition's end offset is unknown."""
@@ -255,6 +275,7 @@ class GroupLag:
         lag = Series("flyq_consumer_group_lag", self._by_topic)
         seconds = Series("flyq_consumer_group_lag_seconds", self._by_topic)
         jobs = Series("flyq_queue_jobs", self._by_topic)
+        due = Series("flyq_queue_due_jobs", self._by_topic)
         at_limit = Series("flyq_queue_at_limit", self._by_topic)
         wait = Series("flyq_queue_wait_seconds", self._by_topic)
         retention = Series("flyq_queue_retention_ratio", self._by_topic)
@@ -264,6 +285,7 @@ class GroupLag:
             if row.seconds is not None:
                 seconds.add(labels, row.seconds)
             if row.jobs is not None:
+                due.add(labels, row.due_jobs)
                 at_limit.add(labels, int(row.jobs.at_limit))
                 retention.add(labels, row.retention_ratio)
                 for state in JOB_STATES:
@@ -272,7 +294,7 @@ class GroupLag:
                 wait.add(labels, row.wait_seconds)
             if number % _ROWS_PER_YIELD == _ROWS_PER_YIELD - 1:
                 yield None
-        yield from (series.snapshot() for series in (lag, seconds, jobs, at_limit, wait, retention))
+        yield from (series.snapshot() for series in (lag, seconds, jobs, due, at_limit, wait, retention))
         yield single_snapshot("flyq_consumer_group_lag_left_out", self.left_out)
         yield from self._group_metrics()
 

@@ -17,9 +17,9 @@ from flyq.model.messages.backup import BackupId, ClusterMetadata
 from flyq.model.messages.core import NO_EPOCH, Epoch, Id
 from flyq.model.topic_config import canonical_config
 
-VERSION = 2
+VERSION = 3
+_VERSION_WITHOUT_PAGES = 2
 _VERSION_WITHOUT_TRANSACTIONS = 1
-"""Written whenever possible, because older releases read only this version."""
 DATA_FILE = r"^[0-9]+-[0-9]+-[0-9]+-[0-9a-f]{16}\.batches\Z"
 _HEADER = re.compile(rb"flyq-backup ([0-9]{1,9}) ([0-9a-f]{64})\n")
 
@@ -118,10 +118,16 @@ class Manifest(msgspec.Struct, omit_defaults=True):
                 yield from partition.files
 
 
+def _version(manifest: Manifest) -> int:
+    """Return the lowest version that can hold the backup, so that older releases read it whenever they safely can."""
+    if any(group.has_pages for group in manifest.metadata.groups):
+        return VERSION
+    return _VERSION_WITHOUT_PAGES if manifest.cut else _VERSION_WITHOUT_TRANSACTIONS
+
+
 def encode_manifest(manifest: Manifest) -> bytes:
     body = msgspec.json.encode(manifest) + b"\n"
-    version = VERSION if manifest.cut else _VERSION_WITHOUT_TRANSACTIONS
-    return f"flyq-backup {version} {hashlib.sha256(body).hexdigest()}\n".encode() + body
+    return f"flyq-backup {_version(manifest)} {hashlib.sha256(body).hexdigest()}\n".encode() + body
 
 
 def manifest_header(data: bytes, path: str) -> re.Match[bytes]:
@@ -144,7 +150,7 @@ def decode_manifest(data: bytes, path: str) -> Manifest:
     try:
         manifest = msgspec.json.decode(body, type=Manifest)
         _check_consistency(manifest)
-        if (version == VERSION) != bool(manifest.cut):
+        if version != _version(manifest):
             raise ValueError(f"its contents do not match format {version}")
     except (msgspec.DecodeError, InvalidConfig, ValueError, RecursionError) as error:
         raise CorruptState(f"{path} is invalid: {error}") from None

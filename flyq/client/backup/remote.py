@@ -40,6 +40,8 @@ class Remote:
         self._cluster = client if isinstance(client, Cluster) else client._require_open_cluster()
         self.principal = ""
         """The authenticated principal of this client. Set by `metadata`."""
+        self.supported_level = 0
+        """That of the `ExportMetadataResponse`. Set by `metadata`."""
         self.index = 0
         """The Raft index of the latest result of `metadata`."""
         self.registrations: list[str] = []
@@ -56,6 +58,7 @@ class Remote:
         except NotAuthorized as error:
             raise NotAuthorized(f"{purpose} require a superuser: {error.message}") from None
         self.principal, self.index, self.registrations = first.principal, first.index, first.registrations
+        self.supported_level = first.supported_level
 
         async def catch_up() -> None:
             await self._cluster.refresh(())
@@ -68,10 +71,10 @@ class Remote:
 
     async def _pages(self, connection: Connection) -> tuple[b.ExportMetadataResponse, b.ClusterMetadata]:
         """Read all pages at one Raft index, so that they include all or none of a transaction's offsets (T12)."""
-        response, data = await self._request(connection, apis.EXPORT_METADATA, b.ExportMetadataRequest())
+        response, data = await self._request(connection, apis.EXPORT_METADATA, b.ExportMetadataRequest(parked=True))
         first, metadata = response, msgspec.json.decode(data, type=b.ClusterMetadata)
         while response.next_page:
-            request = b.ExportMetadataRequest(response.next_page, index=first.index)
+            request = b.ExportMetadataRequest(response.next_page, index=first.index, parked=True)
             response, data = await self._request(connection, apis.EXPORT_METADATA, request)
             metadata.groups += msgspec.json.decode(data, type=b.ClusterMetadata).groups
         return first, metadata

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from flyq.client.backup.cut import PartitionCut
 from flyq.client.backup.directory import BackupDirectory, Chunk, leading_batches
 from flyq.client.backup.manifest import DataFile, Manifest, PartitionBackup
+from flyq.client.backup.parked_jobs import check_parking_support, restore_parked
 from flyq.client.backup.plan import RestoreOptions, RestorePlan, TopicPlan, topic_in_the_way
 from flyq.client.backup.remote import Remote, for_each
 from flyq.client.backup.set_aside import MAX_HOLE_OFFSETS, SetAside, kept_name
@@ -32,7 +33,7 @@ from flyq.model.messages import backup as b
 from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
 from flyq.model.messages.cluster import AlterConfigsRequest
-from flyq.model.messages.core import NO_EPOCH, Result
+from flyq.model.messages.core import NO_EPOCH, PartitionRef, Result
 from flyq.model.topic_config import FROZEN
 from flyq.protocol import apis
 from flyq.records.builder import hole_batch
@@ -64,7 +65,9 @@ async def plan_restore(remote: Remote, manifest: Manifest, options: RestoreOptio
         adds_defaults = manifest.metadata.configs.keys() - cluster.configs.keys()
         candidates = (topic for topic in cluster.topics if topic.restored_from in ("", FROZEN))
         await for_each((topic for topic in candidates if adds_defaults or topic.name in names), check)
-    return RestorePlan(manifest, cluster, options, remote.principal, now_ms, unused)
+    plan = RestorePlan(manifest, cluster, options, remote.principal, now_ms, unused)
+    check_parking_support(remote, plan.additions.groups)
+    return plan
 
 
 async def _is_unused(remote: Remote, topic: b.ExportedTopic) -> bool:
@@ -220,13 +223,17 @@ class RestoreRun:
             resets, starts = [], []
             for entry in entries:
                 key = self._topic_ids[entry.topic_id], entry.partition
+                if entry.share and entry.share.pages:
+                    await restore_parked(self._remote, group.group, PartitionRef(*key), entry.offset, entry.share)
+                    continue
                 # An `initial` entry is the group's starting position, not a real commit. A starting position cannot
                 # overwrite the offset that a group gets when a topic is recreated, so first reset that offset to None.
                 offset = None if entry.initial else entry.offset
                 resets.append(o.ResetPartition(*key, offset, NO_EPOCH, entry.metadata, share=entry.share))
                 if entry.initial:
                     starts.append(o.OffsetCommitPartition(*key, entry.offset, previous=0))
-            await call(apis.RESET_OFFSETS, o.ResetOffsetsRequest(group.group, resets, share=group.share))
+            if resets:
+                await call(apis.RESET_OFFSETS, o.ResetOffsetsRequest(group.group, resets, share=group.share))
             if starts:
                 # `START_MEMBER` is the reserved member ID that marks a commit as a starting position.
                 request = o.OffsetCommitRequest(group.group, START_MEMBER, 0, 1, starts)

@@ -8,6 +8,7 @@ from typing import NamedTuple, Protocol, TypeAlias
 from flyq.metadata.image.group_configs import numeric_config
 from flyq.metadata.image.group_image import MemberState, OffsetsPartition
 from flyq.metadata.image.share_configs import DELIVERY_LIMIT, LOCK_MS, MAX_LOCKS, RENEWALS
+from flyq.model.errors import FlyqError
 from flyq.model.limits import MAX_OFFSETS_PARTITION_BYTES, MAX_UNFINISHED_RECORDS
 
 ShareKey: TypeAlias = tuple[bytes, int, int]
@@ -44,6 +45,11 @@ def unfinished_limit(offsets: OffsetsPartition) -> int:
     return MAX_UNFINISHED_WHEN_HALF_FULL if offsets.size <= MAX_OFFSETS_PARTITION_BYTES else MAX_UNFINISHED_WHEN_FULL
 
 
+def has_room_for_pages(offsets: OffsetsPartition) -> bool:
+    """Return whether more records may leave Q8's count by being parked (Q16)."""
+    return offsets.size < MAX_OFFSETS_PARTITION_BYTES // 4
+
+
 class Demand(NamedTuple):
     """What a fetch wants from one partition. An `attempts` of 0 means the group's limit."""
 
@@ -68,6 +74,8 @@ class LogView(Protocol):
 
     start: int
     end: int
+    error: FlyqError | None
+    """Set if `find` lacked records because they cannot be read."""
 
     def find(self, offset: int) -> Span | None:
         """Return the next records, or None if `offset`, which is in range, has not been read.

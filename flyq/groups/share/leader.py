@@ -12,13 +12,22 @@ from math import inf
 from typing import Protocol
 
 from flyq.groups.members import Moment, Token
-from flyq.groups.share.inputs import Demand, Holder, LogView, ShareKey, settings_of, unfinished_limit
+from flyq.groups.share.inputs import (
+    Demand,
+    Holder,
+    LogView,
+    ShareKey,
+    has_room_for_pages,
+    settings_of,
+    unfinished_limit,
+)
 from flyq.groups.share.lease import DeliveryLease
 from flyq.groups.share.partition import SharePartition
 from flyq.metadata.commands.group_commands import CheckpointShares, ShareStart
 from flyq.metadata.image.group_image import GroupState, OffsetEntry
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.model.errors import OK_CODE, FlyqError, InvalidRecordState, NotLeader, NotReady, ShareSessionNotFound
+from flyq.model.feature_levels import PARKING_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB, MAX_COMMAND_BYTES
 from flyq.model.messages.share import RENEW, Acknowledgement, Acquired, SessionLocks
@@ -30,6 +39,8 @@ CHECKPOINT_SECONDS = 0.1
 CHECKPOINT_BYTES_PER_SECOND = 512 * KIB
 _COMMAND_BYTES = MAX_COMMAND_BYTES // 4
 _ITEM_BYTES = 80
+_PARKED_PER_COMMAND = 5_000
+"""Bounds the time for which building pages blocks the event loop."""
 _TOKEN_INDEX_BITS = 40
 
 
@@ -96,6 +107,7 @@ class ShareLeader:
         if share.configs is not group.configs:
             share.configs, share.settings = group.configs, settings_of(group.configs)
         share.max_unfinished = unfinished_limit(offsets)
+        share.limit_parking(has_room_for_pages(offsets))
         return share
 
     def _is_stale(self, share: SharePartition, state: PartitionState, entry: OffsetEntry) -> bool:
@@ -218,7 +230,17 @@ class ShareLeader:
             share.trim(self._log_start(share, moment.now))
             share.expire(moment)
             share.review_limits()
+            if self._has_parking and not share.dirty and share.long_waits(moment.wall_ms):
+                share.changed()
         return share
+
+    @property
+    def _has_parking(self) -> bool:
+        return self.image.feature_level >= PARKING_LEVEL
+
+    def needs_parking_level(self, share: SharePartition, wall_ms: int) -> bool:
+        """Whether the driver should raise the feature level. That ends rollbacks, so it waits for a stall (Q17)."""
+        return not self._has_parking and share.is_full and bool(share.long_waits(wall_ms))
 
     def dead_records(self, share: SharePartition, most: int) -> Run | None:
         """Like `SharePartition.dead_records`, but None if they have left the log; `tick` finishes those (Q9).
@@ -250,18 +272,20 @@ class ShareLeader:
         """Return the command to propose now, if any."""
         if (due := self.next_due(moment.now)) is None or due > moment.now:
             return None
-        command, size = CheckpointShares(moment.wall_ms, [], []), 0
+        command, size, parked = CheckpointShares(moment.wall_ms, [], []), 0, 0
         self._in_flight, self._proposed_at = [], moment.now
         while self._starts and size < _COMMAND_BYTES // 2:
             command.starts.append(start := self._starts.popitem()[1])
             size += _ITEM_BYTES + len(start.group) + len(start.member)
         for key in list(self._dirty):
-            if size >= _COMMAND_BYTES:
+            if size >= _COMMAND_BYTES or parked >= _PARKED_PER_COMMAND:
                 break
             del self._dirty[key]
             self._in_flight.append(share := self.shares[key])
+            if self._has_parking:
+                parked += share.park(moment.wall_ms)
             command.checkpoints.append(checkpoint := share.checkpoint())
-            size += _ITEM_BYTES + len(key[0]) + len(checkpoint.state.runs)
+            size += _ITEM_BYTES + len(key[0]) + checkpoint.state.size
         self._pacing.take(size, moment.now)
         self.flush()
         return command

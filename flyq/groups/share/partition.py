@@ -1,12 +1,12 @@
-"""The locks and attempts of one share group in one partition, on its leader, without I/O (Q5-Q9, Q14).
+"""The locks and attempts of one share group in one partition, on its leader, without I/O (Q5-Q9, Q14-Q16).
 
-Records from `next` on were never delivered. Those below it are finished unless they are in a run. Work is proportional
-to the number of runs, not of records.
+Records from `next` on were never delivered. Those below it are finished unless they are in a run or parked. Work is
+proportional to the number of runs, not of records.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_right, insort
 from collections.abc import Callable, Sequence
 from math import inf
 from operator import attrgetter
@@ -15,10 +15,11 @@ from msgspec.structs import astuple, replace
 
 from flyq.groups.members import Moment
 from flyq.groups.share.inputs import Demand, Holder, LogView, ShareKey, settings_of
+from flyq.groups.share.parking import ParkedRecords
 from flyq.metadata.commands.group_commands import Checkpoint
 from flyq.metadata.image.group_image import NO_CONFIGS, MemberState, OffsetEntry
 from flyq.model.errors import InvalidRecordState, InvalidRequest
-from flyq.model.limits import MAX_UNFINISHED_RECORDS
+from flyq.model.limits import MAX_PARKED_RECORDS, MAX_UNFINISHED_RECORDS
 from flyq.model.messages.share import (
     ABANDON,
     ACCEPT,
@@ -46,6 +47,11 @@ from flyq.model.share_runs import (
 DISCONNECT_SECONDS = 5.0
 """How long a native lock outlives its connection, so that the worker can reconnect and renew it."""
 MAX_ACKNOWLEDGED_RECORDS = 25 * MAX_UNFINISHED_RECORDS
+LONG_WAIT_MS = 10_000
+"""The delays of `Retry()` are shorter, so that Q8 keeps a brief outage from turning a backlog into dead letters."""
+MIN_PAGE_RECORDS = 1_000
+_UNPARK_AHEAD = 250
+"""The records to unpark when a fetch finds only unreadable records, compacted offsets or suspects."""
 _END = attrgetter("end")
 _LATE_ACCEPT_STATES = NATIVE_LOCK_STATES | {RunState.AVAILABLE}
 """A dead record's letter may exist already, and a Kafka session that lost one lock would fail its whole request."""
@@ -57,7 +63,7 @@ class LiveRun(Run, eq=False):
     Attributes:
         failure: Numbers the last refusal of its dead letter among those of the partition, from 1.
         member: The member that received it last, if this leader delivered it.
-        since_ms: When its lock began or ended. If it `is_inherited`, the time of the entry, which may be later.
+        since_ms: When its lock began or ended. If it `is_inherited`, the time of its entry or page, which may be later.
     """
 
     expires_at: float = 0.0
@@ -68,6 +74,12 @@ class LiveRun(Run, eq=False):
     member: MemberState | None = None
     since_ms: int = 0
     is_inherited: bool = False
+
+    @classmethod
+    def from_stored(cls, stored: Run, since_ms: int) -> LiveRun:
+        run = cls(*astuple(stored))
+        run.since_ms, run.is_inherited = since_ms, True
+        return run
 
 
 class SharePartition:
@@ -80,6 +92,7 @@ class SharePartition:
         seq: The number of the last checkpoint taken. `stored_seq` is the last that is known to be stored.
         dirty: The state has changed since the last checkpoint was taken, or that checkpoint failed.
         delayed_until_ms: When the record at `next` is due, if the last fetch found it delayed, or else 0.
+        unfinished: The number of records in `runs`, which excludes the parked ones.
     """
 
     def __init__(
@@ -104,14 +117,15 @@ class SharePartition:
         if lost_from is not None:
             self.next, runs = min(self.next, lost_from), runs_below(runs, lost_from)
         self.runs = [self._inherit(run, expires_at, entry.time_ms) for run in runs]
-        self.unfinished = sum(run.end - run.first for run in self.runs)
+        self.parked = ParkedRecords(entry.share.pages if entry.share else (), lost_from)
+        self._max_parked, self._may_park = MAX_PARKED_RECORDS, False
+        self.unfinished = _count(self.runs)
         self.locked = sum(run.end - run.first for run in self.runs if run.state in LOCK_STATES)
         self._retry_ms: float = 0 if self.runs else inf  # no retry is due before this time
 
     def _inherit(self, stored: Run, expires_at: float, time_ms: int) -> LiveRun:
-        run = LiveRun(*astuple(stored))
+        run = LiveRun.from_stored(stored, time_ms)
         run.expires_at = expires_at
-        run.since_ms, run.is_inherited = time_ms, True
         if run.state is RunState.SESSION_LOCKED:  # Kafka clients drop their acknowledgements when the leader changes
             run.give_back()
             self.changed()
@@ -132,9 +146,10 @@ class SharePartition:
     def checkpoint(self) -> Checkpoint:
         """Take the next checkpoint."""
         self.seq, self.dirty = self.seq + 1, False
-        offset, state = encode_runs(self.runs, self.next)
+        offset, state = encode_runs(self.runs, self.next, self.parked.count, self.parked.first)
+        pages = self.parked.checkpoint(self.seq, self.stored_seq)
         self._was_at_limit = self._is_at_limit()
-        state = replace(state, at_limit=self._was_at_limit, backlog=self._backlog)
+        state = replace(state, at_limit=self._was_at_limit, backlog=self._backlog, pages=pages)
         return Checkpoint(*self.key, self.leader_epoch, self.origin, self.seq, offset, state)
 
     def review_limits(self) -> None:
@@ -143,7 +158,57 @@ class SharePartition:
             self.changed()
 
     def _is_at_limit(self) -> bool:
-        return self._room() <= 0 or self.locked >= self.settings.max_locks
+        return self.is_full or self.locked >= self.settings.max_locks
+
+    # -- long waits -----------------------------------------------------------------------------------------
+
+    def limit_parking(self, has_room: bool) -> None:
+        """Without room in the metadata, records that are parked from now on stay in Q8's count (Q16).
+
+        A partition with pages still parks them, or they could fill `runs` and keep due records from being unparked.
+        """
+        self._may_park = has_room or self.parked.count > 0
+        total = self.parked.count + self.unfinished
+        self._max_parked = MAX_PARKED_RECORDS if has_room else min(self._max_parked, total)
+
+    def long_waits(self, wall_ms: int) -> list[LiveRun]:
+        """Return the runs for a new page, or none if they are too few. The end of their locks must be stored (Q5)."""
+        if not self._may_park or self.unfinished - self.locked < MIN_PAGE_RECORDS:
+            return []
+        runs = [run for run in self.runs if run.due_ms > wall_ms + LONG_WAIT_MS]
+        runs = [run for run in runs if run.state is RunState.AVAILABLE and self._is_settled(run)]
+        return runs if _count(runs) >= MIN_PAGE_RECORDS else []
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the unfinished records stop first deliveries (Q8)."""
+        return self._room() <= 0
+
+    def park(self, wall_ms: int) -> int:
+        """Move the long waits to a page, and return their number. The caller must then take a checkpoint."""
+        if runs := self.long_waits(wall_ms):
+            self.parked.add(runs, self.seq + 1, max(run.since_ms for run in runs))
+            moved = set(runs)
+            self.runs = [run for run in self.runs if run not in moved]
+            self.unfinished -= _count(runs)
+        return _count(runs)
+
+    def _can_unpark(self, wall_ms: int) -> bool:
+        return self.parked.due_ms <= wall_ms and self.unfinished < MAX_UNFINISHED_RECORDS
+
+    def _unpark(self, wall_ms: int, most: int) -> None:
+        for run, since_ms in self.parked.take_due(wall_ms, min(most, MAX_UNFINISHED_RECORDS - self.unfinished)):
+            insort(self.runs, LiveRun.from_stored(run, since_ms), key=_END)
+            self.unfinished, self._retry_ms = self.unfinished + 1, 0
+
+    def _parked_among(self, ranges: Sequence[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
+        """Return the parked records in (first, last, token) ranges, or all ranges if they are too wide to search."""
+        if not (ranges and self.parked.count):
+            return []
+        if sum(last - first + 1 for first, last, _ in ranges) > MAX_ACKNOWLEDGED_RECORDS:
+            return list(ranges)
+        found = self.parked.among({offset for first, last, _ in ranges for offset in range(first, last + 1)})
+        return [(n, n, token) for first, last, token in ranges for n in range(first, last + 1) if n in found]
 
     # -- deliveries -----------------------------------------------------------------------------------------
 
@@ -152,21 +217,30 @@ class SharePartition:
         if self.locked >= self.settings.max_locks:
             return False
         is_open = self.next < log_end and self._room() > 0 and self.delayed_until_ms <= wall_ms
-        return is_open or self._retry_ms <= wall_ms
+        return is_open or self._retry_ms <= wall_ms or self._can_unpark(wall_ms)
 
     def acquire(self, demand: Demand, log: LogView, token: int, moment: Moment) -> list[Acquired]:
         """Lock one suspect, or else due retries and then new records."""
         self.trim(log.start)
         wanted = min(demand.records, self.settings.max_locks - self.locked)
         due = self._due_retries(log.end, moment.wall_ms)
+        if self._can_unpark(moment.wall_ms):  # only what is needed, because each run enlarges every checkpoint
+            ready = _count([each for each in due if not self._is_suspect(each, demand.attempts)])
+            self._unpark(moment.wall_ms, wanted - ready)
+            due = self._due_retries(log.end, moment.wall_ms)
         suspects = [run for run in due if self._is_suspect(run, demand.attempts)]
         if suspects and not isinstance(demand.holder, SessionLocks):
             suspects.sort(key=attrgetter("needs_seq"))  # one that workers keep returning must not hold back the others
         if suspects and demand.takes_suspect() and (runs := self._take_retries(suspects, min(wanted, 1), log)):
             return [self._lock(runs[0], demand, token, moment)]
+        unfinished = self.unfinished
         runs = self._take_retries([run for run in due if not self._is_suspect(run, demand.attempts)], wanted, log)
-        runs += self._take_new(wanted - sum(run.end - run.first for run in runs), log, moment.wall_ms)
+        if self.parked.due_ms > moment.wall_ms:
+            runs += self._take_new(wanted - _count(runs), log, moment.wall_ms)
+        elif not runs and (log.error or self.unfinished < unfinished or 0 < len(suspects) == len(due)):
+            self._unpark(moment.wall_ms, _UNPARK_AHEAD)
         self._backlog = self.next < log.end and not self.delayed_until_ms and self._room() > 0
+        self._backlog |= self._can_unpark(moment.wall_ms)
         return [self._lock(run, demand, token, moment) for run in runs]
 
     def holds_suspect(self, holder: Holder) -> bool:
@@ -177,7 +251,7 @@ class SharePartition:
         return run.unanswered and used >= (attempts or self.settings.attempts) - 2
 
     def _room(self) -> int:
-        return self.max_unfinished - self.unfinished
+        return self.max_unfinished - self.unfinished - max(0, self.parked.count - self._max_parked)
 
     def _due_retries(self, log_end: int, wall_ms: int) -> list[LiveRun]:
         if self._retry_ms > wall_ms:
@@ -251,15 +325,16 @@ class SharePartition:
         """Apply acknowledgements, and return the (first, last, token) of the records that `holder` had not locked.
 
         For a Kafka session, such a record raises `InvalidRecordState` instead, and nothing is applied.
-        A native accept with a token in `issued` applies even if its lock has ended (Q5).
+        A native accept with a token in `issued` applies even if its lock has ended, unless the record is parked (Q5).
         """
         _check_ranges(acknowledgements)
         self.trim(log_start)
         if isinstance(holder, SessionLocks):
             self._check_session(holder, acknowledgements, log_start)
-        refused = []
+        refused, repeated = [], []
         for ack in acknowledgements:
-            held, lost = self._match(holder, ack, log_start, issued)
+            held, lost, absent = self._match(holder, ack, log_start, issued)
+            repeated += [(first, end - 1, ack.token) for first, end in absent]
             refused += [(first, end - 1, ack.token) for first, end in lost]
             for first, end in held:
                 if ack.action == ACCEPT:
@@ -273,7 +348,7 @@ class SharePartition:
                         run.holder, run.expires_at = holder, moment.now + self.settings.lock_ms / 1000
                     else:
                         self._unlock(run, ack.action, moment.wall_ms, ack.delay_ms)
-        return refused
+        return refused + self._parked_among(repeated)
 
     def has_late_accept(self, holder: Holder, acknowledgements: Sequence[Acknowledgement], issued: range) -> bool:
         """Return whether `acknowledge` would finish a record whose lock has ended."""
@@ -298,10 +373,14 @@ class SharePartition:
 
     def _match(
         self, holder: Holder, ack: Acknowledgement, log_start: int, issued: range = range(0)
-    ) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
-        """Return the (first, end) ranges to which an acknowledgement applies, and those that refuse it."""
+    ) -> tuple[list[tuple[int, int]], ...]:
+        """Return the (first, end) ranges to which an acknowledgement applies, and those that refuse it.
+
+        A third list has the ranges of a native accept that are in no run, and so are finished or parked.
+        """
         held: list[tuple[int, int]] = []
         lost: list[tuple[int, int]] = []
+        absent: list[tuple[int, int]] = []
         may_repeat = ack.action == ACCEPT and not isinstance(holder, SessionLocks)
         may_be_late = may_repeat and ack.token in issued
         offset, end = max(ack.first, log_start), ack.last + 1
@@ -310,15 +389,15 @@ class SharePartition:
             run = self.runs[position] if position < len(self.runs) else None
             if offset >= self.next:
                 stop, ranges = end, lost
-            elif run is None or offset < run.first:  # finished
-                stop, ranges = min(end, self.next if run is None else run.first), [] if may_repeat else lost
+            elif run is None or offset < run.first:
+                stop, ranges = min(end, self.next if run is None else run.first), absent if may_repeat else lost
             else:
                 applies = self._holds(run, holder, ack.token) or (may_be_late and run.state in _LATE_ACCEPT_STATES)
                 stop, ranges = min(end, run.end), held if applies else lost
                 position += 1
             ranges.append((ranges.pop()[0] if ranges and ranges[-1][1] == offset else offset, stop))
             offset = stop
-        return held, lost
+        return held, lost, absent
 
     def _holds(self, run: LiveRun, holder: Holder, token: int) -> bool:
         if isinstance(holder, SessionLocks):
@@ -362,6 +441,8 @@ class SharePartition:
         """Finish the records that the log no longer has (Q9)."""
         if self.runs and self.runs[0].first < log_start:
             self._finish(0, log_start, "removed")
+        if removed := self.parked.trim(log_start):
+            self.changed("removed", removed)
         if self.next < log_start:
             self.changed("removed", log_start - self.next)
             self.next, self.delayed_until_ms = log_start, 0
@@ -419,6 +500,10 @@ class SharePartition:
         self.runs.insert(position + 1, replace(run, first=offset))
         run.end = offset
         return position + 1
+
+
+def _count(runs: Sequence[Run]) -> int:
+    return sum([run.end - run.first for run in runs])
 
 
 def _check_ranges(acknowledgements: Sequence[Acknowledgement]) -> None:

@@ -1,22 +1,31 @@
-"""Decides when a group becomes a share group (Q12)."""
+"""Decides when a group becomes a share group, and which states it may store (Q12, Q17)."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
-from flyq.metadata.image.group_image import PartitionKey
+from flyq.metadata.image.group_image import OffsetEntry, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidRequest, WrongGroupType
-from flyq.model.feature_levels import SHARE_GROUPS_LEVEL
+from flyq.model.feature_levels import PARKING_LEVEL, SHARE_GROUPS_LEVEL
 from flyq.model.ids import PartitionId
+from flyq.model.messages.offset import ShareState
 from flyq.model.names import group_text
+from flyq.model.share_state import with_stored_pages
 
 
 def check_share_level(image: MetadataImage) -> None:
     """Raise `InvalidRequest` if the feature level is too low for share groups (M9)."""
     if image.feature_level < SHARE_GROUPS_LEVEL:
         raise InvalidRequest(f"share groups need feature level {SHARE_GROUPS_LEVEL}; upgrade all brokers")
+
+
+def complete_state(image: MetadataImage, state: ShareState, current: OffsetEntry | None) -> ShareState:
+    """Return a command's state with all its pages. Raises `InvalidRequest` or `OffsetConflict`."""
+    if state.pages and image.feature_level < PARKING_LEVEL:
+        raise InvalidRequest(f"parked jobs need feature level {PARKING_LEVEL}; upgrade all brokers")
+    return with_stored_pages(state, current.share if current else None)
 
 
 def wrong_type_text(group_id: bytes, *, is_share: bool) -> str:

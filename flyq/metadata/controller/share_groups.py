@@ -7,10 +7,10 @@ from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
 from flyq.metadata.controller.group_membership import groups_of
-from flyq.metadata.controller.group_type import check_share_level
+from flyq.metadata.controller.group_type import check_share_level, complete_state
 from flyq.metadata.image.group_image import OffsetEntry
 from flyq.metadata.image.image import MetadataImage
-from flyq.model.errors import OK_CODE, FencedLeaderEpoch, GroupFull, OffsetConflict, UnknownMember
+from flyq.model.errors import OK_CODE, FencedLeaderEpoch, GroupFull, InvalidRequest, OffsetConflict, UnknownMember
 from flyq.model.ids import SHARE_MEMBER, START_MEMBER, PartitionId
 
 
@@ -27,7 +27,7 @@ def checkpoint_shares(image: MetadataImage, index: int, command: CheckpointShare
         if not _is_current_leader(image, item):
             codes.append(FencedLeaderEpoch.code)
         elif isinstance(item, Checkpoint):
-            codes.append(_checkpoint(draft, draft.group(item.group), item, command.time_ms))
+            codes.append(_checkpoint(image, draft, draft.group(item.group), item, command.time_ms))
         else:
             codes.append(_start(draft, draft.group(item.group), item, command.time_ms))
     records = [record for _, draft in sorted(drafts.items()) for record in draft.record(image)]
@@ -39,15 +39,19 @@ def _is_current_leader(image: MetadataImage, item: Checkpoint | ShareStart) -> b
     return state is not None and state.leader_epoch == item.leader_epoch
 
 
-def _checkpoint(draft: PartitionDraft, group: GroupDraft, item: Checkpoint, time_ms: int) -> int:
+def _checkpoint(image: MetadataImage, draft: PartitionDraft, group: GroupDraft, item: Checkpoint, time_ms: int) -> int:
     key = (item.topic_id, item.partition)
     current = group.entry(key)
     if not group.share or current is None or _was_reset(current, item):
         return OffsetConflict.code
     if not _is_superseded(current, item):
+        try:
+            state = complete_state(image, item.state, current)
+        except (InvalidRequest, OffsetConflict) as error:
+            return error.code
         fields = (item.offset, item.leader_epoch, b"", time_ms, SHARE_MEMBER, item.seq, current.index)
         # Refusing a larger entry would also refuse the acknowledgements that make it smaller again (Q8).
-        group.write(key, OffsetEntry(*fields, draft.next_offset, item.state), checked=True)
+        group.write(key, OffsetEntry(*fields, draft.next_offset, state), checked=True)
     return OK_CODE
 
 

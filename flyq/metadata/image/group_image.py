@@ -209,7 +209,7 @@ class GroupsImage(msgspec.Struct, frozen=True):
 
 def entry_cost(entry: OffsetEntry) -> int:
     """Estimate the memory use of a committed offset in bytes."""
-    return _OFFSET_COST + len(entry.metadata) + (0 if entry.share is None else _SHARE_COST + len(entry.share.runs))
+    return _OFFSET_COST + len(entry.metadata) + (0 if entry.share is None else _SHARE_COST + entry.share.size)
 
 
 def offset_cost(metadata: bytes) -> int:

@@ -11,6 +11,7 @@
 
 Version 7 always has `roster` and `settings`, and ends with `transactions` (see `transaction_snapshot`).
 Version 8 adds `last_backup_ms` after that, and version 9 the `history` of transactions and any `managed` keys.
+Version 10 has the same fields, but its share groups can have pages, which older releases would drop.
 
 `index` is the Raft index of the last change. A broker's `level` is the highest feature level that it supports. In a
 partition, `elr` lists the eligible leader replicas, and the last two fields hold the reassignment in progress and the
@@ -20,7 +21,7 @@ In `settings`, the id -1 holds the defaults for all brokers.
 See `group_snapshot` and `security_snapshot` for `groups` and `security`. A broker or partition omits its last two
 fields if they are empty. Brokers and topics are sorted by id, so the encoding is deterministic. Raft adds checksums.
 
-Versions 5 to 9 are written at the feature levels with those numbers. Below level 5, the lowest possible version is
+Versions 5 to 10 are written at the feature levels with those numbers. Below level 5, the lowest possible version is
 written, so that older releases can read the snapshot: 4 if it has `security`, 3 if it ends after `groups`, and 2 if it
 has neither.
 Version 1 is still read: it ends after `topics`, its brokers after `fenced` and its partitions after `partition_epoch`.
@@ -58,13 +59,15 @@ from flyq.model.errors import CorruptState, MalformedCbor
 from flyq.model.feature_levels import (
     BACKUP_LEVEL,
     DISK_STATE_LEVEL,
+    PARKING_LEVEL,
     REASSIGNMENT_LEVEL,
     TRANSACTION_HISTORY_LEVEL,
     TRANSACTIONS_LEVEL,
 )
 from flyq.model.security import NO_SECURITY
 
-VERSION = 9
+VERSION = 10
+_VERSION_WITH_HISTORY = 9
 _VERSION_WITH_BACKUP = 8
 _VERSION_WITH_TRANSACTIONS = 7
 _VERSION_WITH_DISK_STATE = 6
@@ -72,7 +75,7 @@ _VERSION_WITH_ROSTER = 5
 _VERSION_WITH_SECURITY = 4
 _VERSION_WITHOUT_SECURITY = 3
 _VERSION_WITHOUT_GROUPS = 2
-_READABLE_VERSIONS = (1, 2, 3, 4, 5, 6, 7, 8, 9)
+_READABLE_VERSIONS = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
 
 
 class _Broker(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -142,7 +145,8 @@ def encode_image(image: MetadataImage) -> bytes:
             rest = [roster, broker_config_fields(image), transactions_fields(image.transactions)]
             if image.feature_level >= TRANSACTION_HISTORY_LEVEL:
                 added = [history_fields(image.transactions.history), *([image.managed] if image.managed else [])]
-                return cbor.encode([VERSION, *content, groups, security, *rest, image.last_backup_ms, *added])
+                version = VERSION if image.feature_level >= PARKING_LEVEL else _VERSION_WITH_HISTORY
+                return cbor.encode([version, *content, groups, security, *rest, image.last_backup_ms, *added])
             if image.feature_level >= BACKUP_LEVEL:
                 return cbor.encode([_VERSION_WITH_BACKUP, *content, groups, security, *rest, image.last_backup_ms])
             return cbor.encode([_VERSION_WITH_TRANSACTIONS, *content, groups, security, *rest])
@@ -223,7 +227,7 @@ def decode_image(data: bytes) -> MetadataImage:
         raise CorruptState(f"the transactions of the metadata snapshot do not match its version {row.version}")
     if (row.version >= _VERSION_WITH_BACKUP) != (row.last_backup_ms is not msgspec.UNSET):
         raise CorruptState(f"the last backup of the metadata snapshot does not match its version {row.version}")
-    if (row.version == VERSION) != (row.history is not msgspec.UNSET):
+    if (row.version >= _VERSION_WITH_HISTORY) != (row.history is not msgspec.UNSET):
         raise CorruptState(f"the transaction history of the metadata snapshot does not match its version {row.version}")
     image = MetadataImage(
         row.cluster_id,

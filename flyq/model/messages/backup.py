@@ -61,6 +61,11 @@ class ExportedGroup(Message):
     offsets: list[ExportedOffset]
     share: bool = False
 
+    @property
+    def has_pages(self) -> bool:
+        """Whether it has parked records, which releases before 0.5 would ignore."""
+        return any(entry.share and entry.share.pages for entry in self.offsets)
+
 
 class ClusterMetadata(Message):
     """The metadata in a backup.
@@ -87,11 +92,14 @@ class ExportMetadataRequest(Message):
 
     For later pages, pass the `index` of the first page's response and ask the same broker, so that all pages show the
     same metadata (T12). With an `index` of 0, the page shows the latest metadata.
+
+    `parked` says that the client keeps the pages of share groups. Otherwise their progress is rewound (Q17).
     """
 
     page: Number = 0
     timeout_ms: Millis = 30_000
     index: Id = 0
+    parked: bool = False
 
 
 class ExportMetadataResponse(Message):
@@ -105,6 +113,8 @@ class ExportMetadataResponse(Message):
     principal: str
     next_page: int = 0
     registrations: list[str] = field(default_factory=list)
+    supported_level: int = 0
+    """The highest feature level that every broker supports. Releases before 0.5 omit it."""
 
 
 class ExportRecordsRequest(PartitionRef):

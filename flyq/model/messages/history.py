@@ -71,6 +71,7 @@ class JobCounts(Message):
         retrying: Jobs that await another delivery.
         dead: Jobs whose dead letter the broker has yet to write.
         at_limit: A partition has so many unfinished jobs that it delivers no new ones.
+        not_due: The `retrying` jobs whose backoff or due time has not passed. Brokers before 0.5 report 0.
     """
 
     waiting: int = 0
@@ -78,6 +79,7 @@ class JobCounts(Message):
     retrying: int = 0
     dead: int = 0
     at_limit: bool = False
+    not_due: int = 0
 
 
 class GroupTrend(Message):
@@ -89,7 +91,7 @@ class GroupTrend(Message):
         lag_ms: The age of the oldest unconsumed record, or -1 if unknown.
         trend: Earlier values of `lag`, oldest first.
         jobs: The counts of a queue, or None for a consumer group.
-        wait_ms: For a queue, the longest time that a job has been due without a first delivery.
+        wait_ms: For a queue, the longest time that a job has been due without being delivered.
         retention_ratio: For a queue, the greatest fraction of its topic's retention that an unfinished job has used.
     """
 

@@ -6,7 +6,13 @@ from typing import Annotated
 
 from msgspec import Meta, Struct, field
 
-from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST, MAX_OFFSET_METADATA, MAX_SHARE_STATE_BYTES
+from flyq.model.limits import (
+    MAX_COMMIT_ENTRIES,
+    MAX_GROUPS_PER_REQUEST,
+    MAX_OFFSET_METADATA,
+    MAX_PARKED_PAGES,
+    MAX_SHARE_STATE_BYTES,
+)
 from flyq.model.messages.core import (
     Configs,
     Epoch,
@@ -23,6 +29,7 @@ from flyq.model.messages.group import Generation, GroupId, MemberId, Subscriptio
 
 NO_OFFSET = -1
 """The `offset` of a partition in which the group has committed nothing."""
+_PAGE_OVERHEAD = 16
 
 OffsetText = Annotated[bytes, Meta(max_length=MAX_OFFSET_METADATA)]
 Groups = Annotated[list[GroupId], Meta(max_length=MAX_GROUPS_PER_REQUEST)]
@@ -97,6 +104,21 @@ class OffsetFetchRequest(Message):
     timeout_ms: Millis = 30_000
 
 
+class ParkedPage(Struct, frozen=True, array_like=True, gc=False):
+    """Records with a long wait (Q15). The first `taken`, and offsets below `start` or from `end` on, have left it.
+
+    Attributes:
+        number: The `seq` of the checkpoint that made it, or a negative number after a restore.
+        data: See `flyq.model.share_pages`. It never changes, so a command omits it once it is stored.
+    """
+
+    number: Annotated[int, Meta(ge=-MAX_PARKED_PAGES, le=2**63 - 1)]
+    taken: Number = 0
+    start: Id = 0
+    end: Id | None = None
+    data: Annotated[bytes, Meta(max_length=MAX_SHARE_STATE_BYTES)] = b""
+
+
 class ShareState(Struct, frozen=True, omit_defaults=True, gc=False):
     """A share group's progress in one partition. The group's offset is that of the first unfinished record.
 
@@ -108,6 +130,9 @@ class ShareState(Struct, frozen=True, omit_defaults=True, gc=False):
         at_limit: So many records are unfinished or locked that no new ones are delivered (Q8).
         backlog: The last fetch left records that another could have taken (Q11).
         runs: The unfinished records; see `flyq.model.share_runs`. Descriptions omit them.
+        parked: The number of `retrying` records that are in `pages` instead of `runs`.
+        pages: Descriptions omit them, as does a checkpoint that does not change them.
+        not_due: The number of `retrying` records whose delay has not ended. Only descriptions of groups have it.
     """
 
     next: Id
@@ -117,6 +142,14 @@ class ShareState(Struct, frozen=True, omit_defaults=True, gc=False):
     at_limit: bool = False
     backlog: bool = False
     runs: Annotated[bytes, Meta(max_length=MAX_SHARE_STATE_BYTES)] = b""
+    parked: Number = 0
+    pages: Annotated[tuple[ParkedPage, ...], Meta(max_length=MAX_PARKED_PAGES)] = ()
+    not_due: Number = 0
+
+    @property
+    def size(self) -> int:
+        """The approximate number of bytes in the encoded runs and pages."""
+        return len(self.runs) + sum([_PAGE_OVERHEAD + len(page.data) for page in self.pages])
 
     @property
     def unfinished(self) -> int:

@@ -18,7 +18,8 @@ from flyq.model.feature_levels import KAFKA_LEVEL, SECURITY_LEVEL, TRANSACTION_H
 from flyq.model.messages.group import Generation, Subscription
 from flyq.model.messages.offset import ShareState
 from flyq.model.security import Operation, ResourceKind
-from flyq.model.share_runs import decode_runs, encode_runs, restored_state
+from flyq.model.share_runs import decode_runs, encode_runs
+from flyq.model.share_state import restored_state
 from flyq.model.topic_config import canonical_config, describe_config, parse_topic_config
 from tests.formats.write_metadata import SHARE_COMMANDS, SHARE_RUNS, share_machine
 from tests.fuzz.examples import example

@@ -1,4 +1,4 @@
-"""Share groups on a real broker, together with its other features (Q1-Q14)."""
+"""Share groups on a real broker, together with its other features (Q1-Q17)."""
 
 from __future__ import annotations
 
@@ -8,11 +8,14 @@ import time
 from contextlib import ExitStack
 from unittest.mock import patch
 
+import aiohttp
 import pytest
 from msgspec.structs import replace
 
 import flyq
 from flyq import errors
+from flyq.client.backup.remote import Remote
+from flyq.host.clock import SystemClock
 from flyq.metadata.commands.commands import AlterIsr, IsrProposal
 from flyq.metadata.image.image import MetadataImage, Reassignment
 from flyq.model.ids import PartitionId
@@ -265,6 +268,84 @@ async def test_a_restart_keeps_locks_and_a_restore_returns_them(tmp_path, join):
     async with backups.broker(tmp_path / "b") as client:
         await client.admin.restore_backup(tmp_path / "backup")
         assert attempts(await (await join(client)).take(3)) == [(0, 1), (2, 2), (4, 1)]
+
+
+async def park(client, join):
+    """Make 5,000 jobs wait for an hour, and return the member."""
+    await client.admin.create_topics(["t"])
+    await client.producer().send_many("t", values(5_001))
+    member = await join(client)
+    await member.postpone(5_000, 3_600_000)
+    await member.acknowledge(await member.take(1))
+    async with asyncio.timeout(TIMEOUT):
+        while (await member.stored()).share.parked < 5_000:
+            assert await member.fetch(1, 20) == []
+    return member
+
+
+async def gauges(address, *names):
+    async with aiohttp.request("GET", f"http://{address}/metrics") as response:
+        lines = (await response.text()).splitlines()
+    return [float(line.split()[-1]) for name in names for line in lines if line.startswith(f"flyq_queue_{name}{{")]
+
+
+@pytest.mark.slow
+async def test_parked_jobs_survive_a_restart_and_a_restore(tmp_path, join, monkeypatch):
+    async def call_twice(remote, api, request):
+        """Repeat each reset as if its response were lost."""
+        if api is apis.RESET_OFFSETS and request.partitions[0].share not in [r.partitions[0].share for r in resets]:
+            resets.append(request)
+            await call(remote, api, request)
+        return await call(remote, api, request)
+
+    call, resets, wall_ms, shift_ms = Remote.call, [], SystemClock.wall_ms, 0
+    monkeypatch.setattr(SystemClock, "wall_ms", lambda clock: wall_ms(clock) + shift_ms)
+    monkeypatch.setattr(Remote, "call", call_twice)
+    async with backups.broker(tmp_path / "a") as client:
+        await park(client, join)
+    async with backups.broker(tmp_path / "a") as client:
+        assert await (await join(client)).fetch(1, 0) == []
+        assert await gauges(client.address, "due_jobs", "wait_seconds") == [0, 0]
+        await client.admin.create_backup(tmp_path / "backup")
+    async with backups.broker(tmp_path / "b") as client:
+        await client.admin.restore_backup(tmp_path / "backup")
+        for delayed in resets:
+            with pytest.raises(errors.OffsetConflict):
+                await call(Remote(client), apis.RESET_OFFSETS, delayed)
+        member = await join(client)
+        assert await member.fetch(1, 0) == []
+        assert (await client.admin.group_lag("g"))[TP].jobs.not_due == 5_000
+        shift_ms = 4_000_000
+        assert await gauges(client.address, "due_jobs", "wait_seconds") == [5_000, pytest.approx(500, abs=100)]
+        found = []
+        for _ in range(5):
+            await member.acknowledge(jobs := await member.take(1_000))
+            found += attempts(jobs)
+        assert sorted(found) == [(offset, 2) for offset in range(5_000)]
+        assert (await member.stored()).offset == 5_001
+
+
+@pytest.mark.slow
+async def test_parked_jobs_are_listed_and_removed_without_workers(broker, client, join):
+    await (await park(client, lambda _: join(broker))).leave()
+    found = await client.admin.queue_jobs("g", limit=2)
+    assert ([(job.offset, job.attempt) for job in found.jobs], found.total) == ([(0, 1), (1, 1)], 5_000)
+    assert found.jobs[0].retry_in_ms > 3_000_000
+    assert (await client.admin.queue_jobs("g", state="running")).total == 0
+    queues = broker.core._services.queues
+    await until(lambda: not queues._driver.leader.shares)
+    await client.admin.delete_records({TP: 4_500})
+    await until(lambda: queues.counts[b"g", "removed"] == 4_500 and not queues._driver.leader.shares)
+    assert (await client.admin.group_lag("g"))[TP].jobs.not_due == 500
+
+
+async def test_jobs_in_a_topics_delay_are_not_due(broker, client, join):
+    configs = {"share.delay.ms": 3_600_000, "message.timestamp.type": "LogAppendTime"}
+    await client.admin.create_topics({"t": {"configs": configs}})
+    await client.producer().send_many("t", values(3))
+    await client.admin.reset_group_offsets("g", {TP: 1})
+    await join(broker)
+    assert await gauges(broker.address, "due_jobs") == [0]
 
 
 async def test_records_that_reuse_lost_offsets_are_delivered(tmp_path, join):

@@ -59,12 +59,13 @@ async def page(address, path, containing=""):
 
 async def test_every_report_has_the_same_counts(flyq, address, topic):
     run = partial(asyncio.to_thread, flyq)
-    jobs = {"waiting": 0, "running": 1, "retrying": 2, "dead": 0, "at_limit": False}
+    jobs = {"waiting": 0, "running": 1, "retrying": 2, "dead": 0, "at_limit": False, "not_due": 2}
     async with queue(address, topic, [b"hang", b"fail", b"fail", *[b"ok"] * 7], JobCounts(**jobs), 8) as client:
         series = f'flyq_queue_jobs{{group="{topic}",partition="0",state="retrying",topic="{topic}"}} 2.0'
         metrics = await page(address, "/metrics", series)
         assert f'flyq_queue_outcomes_total{{group="{topic}",outcome="accepted"}} 7.0' in metrics
         assert f'flyq_queue_wait_seconds{{group="{topic}",partition="0",topic="{topic}"}} 0.0' in metrics
+        assert f'flyq_queue_due_jobs{{group="{topic}",partition="0",topic="{topic}"}} 1.0' in metrics
         exported = await ClusterPoller(compile_name_filter(topic, "", topic, "")).poll(client)
         assert series in render(snapshots(exported, 0))[0].decode()
         documents = [
@@ -99,7 +100,7 @@ async def test_every_report_has_the_same_counts(flyq, address, topic):
 
 async def test_running_and_retrying_jobs_are_listed(flyq, address, topic):
     jobs = partial(asyncio.to_thread, flyq, "admin", "groups", "jobs")
-    async with queue(address, topic, [b"fail", b"ok", b"hang", b"fail"], JobCounts(0, 1, 2), 8):
+    async with queue(address, topic, [b"fail", b"ok", b"hang", b"fail"], JobCounts(0, 1, 2, not_due=2), 8):
         [worker] = json.loads(await page(address, f"/v1/groups/{topic}"))["members"]
         for text in ((await jobs(topic, "--format=json")).out, await page(address, f"/v1/groups/{topic}/jobs")):
             rows = json.loads(text)["jobs"]
@@ -116,10 +117,10 @@ async def test_running_and_retrying_jobs_are_listed(flyq, address, topic):
     assert "no-such-queue" in (await jobs("no-such-queue")).err
 
 
-async def test_a_queue_at_its_limit_is_a_warning(flyq, address, topic, caplog):
-    caplog.set_level("ERROR", "flyq.client")
+async def test_a_queue_at_its_limit_is_a_warning(flyq, address, topic):
     run = partial(asyncio.to_thread, flyq)
-    async with queue(address, topic, [b"fail"] * 4005, JobCounts(5, 0, 4000, at_limit=True), 64):
+    await run("admin", "groups", "alter", topic, "-c", "share.partition.max.record.locks=3")
+    async with queue(address, topic, [b"hang"] * 8, JobCounts(5, 3, at_limit=True), 64):
         assert "consumer-lag" in await page(address, "/v1/cluster/health?lag=1", "queue-limit")
         await page(address, "/metrics", f'flyq_queue_at_limit{{group="{topic}",partition="0",topic="{topic}"}} 1.0')
         findings = json.loads((await run("doctor", "--format=json")).out)["findings"]

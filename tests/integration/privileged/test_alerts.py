@@ -56,6 +56,7 @@ def retention(kind: str, ratio: str, removed: str) -> list[Case]:
 
 AT = 'group="g",topic="t",partition="0"'
 LAG, MEMBERS = f"flyq_consumer_group_lag{{{AT}}}", 'flyq_consumer_group_members{group="g"}'
+DUE = f"flyq_queue_due_jobs{{{AT}}}"
 BEHIND, COMMITTED = f"kafka_consumergroup_lag{{{AT}}}", f"kafka_consumergroup_current_offset{{{AT}}}"
 OK, FAILED = 'flyq_requests_total{api="produce",error="0"}', 'flyq_requests_total{api="produce",error="51"}'
 ITEMS = 'flyq_request_item_errors_total{api="produce",error="91"}'
@@ -133,6 +134,7 @@ CASES = [
     ),
     Case("FlyqGroupStuck", 11, {BEHIND: (5, 1), COMMITTED: (7, 0)}, {COMMITTED: (7, 1)}),
     Case("FlyqGroupWithoutMembers", 10, {LAG: (5, 0), MEMBERS: (0, 0)}, {MEMBERS: (1, 0)}),
+    Case("FlyqGroupWithoutMembers", 10, {LAG: (5, 0), DUE: (1, 0), MEMBERS: (0, 0)}, {DUE: (0, 0)}),
     above_zero("FlyqQueueAtLimit", 1, f"flyq_queue_at_limit{{{AT}}}"),
     above_zero("FlyqDeadLetters", 1, f"flyq_dead_letters_waiting{{{AT}}}"),
     *retention("DeadLetters", "flyq_dead_letters_retention_ratio", "flyq_dead_letters_removed_total"),
@@ -159,7 +161,7 @@ def unit_test(case: Case, series: dict[str, tuple[float, float]], fires: dict[fl
 
 @pytest.mark.parametrize("step", sorted({case.step for case in CASES}))
 def test_every_alert_fires_when_it_should(prometheus: Programs, tmp_path: Path, step: int) -> None:
-    assert re.findall(r"- alert: (\w+)", RULES.read_text()) == [case.alert for case in CASES]
+    assert re.findall(r"- alert: (\w+)", RULES.read_text()) == list(dict.fromkeys(case.alert for case in CASES))
     tests = []
     for case in (case for case in CASES if case.step == step):
         tests.append(unit_test(case, case.bad, {case.after - 0.25: False, case.after + 2: True}))

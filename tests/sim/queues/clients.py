@@ -229,8 +229,14 @@ class Worker(Client):
     def _run(self, job: HeldJob) -> None:
         if self.jobs.is_exhausted(job):
             self.after(0.005, self._write_letter, job)
+        elif self.world.draw.page_records and self.world.rng.random() < 0.3:  # the job has a later due time
+            self.after(0.001, self._defer, job)
         else:
             self.after(self.duration(job.record), self._finish, job)
+
+    def _defer(self, job: HeldJob) -> None:
+        if job in self.jobs.running:
+            self._conclude(job, RETURN, self.world.rng.choice((300, 800, 1500, 3000)))
 
     def _finish(self, job: HeldJob) -> None:
         if job not in self.jobs.running or (action := self.verdict(job.record)) is None:

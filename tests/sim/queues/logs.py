@@ -52,6 +52,8 @@ class Log:
 class View:
     """Implements `LogView`. Unless it `is_complete`, some reads fail and few records fit in the response."""
 
+    error = None
+
     def __init__(self, world: World, log: Log) -> None:
         self._world, self._log = world, log
         self.start, self.end = log.start, log.end(world.now)

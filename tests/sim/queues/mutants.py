@@ -27,9 +27,11 @@ from flyq.client.queue.held_jobs import HeldJobs
 from flyq.client.queue.suspect import SuspectGate
 from flyq.groups.share.leader import ShareLeader as Leader
 from flyq.groups.share.lease import DeliveryLease as Lease
+from flyq.groups.share.parking import ParkedRecords as Parked
 from flyq.groups.share.partition import SharePartition as Share
 from flyq.groups.share.turns import Turns
 from flyq.metadata.controller import group_membership, group_offsets, share_groups
+from flyq.model.share_pages import PageReader
 from flyq.model.share_runs import Run, encode_runs
 from tests.sim.queues.oracle import Violation
 from tests.sim.queues.run import STEPS, run_seed
@@ -45,9 +47,20 @@ _KILLS = ("kill_client",)
 class Mutant:
     """An edit, and the faults that expose it soonest. Without any, each seed draws its own."""
 
-    def __init__(self, function: Any, old: str, new: str, faults: tuple[str, ...] = (), planned: bool = False) -> None:
+    def __init__(
+        self,
+        function: Any,
+        old: str,
+        new: str,
+        faults: tuple[str, ...] = (),
+        planned: bool = False,
+        parks: bool = False,
+    ) -> None:
         self.edit = FunctionEdit(function, old, new)
-        self.run = partial(run_seed, planned=planned, faults=faults)
+        self.run = partial(run_seed, planned=planned, faults=faults, parks=parks)
+
+
+_parking = partial(Mutant, parks=True)
 
 
 MUTANTS = {
@@ -139,13 +152,29 @@ MUTANTS = {
     "q11_new_records_precede_retries": Mutant(
         Share.acquire, "], wanted, log)", "], wanted - log.end + self.next, log)"
     ),
-    "q11_retries_exceed_the_demand": Mutant(Share.acquire, "sum(run.end - run.first for run in runs)", "0"),
+    "q11_retries_exceed_the_demand": Mutant(Share.acquire, "_count(runs)", "0"),
     "q12_consumers_can_join": Mutant(group_membership.join_group, "elif group.share", "elif False", _RESETS),
     "q13_unstarted_jobs_are_kept": Mutant(HeldJobs.return_unstarted, "if not waiting", "if True"),
     "q13_running_jobs_are_not_renewed": Mutant(HeldJobs.renewable, "not job.is_lost", "False", planned=True),
     "q13_a_running_job_starts_again": Mutant(HeldJobs.received, "self._started.get", "{}.get", _PAUSES),
     "q13_a_repeat_is_never_returned": Mutant(HeldJobs._allow_repeat, "job in self._repeats", "False", _PAUSES),
     "q14_the_delay_is_ignored": Mutant(Share._take_new, "span.due_ms > wall_ms", "False"),
+    "q15_the_offset_passes_parked_records": _parking(Share.checkpoint, "self.parked.first", "None"),
+    "q15_a_new_leader_forgets_pages": _parking(Parked.__init__, "read_pages(pages, lost_from)", "[]", _STALLS),
+    "q15_pages_survive_a_recovery": _parking(Parked.__init__, "(pages, lost_from)", "(pages)", _RECOVERIES),
+    "q15_the_cursor_is_not_stored": _parking(PageReader.take, "self._rows[count - 1] + 1", "0"),
+    "q15_a_trim_is_not_stored": _parking(Parked.checkpoint, 'data=b""', 'data=b"", start=0', ("retention",)),
+    "q15_due_times_are_forgotten": _parking(Share.park, "add(runs,", "add([replace(r, due_ms=1) for r in runs],"),
+    "q15_attempts_are_forgotten": _parking(PageReader.peek, "self._counts[row]", "0"),
+    "q15_an_absorbed_page_is_lost": _parking(Parked.add, "runs = [", "_ = ["),
+    "q15_data_is_sent_once": _parking(Parked.checkpoint, "page.number > stored_seq", "page.number == seq"),
+    "q15_changes_are_sent_once": _parking(Parked.checkpoint, "_changed_seq > stored_seq", "_changed_seq == seq"),
+    "q15_a_stale_accept_succeeds": _parking(Share.acknowledge, "self._parked_among(repeated)", "[]", _PAUSES),
+    "q15_an_idle_queue_does_not_unpark": _parking(Share.may_have_work, "self._can_unpark(wall_ms)", "False"),
+    "q16_short_waits_are_parked": _parking(Share.long_waits, "wall_ms + LONG_WAIT_MS", "wall_ms"),
+    "q16_parking_is_unlimited": _parking(Share._room, "self.parked.count - self._max_parked", "0"),
+    "q16_unparking_is_unlimited": _parking(Share._unpark, "MAX_UNFINISHED_RECORDS - self.unfinished", "most"),
+    "q17_the_feature_level_is_ignored": Mutant(Leader.take_command, "self._has_parking", "True"),
 }
 
 DRIVER_TESTS = Path(__file__).parents[2] / "integration" / "broker" / "test_share_groups.py"

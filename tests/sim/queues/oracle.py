@@ -1,4 +1,4 @@
-"""Checks Q1 to Q14 against requests, responses, handlers and committed metadata. It never reads a leader's state.
+"""Checks Q1 to Q17 against requests, responses, handlers and committed metadata. It never reads a leader's state.
 
 Each reset of a partition starts a *generation*, in which its records are new jobs. A leader must *know* the events of
 its own epoch, and those that an earlier leader saw before it proposed a checkpoint that was stored.
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from flyq.groups.share.inputs import Demand
 from flyq.metadata.commands.group_commands import CheckpointShares
 from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RENEW, RETURN, START, Acquired
+from flyq.model.share_pages import read_pages
 from flyq.model.share_runs import decode_runs
 from tests.sim.queues.events import Connection, Process
 from tests.sim.queues.logs import Log, Record, View
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from tests.sim.queues.world import World
 
 CLOCK_DRIFT = 0.02
+LONG_WAIT_MS = 400
 _SHORTEST_SECOND = 1 - CLOCK_DRIFT
 
 
@@ -86,6 +88,7 @@ class Delivery:
     follows_silence: bool = False
     """The last attempt ended without a native worker's release."""
     accept_applied: bool = False
+    may_be_parked: bool = False
     is_provisional: bool = False
     """Without a start, it uses no attempt if it ends unanswered."""
     starts: list[Verdict] = field(default_factory=list)
@@ -155,6 +158,7 @@ class Oracle:
         return (
             latest is not None
             and not (delivery.connection.is_kafka or latest.connection.is_kafka)
+            and not latest.may_be_parked
             and all(verdict.action != REJECT for verdict in latest.verdicts)
             and delivery.recovery_epoch == self._world.state(term.partition).recovery_epoch
         )
@@ -197,14 +201,15 @@ class Oracle:
         term, entry, records = self._term(partition, world.index), world.entry(partition), world.log(partition).records
         end, runs = (entry.share.next, decode_runs(entry.offset, entry.share)) if entry.share else (entry.offset, [])
         unfinished = {offset for run in runs for offset in range(run.first, run.end)}
+        require(len(unfinished) <= self._draw.max_unfinished, "Q8: too many unfinished records", entry)
+        require(end <= len(records), "Q10: the entry is past the end of the log", entry)
+        unfinished |= self._check_pages(term, unfinished)
         if self._may_have_lease(world.logs.get((partition, term.epoch - 1))):
             for offset in sorted(self._unfinished[partition][1] - unfinished):
                 if offset < end and records[offset].epoch < term.epoch:
                     job = self._jobs[term.generation, records[offset]]
                     require(job.may_finish, "Q4: finished a job that the last leader can deliver", records[offset])
         self._unfinished[partition] = end, unfinished
-        require(end <= len(records), "Q10: the entry is past the end of the log", entry)
-        require(len(unfinished) <= self._draw.max_unfinished, "Q8: too many unfinished records", entry)
         require(not runs or entry.share.running <= self._draw.max_locks, "Q8: too many locks", entry)
         if runs and entry.share.running == self._draw.max_locks:
             require(entry.share.at_limit, "Q8: the lock limit is not reported", entry)
@@ -212,6 +217,22 @@ class Oracle:
             if record.offset not in unfinished and record.kind != "hole" and not record.is_removed:
                 require(self._jobs[term.generation, record].may_finish, "Q1: a job was lost", record)
         self._checked_below[term] = entry.offset
+
+    def _check_pages(self, term: Term, in_runs: set[int]) -> set[int]:
+        """Return the parked offsets."""
+        world, entry = self._world, self._world.entry(term.partition)
+        if entry.share is None:
+            return set()
+        parked = [offset for page in read_pages(entry.share.pages) for offset in page.offsets()]
+        total = len(in_runs) + len(parked)
+        require(len({*in_runs, *parked}) == total == entry.share.unfinished, "Q15: wrong parked records", entry)
+        require(total <= self._draw.max_unfinished + self._draw.max_parked, "Q16: too many parked records", entry)
+        for offset in parked:
+            require(entry.offset <= offset < entry.share.next, "Q15: a parked record is outside its entry", entry)
+            job = self._jobs[term.generation, world.log(term.partition).records[offset]]
+            require(any(each.may_be_parked for each in job.deliveries), "Q16: a short wait was parked", entry)
+        world.counts["entry with pages"] += bool(parked)
+        return set(parked)
 
     # -- deliveries -------------------------------------------------------------------------------------------
 
@@ -326,6 +347,7 @@ class Oracle:
                 )
                 world.counts["accept of an earlier delivery"] += delivery is not latest
                 delivery.job.accepts.append(Verdict(term, next(world.ids), action, 0))
+            delivery.may_be_parked |= self._draw.page_records > 0 and delay_ms > LONG_WAIT_MS
             if action == START:
                 delivery.starts.append(Verdict(term, next(world.ids), action, 0))
             if action not in (RENEW, START):

@@ -16,6 +16,7 @@ QUICK = [
     "q5_late_accepts_are_refused",
     "q6_a_return_uses_an_attempt",
     "q10_recoveries_are_ignored",
+    "q15_the_cursor_is_not_stored",
 ]
 """Mutants that a few seeds detect; `tests.sim.queues.mutants` runs them all."""
 
@@ -40,7 +41,7 @@ def test_a_mutant_is_detected(name: str) -> None:
 
 
 def test_every_rule_has_a_mutant() -> None:
-    assert {name.partition("_")[0] for name in MUTANTS} == {f"q{number}" for number in range(1, 15)}
+    assert {name.partition("_")[0] for name in MUTANTS} == {f"q{number}" for number in range(1, 18)}
 
 
 def test_every_mutant_applies_to_the_current_source() -> None:

@@ -38,6 +38,9 @@ class Draw(NamedTuple):
     delay_ms: int
     fatal_seconds: float
     restart_seconds: float
+    page_records: int = 0
+    """The fewest records of a page, or 0 if the cluster stays below the feature level for pages."""
+    max_parked: int = 0
 
 
 def draw_settings(rng: Random, planned: bool) -> Draw:
@@ -62,9 +65,13 @@ class World(Scheduler):
 
     group = b"workers"
 
-    def __init__(self, seed: int, planned: bool) -> None:
+    def __init__(self, seed: int, planned: bool, parks: bool) -> None:
         super().__init__(seed)
         self.draw = draw = draw_settings(self.rng, planned)
+        if parks:
+            pages = {"page_records": self.rng.choice((1, 2, 3)), "max_parked": self.rng.choice((3, 1000, 1000))}
+            self.draw = draw = draw._replace(**pages)
+            self.after(self.rng.choice((0, 0, 1)), self.commit, SetFeatureLevel(10))
         self.partitions = range(draw.partitions)
         self.max_unfinished = draw.max_unfinished
         self.letters_fail_until = self.proposal_loss = 0.0
@@ -75,7 +82,7 @@ class World(Scheduler):
         self.oracle = Oracle(self)
         numbers = range(1, draw.brokers + 1)
         for number in numbers:
-            self.commit(RegisterBroker(number, 1, bytes([number] * 16), {}, level=9)).unwrap()
+            self.commit(RegisterBroker(number, 1, bytes([number] * 16), {}, level=10)).unwrap()
         for command in (SetFeatureLevel(9), CreateOffsetsTopic(1), CreateTopic("jobs", draw.partitions, draw.brokers)):
             self.commit(command).unwrap()
         self.topic = self.index

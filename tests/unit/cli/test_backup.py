@@ -81,7 +81,7 @@ def test_manifest_cannot_name_a_file_elsewhere(manifest, prefix):
 
 def test_incomplete_or_newer_manifest(manifest):
     with pytest.raises(UnsupportedVersion):
-        decode_manifest(encode_manifest(manifest).replace(b"backup 1", b"backup 3"), "manifest")
+        decode_manifest(encode_manifest(manifest).replace(b"backup 1", b"backup 4"), "manifest")
     manifest.partitions["orders"][0].start_offset = 0
     with pytest.raises(CorruptState, match="do not cover"):
         decode_manifest(encode_manifest(manifest), "manifest")

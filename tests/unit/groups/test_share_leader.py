@@ -6,76 +6,16 @@ import pytest
 from msgspec.structs import replace
 
 from flyq.groups.expiry import expired
-from flyq.groups.members import Moment
-from flyq.groups.share.inputs import Demand, Span
-from flyq.groups.share.leader import ShareLeader
 from flyq.groups.share.lease import DeliveryLease
-from flyq.metadata.commands.commands import encode_command
 from flyq.metadata.commands.group_commands import OffsetReset, RemoveMember, ResetOffsets, SetGroup
 from flyq.metadata.image.group_configs import checked_group_configs
 from flyq.model import cbor, errors
 from flyq.model.group_lag import backlog
 from flyq.model.limits import MAX_SHARE_STATE_BYTES, MAX_UNFINISHED_RECORDS
 from flyq.model.messages.offset import ShareState
-from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RENEW, RETURN, START, Acknowledgement, SessionLocks
-from flyq.model.request import Peer
+from flyq.model.messages.share import REJECT, RELEASE, RENEW, RETURN, START, SessionLocks
 from flyq.model.share_runs import MAX_DELIVERY_COUNT, Run, RunState, decode_runs, encode_runs
-from tests.formats.write_metadata import share_machine
-
-GROUP = b"workers"
-KEY = GROUP, 3, 0
-WORKER = Peer()
-
-
-class Log:
-    start, end = 0, 100_000
-
-    def find(self, offset):
-        return Span(offset, self.end)
-
-    def take(self, first, end):
-        return end
-
-
-class World:
-    def __init__(self):
-        self.machine, self.now, self.index = share_machine(2), 0.0, 100
-        self.restart()
-
-    def restart(self):
-        self.leader = ShareLeader(1, self.machine.image, self, self.now, standalone=True)
-
-    def start(self, state):
-        return 0
-
-    @property
-    def moment(self):
-        return Moment(self.now, int(self.now * 1000), True)
-
-    def apply(self, command):
-        self.index += 1
-        reply = self.machine.apply(self.index, encode_command(command)).reply.unwrap()
-        self.leader.metadata(self.machine.image, self.now)
-        return reply.get("codes")
-
-    def store(self, after=0.2):
-        self.now += after
-        self.leader.tick(KEY, self.moment)
-        if command := self.leader.take_command(self.moment):
-            self.leader.command_done(self.apply(command), self.now)
-        return self.machine.image.groups.group(GROUP).offsets[3, 0].share
-
-    def fetch(self, records, holder=WORKER, takes_suspect=True):
-        demand = Demand(holder, records, 0, lambda: takes_suspect)
-        return self.leader.acquire(self.leader.open(KEY, self.now), demand, Log(), self.moment)
-
-    def acknowledge(self, acquired, action=ACCEPT, holder=WORKER, delay_ms=0):
-        items = [Acknowledgement(a.first, a.last, action, a.token, delay_ms) for a in acquired]
-        return self.leader.acknowledge(object(), KEY, holder, items, self.moment)
-
-
-def ranges(acquired):
-    return [(a.first, a.last, a.count) for a in acquired]
+from tests.support.share_leader import GROUP, KEY, Log, World, ranges
 
 
 @pytest.fixture

@@ -14,6 +14,7 @@ from flyq.metadata.image.image import Endpoint, MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.errors import FlyqError
+from flyq.model.share_pages import read_pages
 from flyq.model.share_runs import decode_runs
 from flyq.raft.hints import highest_hinted_commit
 from flyq.raft.journal_format import JournalHeader, scan
@@ -82,6 +83,14 @@ def test_snapshot_with_a_share_group() -> None:
     assert repr(decode_runs(entry.offset, entry.share)) == repr(WRITER.SHARE_RUNS)
     for name, command in WRITER.SHARE_COMMANDS.items():
         assert decode_command(golden(f"command_{name}")) == command
+
+
+def test_snapshot_with_parked_records() -> None:
+    image = decode_image(golden("metadata_snapshot_v10"))
+    assert image == WRITER.parking_machine().image
+    assert encode_image(image) == golden("metadata_snapshot_v10")
+    [page] = read_pages(image.groups.group(b"workers").offsets[3, 0].share.pages)
+    assert repr(page.take(2)) == repr(WRITER.PARKED_RUNS)
 
 
 def test_snapshot_with_managed_keys() -> None:

@@ -335,7 +335,10 @@ groups:
 
       - alert: FlyqGroupWithoutMembers
         expr: |
-          sum by (cluster, group) (max by (cluster, group, topic, partition) (flyq_consumer_group_lag)) > 0
+          (
+            sum by (cluster, group) (max by (cluster, group, topic, partition) (flyq_queue_due_jobs))
+            or sum by (cluster, group) (max by (cluster, group, topic, partition) (flyq_consumer_group_lag))
+          ) > 0
           and on (cluster, group) max by (cluster, group) (flyq_consumer_group_members) == 0
         for: 10m
         labels: {severity: warning}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 
 import msgspec
 
@@ -18,11 +19,15 @@ from flyq.model.ids import START_MEMBER, PartitionId
 from flyq.model.limits import MAX_FETCH_BYTES, MAX_OFFSETS_PARTITION_BYTES, MAX_PAYLOAD
 from flyq.model.messages import backup as b
 from flyq.model.messages import security as s
+from flyq.model.names import group_text
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import USER_PREFIX, Token, User
+from flyq.model.share_state import rewound_before_pages
 from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
 from flyq.replica.core.backup_cuts import BackupCuts
 from flyq.replica.partition import Partition
+
+_log = logging.getLogger("flyq.broker")
 
 _MAX_KEPT_IMAGES = 4
 _KEEP_IMAGE_SECONDS = 60.0
@@ -49,13 +54,16 @@ class MetadataExport:
             image = self._kept[message.index][0]
         else:
             raise NotReady(f"this broker no longer has the metadata at index {message.index}; start again at page 0")
-        data, next_page = await asyncio.to_thread(_page, self._context, image, message.page)
+        data, next_page = await asyncio.to_thread(_page, self._context, image, message.page, message.parked)
         if len(data) > MAX_PAYLOAD:
             raise InvalidRequest(f"the metadata has {len(data)} bytes; at most {MAX_PAYLOAD} can be exported")
         if next_page:
             self._keep(image)
         registrations = [broker.nonce[:8].hex() for broker in image.brokers.values()]
-        return Reply(b.ExportMetadataResponse(image.index, request.peer.principal, next_page, registrations), (data,))
+        level = min((broker.level for broker in image.brokers.values()), default=0)
+        return Reply(
+            b.ExportMetadataResponse(image.index, request.peer.principal, next_page, registrations, level), (data,)
+        )
 
     def _keep(self, image: MetadataImage) -> None:
         if image.index in self._kept:
@@ -69,7 +77,7 @@ class MetadataExport:
         self._kept.pop(index)[1].cancel()
 
 
-def _page(context: ClusterContext, image: MetadataImage, page: int) -> tuple[bytes, int]:
+def _page(context: ClusterContext, image: MetadataImage, page: int, parked: bool) -> tuple[bytes, int]:
     """Return a page as JSON, and the next page's number, which is 0 if this page is the last.
 
     Groups are paged by `__consumer_offsets` partition: a page's number is the first partition that it covers.
@@ -81,7 +89,7 @@ def _page(context: ClusterContext, image: MetadataImage, page: int) -> tuple[byt
         if size and size + partition.size > MAX_OFFSETS_PARTITION_BYTES:
             return msgspec.json.encode(metadata), partition.number
         size += partition.size
-        metadata.groups += [_group(*item) for item in partition.groups.items()]
+        metadata.groups += [_group(*item, parked) for item in partition.groups.items()]
     return msgspec.json.encode(metadata), 0
 
 
@@ -116,7 +124,7 @@ def _topic(topic: TopicState) -> b.ExportedTopic:
     )
 
 
-def _group(name: bytes, group: GroupState) -> b.ExportedGroup:
+def _group(name: bytes, group: GroupState, parked: bool) -> b.ExportedGroup:
     # Each offset is stored with the id of the member that committed it. The reserved id `START_MEMBER` marks a start
     # offset instead: where the group starts in a partition before its first commit.
     offsets = [
@@ -125,7 +133,16 @@ def _group(name: bytes, group: GroupState) -> b.ExportedGroup:
         )
         for key, entry in group.offsets.items()
     ]
-    return b.ExportedGroup(name, len(group.members), dict(group.configs), offsets, group.share)
+    exported = b.ExportedGroup(name, len(group.members), dict(group.configs), offsets, group.share)
+    if exported.has_pages and not parked:
+        _log.warning(
+            "a client older than FlyQ 0.5 exported queue %r without its parked jobs' times, so a restore of its backup "
+            "would repeat every job from the oldest parked one; upgrade the client",
+            group_text(name),
+        )
+        for item in offsets:
+            item.share = item.share and rewound_before_pages(item.offset, item.share)
+    return exported
 
 
 def _user(user: User) -> s.UserChange:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.coordination.groups import GroupDirectory, committed
+from flyq.broker.services.feature_level import FeatureLevel
 from flyq.broker.services.proposer import Proposer
 from flyq.groups.assignors import ASSIGNORS
 from flyq.groups.classic.consumer_protocol import CONSUMER, decode_assignment, decode_subscription
@@ -24,7 +25,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.share_configs import SHARE_DEFAULTS
 from flyq.model.config_input import normalize_group_config
 from flyq.model.errors import FlyqError, UnknownGroup
-from flyq.model.feature_levels import SHARE_GROUPS_LEVEL, UNUSED_GROUPS_LEVEL
+from flyq.model.feature_levels import PARKING_LEVEL, SHARE_GROUPS_LEVEL, UNUSED_GROUPS_LEVEL
 from flyq.model.messages.core import error_fields
 from flyq.model.messages.group import Generation
 from flyq.model.messages.kafka_admin import AlterGroupConfigsRequest
@@ -46,7 +47,7 @@ from flyq.model.messages.offset import (
 from flyq.model.names import group_text
 from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.security import ResourceKind, resource_name
-from flyq.model.share_runs import restored_state
+from flyq.model.share_state import delays_of, restored_state, with_stored_pages
 
 PAGE_GROUPS = 1_000
 MAX_OFFSETS_PER_RESPONSE = 20_000
@@ -105,10 +106,18 @@ async def describe_groups(
             continue
         members = _members(image, group, message.protocol_data)
         infos.append(_group_info(image, groups.partition_of(group_id), group_id, members))
+        await _count_not_due(infos[-1], group, context.wall_ms())
         remaining -= len(group.offsets) + sum(len(member.assigned) for member in members)
         if remaining < 0:
             break
     return Reply(DescribeGroupsResponse(infos))
+
+
+async def _count_not_due(info: GroupInfo, group: GroupState, wall_ms: int) -> None:
+    for item in info.offsets:
+        if item.share and item.share.retrying and (stored := group.offsets[item.topic_id, item.partition].share):
+            item.share = replace(item.share, not_due=delays_of(stored, wall_ms).not_due)
+            await asyncio.sleep(0)  # each partition can have thousands of runs
 
 
 def _unknown_group_error(group_id: bytes) -> UnknownGroup:
@@ -177,6 +186,7 @@ class GroupAdminHandlers:
     def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
         self._context = context
         self._directory = directory
+        self._parking_level = FeatureLevel(context, PARKING_LEVEL, "parked jobs")
         self._proposer = Proposer(context)
 
     async def delete(self, request: ServiceRequest[DeleteGroupsRequest]) -> Reply[GroupResults]:
@@ -201,19 +211,26 @@ class GroupAdminHandlers:
         Raises `GroupHasMembers`, `OffsetConflict`, `UnknownTopicId`, `UnknownPartition`.
         """
         message = request.message
+        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+        if has_pages := message.share and any(p.share and p.share.pages for p in message.partitions):
+            await self._proposer.refresh(deadline)  # another broker may have stored the earlier pages
         partition = (await self._directory.groups_for(message.partitions)).partition_of(message.group)
-        requested = [_without_locks(p) for p in message.partitions] if message.share else message.partitions
+        requested, group = message.partitions, partition.groups.get(message.group)
+        if message.share:
+            requested = await asyncio.to_thread(lambda: [_without_locks(p, group) for p in message.partitions])
         resets = [
             OffsetReset(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata, p.expected) for p in requested
         ]
         command = ResetOffsets(partition.leader_epoch, message.group, resets, self._context.wall_ms())
         if message.share:
             command = replace(command, share=[p.share for p in requested])
-            if self._context.image().feature_level < SHARE_GROUPS_LEVEL and message.dry_run:
-                self._proposer.validate(command, after=SetFeatureLevel(SHARE_GROUPS_LEVEL))
+            level = PARKING_LEVEL if has_pages else SHARE_GROUPS_LEVEL
+            if self._context.image().feature_level < level and message.dry_run:
+                self._proposer.validate(command, after=SetFeatureLevel(level))
                 return Reply(GroupResult(group=message.group))
             await self._directory.share_groups()
-        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+            if has_pages:
+                await self._parking_level.activate()
         await _propose_or_dry_run(self._proposer, command, deadline, message.dry_run)
         return Reply(GroupResult(group=message.group))
 
@@ -268,11 +285,18 @@ class GroupAdminHandlers:
             await self._proposer.propose(command, deadline=deadline)
 
 
-def _without_locks(reset: ResetPartition) -> ResetPartition:
+def _without_locks(reset: ResetPartition, group: GroupState | None) -> ResetPartition:
     """Validate a share group's restored state, which the controller stores without decoding it."""
     if reset.offset is None or reset.share is None:
         return reset
-    offset, state = restored_state(reset.offset, reset.share, MAX_ID)
+    current = group.offsets.get((reset.topic_id, reset.partition)) if group else None
+    stored = current.share if current else None
+    offset, state = restored_state(reset.offset, with_stored_pages(reset.share, stored), MAX_ID)
+    if state.pages and current and stored:  # all the data would not fit into a command
+        known = {(page.number, page.data) for page in stored.pages}
+        pages = tuple(replace(page, data=b"") if (page.number, page.data) in known else page for page in state.pages)
+        state = replace(state, pages=pages)
+        reset = replace(reset, expected=current.index) if reset.expected is None else reset
     return replace(reset, offset=offset, share=state)
 
 

@@ -9,6 +9,7 @@ from math import inf
 from typing import Any, cast
 
 from flyq.broker.services.context import ClusterContext, Partitions, ServedPartition
+from flyq.broker.services.proposer import Proposer
 from flyq.broker.services.reads.divergence import divergence
 from flyq.groups.members import Moment
 from flyq.groups.share.inputs import ShareKey
@@ -20,6 +21,7 @@ from flyq.metadata.image.image import PartitionState
 from flyq.metadata.image.share_configs import reset_duration_ms
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, GroupFull, NotReady
+from flyq.model.feature_levels import PARKING_LEVEL
 
 PROPOSAL_SECONDS = 3.0
 """After this time, a checkpoint's outcome counts as unknown, and the current state is sent instead."""
@@ -39,7 +41,9 @@ class LeaderLogs:
 
     def start(self, state: PartitionState) -> int:
         try:
-            return self.get(state).log_start_offset
+            partition = self.get(state)
+            # During a restore, trimming could drop a page to which the next request refers (Q17).
+            return 0 if partition.config.restoring else partition.log_start_offset
         except FlyqError:
             return 0
 
@@ -135,6 +139,11 @@ class ShareDriver:
                 self.leader.lease.confirm(started_at)
                 for group in groups:
                     self._wake(group)
+
+    async def enable_parking(self) -> None:
+        """Raise the feature level, if every broker supports it (Q17)."""
+        with suppress(FlyqError):  # the next tick tries again
+            await Proposer(self._context).raise_feature_level(PARKING_LEVEL, self._loop.time() + PROPOSAL_SECONDS)
 
     def start(self, key: ShareKey, member: bytes, partition: ServedPartition, reset: str, committed: bool) -> None:
         """Store the start offset that `share.auto.offset.reset` selects (Q1). Raises the last attempt's error."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from itertools import islice
+from itertools import islice, starmap
 from typing import NamedTuple
 
 from flyq.broker.services.context import LogContext
@@ -40,12 +40,16 @@ async def describe_jobs(
             continue
         runs = sorted([run for run in share.runs if run.state in states], key=_rank) if share else []
         results.append(result := PartitionJobs(0, "", None, *partition, sum(run.end - run.first for run in runs)))
+        if share and share.parked.count and message.retrying:
+            result.total += share.parked.count
+            parked = starmap(LiveRun.from_stored, islice(share.parked.oldest(), message.limit))
+            runs = sorted([*runs, *parked], key=_rank)
         if len(listed) == message.limit:
             runs = [run for run in runs if _rank(run) < listed[-1].rank]
         if runs:
             found = (_Listed(_rank(run), job, result) for run in runs for job in _jobs(run, wall_ms))
             listed = sorted([*listed, *islice(found, message.limit)], key=lambda each: each.rank)[: message.limit]
-        if share and share.runs:
+        if share and (share.runs or share.parked.count):
             await asyncio.sleep(0)  # each partition can have thousands of runs
     for each in listed:
         each.result.jobs.append(each.job)
