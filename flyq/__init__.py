@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from flyq.client.producer.producer import Producer as Producer
     from flyq.client.producer.results import SendResults as SendResults
     from flyq.client.producer.transaction import Transaction as Transaction
+    from flyq.client.queue.due_times import not_before as not_before
     from flyq.client.queue.job import Job as Job
     from flyq.client.queue.worker import Worker as Worker
     from flyq.client.records import ConsumerBatch as ConsumerBatch
@@ -92,6 +93,7 @@ _TYPE_EXPORTS = {
     "GroupConsumer": "flyq.client.group.consumer",
     "Worker": "flyq.client.queue.worker",
     "Job": "flyq.client.queue.job",
+    "not_before": "flyq.client.queue.due_times",
     "Attempt": "flyq.client.handlers.control",
     "Fail": "flyq.client.handlers.control",
     "RetryAfter": "flyq.client.handlers.control",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from random import Random
 from ssl import SSLContext
 from types import TracebackType
@@ -28,6 +28,8 @@ from flyq.client.options import Acks as Acks
 from flyq.client.options import AutoOffsetReset, Compression, ConsumerOptions, IsolationLevel
 from flyq.client.partitioner import PARTITIONERS
 from flyq.client.producer.producer import Producer
+from flyq.client.queue.due_times import NOT_BEFORE, not_before
+from flyq.client.queue.retentions import Retentions
 from flyq.client.queue.worker import Worker
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Deserializer, RecordDeserializer, RecordSerializer, Serializer
@@ -74,6 +76,7 @@ class Client:
         self._consumers: list[Consumer] = []
         self._workers: list[Worker[Any, Any]] = []
         self._heartbeats = Heartbeats(self._cluster_for_heartbeats, SystemClock().monotonic)
+        self._retentions = Retentions()
         self._closed = False
 
     def _cluster_for_heartbeats(self, events: Notifier) -> Cluster:
@@ -379,6 +382,22 @@ class Client:
         )
         self._workers = [*(each for each in self._workers if not each._has_ended), worker]
         return worker
+
+    @checked
+    async def not_before(self, topic: str, when: datetime | timedelta | float) -> dict[str, bytes]:
+        """Return the headers that delay a job, after checking that its topic keeps it that long.
+
+        Args:
+            topic: The topic to which the job will be sent.
+            when: The due time (local time if naive), or a delay from now as a `timedelta` or in seconds.
+
+        Raises:
+            UsageError: The time is out of range, or beyond the topic's `retention.ms`.
+            UnknownTopic: The topic does not exist.
+        """
+        headers = not_before(when)
+        await self._retentions.check(self._require_open_cluster(), topic, int(headers[NOT_BEFORE]))
+        return headers
 
     @checked
     async def lookup(

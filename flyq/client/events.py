@@ -38,6 +38,7 @@ EventKind: TypeAlias = Literal[
     "lock_lost",
     "closed",
     "dead_letter_failed",
+    "delay_shortened",
 ]
 """All event kinds; docs/reference/client.md describes when each is emitted."""
 
@@ -46,7 +47,8 @@ KINDS: tuple[EventKind, ...] = get_args(EventKind)
 _WARNING_KINDS = {"unreachable", "metadata_failed", "offset_reset", "log_truncated", "fetch_failed", "corrupt_batch",
          "possible_duplicate", "producer_epoch_raised", "delivery_failed",
          "group_trouble", "partitions_lost", "commit_failed", "record_retried", "dead_letter",
-         "handlers_abandoned", "record_dropped", "lock_lost", "dead_letter_failed"}  # fmt: skip
+         "handlers_abandoned", "record_dropped", "lock_lost", "dead_letter_failed",
+         "delay_shortened"}  # fmt: skip
 
 _LEVELS = {"disconnected": logging.INFO}
 

@@ -12,7 +12,7 @@ import re
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextvars import Context
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from ssl import SSLContext
 from types import TracebackType
@@ -293,6 +293,11 @@ class Client:
             value_deserializer=value_deserializer,
         )
         return Worker(self, background, inner)
+
+    @same_doc(api.Client.not_before)
+    @checked
+    def not_before(self, topic: str, when: datetime | timedelta | float) -> dict[str, bytes]:
+        return self._ensure_connected().run(self._inner.not_before, topic, when)
 
     @same_doc(api.Client.lookup)
     @checked

@@ -19,7 +19,9 @@ from flyq.client.cluster.throttling import wait_for_quota
 from flyq.client.consumer.decode import read_run
 from flyq.client.consumer.response_size import ResponseSize
 from flyq.client.group.member import PartitionKey
+from flyq.client.handlers.call import position_of
 from flyq.client.queue.acknowledger import MAX_JOBS_PER_REQUEST, Acknowledger
+from flyq.client.queue.due_times import NOT_BEFORE, wait_of, wall_ms
 from flyq.client.queue.held_jobs import PREFETCH_SECONDS, START_SECONDS, HeldJob
 from flyq.client.queue.ranges import jobs_of
 from flyq.client.queue.routes import Routes
@@ -274,8 +276,28 @@ class JobFetcher:
             except FlyqError:
                 shared.jobs.give_back(jobs)
                 raise
+        if [name for job in jobs for name, _ in job.record.headers if name == NOT_BEFORE]:
+            jobs = self._postpone_early(jobs)
         shared.jobs.received(jobs)
         shared.notify()
+
+    def _postpone_early(self, jobs: list[HeldJob]) -> list[HeldJob]:
+        """Give the jobs that are not due back to their leader, and return the others."""
+        shared, now_ms = self._shared, wall_ms()
+        due, warnings, records = [], [], []
+        for job in jobs:
+            delay_ms, warning = wait_of(job.record, shared.retentions.by_topic, now_ms)
+            if delay_ms:
+                shared.jobs.postpone(job, delay_ms)
+            else:
+                due.append(job)
+            if warning:
+                warnings.append(warning)
+                records.append(position_of(job.record))
+        if warnings:
+            others = f" ({len(warnings) - 1} more jobs also run early)" if len(warnings) > 1 else ""
+            shared.emit("delay_shortened", warnings[0] + others, records=records)
+        return due
 
     def _back_off(self, broker: int, keys: list[PartitionKey], error: FlyqError) -> None:
         now, self._regroup_at = boot_time(), 0.0

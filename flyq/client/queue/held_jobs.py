@@ -209,10 +209,15 @@ class HeldJobs:
             job.since = now
             self.waiting.append(job)
 
-    def give_back(self, job: HeldJob) -> None:
+    def give_back(self, job: HeldJob, delay_ms: int = 0) -> None:
         """Return a job that is neither waiting nor running."""
-        self._outcomes.append(Outcome(job, RETURN))
+        self._outcomes.append(Outcome(job, RETURN, delay_ms))
         self.unsettled += 1
+
+    def postpone(self, job: HeldJob, delay_ms: int, now: float) -> None:
+        """Return a job that is not due. It counts as finished, so that fetches grow while such jobs keep arriving."""
+        self._finished_at.append(now)
+        self.give_back(job, delay_ms)
 
     def review_suspect(self, now: float) -> bool:
         """Announce or return the suspect, if that is due. Return whether other jobs may now be able to start."""

@@ -62,7 +62,7 @@ class Job(Generic[K, V]):
             delay: The seconds until it is delivered again.
 
         Raises:
-            UsageError: The delay is negative or longer than 24 days.
+            UsageError: The delay is negative, longer than 24 days or beyond the topic's retention.
             FlyqError: See `accept`.
         """
         delay_ms = to_seconds(delay or 0) * 1000

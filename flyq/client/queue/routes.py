@@ -43,6 +43,11 @@ class Routes:
             avoid, self._avoid = self._avoid, set()
             try:
                 await self._cluster.refresh(self._topics, avoid)
+                try:  # before the first fetch, which may bring a delayed job
+                    await self._shared.retentions.refresh(self._cluster, self._topics, avoid)
+                except FlyqError:
+                    if not self.leaders:
+                        raise
                 self._update()
             except FlyqError as error:
                 self._is_stale.set()

@@ -16,6 +16,7 @@ from flyq.client.handlers.control import MAX_DELAY_MS
 from flyq.client.handlers.failure import ExecutorFailed, Failure, describe
 from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, HandlerRun, log_failure
 from flyq.client.handlers.settings import RunSettings
+from flyq.client.queue.due_times import too_long
 from flyq.client.queue.held_jobs import HeldJob
 from flyq.client.queue.session import WorkerSession
 from flyq.client.records import ConsumerRecord
@@ -156,7 +157,7 @@ class JobRunner(HandlerRun):
             self._stop_as_blocked()
             self._jobs.finish(job, RETURN)
         elif self._settings.dead_letter_topic is None:  # a job is never dropped for an attempt that did not run
-            self._jobs.finish(job, RETURN, _delay_ms(seconds))
+            self._jobs.finish(job, RETURN, self._delay_ms(job, seconds))
         else:
             await self._on_failure(job, job.count, failure._replace(delay=seconds))
 
@@ -174,7 +175,7 @@ class JobRunner(HandlerRun):
         with self._stopping_on_error(job):
             delay = self._retry_delay(record, attempt, failure)
             if delay is not None:
-                self._jobs.finish(job, RELEASE, _delay_ms(delay))
+                self._jobs.finish(job, RELEASE, self._delay_ms(job, delay))
             elif job.is_lost:  # the next delivery decides
                 log_failure(f"{name_of(record)} failed after its lock had ended", record, failure)
                 self._jobs.finish(job, RETURN)
@@ -206,7 +207,7 @@ class JobRunner(HandlerRun):
             self._kept[job.key, job.record.offset] = attempt, failure._replace(error=None)
             if len(self._kept) > _MAX_KEPT_FAILURES:
                 del self._kept[next(iter(self._kept))]
-            self._jobs.finish(job, RETURN, _delay_ms(DEAD_LETTER_RETRY_SECONDS))
+            self._jobs.finish(job, RETURN, self._delay_ms(job, DEAD_LETTER_RETRY_SECONDS))
         else:
             self._jobs.finish(job, ACCEPT)
 
@@ -218,6 +219,10 @@ class JobRunner(HandlerRun):
             self._stop_with_failure(job.record, error, "the job stays in the queue")
             self._jobs.finish(job, RETURN)
 
-
-def _delay_ms(seconds: float) -> int:
-    return min(round(seconds * 1000), MAX_DELAY_MS)
+    def _delay_ms(self, job: HeldJob, seconds: float) -> int:
+        delay_ms = min(round(seconds * 1000), MAX_DELAY_MS)
+        if delay_ms <= (longest_ms := self._shared.retentions.longest_wait_ms(job.record)):
+            return delay_ms
+        message = too_long(name_of(job.record), delay_ms, longest_ms)
+        self._cluster.events.emit("delay_shortened", message, records=[position_of(job.record)])
+        return int(longest_ms)

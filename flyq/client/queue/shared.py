@@ -10,6 +10,7 @@ from typing import Any
 
 from flyq.client.events import EventKind, Notifier
 from flyq.client.queue.held_jobs import HeldJob
+from flyq.client.queue.retentions import Retentions
 from flyq.client.queue.shared_jobs import SharedJobs
 from flyq.host.tasks import report_failure
 from flyq.model import errors
@@ -40,6 +41,7 @@ class Shared:
     def __init__(self, group: bytes, job_seconds: float, events: Notifier) -> None:
         self.group = group
         self.jobs = SharedJobs(job_seconds, lambda: self.wake_driver())
+        self.retentions = Retentions()
         self.member: bytes | None = None
         self.error: FlyqError | None = None
         self.wake_driver: Callable[[], None] = lambda: None

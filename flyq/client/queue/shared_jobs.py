@@ -170,6 +170,10 @@ class SharedJobs:
             for job in jobs:
                 self._jobs.give_back(job)
 
+    def postpone(self, job: HeldJob, delay_ms: int) -> None:
+        with self._lock:
+            self._jobs.postpone(job, delay_ms, boot_time())
+
     def renewable(self) -> list[HeldJob]:
         with self._lock:
             return self._jobs.renewable()
