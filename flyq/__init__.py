@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from flyq.client.options import QuotaLimits as QuotaLimits
     from flyq.client.options import TopicChange as TopicChange
     from flyq.client.options import TopicConfigs as TopicConfigs
+    from flyq.client.periodic.schedule import Schedule as Schedule
     from flyq.client.producer.batch import Delivery as Delivery
     from flyq.client.producer.producer import Producer as Producer
     from flyq.client.producer.results import SendResults as SendResults
@@ -94,6 +95,7 @@ _TYPE_EXPORTS = {
     "Worker": "flyq.client.queue.worker",
     "Job": "flyq.client.queue.job",
     "not_before": "flyq.client.queue.due_times",
+    "Schedule": "flyq.client.periodic.schedule",
     "Attempt": "flyq.client.handlers.control",
     "Fail": "flyq.client.handlers.control",
     "RetryAfter": "flyq.client.handlers.control",

@@ -23,6 +23,7 @@ COMMANDS = {
     "consume": ("flyq.cli.consume.command:consume", "Read records from topics."),
     "tail": ("flyq.cli.consume.tail:tail", "Print the latest records, and optionally follow."),
     "worker": ("flyq.cli.worker.command:worker", "Call a Python function for every record."),
+    "schedules": ("flyq.cli.schedules:schedules", "Show the last and next ticks of periodic jobs."),
     "dead-letters": ("flyq.cli.dead_letters.command:dead_letters", "Inspect, replay and discard failed records."),
     "top": ("flyq.cli.top.command:top", "Watch leaders, throughput and lag."),
     "doctor": ("flyq.cli.doctor.command:doctor", "Diagnose cluster problems and suggest fixes."),

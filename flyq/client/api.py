@@ -27,6 +27,7 @@ from flyq.client.listener import Listener
 from flyq.client.options import Acks as Acks
 from flyq.client.options import AutoOffsetReset, Compression, ConsumerOptions, IsolationLevel
 from flyq.client.partitioner import PARTITIONERS
+from flyq.client.periodic.schedule import Schedule
 from flyq.client.producer.producer import Producer
 from flyq.client.queue.due_times import NOT_BEFORE, not_before
 from flyq.client.queue.retentions import Retentions
@@ -353,6 +354,7 @@ class Client:
         max_decompressed_bytes: int = 32 * MIB,
         key_deserializer: Deserializer[K] | None = None,
         value_deserializer: Deserializer[V] | None = None,
+        schedules: Iterable[Schedule] = (),
     ) -> Worker[K, V]:
         """Create a worker, which takes records from a queue and acknowledges each on its own.
 
@@ -363,6 +365,7 @@ class Client:
             max_decompressed_bytes: The size limit of a decompressed batch.
             key_deserializer: A codec, or a function that converts bytes to a key. It is not called for None.
             value_deserializer: The same for values.
+            schedules: Periodic jobs. Each tick is sent once, however many open workers have its schedule.
 
         Returns:
             The worker, which is a context manager.
@@ -379,6 +382,7 @@ class Client:
             to_ms(job_timeout_ms),
             ConsumerSettings(max_decompressed_bytes=max_decompressed_bytes),
             RecordDeserializer.of(key_deserializer, value_deserializer),
+            schedules or (),
         )
         self._workers = [*(each for each in self._workers if not each._has_ended), worker]
         return worker

@@ -24,6 +24,7 @@ from flyq.client.events import Notifier, OnState
 from flyq.client.group.consumer import GroupConsumer
 from flyq.client.listener import Listener
 from flyq.client.options import Acks, AutoOffsetReset, Compression, IsolationLevel
+from flyq.client.periodic.schedule import Schedule
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.queue.worker import Worker as AsyncWorker
 from flyq.client.records import ConsumerRecord
@@ -280,6 +281,7 @@ class Client:
         max_decompressed_bytes: int = 32 * MIB,
         key_deserializer: Deserializer[K] | None = None,
         value_deserializer: Deserializer[V] | None = None,
+        schedules: Iterable[Schedule] = (),
     ) -> Worker[K, V]:
         background = self._ensure_connected()
         factory: Callable[..., AsyncWorker[K, V]] = self._inner.worker
@@ -291,6 +293,7 @@ class Client:
             max_decompressed_bytes=max_decompressed_bytes,
             key_deserializer=key_deserializer,
             value_deserializer=value_deserializer,
+            schedules=list(schedules or ()),
         )
         return Worker(self, background, inner)
 

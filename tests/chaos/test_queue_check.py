@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.chaos.queues.check import Event, History, check
+from tests.chaos.queues.check import Event, History, check, check_ticks
 from tests.chaos.queues.worker import Journal, read_journal
 
 
@@ -28,6 +28,7 @@ VALID = History(["a", "b", "c"], EVENTS, ["c"], [(5, {0: 2}), (9, {0: 3})], {0: 
         ({"dead_letters": []}, ["lost-job"]),
         ({"acknowledged": ["never delivered"]}, ["lost-job"]),
         ({"offsets": [(5, {0: 2})]}, ["stuck-queue"]),
+        ({"events": [*EVENTS, event("early", "a", 1)]}, ["early-job"]),
         ({"offsets": []}, ["stuck-queue"]),
         ({"ends": {0: 3, 1: 1}}, ["stuck-queue"]),
     ],
@@ -48,6 +49,20 @@ def test_a_job_may_repeat_only_until_its_first_confirmation(job, confirmed_at):
 def test_an_offset_that_moves_back_does_not_withdraw_a_confirmation():
     offsets = [(5, {0: 2}), (6, {0: 0}), (9, {0: 3})]
     assert [*check(VALID._replace(events=[*EVENTS, event("delivered", "b", 7)], offsets=offsets))] == ["repeated-job"]
+
+
+@pytest.mark.parametrize(
+    ("ticks", "found"),
+    [
+        ([(10, 11), (20, 45), (50, 50)], []),
+        ([(40, 41), (40, 45), (50, 50)], ["repeated-tick"]),
+        ([(30, 39), (50, 50)], ["lost-tick"]),
+        ([(30, 31), (40, 41)], ["stuck-schedule"]),
+        ([], ["stuck-schedule"]),
+    ],
+)
+def test_every_tick_has_one_job_unless_it_was_missed(ticks, found):
+    assert [*check_ticks(ticks, 10, 45)] == found
 
 
 def test_a_journal_omits_a_partly_written_event(tmp_path):

@@ -1,4 +1,4 @@
-"""Imports the handler, codecs and exception classes that the command line names."""
+"""Imports the handler, codecs, schedules and exception classes that the command line names."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from flyq import codecs
 from flyq.cli.common.django_settings import with_django_settings
 from flyq.cli.worker.options import WorkerOptions
 from flyq.client.handlers.signature import check_parameters, is_async, refuse_generator, signature_of
+from flyq.client.periodic.schedule import Schedule, by_topic
 from flyq.client.retry import Retry
 from flyq.client.serialization import Deserializer
 from flyq.model.errors import FlyqError, UsageError
@@ -35,6 +36,7 @@ class Application(NamedTuple):
     retry: Retry
     key_codec: Deserializer[Any] | None
     value_codec: Deserializer[Any] | None
+    schedules: tuple[Schedule, ...]
 
 
 def load_application(options: WorkerOptions) -> Application:
@@ -62,6 +64,7 @@ def load_application(options: WorkerOptions) -> Application:
         Retry(options.attempts, options.backoff, tuple(map(_exception_class, options.retry_on)) or (Exception,)),
         _codec("--key-codec", options.key_codec),
         _codec("--value-codec", options.value_codec),
+        () if options.schedules is None else _schedules(options.schedules),
     )
 
 
@@ -118,6 +121,17 @@ def _exception_class(reference: str) -> type[Exception]:
     if not (isinstance(found, type) and issubclass(found, Exception)):
         raise UsageError(f"--retry-on {reference} is not an exception class")
     return found
+
+
+def _schedules(reference: str) -> tuple[Schedule, ...]:
+    found = _import_object("--schedules", reference)
+    if callable(found):
+        with _importing(reference):
+            found = found()
+    if not isinstance(found, list | tuple):
+        raise UsageError(f"--schedules {reference} must be a list of flyq.Schedule, not {type(found).__name__}")
+    by_topic(found)  # validates them
+    return tuple(found)
 
 
 def _codec(option: str, reference: str | None) -> Deserializer[Any] | None:

@@ -32,9 +32,9 @@ def main(channel: Channel) -> None:
     assert application.handler is not None
     options.configure_logging()
     spans = AttemptSpans(tracing.active(), options.group, options.target.settings.client_id)
-    ChildServer(
-        channel, application.handler, application.takes_producer, deserializer, application.retry, spans
-    ).serve()
+    ChildServer(channel, application.handler, application.takes_producer, deserializer, application.retry, spans).serve(
+        application.schedules
+    )
 
 
 if __name__ == "__main__":

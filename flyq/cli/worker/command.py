@@ -52,6 +52,7 @@ from flyq.model.units import parse_duration_ms, parse_size
     help="Topic for records whose last attempt failed. Without one, such a record stops the worker.",
 )
 @click.option("--drop-failed", is_flag=True, help="With --queue: drop failed jobs instead of keeping dead letters.")
+@click.option("--schedules", metavar="MODULE:NAME", help="With --queue: a list of flyq.Schedule, or a function for it.")
 @click.option(
     "--value-codec",
     metavar="CODEC",
@@ -147,6 +148,8 @@ def _check(options: WorkerOptions, drop_failed: bool) -> None:
             raise UsageError("--ordering, --auto-offset-reset and --transactional-id need --topic instead of --queue")
     elif drop_failed:
         raise UsageError("--drop-failed needs --queue")
+    elif options.schedules is not None:
+        raise UsageError("--schedules needs --queue")
     if options.dead_letter_topic in options.topics:
         raise UsageError("the worker must not read its own --dead-letter-topic: a failing record would repeat forever")
 

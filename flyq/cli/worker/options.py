@@ -40,6 +40,7 @@ class WorkerOptions(NamedTuple):
     isolate: bool
     max_jobs: int | None
     max_memory: int | None
+    schedules: str | None = None
 
     @property
     def exit_seconds(self) -> float:

@@ -180,7 +180,8 @@ class WorkerProcess:
         try:
             ready = await self._pool.start()
             retry = Retry(options.attempts, options.backoff, ready.retry_on)
-            await self._connect_and_run(Application(None, True, ready.takes_producer, size, retry, None, None))
+            application = Application(None, True, ready.takes_producer, size, retry, None, None, ready.extra)
+            await self._connect_and_run(application)
         finally:
             await self._pool.aclose()
 
@@ -239,7 +240,9 @@ class WorkerProcess:
             "max_decompressed_bytes": MAX_DECOMPRESSED_BYTES,  # any stored record must be readable
         }
         if options.is_queue:
-            return client.worker(options.topics, job_timeout_ms=options.handler_timeout_ms, **common)
+            return client.worker(
+                options.topics, job_timeout_ms=options.handler_timeout_ms, schedules=application.schedules, **common
+            )
         return client.consumer(
             options.topics,
             auto_offset_reset=options.auto_offset_reset or "earliest",

@@ -86,11 +86,11 @@ class ChildServer:
         # One loop serves all calls, because connection pools belong to their loop.
         self._runner = asyncio.Runner(loop_factory=new_event_loop)
 
-    def serve(self) -> None:
+    def serve(self, extra: object = None) -> None:
         """Make calls until the parent closes the connection, which raises `EOFError` or `ConnectionError`."""
         channel = self._channel
         known = tuple(kind for kind in self._retry.on if kind.__module__ in ("builtins", UsageError.__module__))
-        channel.send(Ready(self._takes_producer, known))
+        channel.send(Ready(self._takes_producer, known, extra))
         with closing(self._runner):
             while channel.is_intact:
                 record, number = channel.receive()

@@ -7,7 +7,7 @@ number, responds to every producer `Request`, and gets `Finished`. No message ho
 from __future__ import annotations
 
 import pickle
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from flyq.client.handlers.failure import Failure
 
@@ -18,6 +18,8 @@ class Ready(NamedTuple):
     takes_producer: bool
     retry_on: tuple[type[Exception], ...]
     """The classes of `Retry.on` that the parent knows, for timeouts and failed deliveries."""
+    extra: Any = None
+    """For the program that owns the pool, which gets that of the first child."""
 
 
 class Finished(NamedTuple):

@@ -217,7 +217,8 @@ class ChildPool:
             return ready
         is_too_large = self._is_too_large(child)
         if self._first.done():
-            return None if ready == self._first.result() else UsageError("the handler's parameters have changed")
+            is_same = ready._replace(extra=None) == self._first.result()._replace(extra=None)
+            return None if is_same else UsageError("the handler's parameters have changed")
         if is_too_large:
             return UsageError(f"the application needs {format_size(child.idle_memory)}, more than --max-memory")
         self._first.set_result(ready)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from concurrent.futures import Executor
 from datetime import timedelta
 from types import TracebackType
@@ -16,6 +16,8 @@ from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.handlers.call import name_of, position_of
 from flyq.client.handlers.run import report_abandoned
 from flyq.client.handlers.settings import RunSettings, TimeLimit
+from flyq.client.periodic.schedule import Schedule, by_topic
+from flyq.client.periodic.scheduler import Scheduler
 from flyq.client.producer.producer import Producer
 from flyq.client.queue.due_times import too_long
 from flyq.client.queue.held_jobs import HeldJob
@@ -56,6 +58,7 @@ class Worker(Generic[K, V]):
         job_timeout_ms: int,
         settings: ConsumerSettings,
         deserializer: RecordDeserializer | None,
+        schedules: Iterable[Schedule] = (),
     ) -> None:
         if not 1 <= len(topics) <= MAX_SUBSCRIBED_TOPICS:
             raise UsageError(f"a worker needs 1 to {MAX_SUBSCRIBED_TOPICS} topics, not {len(topics)}")
@@ -68,6 +71,8 @@ class Worker(Generic[K, V]):
         self._shared = Shared(group.group_id, job_timeout_ms / 1000, cluster.events)
         self._jobs = self._shared.jobs
         self._session = WorkerSession(cluster, heartbeats, self._shared, topics, settings)
+        self._schedulers = [Scheduler(cluster, heartbeats, *each) for each in by_topic(schedules).items()]
+        self._scheduling: list[asyncio.Task[None]] = []
         self._runner: JobRunner | None = None
         self._is_started = False
         self._closing: asyncio.Task[None] | None = None
@@ -89,12 +94,12 @@ class Worker(Generic[K, V]):
         await self._close(RELEASE if kind is not None and issubclass(kind, Exception) else RETURN)
 
     async def start(self) -> None:
-        """Join the group, unless already started. No job is fetched until `run` or iteration begins.
+        """Join the group and start the schedules, unless already started. Only `run` and iteration fetch jobs.
 
         Raises:
             UnknownTopic: A topic does not exist.
             WrongGroupType: `group_id` belongs to a consumer group.
-            NotAuthorized: The user may not read the group or a topic.
+            NotAuthorized: The user may not read the group or a topic, or create the schedules' topic and group.
             UsageError: The brokers are too old.
         """
         for topic in self._topics:
@@ -104,9 +109,13 @@ class Worker(Generic[K, V]):
             self._is_started = True
             try:
                 await self._session.join()
+                for scheduler in self._schedulers:
+                    await scheduler.check_access()
             except BaseException:
                 await self.aclose()
                 raise
+            if self._closing is None:
+                self._scheduling = [scheduler.start() for scheduler in self._schedulers]
 
     async def aclose(self) -> None:
         """Stop any `run`, return the unfinished jobs, wait up to `close_timeout_ms` for confirmation, and leave."""
@@ -130,6 +139,8 @@ class Worker(Generic[K, V]):
             await asyncio.shield(self._closing)
 
     async def _shut_down(self, action: int) -> None:
+        for task in self._scheduling:
+            task.cancel()
         try:
             if self._runner is not None:
                 await self._runner.stop(None)
@@ -147,6 +158,8 @@ class Worker(Generic[K, V]):
             for confirmation in self._confirmations:
                 _resolve(confirmation, ClientClosed("the worker closed before the outcome was confirmed"))
             await self._session.leave()
+            if self._scheduling:
+                await asyncio.wait(self._scheduling)
 
     def _check_open(self) -> None:
         if self._closing is not None:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
+from itertools import pairwise
 from math import inf
 from typing import NamedTuple
 
 
 class Event(NamedTuple):
-    """A line of a worker's journal: a job was `delivered`, `finished`, or its accept was `confirmed`.
+    """A line of a worker's journal: a job was `delivered`, `early`, `finished`, or its accept was `confirmed`.
 
     `at` is the machine's monotonic time. For a delivery it is the earliest time at which the broker can have sent the
     job, because a paused worker or a delayed response may start a job that another worker has since finished.
@@ -47,6 +48,18 @@ def _confirmation_times(history: History) -> dict[tuple[int, int], float]:
     return times
 
 
+def check_ticks(ticks: Collection[tuple[int, int]], interval_ms: int, healthy_ms: int) -> dict[str, list[str]]:
+    """Check one schedule's jobs, each a tick and its time of sending. The faults had ended by `healthy_ms`."""
+    pairs = list(pairwise(sorted(ticks)))
+    found = {
+        "repeated-tick": [str(tick) for (tick, _), (following, _) in pairs if following == tick],
+        # A job stands for the ticks until it was sent, and no later ones.
+        "lost-tick": [f"after {tick}" for (tick, sent), (following, _) in pairs if following > sent + interval_ms],
+        "stuck-schedule": [] if any(tick > healthy_ms for tick, _ in ticks) else [f"no tick after {healthy_ms}"],
+    }
+    return {kind: texts for kind, texts in found.items() if texts}
+
+
 def check(history: History) -> dict[str, list[str]]:
     """Return the anomalies by kind."""
     finished = {event.job for event in history.events if event.kind == "finished"}
@@ -59,6 +72,7 @@ def check(history: History) -> dict[str, list[str]]:
             if committed.get(partition, 0) < end
         ],
         "lost-job": sorted({*history.acknowledged} - finished - {*history.dead_letters}),
+        "early-job": [str(event) for event in history.events if event.kind == "early"],
         "repeated-job": [
             f"{event}, at least {late:.1f} s after its confirmation"
             for event in history.events

@@ -1,0 +1,1 @@
+"""Periodic jobs, which one elected worker sends for each topic."""
