@@ -3,6 +3,7 @@
     python -m tests.chaos.queues.worker GROUP API BOOTSTRAP JOURNAL [SETTING ...]
 
 A job's value is its behaviour and a number. `flaky` jobs fail in half of their attempts, and `failing` ones in all.
+A delayed job's value ends with `@` and its due time.
 """
 
 from __future__ import annotations
@@ -27,9 +28,13 @@ from tests.chaos.queues.check import Event
 from tests.chaos.transactions.worker import GAVE_UP, connect
 from tests.chaos.tuning import Tuning
 
-GROUPS = {"queue-native": ("run", "iterate"), "queue-kafka": ("kafka", "kafka")}
+DELAYED, PERIODIC = "queue-delayed", "queue-periodic"
+GROUPS = dict.fromkeys(("queue-native", DELAYED, PERIODIC), ("run", "iterate")) | {"queue-kafka": ("kafka", "kafka")}
 """The API of each worker of a group. The group is also the workload's name and the client id."""
 TOPIC = "jobs"
+TOPICS = dict.fromkeys(GROUPS, TOPIC) | {DELAYED: "delayed-jobs", PERIODIC: "periodic-jobs"}
+INTERVALS = {"quick": 1, "flaky": 3}
+"""The seconds between the ticks of each schedule, whose name is also its value."""
 LOCK_SECONDS = 3
 _ATTEMPTS = 4
 _CONCURRENCY = 4
@@ -39,6 +44,11 @@ _log = logging.getLogger("worker")
 
 def dead_letter_topic(group: str) -> str:
     return f"dlq.{group}"
+
+
+def job_name(record: flyq.ConsumerRecord) -> bytes:
+    tick = dict(record.headers).get("flyq-tick")
+    return record.value if tick is None else b"%b @%b" % (record.value, tick)
 
 
 class JobFailed(Exception):
@@ -71,9 +81,10 @@ class NativeWorker:
         self._ticks = deque([time.monotonic()], maxlen=round(LOCK_SECONDS / _TICK) + 1)
 
     async def run(self, group: str, api: str, bootstrap: str, tuning: Tuning) -> None:
+        schedules = [flyq.Schedule(name, TOPICS[group], name, every=seconds) for name, seconds in INTERVALS.items()]
         async with (
             contextlib.aclosing(await connect(bootstrap, group, tuning)) as client,
-            client.worker(TOPIC, group_id=group) as worker,
+            client.worker(TOPICS[group], group_id=group, schedules=schedules if group == PERIODIC else ()) as worker,
         ):
             if api == "run":
                 options = {"concurrency": _CONCURRENCY, "retry": flyq.Retry(_ATTEMPTS, "100ms..1s")}
@@ -88,11 +99,13 @@ class NativeWorker:
             self._ticks.append(time.monotonic())
 
     async def _handle(self, record: flyq.ConsumerRecord) -> None:
-        self._journal.add("delivered", record.value, record.partition, record.offset, self._ticks[0])
+        if int((name := job_name(record)).partition(b"@")[2] or 0) > time.time() * 1000:
+            self._journal.add("early", name, record.partition, record.offset)
+        self._journal.add("delivered", name, record.partition, record.offset, self._ticks[0])
         await asyncio.sleep(2 * LOCK_SECONDS if record.value.startswith(b"long") else 0.01)
         if _fails(record.value):
             raise JobFailed
-        self._journal.add("finished", record.value, record.partition, record.offset)
+        self._journal.add("finished", name, record.partition, record.offset)
 
     async def _iterate(self, worker: flyq.Worker) -> None:
         async for job in worker:
@@ -103,7 +116,7 @@ class NativeWorker:
                     await (job.release(delay=0.2) if job.attempt < _ATTEMPTS else job.reject())
                 else:
                     await job.accept()
-                    self._journal.add("confirmed", record.value, record.partition, record.offset)
+                    self._journal.add("confirmed", job_name(record), record.partition, record.offset)
 
 
 def _run_kafka(group: str, bootstrap: str, journal: Journal) -> None:

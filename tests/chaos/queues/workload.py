@@ -1,4 +1,4 @@
-"""The queue part of the chaos workload: a topic of jobs, and share groups that each process all of it."""
+"""The queue part of the chaos workload: topics of jobs, and share groups that each process all of one."""
 
 from __future__ import annotations
 
@@ -15,18 +15,25 @@ from functools import partial
 import flyq
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
-from tests.chaos.queues.check import History, check
-from tests.chaos.queues.worker import LOCK_SECONDS, TOPIC, dead_letter_topic
+from tests.chaos.queues.check import History, check, check_ticks
+from tests.chaos.queues.worker import DELAYED, INTERVALS, LOCK_SECONDS, PERIODIC, TOPICS, dead_letter_topic, job_name
 from tests.chaos.queues.workers import Workers
 from tests.chaos.transactions.reading import read_to_end
 from tests.chaos.transactions.workload import cancel_all, wait_until
 from tests.chaos.tuning import Tuning
 from tests.support.cluster import ProcessCluster
 
-_PARTITIONS = [TopicPartition(TOPIC, number) for number in range(3)]
+_PARTITIONS = 3
 _BEHAVIOURS = {"quick": 82, "flaky": 10, "failing": 4, "long": 4}
 _BURST = 4
 _INTERVAL_SECONDS = 0.5
+_LONG_DELAYS = 1_100
+"""This many jobs are sent to one partition at a time, which makes its leader park them in a page.
+
+The first time it is four times as many, because only a full partition activates the feature level for pages.
+"""
+_LONG_DELAY_SECONDS = (25, 75)
+_LONG_DELAY_ROUNDS = 60
 
 
 class QueueWorkload:
@@ -37,22 +44,28 @@ class QueueWorkload:
     ) -> None:
         self._cluster, self._client = cluster, client
         self._groups = [Workers(cluster, group, seed, tuning) for group in groups]
-        self._acknowledged: list[str] = []
+        self._acknowledged: dict[str, list[str]] = {TOPICS[group]: [] for group in groups}
+        self._last_due_ms = self._most_parked = 0
         self._offsets: dict[str, list[tuple[float, dict[int, int]]]] = {group: [(0.0, {})] for group in groups}
         self._stopping = False
-        self._feeder = asyncio.create_task(self._feed(random.Random(seed), tuning.backlog))
+        fed = self._acknowledged.keys() - {TOPICS[PERIODIC]}
+        self._feeders = [asyncio.create_task(self._feed(topic, random.Random(seed), tuning.backlog)) for topic in fed]
         self._faults = [asyncio.create_task(workers.inject_faults()) for workers in self._groups]
         self._tasks = [*self._faults, *(asyncio.create_task(workers.supervise()) for workers in self._groups)]
         self._tasks += [asyncio.create_task(self._watch_offsets(group)) for group in groups]
 
-    async def _feed(self, rng: random.Random, backlog: int) -> None:
-        numbers = itertools.count()
+    async def _feed(self, topic: str, rng: random.Random, backlog: int) -> None:
+        numbers, rounds, is_delayed = itertools.count(), itertools.count(), topic == TOPICS[DELAYED]
 
-        async def send(behaviour: str) -> None:
-            job = f"{behaviour} {(number := next(numbers))}"
+        async def send(behaviour: str, delay: float, partition: int | None = None) -> None:
+            job, headers = f"{behaviour} {(number := next(numbers))}", None
+            if delay:
+                [due_ms] = map(int, (headers := flyq.not_before(delay)).values())
+                job, self._last_due_ms = f"{job} @{due_ms}", max(self._last_due_ms, due_ms)
+            partition = number // _BURST % _PARTITIONS if partition is None else partition
             with contextlib.suppress(FlyqError):
-                await producer.send_and_wait(TOPIC, job.encode(), partition=number // _BURST % len(_PARTITIONS))
-                self._acknowledged.append(job)
+                await producer.send_and_wait(topic, job.encode(), headers=headers, partition=partition)
+                self._acknowledged[topic].append(job)
 
         # Sends do not wait for each other, so that an offline partition does not stop the others.
         with contextlib.suppress(FlyqError):
@@ -60,7 +73,10 @@ class QueueWorkload:
                 behaviours = ["quick"] * backlog
                 while not self._stopping:
                     for behaviour in behaviours:
-                        sends.create_task(send(behaviour))
+                        sends.create_task(send(behaviour, rng.choice((0, 0.5, 3, 20)) if is_delayed else 0))
+                    if is_delayed and (turn := next(rounds)) % _LONG_DELAY_ROUNDS == 0:
+                        for _ in range(_LONG_DELAYS * (1 if turn else 4)):
+                            sends.create_task(send("quick", rng.uniform(*_LONG_DELAY_SECONDS), 0))
                     behaviours = rng.choices([*_BEHAVIOURS], [*_BEHAVIOURS.values()], k=_BURST)
                     await asyncio.sleep(_INTERVAL_SECONDS)
 
@@ -69,6 +85,10 @@ class QueueWorkload:
             with contextlib.suppress(FlyqError):
                 found = await self._client.admin.group_offsets(group)
                 self._offsets[group].append((time.monotonic(), {tp.partition: c.offset for tp, c in found.items()}))
+                if group == DELAYED:
+                    [described] = (await self._client.admin.describe_groups([group])).values()
+                    parked = sum(each.share.parked for each in described.offsets if each.share)
+                    self._most_parked = max(self._most_parked, parked)
             await asyncio.sleep(_INTERVAL_SECONDS)
 
     async def progress(self, timeout: float) -> None:
@@ -90,31 +110,60 @@ class QueueWorkload:
         await cancel_all(self._tasks)
         for workers in self._groups:
             await workers.kill_all()
-        await cancel_all([self._feeder])
+        await cancel_all(self._feeders)
 
     async def final_check(self, timeout: float) -> list[str]:
         """Let the queues drain, and return one line per kind of anomaly. `timeout` applies to each wait."""
         self.stop_faults()
-        await self._feeder
+        await asyncio.gather(*self._feeders)
+        await asyncio.sleep(self._last_due_ms / 1000 - time.time())
         async with flyq.connect(self._cluster.bootstrap, client_id="final") as client:
-            listed = await client.admin.list_offsets(dict.fromkeys(_PARTITIONS, "latest"))
-            ends = {tp.partition: end.offset for tp, end in listed.items()}
+            found = await self._check_schedules(client, timeout) if PERIODIC in self._offsets else []
+            ends = {}
+            for group in self._offsets:
+                listed = await client.admin.list_offsets(dict.fromkeys(_partitions(group), "latest"))
+                ends[group] = {tp.partition: end.offset for tp, end in listed.items()}
             await wait_until(partial(self._is_drained, ends), timeout)
             await self.aclose()
-            found = [f"queues: a task failed: {task.exception()!r}" for task in self._tasks if not task.cancelled()]
+            found += [f"queues: a task failed: {task.exception()!r}" for task in self._tasks if not task.cancelled()]
             for workers in self._groups:
-                dead = await _read_dead_letters(client, workers.group, timeout)
-                history = History(self._acknowledged, workers.events(), dead, self._offsets[workers.group], ends)
+                dead = await _read_dead_letters(client, group := workers.group, timeout)
+                jobs = self._acknowledged[TOPICS[group]]
+                history = History(jobs, workers.events(), dead, self._offsets[group], ends[group])
                 found += self._report(workers, history)
         return found
 
-    async def _is_drained(self, ends: dict[int, int]) -> bool:
-        return all(seen[-1][1].get(number, 0) >= end for seen in self._offsets.values() for number, end in ends.items())
+    async def _check_schedules(self, client: flyq.Client, timeout: float) -> list[str]:
+        """Wait for a new tick of each schedule. The jobs so far then count as acknowledged."""
+        partitions, healthy_ms = _partitions(PERIODIC), int(time.time() * 1000)
+        ticks: dict[str, list[tuple[int, int]]] = {name: [] for name in INTERVALS}
+
+        def anomalies() -> list[str]:
+            return [
+                f"{PERIODIC}: {kind} of {name}: {len(texts)}, the first: {texts[0]}"
+                for name, seconds in INTERVALS.items()
+                for kind, texts in check_ticks(ticks[name], seconds * 1000, healthy_ms).items()
+            ]
+
+        async def is_complete() -> bool:
+            for record in await read_to_end(consumer, partitions, timeout):
+                self._acknowledged[record.topic].append(job_name(record).decode())
+                ticks[record.value.decode()].append((int(dict(record.headers)["flyq-tick"]), record.timestamp))
+            return not anomalies()
+
+        async with client.consumer(partitions=partitions, auto_offset_reset="earliest") as consumer:
+            await wait_until(is_complete, timeout)
+        return anomalies()
+
+    async def _is_drained(self, ends: dict[str, dict[int, int]]) -> bool:
+        return all(self._offsets[group][-1][1].get(n, 0) >= end for group in ends for n, end in ends[group].items())
 
     def _report(self, workers: Workers, history: History) -> list[str]:
         events = Counter(event.kind for event in history.events)
         dead = Counter(job.split()[0] for job in history.dead_letters)
         counts = f"{len(history.acknowledged)} jobs, {dict(events)}, dead letters {dict(dead)}"
+        if workers.group == DELAYED:
+            counts += f", at most {self._most_parked} parked"
         print(f"{workers.group}: {counts}, workers {dict(workers.faults)}", flush=True)
         anomalies = check(history)
         found = [f"{kind}: {len(texts)}, the first: {texts[0]}" for kind, texts in anomalies.items()]
@@ -126,10 +175,14 @@ class QueueWorkload:
         return [f"{workers.group}: {text}" for text in found]
 
 
+def _partitions(group: str) -> list[TopicPartition]:
+    return [TopicPartition(TOPICS[group], number) for number in range(_PARTITIONS)]
+
+
 async def _read_dead_letters(client: flyq.Client, group: str, timeout: float) -> list[str]:
     partitions = [TopicPartition(dead_letter_topic(group), 0)]
     async with client.consumer(partitions=partitions, auto_offset_reset="earliest") as consumer:
-        return [record.value.decode() for record in await read_to_end(consumer, partitions, timeout) if record.value]
+        return [job_name(each).decode() for each in await read_to_end(consumer, partitions, timeout) if each.value]
 
 
 @contextlib.asynccontextmanager
@@ -138,9 +191,11 @@ async def open_queues(
 ) -> AsyncIterator[QueueWorkload]:
     """Create the topics and yield the running workload. `seed` determines the jobs and the workers' faults."""
     async with flyq.connect(cluster.bootstrap, client_id="queues") as client:
-        spec = {"num_partitions": len(_PARTITIONS), "replication_factor": tuning.replicas}
+        spec = {"num_partitions": _PARTITIONS, "replication_factor": tuning.replicas}
         dead = spec | {"num_partitions": 1, "configs": {"errors.deadletterqueue.group.enable": "true"}}
-        await client.admin.create_topics({TOPIC: spec} | {dead_letter_topic(group): dead for group in groups})
+        await client.admin.create_topics(
+            {TOPICS[group]: spec for group in groups} | {dead_letter_topic(group): dead for group in groups}
+        )
         for group in groups:
             configs = {
                 "share.auto.offset.reset": "earliest",
