@@ -13,12 +13,12 @@ from flyq.cli.common.output import Column, emit, note
 from flyq.cli.common.runtime import Target
 from flyq.client.api import Client
 from flyq.client.periodic.schedule import STATE_PREFIX
-from flyq.client.periodic.state import State
+from flyq.client.periodic.state import FUTURE_TICK, State
 from flyq.client.periodic.store import read_states
 from flyq.host.clock import SystemClock
 from flyq.model.errors import UnknownTopic
 
-_TOLERANCE_MS = 60_000
+_LATE_MS = 60_000
 
 
 def _time(time_ms: int) -> str:
@@ -51,17 +51,19 @@ def schedules(target: Target, topics: tuple[str, ...], form: str) -> int:
 async def _show(client: Client, topics: tuple[str, ...], form: str) -> int:
     names = [topic.name for topic in await client.admin.list_topics()]
     known = {name.removeprefix(STATE_PREFIX) for name in names if name.startswith(STATE_PREFIX)}
-    rows = []
+    rows, problems = [], []
     for topic in sorted(set(topics) or known):
         if topic not in known:
             raise UnknownTopic(f"no worker has declared a schedule for topic {topic!r}")
         states = await read_states(client._require_open_cluster(), STATE_PREFIX + topic)
+        if not states:
+            problems.append(f"{topic}: no worker has stored its schedules yet; see the workers' logs")
         rows += [describe(topic, name, states[name], SystemClock().wall_ms()) for name in sorted(states)]
     emit(form, {"schedules": rows}, rows, _COLUMNS)
-    troubled = [row for row in rows if row["problem"]]
-    for row in troubled:
-        note(f"{row['topic']} {row['name']}: {row['problem']}")
-    return UNHEALTHY if troubled else OK
+    problems += [f"{row['topic']} {row['name']}: {row['problem']}" for row in rows if row["problem"]]
+    for problem in problems:
+        note(problem)
+    return UNHEALTHY if problems else OK
 
 
 def describe(topic: str, name: str, state: State, now_ms: int) -> dict[str, Any]:
@@ -70,9 +72,9 @@ def describe(topic: str, name: str, state: State, now_ms: int) -> dict[str, Any]
         status = "removed"
     elif state.error:
         status, problem = "failing", state.error
-    elif (state.last_ms or 0) > now_ms + _TOLERANCE_MS:
-        status, problem = "failing", "the last tick is in the future; correct the clocks, then rename the schedule"
-    elif state.next_ms < now_ms - _TOLERANCE_MS:
+    elif state.has_future_tick(now_ms):
+        status, problem = "failing", FUTURE_TICK
+    elif state.next_ms < now_ms - _LATE_MS:
         status, problem = "late", f"no worker sends it; if no schedule is left, delete topic {STATE_PREFIX}{topic}"
     return {
         "topic": topic,

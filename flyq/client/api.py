@@ -392,7 +392,7 @@ class Client:
         """Return the headers that delay a job, after checking that its topic keeps it that long.
 
         Args:
-            topic: The topic to which the job will be sent.
+            topic: The topic to which the job will be sent, with the default timestamp.
             when: The due time (local time if naive), or a delay from now as a `timedelta` or in seconds.
 
         Raises:

@@ -19,7 +19,7 @@ from flyq.client.events import log
 from flyq.client.group.consumer import GroupConsumer
 from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.periodic.schedule import STATE_PREFIX, Schedule
-from flyq.client.periodic.state import State, adopt, after_tick
+from flyq.client.periodic.state import CLOCK_TOLERANCE_MS, FUTURE_TICK, State, adopt, after_tick
 from flyq.client.periodic.store import StateWriter, create_topic, read_states
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.host.clock import SystemClock
@@ -36,7 +36,7 @@ _POLL_MS = 1_000
 _REJOIN_SECONDS = 1.0
 _RETRY_SECONDS = 5.0
 _REPEAT_LOG_SECONDS = 60.0
-_COMPARE_SECONDS = 300.0
+_FIRST_COMPARE_SECONDS, _COMPARE_SECONDS = 15.0, 300.0
 _REJECTIONS = (TransactionAborted, InvalidRecord, NotAuthorized, RecordTooLarge, UnknownTopic)
 """The errors after which a transaction is known not to have committed."""
 
@@ -48,6 +48,7 @@ class Scheduler:
         self._topic, self._name = topic, STATE_PREFIX + topic
         self._schedules = schedules
         self._is_prepared = False
+        self._since_ms = _clock.wall_ms()
         self._quiet_until: dict[str | None, float] = {}
 
     async def check_access(self) -> None:
@@ -81,7 +82,7 @@ class Scheduler:
                     return
                 self._is_prepared = False
                 self._report(None, error.message)
-            await asyncio.sleep(_REJOIN_SECONDS)
+                await asyncio.sleep(_RETRY_SECONDS if isinstance(error, NotAuthorized) else _REJOIN_SECONDS)
 
     async def _stand_for_election(self) -> None:
         group = GroupSettings(group_id=self._name.encode(), max_poll_interval_ms=_BLOCKED_MS, enable_auto_commit=False)
@@ -89,7 +90,7 @@ class Scheduler:
         member = GroupConsumer(self._cluster, ConsumerSettings(), [self._name], (), group, self._heartbeats)
         member.stores_start_offsets = False  # an offset would show as lag
         async with member:
-            compare_at = _clock.monotonic() + _COMPARE_SECONDS
+            compare_at = _clock.monotonic() + _FIRST_COMPARE_SECONDS
             while True:
                 if await self._is_elected(member, _POLL_MS // 4):
                     async with StateWriter(self._cluster, self._name) as writer:
@@ -108,15 +109,23 @@ class Scheduler:
             if (state := states.get(name)) is None or state.removed or state.rule != schedule.rule:
                 self._report(name, "the elected worker has other schedules; give all workers the same ones")
 
-    async def _send_ticks(self, member: GroupConsumer, writer: StateWriter) -> None:
-        stored = await read_states(self._cluster, self._name)
-        states = adopt(self._schedules, stored, _clock.wall_ms())
+    async def _adopt(self, writer: StateWriter, stored: Mapping[str, State], now_ms: int) -> dict[str, State]:
+        states = adopt(self._schedules, stored, self._since_ms, now_ms)
         if changed := {name: state for name, state in states.items() if state != stored.get(name)}:
             await writer.commit(changed)
+        for name in self._schedules:
+            if states[name].has_future_tick(now_ms):
+                self._report(name, FUTURE_TICK)
+        return states
+
+    async def _send_ticks(self, member: GroupConsumer, writer: StateWriter) -> None:
+        states = await self._adopt(writer, await read_states(self._cluster, self._name), now_ms := _clock.wall_ms())
         log.info("this worker now sends the periodic jobs of topic %s", self._topic)
         wait_ms, retry_at = 0, dict.fromkeys(self._schedules, -inf)
         while await self._is_elected(member, wait_ms):
-            now, now_ms = _clock.monotonic(), _clock.wall_ms()
+            now, now_ms, previous_ms = _clock.monotonic(), _clock.wall_ms(), now_ms
+            if now_ms < previous_ms - CLOCK_TOLERANCE_MS:
+                states = await self._adopt(writer, states, now_ms)
             # A schedule that has failed counts as due from its retry on, so that it cannot starve the others.
             wait, name = min((max(states[n].next_ms - now_ms, (at - now) * 1000), n) for n, at in retry_at.items())
             wait_ms = int(min(max(wait, 0), _POLL_MS))
@@ -133,6 +142,8 @@ class Scheduler:
             following = replace(state, error=str(error.__cause__ or error) or type(error).__name__)
             self._report(schedule.name, following.error)
             await writer.commit({schedule.name: following})  # raises unless only the job was at fault
+            if isinstance(cause := error.__cause__ or error, NotAuthorized):
+                raise cause from None  # another worker may have the permission
         return following
 
     def _report(self, name: str | None, reason: str) -> None:

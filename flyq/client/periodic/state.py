@@ -9,6 +9,9 @@ from msgspec.structs import replace
 
 from flyq.client.periodic.schedule import Schedule
 
+CLOCK_TOLERANCE_MS = 60_000
+FUTURE_TICK = "its last tick is in the future; correct the clocks, then rename the schedule"
+
 
 class State(msgspec.Struct, frozen=True, omit_defaults=True):
     """The JSON value of the record whose key is the schedule's name.
@@ -26,17 +29,24 @@ class State(msgspec.Struct, frozen=True, omit_defaults=True):
     error: str = ""
     removed: bool = False
 
+    def has_future_tick(self, now_ms: int) -> bool:
+        return (self.last_ms or 0) > now_ms + CLOCK_TOLERANCE_MS
 
-def adopt(schedules: Mapping[str, Schedule], stored: Mapping[str, State], now_ms: int) -> dict[str, State]:
-    """Return the states under a newly elected worker. A tick that is due survives a change of its rule."""
+
+def adopt(
+    schedules: Mapping[str, Schedule], stored: Mapping[str, State], since_ms: int, now_ms: int
+) -> dict[str, State]:
+    """Return the states under a newly elected worker, whose new and changed rules count from its start, `since_ms`."""
     states = {name: replace(state, removed=name not in schedules) for name, state in stored.items()}
+    since_ms = min(since_ms, now_ms)
     for name, schedule in schedules.items():
-        if (state := states.get(name)) is None:
-            states[name] = State(schedule.rule, schedule._tick_after(now_ms))
-        elif state.rule != schedule.rule:
-            is_due = state.next_ms <= now_ms
-            next_ms = state.next_ms if is_due else schedule._tick_after(max(now_ms, state.last_ms or 0))
-            states[name] = replace(state, rule=schedule.rule, next_ms=next_ms)
+        state = states.get(name) or State(schedule.rule, schedule._tick_after(since_ms))
+        next_ms, last_ms = state.next_ms, state.last_ms or 0
+        if state.rule != schedule.rule and next_ms > now_ms:  # a due tick survives the change
+            next_ms = schedule._tick_after(max(since_ms, last_ms))
+        elif next_ms > schedule._tick_after(max(now_ms + CLOCK_TOLERANCE_MS, last_ms)):  # a clock was ahead
+            next_ms = schedule._tick_after(max(now_ms, last_ms))
+        states[name] = replace(state, rule=schedule.rule, next_ms=next_ms)
     return states
 
 

@@ -56,10 +56,12 @@ class Driver:
         self._fetcher = JobFetcher(data, self._shared, routes, self._acknowledger, self._settings)
         self._shared.wake_driver = self._wake
         self._wake()
+        retentions = start_loop("flyq-queue-retentions", routes.keep_retentions_current)
         try:
             await start_loop("flyq-queue-routes", routes.keep_current)
         finally:
             self._is_closed = True
+            retentions.cancel()
             self._fetcher.close()
             self._acknowledger.close()
 

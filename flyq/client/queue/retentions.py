@@ -6,6 +6,8 @@ from collections.abc import Iterable
 from math import inf
 
 from flyq.client.cluster.cluster import Cluster
+from flyq.client.events import Notifier
+from flyq.client.handlers.call import name_of, position_of
 from flyq.client.queue.due_times import Retention, too_long, wall_ms
 from flyq.client.records import AnyRecord
 from flyq.host.clock import boot_time
@@ -25,13 +27,13 @@ class Retentions:
         self.by_topic: dict[str, Retention] = {}
         self._stale_at: dict[str, float] = {}
 
-    async def refresh(self, cluster: Cluster, topics: Iterable[str], avoid: Iterable[int] = ()) -> FlyqError | None:
+    async def refresh(self, cluster: Cluster, topics: Iterable[str]) -> FlyqError | None:
         """Describe the topics whose entries are stale. Return a topic's error, and raise that of a request."""
         now, page, error = boot_time(), "", None
         names = [name for name in dict.fromkeys(topics) if self._stale_at.get(name, -inf) <= now]
         while names:
             response = await cluster.request_any_broker(
-                apis.DESCRIBE_TOPICS, DescribeTopicsRequest(names, page), DescribeTopicsResponse, avoid=frozenset(avoid)
+                apis.DESCRIBE_TOPICS, DescribeTopicsRequest(names, page), DescribeTopicsResponse
             )
             for topic in response.topics:
                 if topic.error:
@@ -44,8 +46,18 @@ class Retentions:
                 break
         return error
 
-    def longest_wait_ms(self, record: AnyRecord) -> float:
-        return self.by_topic.get(record.topic, Retention()).longest_wait_ms(record.timestamp, wall_ms())
+    def shorten(self, record: AnyRecord, delay_ms: int, events: Notifier) -> int:
+        """Return as much of a delay as retention allows, with a warning if that is less."""
+        longest_ms = self.by_topic.get(record.topic, Retention()).longest_wait_ms(record.timestamp, wall_ms())
+        if delay_ms <= longest_ms:
+            return delay_ms
+        events.emit("delay_shortened", too_long(name_of(record), delay_ms, longest_ms), records=[position_of(record)])
+        return int(longest_ms)
+
+    def check_release(self, record: AnyRecord, delay_ms: int) -> None:
+        """Raise `UsageError` for a delay beyond retention. The age is ignored, or a backlog would break a loop."""
+        if delay_ms > (expiry_ms := self.by_topic.get(record.topic, Retention()).expiry_ms):
+            raise UsageError(too_long(name_of(record), delay_ms, expiry_ms))
 
     async def check(self, cluster: Cluster, topic: str, due_ms: int) -> None:
         """Raise `UsageError` if a job that is sent now cannot wait until `due_ms`."""

@@ -43,11 +43,8 @@ class Routes:
             avoid, self._avoid = self._avoid, set()
             try:
                 await self._cluster.refresh(self._topics, avoid)
-                try:  # before the first fetch, which may bring a delayed job
-                    await self._shared.retentions.refresh(self._cluster, self._topics, avoid)
-                except FlyqError:
-                    if not self.leaders:
-                        raise
+                if not self.leaders:  # the first fetch may bring a delayed job
+                    await self._shared.retentions.refresh(self._cluster, self._topics)
                 self._update()
             except FlyqError as error:
                 self._is_stale.set()
@@ -57,6 +54,13 @@ class Routes:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_REFRESH_SECONDS):
                     await self._is_stale.wait()
+
+    async def keep_retentions_current(self) -> None:
+        """A separate loop, so that a slow response cannot delay a failover."""
+        while True:
+            await asyncio.sleep(_REFRESH_SECONDS)
+            with suppress(FlyqError):  # `keep_current` reports the same errors
+                await self._shared.retentions.refresh(self._cluster, self._topics)
 
     def _update(self) -> None:
         cache = self._cluster.cache

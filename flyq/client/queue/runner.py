@@ -16,7 +16,6 @@ from flyq.client.handlers.control import MAX_DELAY_MS
 from flyq.client.handlers.failure import ExecutorFailed, Failure, describe
 from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, HandlerRun, log_failure
 from flyq.client.handlers.settings import RunSettings
-from flyq.client.queue.due_times import too_long
 from flyq.client.queue.held_jobs import HeldJob
 from flyq.client.queue.session import WorkerSession
 from flyq.client.records import ConsumerRecord
@@ -221,8 +220,4 @@ class JobRunner(HandlerRun):
 
     def _delay_ms(self, job: HeldJob, seconds: float) -> int:
         delay_ms = min(round(seconds * 1000), MAX_DELAY_MS)
-        if delay_ms <= (longest_ms := self._shared.retentions.longest_wait_ms(job.record)):
-            return delay_ms
-        message = too_long(name_of(job.record), delay_ms, longest_ms)
-        self._cluster.events.emit("delay_shortened", message, records=[position_of(job.record)])
-        return int(longest_ms)
+        return self._shared.retentions.shorten(job.record, delay_ms, self._cluster.events)

@@ -19,7 +19,6 @@ from flyq.client.handlers.settings import RunSettings, TimeLimit
 from flyq.client.periodic.schedule import Schedule, by_topic
 from flyq.client.periodic.scheduler import Scheduler
 from flyq.client.producer.producer import Producer
-from flyq.client.queue.due_times import too_long
 from flyq.client.queue.held_jobs import HeldJob
 from flyq.client.queue.job import Job
 from flyq.client.queue.runner import JobRunner
@@ -293,8 +292,9 @@ class Worker(Generic[K, V]):
 
     async def _acknowledge(self, job: HeldJob, action: int, delay_ms: int) -> None:
         self._check_open()
-        if delay_ms and delay_ms > (longest_ms := self._shared.retentions.longest_wait_ms(job.record)):
-            raise UsageError(too_long(name_of(job.record), delay_ms, longest_ms))
+        if delay_ms:
+            self._shared.retentions.check_release(job.record, delay_ms)
+            delay_ms = self._shared.retentions.shorten(job.record, delay_ms, self._cluster.events)
         confirmation: asyncio.Future[FlyqError | None] = asyncio.get_running_loop().create_future()
         if not self._jobs.finish(job, action, delay_ms, lambda error: _resolve(confirmation, error)):
             if job.is_overdue:

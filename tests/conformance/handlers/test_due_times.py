@@ -54,7 +54,8 @@ async def test_an_async_loop(broker):
         assert (job.record.value, job.attempt) == (b"soon", 1) and time.time() * 1000 >= due_ms(job.record.headers)
         with pytest.raises(flyq.errors.UsageError, match=r"offset 500 cannot wait 8 d 0 h.*retention\.ms"):
             await job.release(delay=8 * DAY)
-        await job.release(delay=6 * DAY)
+        await job.release(delay=7 * DAY)
+        assert client.events.counts["delay_shortened"] == 1
 
 
 def test_a_blocking_loop_and_the_outbox(broker, tmp_path):

@@ -10,6 +10,7 @@ import flyq
 from flyq import Schedule
 from flyq.client.periodic import scheduler
 from flyq.client.periodic.store import StateWriter, read_states
+from flyq.testing import FlyqBroker
 from tests.chaos.queues.check import check_ticks
 from tests.support import commands
 from tests.support.client_transactions import until
@@ -31,7 +32,7 @@ def handle(record):
 
 @pytest.fixture(autouse=True)
 def short_intervals(monkeypatch):
-    for name in ("_REJOIN_SECONDS", "_RETRY_SECONDS", "_COMPARE_SECONDS"):
+    for name in ("_REJOIN_SECONDS", "_RETRY_SECONDS", "_FIRST_COMPARE_SECONDS"):
         monkeypatch.setattr(scheduler, name, 0.1)
 
 
@@ -110,6 +111,18 @@ async def test_a_refused_job_delays_only_its_schedule(client, flyq_broker):
     assert code == 10 and "'later'" in rows["lost"]["problem"] and rows["big"]["last_tick_ms"] is None
     await client.admin.create_topics(["later"])
     await ticks(client, 1, "later", "lost")
+
+
+async def test_a_restored_cluster_continues(client, tmp_path):
+    async with aclosing(await started(client, TICK)):
+        await ticks(client, 1)
+        await client.admin.create_backup(str(tmp_path / "backup"))
+    with FlyqBroker() as broker:
+        async with flyq.connect(broker.bootstrap_servers) as restored:
+            await restored.admin.restore_backup(str(tmp_path / "backup"))
+            count = len(await asyncio.to_thread(broker.read_records, "jobs"))
+            await started(restored, TICK)
+            await ticks(restored, count + 1)
 
 
 def test_a_blocking_worker(flyq_broker):

@@ -75,16 +75,17 @@ def test_a_schedule_holds_no_class_of_the_application():
 @pytest.mark.parametrize(
     ("stored", "next_ms"),
     [
-        (None, 30_000),
+        (None, 20_000),
         (State(TEN.rule, 10_000), 10_000),
         (State(TEN.rule, 10_000, removed=True), 10_000),
         (State("another", 24_000), 24_000),
-        (State("another", 99_000, 1_000), 30_000),
+        (State("another", 99_000, 1_000), 20_000),
+        (State(TEN.rule, 10**9, 20_000), 30_000),
         (State("another", 60_000, 30_000), 40_000),  # the predecessor's clock was ahead
     ],
 )
 def test_an_election_neither_drops_nor_repeats_a_tick(stored, next_ms):
-    states = adopt({"s": TEN}, {"old": State("r", 1)} | ({"s": stored} if stored else {}), 25_000)
+    states = adopt({"s": TEN}, {"old": State("r", 1)} | ({"s": stored} if stored else {}), 15_000, 25_000)
     assert states == {"old": State("r", 1, removed=True), "s": State(TEN.rule, next_ms, stored and stored.last_ms)}
 
 
