@@ -1,4 +1,4 @@
-"""Dead-letter replay, the outbox relay and gevent, with TLS, SCRAM, the documented ACLs and quotas."""
+"""Dead-letter replay, the outbox relay, schedules and gevent, with TLS, SCRAM, the documented ACLs and quotas."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ from asyncio.subprocess import PIPE
 import pytest
 import sqlalchemy as sa
 
-from flyq import TopicPartition
+from flyq import Schedule, TopicPartition
 from flyq.cli.dead_letters.reading import read_range
+from flyq.errors import NotAuthorized
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.outbox.sqlalchemy import SqlAlchemyStore, add_tables, publish
 from tests.support.client_transactions import until
@@ -161,3 +162,21 @@ async def test_tls_and_scram_under_gevent(secure, operator, python, steps):
     code, errors = await outcome(await python("-Wignore", "-c", "\n".join(lines), *arguments))
     assert (code, errors) == (0, ""), errors
     assert await keys(operator) == [1] * steps.count("send")
+
+
+@pytest.mark.slow
+async def test_schedules_need_only_the_documented_permissions(secure, operator):
+    reads = [Acl("User:app", Operation.READ, kind, "orders") for kind in (ResourceKind.TOPIC, ResourceKind.GROUP)]
+    needed = {"TOPIC": "CREATE READ WRITE", "GROUP": "READ ALTER", "TRANSACTIONAL_ID": "WRITE"}
+    acls = [
+        Acl("User:app", Operation[operation], ResourceKind[kind], "flyq-schedules-orders")
+        for kind, operations in needed.items()
+        for operation in operations.split()
+    ]
+    options = {"group_id": "orders", "schedules": [Schedule("s", "orders", b"tick", every=1)]}
+    async with secure.connect(await secure.user("app", [WRITE_ORDERS, *reads])) as client:
+        with pytest.raises(NotAuthorized, match="flyq-schedules-orders"):
+            await client.worker("orders", **options).start()
+        await operator.admin.alter_acls(acls)
+        async with asyncio.timeout(START_SECONDS), client.worker("orders", **options) as worker:
+            assert (await anext(aiter(worker))).record.value == b"tick"
