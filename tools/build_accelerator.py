@@ -22,7 +22,7 @@ ROOT = Path(__file__).resolve().parents[1]
 def compile_modules(work: Path) -> dict[Path, Path]:
     """Build what is outdated in `work`. Returns each built file and its path relative to the project root."""
     from Cython.Build import cythonize
-    from setuptools import Distribution, Extension
+    from setuptools import Extension
 
     os.chdir(ROOT)  # relative paths keep the build directory out of the modules
     flags = [] if os.name == "nt" or "CFLAGS" in os.environ else ["-O2", "-g0"]
@@ -30,7 +30,17 @@ def compile_modules(work: Path) -> dict[Path, Path]:
         Extension(".".join(path.with_suffix("").parts), [str(path)], extra_compile_args=flags)
         for path in sorted(Path("flyq").rglob("*.pyx"))
     ]
-    modules = cythonize(sources, build_dir=str(work / "c"), language_level=3, quiet=True)
+    # Translating takes many seconds, so first find out whether the result can be compiled.
+    with tempfile.TemporaryDirectory(prefix="flyq-build-") as directory:
+        probe = Path(directory, "probe.c")
+        probe.write_text("#include <Python.h>\nPyMODINIT_FUNC PyInit_probe(void) { return NULL; }\n")
+        _compile_c([Extension("probe", [str(probe)])], Path(directory))
+    return _compile_c(cythonize(sources, build_dir=str(work / "c"), language_level=3, quiet=True), work)
+
+
+def _compile_c(modules: list[Any], work: Path) -> dict[Path, Path]:
+    from setuptools import Distribution
+
     command = Distribution({"ext_modules": modules}).get_command_obj("build_ext")
     command.build_lib, command.build_temp, command.parallel = str(work / "lib"), str(work / "temp"), os.cpu_count()
     command.ensure_finalized()
