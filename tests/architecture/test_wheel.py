@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from flyq.version import __version__
+from tests.support.distributions import distributions
 
 ROOT = Path(__file__).parents[2]
 
@@ -26,10 +27,8 @@ def run(*command: str | Path) -> str:
 
 
 @pytest.fixture(scope="module")
-def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    directory = tmp_path_factory.mktemp("dist")
-    run(sys.executable, "-m", "build", "--no-isolation", "--outdir", directory, ROOT)
-    return directory
+def dist(build_once) -> Path:
+    return distributions(build_once)
 
 
 @pytest.fixture(scope="module")

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from flyq.host import ports
-from tests.support import conda
+from tests.support import newest_python
 from tests.support.commands import ROOT, environment
 
 TESTS = [
@@ -21,7 +21,6 @@ TESTS = [
     "tests/integration/cluster/test_kills.py",
 ]
 LAZY_ANNOTATIONS = "tests/integration/cli/test_worker_environments.py::test_annotations_for_type_checkers_only"
-PACKAGES = ["pytest", "pytest-asyncio", "hypothesis", "opentelemetry-sdk"]
 MAIN = """
 import sys, pytest
 from flyq.host import accelerator, ports
@@ -33,18 +32,18 @@ sys.exit(pytest.main(sys.argv[3:]))
 
 
 @pytest.mark.privileged
-def test_newest_python(tmp_path):
-    source, python = tmp_path / "source", tmp_path / "venv/bin/python"
+def test_newest_python(tmp_path, build_once):
+    source, python = tmp_path / "source", newest_python.interpreter(build_once)
     shutil.copytree(ROOT, source, ignore=shutil.ignore_patterns(".*", "__pycache__", "*.so", "build"))
-    variables = environment(PYTHONPATH="", PYTHONDONTWRITEBYTECODE="", FLYQ_NO_EXTENSIONS="", CFLAGS="--optimize=0 -g0")
+    shutil.rmtree(source / "flyq")
+    (source / "flyq").symlink_to(next(python.parents[1].glob("lib/python*/site-packages/flyq")))
+    variables = environment(PYTHONPATH="", PYTHONDONTWRITEBYTECODE="", FLYQ_NO_EXTENSIONS="")
 
     def run(*command):
         result = subprocess.run(list(map(str, command)), cwd=source, env=variables, capture_output=True, text=True)
         assert result.returncode == 0, result.stdout[-20_000:] + result.stderr[-5_000:]
         return result.stdout
 
-    run(conda.program("python"), "-m", "venv", tmp_path / "venv")
-    run(python, "-m", "pip", "install", "--no-compile", "-e", ".[fast]", *PACKAGES)
     options = ["-m", "long or not slow", "--tb=short", f"--basetemp={tmp_path}/tests"]
     summary = run(python, "-c", MAIN, ports.LOWEST, ports.HIGHEST, *options, *TESTS).splitlines()[-1]
     assert "passed" in summary and "skipped" not in summary

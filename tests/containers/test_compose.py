@@ -28,7 +28,7 @@ from flyq.testing.container import FlyqContainer
 from tests.support.commands import environment
 from tests.support.compose_cluster import DEPLOY, FAULTS, Compose, ComposeCluster
 from tests.support.docker_engine import DockerEngine, require_engine
-from tests.support.docker_image import IMAGE, ImageParts
+from tests.support.docker_image import IMAGE, provide_image
 from tests.support.source_tree import source_tree
 
 pytestmark = pytest.mark.privileged
@@ -55,13 +55,13 @@ class Deployed(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def deployed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployed]:
+def deployed(tmp_path_factory: pytest.TempPathFactory, build_once) -> Iterator[Deployed]:
     directory = tmp_path_factory.mktemp("client")
     require_engine()
-    with ImageParts() as parts, DockerEngine() as engine, pytest.MonkeyPatch.context() as patch:
+    with DockerEngine() as engine, pytest.MonkeyPatch.context() as patch:
         for name, value in {**engine.environment, "FLYQ_CLIENT": str(directory)}.items():
             patch.setenv(name, value)
-        parts.build(engine)
+        provide_image(engine, build_once)
         with engine.entered():
             compose = Compose(DEPLOY, wait=False)
             made = compose.run_init()

@@ -42,8 +42,8 @@ BACKUP = {"enabled": True, "schedule": "0 0 29 2 *", "location": "/backup/flyq",
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[Kubernetes]:
-    with kubernetes() as running:
+def cluster(build_once) -> Iterator[Kubernetes]:
+    with kubernetes(build_once) as running:
         yield running
 
 

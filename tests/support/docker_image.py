@@ -10,13 +10,13 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.support.commands import ROOT
 from tests.support.debian import fetch_with_dependencies, unpack
 from tests.support.docker_engine import DockerEngine
 from tests.support.memory_directory import new_directory
+from tests.support.once import BuildOnce
 
 IMAGE, BASE = "flyq", "debian-with-python"
 _BASE_PACKAGES = ("python3-venv", "base-files", "coreutils", "dash", "sed")
@@ -26,45 +26,48 @@ WHEELS = Path(sys.prefix, "image-wheels")
 """The wheel cache. It is inside the virtual environment, so that `make clean` removes it."""
 
 
-class ImageParts:
-    """A context manager that prepares the base image and wheels in the background while the engine starts."""
+def provide_image(engine: DockerEngine, build_once: BuildOnce) -> None:
+    """Give `engine` the `flyq` image and its base. Only the first engine of a test run builds them."""
 
-    def __enter__(self) -> ImageParts:
-        self._directory = new_directory("flyq-image-")
-        self._workers = ThreadPoolExecutor(2)
-        self._base = self._workers.submit(self._unpack_base)
-        self._wheels = self._workers.submit(lambda: fill_wheels(self._base.result()))
-        return self
+    def build(saved: Path) -> None:
+        work = new_directory("flyq-image-")
+        try:
+            fill_wheels(_import_base(engine, work))
+            _build(engine, work / "context")
+        finally:
+            shutil.rmtree(work)
+        engine.docker("save", f"--output={saved}/images.tar", IMAGE, BASE)
 
-    def __exit__(self, *_: object) -> None:
-        self._workers.shutdown()
-        shutil.rmtree(self._directory)
+    engine.docker("load", f"--input={build_once('image', build)}/images.tar")
 
-    def _unpack_base(self) -> Path:
-        fetch_with_dependencies(self._directory / "packages", _BASE_PACKAGES, standalone=True)
-        unpack(self._directory / "packages", self._directory / "base")
-        return self._directory / "base"
 
-    def build(self, engine: DockerEngine) -> None:
-        """Build the `flyq` image in `engine`."""
-        tar = ["tar", "--create", *(f"--exclude=./usr/share/{name}" for name in ("doc", "man", "locale")), "."]
-        with subprocess.Popen(tar, cwd=self._base.result(), stdout=subprocess.PIPE) as packed:
-            engine.docker("import", "-", BASE, stdin=packed.stdout)
-        self._wheels.result()
-        context = self._directory / "context"
-        for name in ("flyq", "deploy", "tools"):
-            shutil.copytree(ROOT / name, context / name, ignore=_IGNORED)
-        shutil.copytree(WHEELS, context / "wheels")
-        for name in (".dockerignore", "pyproject.toml", "README.md", "LICENSE"):
-            shutil.copy(ROOT / name, context)
-        arguments = ["--build-arg", f"BASE={BASE}", "--build-arg", "WHEELS=wheels"]
-        engine.docker("build", "-f", "deploy/Dockerfile", "-t", IMAGE, *arguments, ".", cwd=context)
+def _import_base(engine: DockerEngine, work: Path) -> Path:
+    base = work / "base"
+    fetch_with_dependencies(work / "packages", _BASE_PACKAGES, standalone=True)
+    unpack(work / "packages", base)
+    # Installing the packages would do this. Otherwise every process in a container compiles the standard library.
+    library = f"/usr/lib/{(base / 'usr/bin/python3').readlink().name}"
+    subprocess.run(["unshare", f"--root={base}", "/usr/bin/python3", "-Im", "compileall", "-q", library], check=True)
+    tar = ["tar", "--create", *(f"--exclude=./usr/share/{name}" for name in ("doc", "man", "locale")), "."]
+    with subprocess.Popen(tar, cwd=base, stdout=subprocess.PIPE) as packed:
+        engine.docker("import", "-", BASE, stdin=packed.stdout)
+    return base
+
+
+def _build(engine: DockerEngine, context: Path) -> None:
+    for name in ("flyq", "deploy", "tools"):
+        shutil.copytree(ROOT / name, context / name, ignore=_IGNORED)
+    shutil.copytree(WHEELS, context / "wheels")
+    for name in (".dockerignore", "pyproject.toml", "README.md", "LICENSE"):
+        shutil.copy(ROOT / name, context)
+    arguments = ["--build-arg", f"BASE={BASE}", "--build-arg", "WHEELS=wheels"]
+    engine.docker("build", "-f", "deploy/Dockerfile", "-t", IMAGE, *arguments, ".", cwd=context)
 
 
 def fill_wheels(base: Path) -> None:
     """Download the required wheels for the Python version in `base` into `WHEELS`, unless they are cached."""
     with WHEELS.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # Another test worker may be building the image too.
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Another test run may be building the image too.
         _fill_wheels(base)
 
 

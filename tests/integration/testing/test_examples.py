@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-import sys
 import sysconfig
 import venv
 from pathlib import Path
@@ -13,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.commands import ROOT
+from tests.support.distributions import distributions
 
 _BUILT = shutil.ignore_patterns("__pycache__", ".pytest_cache", "*.so")
 _PYTEST = """
@@ -41,34 +41,32 @@ def new_environment(directory):
     return directory / "bin" / "python"
 
 
-def wheel(source):
-    run(source, sys.executable, "-m", "build", "--no-isolation", "--wheel", CFLAGS="--optimize=0 -g0")
-    return next(source.glob("dist/*.whl"))
-
-
 def git_url(source):
+    """Commit a copy of the working tree, so that uncommitted changes are tested."""
+    for name in ("flyq", "tools"):
+        shutil.copytree(ROOT / name, source / name, ignore=_BUILT)
+    for name in ("pyproject.toml", "README.md", "LICENSE", ".gitignore"):
+        shutil.copy(ROOT / name, source)
     git = ("git", "-c", "user.name=Test", "-c", "user.email=test@example.com")
     for command in (["init"], ["add", "."], ["commit", "-m", "Snapshot"]):
         run(source, *git, *command, GIT_CONFIG_GLOBAL=os.devnull)
     return f"git+{source.as_uri()}"
 
 
-@pytest.mark.parametrize("package", [wheel, git_url])
-def test_examples(tmp_path, package):
-    source = tmp_path / "source"  # a copy, so that uncommitted changes are tested
-    for name in ("flyq", "tools"):
-        shutil.copytree(ROOT / name, source / name, ignore=_BUILT)
-    for name in ("pyproject.toml", "README.md", "LICENSE", ".gitignore"):
-        shutil.copy(ROOT / name, source)
+@pytest.mark.parametrize("origin", ["wheel", "git_url"])
+def test_examples(tmp_path, build_once, origin):
+    source = tmp_path / "source"
+    source.mkdir()
+    package = git_url(source) if origin == "git_url" else next(distributions(build_once).glob("*.whl"))
     python = new_environment(tmp_path / "venv")
     install = ("-m", "pip", "install", "--no-index", "--no-build-isolation", "--no-compile")
-    run(tmp_path, python, *install, package(source), FLYQ_NO_EXTENSIONS="1")  # only the wheel has the accelerator
+    run(tmp_path, python, *install, package, FLYQ_NO_EXTENSIONS="1")  # only the wheel has the accelerator
     shutil.rmtree(source)
 
     examples = shutil.copytree(ROOT / "examples", tmp_path / "examples", ignore=_BUILT)
     directories = [path for path in examples.iterdir() if path.is_dir()]
     assert directories
-    if package is git_url:  # this example kills a cluster's brokers for a while, which one installation is enough for
+    if origin == "git_url":  # this example kills a cluster's brokers for a while, which one installation is enough for
         directories.remove(examples / "exactly_once_ledger")
     for directory in directories:
         run(directory, python, "-c", _PYTEST, PYTHONDONTWRITEBYTECODE="")

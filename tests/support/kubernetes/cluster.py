@@ -16,7 +16,7 @@ import docker
 
 from tests.support import conda
 from tests.support.docker_engine import DockerEngine, require_engine
-from tests.support.docker_image import ImageParts
+from tests.support.docker_image import provide_image
 from tests.support.kubernetes.api import REQUEST_SECONDS, Object
 from tests.support.kubernetes.container import NETWORK
 from tests.support.kubernetes.control_plane import GATEWAY, PROGRAMS, ControlPlane
@@ -24,6 +24,7 @@ from tests.support.kubernetes.dns import resolver_configuration
 from tests.support.kubernetes.nodes import Nodes
 from tests.support.kubernetes.pod import Pod
 from tests.support.memory_directory import new_directory
+from tests.support.once import BuildOnce
 
 T = TypeVar("T")
 WAIT_SECONDS = 420
@@ -31,7 +32,7 @@ _ATTEMPTS = 10
 
 
 @contextlib.contextmanager
-def kubernetes() -> Iterator[Kubernetes]:
+def kubernetes(build_once: BuildOnce) -> Iterator[Kubernetes]:
     """Start a cluster and move this thread into its network. Skip the test if the machine cannot run one."""
     require_engine()
     with ThreadPoolExecutor() as workers:
@@ -39,8 +40,7 @@ def kubernetes() -> Iterator[Kubernetes]:
     directory = new_directory("flyq-kubernetes-")
     with contextlib.ExitStack() as last, DockerEngine() as engine:
         last.callback(shutil.rmtree, directory)
-        with ImageParts() as parts:
-            parts.build(engine)
+        provide_image(engine, build_once)
         engine.weigh_as(processes=4)
         engine.docker("network", "create", f"--subnet={GATEWAY}/16", f"--gateway={GATEWAY}", NETWORK)
         with engine.entered(), contextlib.ExitStack() as first:
