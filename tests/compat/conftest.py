@@ -5,12 +5,13 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.compat.versions import RELEASES, Version, extract_release
+from tests.compat.versions import RELEASES, Version, shared_release
+from tests.support.once import BuildOnce
 
 
 @pytest.fixture(scope="session")
-def extract(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Version]:
-    return functools.cache(lambda name: extract_release(tmp_path_factory.mktemp("release"), name))
+def extract(build_once: BuildOnce) -> Callable[[str], Version]:
+    return functools.partial(shared_release, build_once)
 
 
 @pytest.fixture(params=RELEASES)

@@ -12,19 +12,23 @@ from pathlib import Path
 from flyq.app.config import load_settings
 from flyq.host.ports import free_ports
 from flyq.security.tls.port_tls import client_tls
-from tests.compat.versions import Version
+from tests.compat.fork_servers import start_server
+from tests.compat.versions import CURRENT, Version
 from tests.support.cluster import Node, ProcessCluster
 
 
 async def start(version: Version, *nodes: Node) -> None:
     """Start brokers and wait until they are ready."""
     for node in nodes:
-        command = version.command("flyq", "serve", "-c", node.directory / "flyq.toml")
+        command = ("flyq", "serve", "-c", node.directory / "flyq.toml")
         env = version.environment(FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS="500")
-        with node.log.open("ab") as log:
-            node.process = await asyncio.create_subprocess_exec(
-                *node.prefix, *command, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
-            )
+        if version.can_fork:
+            node.process = version.fork(command, env, node.log, network=node.network)
+        else:
+            with node.log.open("ab") as log:
+                node.process = await asyncio.create_subprocess_exec(
+                    *node.prefix, *version.command(*command), env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                )
         node.expect_running = True
     for node in nodes:
         await node.ready()
@@ -50,6 +54,7 @@ def enable_kafka(cluster: ProcessCluster, *nodes: Node) -> list[int]:
 @contextlib.asynccontextmanager
 async def deploy(version: Version, directory: Path, kind: str, *, kafka: bool = False) -> AsyncIterator[ProcessCluster]:
     """Run a `standalone` broker or a secured `cluster` of three. `version` writes all data and certificates."""
+    start_server(CURRENT.root, CURRENT.environment())  # Waiting for it later would block the clients of the test.
     cluster = ProcessCluster(directory, 1 if kind == "standalone" else 3, shim=False)
     if kind == "standalone":
         node = cluster.nodes[1]

@@ -25,6 +25,13 @@ def test_launcher_refuses_the_wrong_package(release: Version) -> None:
     assert f"expected flyq from {release.root}" in result.stderr
 
 
+@pytest.mark.slow
+async def test_a_forked_command_runs_its_release_and_can_fail(release: Version) -> None:
+    assert await release.run("flyq", "-V") != await CURRENT.run("flyq", "-V") == f"flyq {CURRENT.name}\n"
+    with pytest.raises(AssertionError, match="failed"):
+        await release.run("flyq", "unknown")
+
+
 @pytest.mark.parametrize(("ci", "outcome"), [("", pytest.skip.Exception), ("true", pytest.fail.Exception)])
 def test_missing_commit_fails_only_in_ci(
     ci: str, outcome: type[BaseException], tmp_path: Path, monkeypatch: pytest.MonkeyPatch

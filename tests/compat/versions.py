@@ -7,14 +7,20 @@ import contextlib
 import os
 import subprocess
 import sys
-from collections.abc import AsyncIterator
+import tempfile
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
+from multiprocessing.connection import Connection
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from flyq.version import __version__
+from tests.compat.fork_servers import forking_from
 from tests.support.commands import ROOT, environment
+from tests.support.once import BuildOnce
+from tests.support.warm_process import WarmProcess
 
 RELEASES = {
     "0.1.0": "bc789f83d479341dafe3b8af5cef83f9604a4964",
@@ -48,6 +54,15 @@ class Version:
         # Without PYTHONSAFEPATH, child processes would prefer the package in the working directory.
         return environment(PYTHONPATH=f"{self.root}{os.pathsep}{HERE}", PYTHONSAFEPATH="1", **settings)
 
+    @property
+    def can_fork(self) -> bool:
+        return self.python == sys.executable
+
+    def fork(self, command: Sequence[object], env: dict[str, str], log: Path, **options: Any) -> WarmProcess:
+        """Start a module and its arguments in a process that has already imported this version."""
+        with forking_from(self.root, self.environment()):
+            return WarmProcess(["launcher", str(self.root), *map(str, command)], env, log, **options)
+
     @contextlib.asynccontextmanager
     async def spawn(self, module: str, *arguments: object) -> AsyncIterator[asyncio.subprocess.Process]:
         """Start a module with piped input and output, and kill it on exit if it still runs."""
@@ -63,10 +78,30 @@ class Version:
 
     async def run(self, module: str, *arguments: object) -> str:
         """Run a module, assert that it succeeds and return its output."""
-        async with self.spawn(module, *arguments) as process, asyncio.timeout(TIMEOUT):
-            output, _ = await process.communicate()
-        assert process.returncode == 0, f"{module} {arguments} from {self.root} failed: {output.decode()}"
+        # Other modules check imports, which need a new interpreter.
+        forks = self.can_fork and module.endswith(("flyq", "application"))
+        async with asyncio.timeout(TIMEOUT):
+            code, output = await (self._run_forked if forks else self._run_spawned)(module, *arguments)
+        assert code == 0, f"{module} {arguments} from {self.root} failed: {output.decode()}"
         return output.decode()
+
+    async def _run_spawned(self, module: str, *arguments: object) -> tuple[int | None, bytes]:
+        async with self.spawn(module, *arguments) as process:
+            output, _ = await process.communicate()
+        return process.returncode, output
+
+    async def _run_forked(self, *command: object) -> tuple[int | None, bytes]:
+        with tempfile.TemporaryFile() as output, tempfile.NamedTemporaryFile() as log:
+            with Connection(os.dup(output.fileno())) as sent:
+                process = self.fork(command, self.environment(), Path(log.name), output=sent)
+            try:
+                await process.wait()
+            finally:
+                with contextlib.suppress(ProcessLookupError):
+                    process.kill()
+                sys.stderr.write(log.read().decode(errors="replace"))
+            output.seek(0)
+            return process.returncode, output.read()
 
 
 CURRENT = Version(ROOT)
@@ -75,6 +110,11 @@ CURRENT = Version(ROOT)
 def on_releases(*names: str) -> pytest.MarkDecorator:
     """Limit the `release` fixture, which otherwise takes every release in turn."""
     return pytest.mark.parametrize("release", names, indirect=True)
+
+
+def shared_release(build_once: BuildOnce, name: str) -> Version:
+    """Return a release that is extracted, and so compiled to bytecode, once for all tests."""
+    return Version(build_once(f"release-{name}", lambda target: extract_release(target, name)), name=name)
 
 
 def extract_release(target: Path, name: str) -> Version:

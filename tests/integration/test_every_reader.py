@@ -15,7 +15,7 @@ import pytest
 import flyq
 from flyq.cli.root import run
 from flyq.testing import FlyqBroker
-from tests.compat.versions import extract_release
+from tests.compat.versions import shared_release
 from tests.support.commands import environment
 from tests.support.kafka_share import EARLIEST
 
@@ -167,10 +167,10 @@ asyncio.run(main())
 
 
 @pytest.fixture(scope="module", params=["current", "0.4.0"])
-def work(request, broker, tmp_path_factory):
+def work(request, broker, build_once):
     """Run a queue worker until it has handled `count` jobs."""
     name = request.param
-    env = environment() if name == "current" else extract_release(tmp_path_factory.mktemp("old"), name).environment()
+    env = environment() if name == "current" else shared_release(build_once, name).environment()
 
     def run(topics, count, concurrency):
         arguments = [broker.bootstrap_servers, f"{name}-{concurrency}", str(concurrency), str(count), *topics]

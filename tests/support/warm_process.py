@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import gc
 import importlib.util
 import multiprocessing
 import os
 import runpy
+import signal
 import sys
 import threading
 from collections.abc import Mapping, Sequence
@@ -65,6 +67,12 @@ class WarmProcess:
             raise ProcessLookupError(self.pid)
         os.kill(self.pid, number)
 
+    def terminate(self) -> None:
+        self.send_signal(signal.SIGTERM)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
     async def wait(self) -> int:
         """Wait for the process to exit and return its exit code."""
         loop, exited = asyncio.get_running_loop(), asyncio.Event()
@@ -81,6 +89,7 @@ def _run(
     command: list[str], environment: dict[str, str], log: str, pipe: Connection | None, network: str, shim: bool
 ) -> None:
     """Set up the forked process and run the command in it."""
+    gc.freeze()  # A collection would write to, and so copy, every inherited page.
     _enter(network)
     os.environ.clear()
     os.environ.update(environment)

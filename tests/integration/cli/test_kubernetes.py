@@ -27,9 +27,10 @@ from flyq.host.ports import reserved_ports
 from flyq.security.tls.certificates import create_authority, issue_node
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.port_tls import client_tls
-from tests.compat.versions import Version, extract_release
+from tests.compat.versions import CURRENT, Version, shared_release
 from tests.support.commands import environment
 from tests.support.kubernetes_api import MemoryApi
+from tests.support.warm_process import WarmProcess
 
 SECONDS = 120
 
@@ -46,10 +47,10 @@ class Pods:
     def __init__(self, root: Path, api: MemoryApi, env: dict[str, str], ports: list[int]) -> None:
         self.root, self.api, self.env, self.ports = root, api, env, Ports(*ports)
         self.settings: dict[str, Any] = {"voters": 3}
-        self.processes: dict[int, asyncio.subprocess.Process] = {}
+        self.processes: dict[int, WarmProcess] = {}
         self.variables: dict[int, dict[str, str]] = {}
 
-    async def start(self, *ordinals: int, revision: str = "r1", version: Version | None = None) -> None:
+    async def start(self, *ordinals: int, revision: str = "r1", version: Version = CURRENT) -> None:
         for ordinal in ordinals:
             directory = self.root / str(ordinal)
             shutil.rmtree(directory / "run", ignore_errors=True)
@@ -64,13 +65,9 @@ class Pods:
             variables = {"FLYQ_KUBERNETES": json.dumps(settings | self.settings), "POD_NAME": f"q-{ordinal}"}
             variables["POD_UID"] = f"{revision}-{await self.api.read_claim_uid(f'data-q-{ordinal}')}"
             self.variables[ordinal] = self.env | variables | {"FLYQ_CONFIG": str(directory / "run/client.toml")}
-            program = version.command("flyq") if version else [sys.executable, "-m", "flyq"]
-            make_env = version.environment if version else environment
-            with (directory / "log").open("wb") as log:
-                self.processes[ordinal] = await asyncio.create_subprocess_exec(
-                    *program, "kubernetes", "serve", stderr=log,
-                    env=make_env(**self.env, **variables, POD_REVISION=revision, POD_ZONE=f"z{ordinal}"),
-                )  # fmt: skip
+            env = version.environment(**self.env, **variables, POD_REVISION=revision, POD_ZONE=f"z{ordinal}")
+            (directory / "log").write_bytes(b"")
+            self.processes[ordinal] = version.fork(["flyq", "kubernetes", "serve"], env, directory / "log")
 
     async def stop(self, *ordinals: int, number: int = signal.SIGKILL) -> list[int]:
         for ordinal in ordinals:
@@ -87,7 +84,14 @@ class Pods:
     async def snapshot(self, ordinal: int) -> Path:
         process = self.processes[ordinal]
         process.send_signal(signal.SIGSTOP)
-        await asyncio.to_thread(os.waitid, os.P_PID, process.pid, os.WSTOPPED)
+        threads = Path(f"/proc/{process.pid}/task")
+
+        async def stopped() -> bool:
+            with contextlib.suppress(OSError):  # a thread has just ended
+                return all("(stopped)" in (threads / name / "status").read_text() for name in os.listdir(threads))
+            return False
+
+        await until(stopped)
         copy = shutil.copytree(self.root / f"{ordinal}/volume", self.root / f"snapshot-{ordinal}")
         process.send_signal(signal.SIGCONT)
         return copy
@@ -499,9 +503,9 @@ async def test_the_ca_is_replaced_without_its_key_and_a_pod_that_was_down_catche
         assert not any(key in (pods.root / f"{ordinal}/volume/data/kubernetes.json").read_bytes() for key in keys)
 
 
-async def test_one_broker_of_an_earlier_release_grows_to_five_voters_and_shrinks(pods: Pods) -> None:
+async def test_one_broker_of_an_earlier_release_grows_to_five_voters_and_shrinks(pods: Pods, build_once) -> None:
     pods.settings, pods.api.rollout = {"voters": 1}, Rollout(1, "r1")
-    await pods.start(0, version=extract_release(pods.root, "0.3.0"))
+    await pods.start(0, version=shared_release(build_once, "0.3.0"))
     await pods.ready(0)
     await pods.write(1)
     await pods.stop(0, number=signal.SIGTERM)
