@@ -1,9 +1,9 @@
 # Every target sets up .venv itself and needs only Python 3.11 or newer.
 #   make demo             send the standard library through three brokers, kill leaders, compare every file
 #   make test             tests of every area                                    ARGS="-k words"
-#   make test-slow        all other tests
+#   make test-slow        all other tests, except those of make lint
 #   make test-pure        client, record and protocol tests without the accelerator
-#   make lint             ruff, mypy and the import contracts
+#   make lint             ruff, mypy, and the checks of layers and style
 #   make docs             build the manual in build/manual; any warning fails
 #   make kafka-compat     compare with Kafka; needs a JDK, Maven, Go and Node.js ARGS=--help
 #   make sim              run the deterministic simulations                      SEEDS=200 SEED= STEPS=1500
@@ -38,6 +38,7 @@ RANDOM_SEED := $(strip $(shell od -An -N4 -tu4 /dev/urandom))
 FIRST ?= $(or $(SEED),$(RANDOM_SEED))
 CUTS ?= 50
 ROUNDS ?= 50
+LINT := $(patsubst %,tests/architecture/test_%.py,lint layers style loops)
 
 # Installing also compiles the accelerator, where a C compiler exists.
 BUILD_INPUTS := $(VENV)/.installed-build $(shell find flyq -name '*.pyx' -o -name '*.pxd')
@@ -59,17 +60,17 @@ demo: $(VENV)/.installed-demo
 	$(PY) -m flyq.cli.demo
 
 test: $(VENV)/.installed-test
-	$(PY) -m tests.run_all -m "not slow" $(ARGS)
+	$(PY) -m tests.run_all -m "not slow" $(LINT:%=--ignore=%) $(ARGS)
 
 test-slow: $(VENV)/.installed-test
-	$(PY) -m tests.run_all -m slow $(ARGS)
+	$(PY) -m tests.run_all -m slow $(LINT:%=--ignore=%) $(ARGS)
 
 test-pure: $(VENV)/.installed-test
 	FLYQ_NO_EXTENSIONS=1 $(PY) -m tests.run_all -m "long or not slow" tests/unit/client tests/unit/records tests/unit/protocol \
 		tests/integration/test_client_*.py tests/integration/sync tests/integration/test_mixed_formats.py tests/integration/kafka/test_data.py $(ARGS)
 
 lint: $(VENV)/.installed-test
-	$(PY) -m pytest tests/architecture/test_lint.py tests/architecture/test_layers.py $(ARGS)
+	$(PY) -m pytest $(LINT) $(ARGS)
 
 docs: $(VENV)/.installed-docs
 	rm -rf build/manual build/doctrees

@@ -1,6 +1,7 @@
 """Fixtures of the architecture tests."""
 
 import ast
+import gc
 from pathlib import Path
 from typing import NamedTuple
 
@@ -14,9 +15,13 @@ class Module(NamedTuple):
     tree: ast.Module
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def modules() -> dict[str, Module]:
     """The modules of `flyq`, by their path in the repository."""
     texts = {str(path.relative_to(ROOT)): path.read_text() for path in sorted((ROOT / "flyq").rglob("*.py"))}
     assert texts
-    return {name: Module(text, ast.parse(text)) for name, text in texts.items()}
+    parsed = {}
+    for name, text in texts.items():
+        parsed[name] = Module(text, ast.parse(text))
+        gc.freeze()  # Scanning the trees repeatedly would take longer than parsing them.
+    return parsed
