@@ -94,3 +94,12 @@ class Prometheus:
             await cluster.until(has_data, "every expression has data")
         except TimeoutError:
             raise AssertionError("no data:\n" + "\n".join(remaining)) from None
+
+    async def until_empty(self, cluster: ProcessCluster, expressions: Sequence[str]) -> None:
+        """Wait for a moment at which none of the expressions returns data."""
+        union = " or ".join(f"({expression})" for expression in expressions)
+
+        async def is_empty() -> bool:
+            return not await self.query(union)
+
+        await cluster.until(is_empty, f"no data for {union}")

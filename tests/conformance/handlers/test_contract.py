@@ -94,11 +94,14 @@ def test_a_misbehaving_handler_fails_only_its_record(start, path):
 def test_the_time_limit(start, api_and_mode):
     # These processes mostly wait, so they run at the same time.
     paths = [path for path in PATHS if (path.api, path.mode) == api_and_mode]
-    runs = [(start(path, limit_ms=2_000), calls) for path in paths for calls in hanging_kinds(path)]
-    for run, _ in runs:  # starting them all can take longer than the limit
-        run.send("succeeds")
-    for run, _ in runs:
-        run.until(run.finished)
+    runs = []
+    for path in paths:
+        for calls in hanging_kinds(path):
+            # One at a time: a handler's first call can exceed the limit if it competes with processes that start.
+            run = start(path, limit_ms=2_000)
+            run.send("succeeds")
+            run.until(run.finished)
+            runs.append((run, calls))
     losses = [run.log().count("partitions_lost") for run, _ in runs]
     for run, calls in runs:
         run.send(*calls)

@@ -226,8 +226,8 @@ async def test_every_panel_and_alert_has_its_series(prometheus: Programs, tmp_pa
             expressions = {name.removeprefix("Flyq"): expression for name, expression in alerts().items()}
             await server.until(cluster, [*(expressions[name] for name in AT_WORK), *split(wanted, ONLY_IN_TROUBLE)[1]])
             await check_pages(cluster, port, prometheus.promtool)
-            for name in (*WITHOUT_A_BROKER, *WITHOUT_A_MAJORITY):
-                assert not await server.query(expressions[name]), name
+            # On a busy machine, a scrape can exceed its second or a replica can lag, until the next scrape.
+            await server.until_empty(cluster, [expressions[name] for name in (*WITHOUT_A_BROKER, *WITHOUT_A_MAJORITY)])
 
             victim = await cluster.leader("orders")
             await victim.kill()
