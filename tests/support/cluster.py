@@ -39,6 +39,7 @@ from tests.support.commands import environment
 from tests.support.warm_process import SHIM, WarmProcess
 
 PAUSE = 0.02
+_MAX_PAUSE = 0.2
 TIMEOUT = 60.0
 
 
@@ -342,6 +343,7 @@ class ProcessCluster:
         """Wait until `done()`, which may be async, is true. Raises `TimeoutError` or `NodeExited`."""
         deadline = time.monotonic() + timeout
         while True:
+            began = time.monotonic()
             found = done()
             if asyncio.iscoroutine(found):
                 found = await found
@@ -353,7 +355,8 @@ class ProcessCluster:
                     raise NodeExited(f"{node!r} exited with {node.process.returncode}\n{node.tail()}")
             if time.monotonic() > deadline:
                 raise TimeoutError(f"not within {timeout:g} s: {what}\n{self.logs()}")
-            await asyncio.sleep(PAUSE)
+            # A check that logs in to every broker would otherwise take most of the CPU from them.
+            await asyncio.sleep(min(max(PAUSE, 2 * (time.monotonic() - began)), _MAX_PAUSE))
 
     async def client(self) -> Client:
         """Return a shared client for querying the cluster, which stays open until `close`."""

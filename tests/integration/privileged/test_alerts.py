@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+import yaml
 
 from flyq.model.retention_notice import NOTICE_RATIO
 from tests.support.prometheus import CONFIGURATION, Programs
@@ -159,18 +160,29 @@ def unit_test(case: Case, series: dict[str, tuple[float, float]], fires: dict[fl
     }
 
 
+def write_test(case: Case, rules: list[dict[str, Any]], directory: Path) -> Path:
+    """promtool evaluates every rule at every step, so leave out the alerts that read none of the case's series."""
+    metrics = {series.partition("{")[0] for series in case.bad | case.good}
+    rules = [r for r in rules if r.get("alert") in (None, case.alert) or any(name in r["expr"] for name in metrics)]
+    tests = [
+        unit_test(case, case.bad, {case.after - 0.25: False, case.after + 2: True}),
+        unit_test(case, case.bad | case.good, {case.after + 10: False}),
+    ]
+    directory.mkdir()
+    rule_file, file = directory / "rules.yml", directory / "test.yml"
+    rule_file.write_text(json.dumps({"groups": [{"name": "flyq", "rules": rules}]}))
+    file.write_text(
+        json.dumps({"rule_files": [str(rule_file)], "evaluation_interval": f"{case.step}s", "tests": tests})
+    )
+    return file
+
+
 @pytest.mark.parametrize("step", sorted({case.step for case in CASES}))
 def test_every_alert_fires_when_it_should(prometheus: Programs, tmp_path: Path, step: int) -> None:
     assert re.findall(r"- alert: (\w+)", RULES.read_text()) == list(dict.fromkeys(case.alert for case in CASES))
-    tests = []
-    for case in (case for case in CASES if case.step == step):
-        tests.append(unit_test(case, case.bad, {case.after - 0.25: False, case.after + 2: True}))
-        tests.append(unit_test(case, case.bad | case.good, {case.after + 10: False}))
-    file = tmp_path / "test.yml"
-    file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": f"{step}s", "tests": tests}))
-    done = subprocess.run(
-        [prometheus.promtool, "test", "rules", str(file)], capture_output=True, text=True, check=False
-    )
+    rules = [rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]]
+    files = [write_test(case, rules, tmp_path / str(n)) for n, case in enumerate(CASES) if case.step == step]
+    done = subprocess.run([prometheus.promtool, "test", "rules", *files], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 

@@ -1,0 +1,33 @@
+"""A pytest-xdist plugin that starts long files first, and keeps the tests with the heaviest workloads apart."""
+
+from xdist.scheduler import LoadFileScheduling
+
+ONE_AT_A_TIME = (
+    "tests/chaos/test_chaos.py::test_acknowledged_records_survive_chaos",
+    "tests/compat/test_upgrade.py::test_rolling_upgrade_under_load",
+    "tests/containers/test_kubernetes.py",
+)
+"""Their workloads use most of two cores for as long as they run, so overlapping multiplies their cost."""
+FIRST = (
+    ONE_AT_A_TIME[0],
+    "tests/sim/test_seeds.py",
+    "tests/architecture/test_wheel.py",
+    "tests/compat/test_newest_python.py",
+    "tests/compat/test_lowest_versions.py",
+    "tests/integration/testing/test_examples.py",
+)
+"""Long files with few tests. pytest-xdist would start them last, because it sorts files by their number of tests."""
+
+
+class Scheduling(LoadFileScheduling):
+    def _split_scope(self, nodeid):
+        return ONE_AT_A_TIME[0] if nodeid.startswith(ONE_AT_A_TIME) else super()._split_scope(nodeid)
+
+    def _assign_work_unit(self, node):
+        if scope := next((scope for scope in FIRST if scope in self.workqueue), None):
+            self.workqueue.move_to_end(scope, last=False)
+        super()._assign_work_unit(node)
+
+
+def pytest_xdist_make_scheduler(config, log):
+    return Scheduling(config, log) if config.getvalue("dist") == "loadfile" else None
