@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from packaging.version import parse
 
-from tests.compat.versions import CURRENT, RELEASES, Version, extract_release
+from tests.compat.versions import CURRENT, RELEASES, Version, extract_release, on_releases
 
 
 def git(*arguments: str | Path) -> list[str]:
@@ -26,6 +26,7 @@ def test_launcher_refuses_the_wrong_package(release: Version) -> None:
 
 
 @pytest.mark.slow
+@on_releases("0.4.0")
 async def test_a_forked_command_runs_its_release_and_can_fail(release: Version) -> None:
     assert await release.run("flyq", "-V") != await CURRENT.run("flyq", "-V") == f"flyq {CURRENT.name}\n"
     with pytest.raises(AssertionError, match="failed"):

@@ -27,7 +27,8 @@ def test_a_rerun_merges_its_rows_and_continues_after_a_failure(tmp_path: Path) -
     done = subprocess.run(
         [sys.executable, "-m", "bench.headline", "--smoke", "--seconds", "0.02", "--output", str(output), *patterns],
         cwd=ROOT,
-        env={"PATH": str(tmp_path), "TMPDIR": str(tmp_path)},  # without Java, Kafka's rows fail
+        # Without Java, Kafka's rows fail. The empty prefix selects the existing bytecode.
+        env={"PATH": str(tmp_path), "TMPDIR": str(tmp_path), "PYTHONPYCACHEPREFIX": ""},
         capture_output=True,
         text=True,
         check=False,
