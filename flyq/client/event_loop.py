@@ -6,6 +6,8 @@ import asyncio
 import os
 import threading
 import weakref
+from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any
 
 from flyq.model.errors import UsageError
@@ -14,6 +16,9 @@ _ADVICE = "create a client for each event loop and process, or use flyq.sync fro
 _CHECKS_PER_BURST = 32
 """The number of `LoopOwner.check` calls after which `verified` is set, so that callers can skip further checks. The
 flag is not set sooner because clearing it takes an event loop callback, which costs more than a few checks."""
+
+caller_yields_soon: ContextVar[Callable[[], bool]] = ContextVar("flyq_caller_yields_soon", default=lambda: False)
+"""Says whether a cooperative yield is unnecessary. In a handler, one would cost the next records a task each."""
 
 
 def check_loop(owner: asyncio.AbstractEventLoop) -> None:

@@ -10,6 +10,7 @@ consumer loses its partitions only if the event loop is blocked for that long, s
 
 A record that waits for its `RetryAfter` delay, or for its dead letter under `flyq worker`, is *suspended*: it holds
 its key, but no handler. If the records behind it reach the limit on uncommitted records, only its partition pauses.
+A first attempt that waits for its sends is *unconfirmed*, and also holds only its key. Those of a pass share a task.
 """
 
 from __future__ import annotations
@@ -18,10 +19,11 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
 from contextvars import Context, copy_context
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from flyq.client.cluster.cluster import Cluster
+from flyq.client.event_loop import caller_yields_soon
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.scheduler import KeyedScheduler
 from flyq.client.group.session import GroupSession
@@ -37,6 +39,8 @@ from flyq.model.errors import ClientClosed, FlyqError, UsageError
 _RECHECK_SECONDS = 0.05
 """How often to check again whether a partition's records may be handled, such as after the session expired."""
 _SUSPENDED_CHECK_SECONDS = 1.0
+_SHARED_WAIT_SECONDS = 0.25
+"""After this time, unconfirmed attempts get a task each, so that one slow send does not hold the others' keys."""
 _COMMIT_SECONDS = 3.0
 """The timeout of the final commit when the run ends."""
 _PASS_SECONDS = 0.002
@@ -69,6 +73,15 @@ class _Polled(NamedTuple):
     records: deque[ConsumerRecord]
 
 
+@dataclass(eq=False, slots=True)
+class _Unconfirmed:
+    """Unconfirmed attempts of one partition, with their ordering keys."""
+
+    owned: AssignedPartition
+    tracker: CommitTracker
+    calls: deque[tuple[Hashable, Call]] = field(default_factory=deque)
+
+
 @dataclass(slots=True)
 class _Pass:
     """The progress of a task that handles records from the backlog."""
@@ -81,6 +94,7 @@ class _Pass:
     registered: _Item | None = None
     """Set once `running` has been registered with the scheduler, because its handler suspended or raised."""
     outcome: _Outcome = None
+    unconfirmed: list[_Unconfirmed] = field(default_factory=list)
 
 
 class Runner(HandlerRun):
@@ -115,6 +129,9 @@ class Runner(HandlerRun):
         """Each with the error of its dead letter, if any."""
         self._paused: set[AssignedPartition] = set()
         self._recheck_timer: asyncio.TimerHandle | None = None
+        self._may_defer = self.attempts.can_defer and settings.concurrency > 1 and settings.retry.attempts > 1
+        self._unconfirmed: set[_Unconfirmed] = set()
+        self._context.run(caller_yields_soon.set, self._pass_ends_soon)
 
     # -- lifecycle -------------------------------------------------------------------------------------------
 
@@ -131,6 +148,7 @@ class Runner(HandlerRun):
         yield from (item.record for item in self._handler_start_times)
         if self._pass is not None and self._pass.running is not None:
             yield self._pass.running.record
+        yield from (call.record for unconfirmed in self._unconfirmed for _, call in unconfirmed.calls)
 
     def _stop_without_committing(self, error: FlyqError) -> None:
         """End the run, and commit none of the records that are in flight."""
@@ -234,6 +252,9 @@ class Runner(HandlerRun):
 
     def _suspend(self, item: _Item) -> None:
         self._suspended[item] = None
+        self._release(item)
+
+    def _release(self, item: _Item) -> None:
         self._handler_start_times.pop(item, None)
         self._report_progress()
         self._release_slots([item])
@@ -321,7 +342,8 @@ class Runner(HandlerRun):
     ) -> bool:
         """Handle the first backlog entry. Return whether the pass may continue with the next."""
         attempt, session, scheduler = self._attempt_for(tracker), self._session, self._scheduler
-        others_running, task, limit = len(scheduler), asyncio.current_task(), self._settings.retry.attempts
+        may_defer, task, limit = self._may_defer, asyncio.current_task(), self._settings.retry.attempts
+        others_running = may_defer or len(scheduler)
         assert task is not None
         # Until a handler suspends, the partition can be lost only if the session expires or the heartbeat thread
         # publishes a new assignment (`view`). The loop below therefore checks only `deadline` and `view` (O3).
@@ -331,6 +353,9 @@ class Runner(HandlerRun):
         if tracker is not owned.tracker or not session.may_deliver(owned):
             self._queue_backlog()
             return False
+        if may_defer:
+            current.unconfirmed.append(unconfirmed := _Unconfirmed(owned, tracker))
+            self._unconfirmed.add(unconfirmed)
         while records:
             if boot_time() >= deadline or (membership is not None and membership.view is not view):
                 return False
@@ -338,26 +363,35 @@ class Runner(HandlerRun):
             if others_running and (order_key := self._order_key(record)) in scheduler:
                 scheduler.add(order_key, _Item(owned, tracker, record))
                 continue
-            current.running = call = Call(record, 1, limit, None, task)
+            current.running = call = Call(record, 1, limit, None, task, may_defer)
             owned.running_count += 1
             owned.highest_started = record.offset
             if (failure := await attempt(call)) is not None or current.registered is not None:
-                current.outcome = failure
+                current.outcome = await self._confirm(call) if call.is_unconfirmed else failure
                 return False
             current.running = None
             current.finished_any = True
-            owned.running_count -= 1
-            tracker.finished(record.offset, record.leader_epoch)
+            if call.is_unconfirmed:
+                scheduler.hold(order_key)
+                unconfirmed.calls.append((order_key, call))
+            else:
+                owned.running_count -= 1
+                tracker.finished(record.offset, record.leader_epoch)
             # The handler may have called seek, cancelled this task or set a context variable.
             if tracker is not owned.tracker or task.cancelling() or not _context_unchanged(context):
                 return False
         return True
+
+    def _pass_ends_soon(self) -> bool:
+        return self._pass is not None and boot_time() < self._pass.deadline + _PASS_SECONDS
 
     def _end_pass(self) -> None:
         """Register the record whose handler suspended or raised in the latest pass, if any."""
         current, self._pass = self._pass, None
         if current is None:
             return
+        for unconfirmed in current.unconfirmed:
+            self._spawn(self._confirm_all(unconfirmed))
         if current.running is not None:
             owned, tracker, _ = self._backlog[0]
             current.registered = current.running.item = _Item(owned, tracker, current.running.record, 1)
@@ -374,11 +408,55 @@ class Runner(HandlerRun):
         self._capacity_freed.set()
         self._dispatch()
 
+    async def _confirm_all(self, unconfirmed: _Unconfirmed) -> None:
+        owned, tracker, calls = unconfirmed.owned, unconfirmed.tracker, unconfirmed.calls
+        timer = self._loop.call_later(_SHARED_WAIT_SECONDS, self._confirm_separately, unconfirmed)
+        try:
+            while calls and not self._aborting:
+                order_key, call = calls[0]
+                failure = None
+                if not self.attempts.confirm_if_stored(call):
+                    self._on_concluded(owned)
+                    failure = await self.attempts.confirm(call)
+                calls.popleft()
+                if failure is None:
+                    owned.running_count -= 1
+                    tracker.finished(call.record.offset, call.record.leader_epoch)
+                    self._scheduler.done(order_key)
+                else:
+                    self._spawn(self._handle(order_key, _Item(owned, tracker, call.record, 1), [failure]))
+        except asyncio.CancelledError as error:
+            if not self._aborting:
+                self._fail(_Item(owned, tracker, calls[0][1].record), error)
+            raise
+        finally:
+            timer.cancel()
+            self._unconfirmed.remove(unconfirmed)
+            for order_key, call in calls:
+                self._conclude(order_key, _Item(owned, tracker, call.record), None)
+            self._on_concluded(owned)
+
+    def _confirm_separately(self, shared: _Unconfirmed) -> None:
+        while len(shared.calls) > 1 and not self._aborting:
+            single = _Unconfirmed(shared.owned, shared.tracker, deque([shared.calls.pop()]))
+            self._unconfirmed.add(single)
+            self._spawn(self._confirm_all(single))
+
+    async def _confirm(self, call: Call) -> Failure | None:
+        """Complete an unconfirmed attempt in its own task."""
+        item: _Item = call.item
+        unconfirmed = _Unconfirmed(item.owned, item.tracker, deque([(self._order_key(call.record), call)]))
+        self._unconfirmed.add(unconfirmed)
+        try:
+            self._release(item)
+            return await self.attempts.confirm(call)
+        finally:
+            self._unconfirmed.remove(unconfirmed)
+
     def _order_key(self, record: ConsumerRecord) -> Hashable:
-        partition = (record.topic, record.partition)
         if self._settings.ordering == "partition":
-            return partition
-        return (*partition, record.key) if record.key is not None else (*partition, record.offset, "no key")
+            return record.topic, record.partition
+        return record.topic, record.partition, record.offset if record.key is None else record.key
 
     def _dispatch(self) -> None:
         """Start the records that may run. Records of lost partitions are dropped before a handler sees them (O3)."""
@@ -453,9 +531,12 @@ class Runner(HandlerRun):
             self._hung_keys[order_key] = item.record
         else:
             self._scheduler.done(order_key)
+        self._on_concluded(item.owned)
+
+    def _on_concluded(self, owned: AssignedPartition) -> None:
         self._report_progress()
         self._capacity_freed.set()
-        if item.owned.revoked and self._session.rebalance is not None:
+        if owned.revoked and self._session.rebalance is not None:
             self._session.rebalance.notify_changed()
         self._dispatch()
 
@@ -481,7 +562,10 @@ class Runner(HandlerRun):
                 await self._before_attempt(item)
                 item.attempts += 1
                 call = Call(item.record, item.attempts, self._settings.retry.attempts, item, asyncio.current_task())
+                call.may_defer = self._may_defer and item.attempts == 1
                 failure = await self._attempt_for(item.tracker)(call)
+                if call.is_unconfirmed:
+                    failure = await self._confirm(call)
             if failure is None:
                 return True
             if item.owned.is_removed or self._aborting:
@@ -498,6 +582,8 @@ class Runner(HandlerRun):
             self._handler_start_times.pop(item, None)
             self._report_progress()
             await self._pause(pause)
+            if not self._scheduler.has_slot(self._order_key(item.record)):  # the attempt was unconfirmed
+                return False
 
     async def _write_dead_letter(self, item: _Item, failure: Failure) -> None:
         if self._is_supervised and self._settings.dead_letter_topic is not None:

@@ -44,6 +44,13 @@ class KeyedScheduler(Generic[T]):
         """Stop counting the key's running item towards `concurrency`. The key's later items still wait for it."""
         self._running_keys.discard(order_key)
 
+    def has_slot(self, order_key: Hashable) -> bool:
+        return order_key in self._running_keys
+
+    def hold(self, order_key: Hashable) -> None:
+        """Like `occupy`, for an item that does not count towards `concurrency`."""
+        self._queues[order_key] = deque()
+
     def occupy(self, order_key: Hashable) -> None:
         """Mark the key as running an item that started without being queued. The key must have no other items."""
         self._queues[order_key] = deque()

@@ -27,6 +27,7 @@ from flyq.client.handlers.failure import ExecutorFailed, Failure, assess
 from flyq.client.handlers.sends import TrackedSends
 from flyq.client.handlers.settings import RunSettings, Supervision
 from flyq.client.handlers.signature import checked_handler
+from flyq.client.handlers.window import Window
 from flyq.client.records import ConsumerRecord
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.clock import boot_time
@@ -61,6 +62,7 @@ class Attempts:
     Attributes:
         make: Makes an attempt, and returns its failure or None. It raises `Abandoned`, `ExecutorFailed`, or an
             exception that must end the run.
+        can_defer: Whether a call may set `may_defer`. A span must stay open until the outcome is known.
         running: The attempts in progress, including hung ones.
         hung: The hung calls.
         starved: The number of calls that have waited for a thread or the decoder for a whole time limit.
@@ -87,6 +89,8 @@ class Attempts:
         self._tracked_producer = settings.producer if settings.exactly_once is None else None
         self._is_supervised = settings.supervision is not None
         self._is_blocking = settings.has_blocking_producer
+        self.can_defer = self._tracked_producer is not None and not self._is_blocking and not spans.is_on
+        self._window = Window(settings.concurrency, settings.producer.settings.buffer_memory if self.can_defer else 0)
         self._caller = children or self._new_caller(checked_handler(handler, settings))
         self._series_lock = threading.Lock()  # a thread must not accept a job while the loop abandons its call
         self._warn_if_not_async = settings.concurrency > 1
@@ -132,6 +136,9 @@ class Attempts:
                 exit_fork(None)
             if call.timed_out_at is not None or call.is_abandoned:
                 raise Abandoned  # the handler may have swallowed its cancellation, so its return proves nothing
+            if call.may_defer and self._window.admit(self._settings.producer.buffered_bytes):
+                call.is_unconfirmed = True
+                return None
             # The producer's own timeout applies from here, so that a broker outage is not taken for a hung handler.
             started, call.started = call.started, inf
             if call.sends is not None and call.sends.needs_confirmation():
@@ -151,6 +158,30 @@ class Attempts:
         if self._on_call is not None:
             self._on_call(call.record.topic, failure is None, boot_time() - started)
         return failure
+
+    def confirm_if_stored(self, call: Call) -> bool:
+        """Complete an unconfirmed attempt if it has succeeded. Tasks that its handler created must have started."""
+        assert type(call.sends) is TrackedSends
+        if is_stored := call.sends.close_if_stored():
+            self._on_confirmed(call, True)
+        return is_stored
+
+    async def confirm(self, call: Call) -> Failure | None:
+        """Wait for the outcome of an unconfirmed attempt."""
+        assert call.sends is not None
+        call.task, failure = asyncio.current_task(), None
+        try:
+            await call.sends.confirm()
+        except (Exception, asyncio.CancelledError) as error:
+            failure = await self._failure(call, error)
+        self._on_confirmed(call, failure is None)
+        return failure
+
+    def _on_confirmed(self, call: Call, is_stored: bool) -> None:
+        seconds = boot_time() - call.started
+        self._window.release(seconds if is_stored else inf)
+        if self._on_call is not None:
+            self._on_call(call.record.topic, is_stored, seconds)
 
     @staticmethod
     def _is_current(call: Call) -> bool:

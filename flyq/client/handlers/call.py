@@ -37,6 +37,8 @@ class Call(msgspec.Struct, eq=False):
         limit: The number of attempts that the retry policy allows.
         item: The scheduler's own object for the record.
         task: The task that makes the attempt.
+        may_defer: Whether `Attempts.make` may return before the sends are stored, by setting `is_unconfirmed`.
+        is_unconfirmed: Whether the handler has returned, but only `Attempts.confirm` can give the outcome.
         started: When the time limit began, or infinity while no application code runs.
         in_executor: Whether the handler is in a pool, where it cannot be cancelled.
         is_queued: Whether it has waited since `started` for a thread or the decoder. That cannot fail it.
@@ -52,6 +54,8 @@ class Call(msgspec.Struct, eq=False):
     limit: int
     item: Any = None
     task: asyncio.Task[Any] | None = None
+    may_defer: bool = False
+    is_unconfirmed: bool = False
     sends: Sends | None = None
     started: float = inf
     in_executor: bool = False

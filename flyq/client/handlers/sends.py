@@ -12,35 +12,36 @@ import msgspec
 
 from flyq.client.events import log
 from flyq.client.producer.attempt import Attempt, Send
+from flyq.client.producer.batch import Delivery
 from flyq.client.producer.misuse import NOT_AWAITED, misuse
 from flyq.client.producer.producer import marked_as_coroutine_function
 from flyq.client.producer.results import SendResults
 from flyq.client.records import RecordMetadata
 from flyq.model.errors import FlyqError, UsageError
 
+_Send = Callable[..., Coroutine[Any, Any, Any]]
+
 _LATE_SEND = "a handler's producer was used after the handler had returned, so its record does not wait for this send"
 
 
-class TrackedSends:
+class TrackedSends(msgspec.Struct, eq=False):
     """The sends of one attempt, through an asyncio or a blocking producer.
 
     An error that a method raises is the handler's to catch. Errors in deliveries and results fail the attempt.
     """
 
-    __slots__ = ("_has_warned", "_is_closed", "_proxy", "_results", "_target", "_tasks", "_unfinished", "_unstarted")
-
-    def __init__(self, producer: Any, is_blocking: bool) -> None:
-        self._target = producer
-        self._proxy = BlockingTrackedProducer if is_blocking else TrackedProducer
-        self._results: list[Any] = []
-        self._unstarted: dict[object, Coroutine[Any, Any, Any]] = {}
-        self._unfinished = 0
-        self._tasks: set[asyncio.Task[Any] | None] = set()
-        self._is_closed = self._has_warned = False
+    _target: Any
+    _is_blocking: bool
+    _results: list[Any] = []
+    _unstarted: dict[object, Coroutine[Any, Any, Any]] = {}
+    _unfinished: int = 0
+    _failed_tasks: list[asyncio.Task[Any] | None] = []
+    _is_closed: bool = False
+    _has_warned: bool = False
 
     @property
     def producer(self) -> Any:
-        return self._proxy(self._target, self)
+        return (BlockingTrackedProducer if self._is_blocking else TrackedProducer)(self._target, self)
 
     def add(self, result: Any) -> Any:
         """Track what a send has returned. Thread-safe."""
@@ -53,23 +54,34 @@ class TrackedSends:
             log.warning(_LATE_SEND)
         return result
 
-    def expect(self, send: Callable[[], Coroutine[Any, Any, Any]]) -> Coroutine[Any, Any, Any]:
+    def expect(self, send: _Send, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Coroutine[Any, Any, Any]:
         """Return a coroutine for the send, which the handler must await."""
-        coroutine = self._unstarted[send] = self._send(send)
+        key = object()
+        coroutine = self._unstarted[key] = self._send(key, send, args, kwargs)
         return coroutine
 
-    async def _send(self, send: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
-        self._unstarted.pop(send, None)
+    async def _send(self, key: object, send: _Send, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        self._unstarted.pop(key, None)
         self._unfinished += 1
         try:
-            return self.add(await send())
+            return self.add(await send(*args, **kwargs))
         except Exception:
-            self._tasks.add(asyncio.current_task())
+            self._failed_tasks.append(asyncio.current_task())
             raise
         finally:
             self._unfinished -= 1
 
     def needs_confirmation(self) -> bool:
+        return True
+
+    def close_if_stored(self) -> bool:
+        """Do as `confirm`, if every send is already known to be stored. Return whether it is."""
+        if self._unstarted or self._unfinished or self._failed_tasks:
+            return False
+        for result in self._results:
+            if type(result) is not Delivery or not result.done or result.exception() is not None:
+                return False
+        self._is_closed = True
         return True
 
     async def confirm(self) -> None:
@@ -97,7 +109,7 @@ class TrackedSends:
                 raise UsageError(NOT_AWAITED)
         while self._unfinished:  # noqa: ASYNC110
             await asyncio.sleep(0.005)
-        for task in self._tasks:
+        for task in self._failed_tasks:
             # asyncio's flag for an exception that was never retrieved
             if task is not None and task.done() and getattr(task, "_log_traceback", False):
                 task.result()
@@ -161,15 +173,15 @@ class TrackedProducer(_Proxy):
 
     @marked_as_coroutine_function
     def send(self, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        return self._sends.expect(partial(self._producer.send, *args, **kwargs))
+        return self._sends.expect(self._producer.send, args, kwargs)
 
     @marked_as_coroutine_function
     def send_and_wait(self, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        return self._sends.expect(partial(self._producer.send_and_wait, *args, **kwargs))
+        return self._sends.expect(self._producer.send_and_wait, args, kwargs)
 
     @marked_as_coroutine_function
     def send_many(self, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        return self._sends.expect(partial(self._producer.send_many, *args, **kwargs))
+        return self._sends.expect(self._producer.send_many, args, kwargs)
 
 
 class BlockingTrackedProducer(_Proxy):

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from flyq.client.arguments import check_destination, wrong_type
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.event_loop import CooperativeYield, LoopOwner, check_loop
+from flyq.client.event_loop import CooperativeYield, LoopOwner, caller_yields_soon, check_loop
 from flyq.client.partitioner import KeyHash, StickyKeyHash
 from flyq.client.producer import bulk
 from flyq.client.producer.accumulator import Accumulator
@@ -223,6 +223,9 @@ class Writer:
 
     async def _yield_to_loop(self) -> None:
         """Yield once, so that a send loop does not starve the sender and other tasks."""
+        if caller_yields_soon.get()():
+            self._yield_at = self._time() + _YIELD_INTERVAL
+            return
         yield_at, verified = self._yield_at, self.owner.verified
         await self._yield.yield_once()
         if self._yield_at == yield_at:  # otherwise a concurrent `send` has already started the next interval

@@ -1,0 +1,31 @@
+"""Limits the attempts that wait for their sends without counting towards `concurrency`. No I/O."""
+
+from __future__ import annotations
+
+from flyq.model.limits import MIB
+
+_PROMPT_SECONDS = 0.5
+
+
+class Window:
+    """Grows with prompt acknowledgements only, so that a quota or a slow link cannot queue sends until they expire."""
+
+    def __init__(self, size: int, buffer_memory: int) -> None:
+        self._size = size
+        self._used = 0
+        # Running handlers need the buffer, or their `send_nowait` would fail.
+        self._max_bytes = min(buffer_memory // 8, MIB)
+
+    def admit(self, buffered_bytes: int) -> bool:
+        if self._used >= self._size or buffered_bytes >= self._max_bytes:
+            return False
+        self._used += 1
+        return True
+
+    def release(self, seconds: float) -> None:
+        """`seconds` is the attempt's duration, or infinity if it failed."""
+        if seconds > _PROMPT_SECONDS:
+            self._size = 1
+        elif 2 * self._used >= self._size:  # a light load says nothing about a larger window
+            self._size += 1
+        self._used -= 1
