@@ -18,7 +18,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
-from contextvars import Context, copy_context
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -28,9 +27,9 @@ from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.scheduler import KeyedScheduler
 from flyq.client.group.session import GroupSession
 from flyq.client.handlers.attempts import Abandoned
-from flyq.client.handlers.call import Call
+from flyq.client.handlers.call import Call, is_context_unchanged
 from flyq.client.handlers.failure import Failure
-from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, HandlerRun
+from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, PASS_SECONDS, HandlerRun
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.records import ConsumerRecord
 from flyq.host.clock import boot_time
@@ -43,8 +42,6 @@ _SHARED_WAIT_SECONDS = 0.25
 """After this time, unconfirmed attempts get a task each, so that one slow send does not hold the others' keys."""
 _COMMIT_SECONDS = 3.0
 """The timeout of the final commit when the run ends."""
-_PASS_SECONDS = 0.002
-"""A pass starts no more handlers after this many seconds, so that the event loop can run."""
 
 _Outcome = Failure | BaseException | None
 """What an attempt has returned or raised."""
@@ -322,7 +319,7 @@ class Runner(HandlerRun):
         self._loop.call_soon(self._after_pass)  # runs before a suspended handler can resume
         if not self._scheduler.has_room or self._stopping.is_set():
             return
-        self._pass = current = _Pass(self._session.now(), boot_time() + _PASS_SECONDS)
+        self._pass = current = _Pass(self._session.now(), boot_time() + PASS_SECONDS)
         if not self._handler_start_times and self._session.membership is not None:
             self._session.membership.mark_busy(current.started_at)
         try:
@@ -378,12 +375,12 @@ class Runner(HandlerRun):
                 owned.running_count -= 1
                 tracker.finished(record.offset, record.leader_epoch)
             # The handler may have called seek, cancelled this task or set a context variable.
-            if tracker is not owned.tracker or task.cancelling() or not _context_unchanged(context):
+            if tracker is not owned.tracker or task.cancelling() or not is_context_unchanged(context):
                 return False
         return True
 
     def _pass_ends_soon(self) -> bool:
-        return self._pass is not None and boot_time() < self._pass.deadline + _PASS_SECONDS
+        return self._pass is not None and boot_time() < self._pass.deadline + PASS_SECONDS
 
     def _end_pass(self) -> None:
         """Register the record whose handler suspended or raised in the latest pass, if any."""
@@ -399,7 +396,7 @@ class Runner(HandlerRun):
             self._handler_start_times[current.registered] = current.started_at
         # If the first handler suspended, or one set a context variable, later records probably need a task each too.
         # Move them to the scheduler instead of starting another pass.
-        if not current.finished_any or not _context_unchanged(self._context):
+        if not current.finished_any or not is_context_unchanged(self._context):
             self._queue_backlog()
 
     def _after_pass(self) -> None:
@@ -628,14 +625,6 @@ def _take(made: list[Any]) -> Failure | None:
         raise made.pop()
     failure: Failure | None = made.pop()
     return failure
-
-
-def _context_unchanged(context: Context) -> bool:
-    """Whether the context variables still have the values in `context`."""
-    try:
-        return copy_context() == context
-    except Exception:  # a replaced value could not be compared
-        return False
 
 
 class _Stopped(Exception):

@@ -11,7 +11,6 @@ import asyncio
 import inspect
 import os
 import sys
-import threading
 import traceback
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
@@ -92,7 +91,6 @@ class Attempts:
         self.can_defer = self._tracked_producer is not None and not self._is_blocking and not spans.is_on
         self._window = Window(settings.concurrency, settings.producer.settings.buffer_memory if self.can_defer else 0)
         self._caller = children or self._new_caller(checked_handler(handler, settings))
-        self._series_lock = threading.Lock()  # a thread must not accept a job while the loop abandons its call
         self._warn_if_not_async = settings.concurrency > 1
         self._forks = _forks
         self.make: Callable[[Call], Coroutine[Any, Any, Failure | None]] = self._traced if spans.is_on else self._make
@@ -214,13 +212,12 @@ class Attempts:
         return skips_replay(self._group_id, record.headers, record.topic, record.timestamp, record.key, record.value)
 
     def _continue_series(self, call: Call) -> bool:
-        """In the handler's thread, finish the call's record and replace it with the next, if there is one."""
+        """In the handler's thread, finish the call's record and start the next in its place, if there is one."""
         assert self._take_next is not None
         topic, started = call.record.topic, call.started
-        with self._series_lock:
+        with call.lock:
             if call.is_abandoned or self.hung or not self._take_next(call):
                 return False
-            call.started = boot_time()
         if self._on_call is not None:
             self._on_call(topic, True, call.started - started)
         return not (call.record.headers and self._is_for_other_groups(call.record))
@@ -230,14 +227,14 @@ class Attempts:
     def enforce_time_limit(self, now: float, lacks_threads: bool) -> None:
         """`lacks_threads` says that hung calls are filling the default executor."""
         limit, self.starved = self._settings.time_limit.seconds, 0
-        with self._series_lock:
-            for call in [call for call in self.running if now - call.started >= limit and not call.is_abandoned]:
+        for call in [call for call in self.running if now - call.started >= limit and not call.is_abandoned]:
+            with call.lock:
                 assert call.task is not None
                 if call.timed_out_at is None:
                     if call.is_queued or (lacks_threads and call.blocking_calls and not _holds_thread(call)):
                         self.starved += 1
                         continue
-                    if now - call.started < limit:  # its wait has just ended, in another thread
+                    if now - call.started < limit:  # its thread has just started it, or the next job
                         continue
                     call.timed_out_at = now
                     if not call.in_executor:
@@ -272,8 +269,8 @@ class Attempts:
 
     def abandon_all(self) -> None:
         """Ignore the results of the attempts in progress."""
-        with self._series_lock:
-            for call in self.running:
+        for call in self.running:
+            with call.lock:
                 call.is_abandoned = True
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextvars import ContextVar
+from contextlib import AbstractContextManager, nullcontext
+from contextvars import Context, ContextVar, copy_context
 from math import inf
 from typing import Any, Protocol
 
@@ -47,6 +48,7 @@ class Call(msgspec.Struct, eq=False):
         timed_out_at: When the time limit ended the attempt.
         is_abandoned: Whether the outcome was reported although the handler still runs. Its result is ignored.
         replacement: Completes when a new child process has replaced the one that this call used up.
+        lock: Keeps a thread from taking its next job while the event loop abandons the call.
     """
 
     record: ConsumerRecord
@@ -65,6 +67,7 @@ class Call(msgspec.Struct, eq=False):
     timed_out_at: float | None = None
     is_abandoned: bool = False
     replacement: asyncio.Event | None = None
+    lock: AbstractContextManager[Any] = nullcontext()
 
 
 Caller = Callable[[Call], Any]
@@ -73,6 +76,14 @@ Caller = Callable[[Call], Any]
 current_call: ContextVar[Call | None] = ContextVar("flyq_call", default=None)
 """In a first attempt on the event loop, this may be None instead, and `attempt_limit` is set."""
 attempt_limit: ContextVar[int] = ContextVar("flyq_attempt_limit", default=1)
+
+
+def is_context_unchanged(context: Context) -> bool:
+    """Whether the context variables still have the values in `context`, so that another attempt may use the task."""
+    try:
+        return copy_context() == context
+    except Exception:  # a replaced value could not be compared
+        return False
 
 
 def name_of(record: ConsumerRecord) -> str:

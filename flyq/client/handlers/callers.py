@@ -91,7 +91,7 @@ class ThreadCaller:
         work = partial(self._spans.bind(self._in_thread), call, record, producer, stop_current_run.get())
         # The producer of an exactly-once run finds the attempt in a context variable.
         is_exactly_once = self._settings.exactly_once is not None
-        call.is_queued = True
+        call.is_queued, call.lock = True, threading.Lock()
         return await _submit(self._executor, call, partial(copy_context().run, work) if is_exactly_once else work)
 
     def _decode(self, call: Call) -> AnyRecord:
@@ -123,8 +123,9 @@ class ThreadCaller:
 
     def _call_series(self, call: Call, decoded: AnyRecord | None, producer: Any) -> Any:
         deadline, take_next = call.started + _SERIES_SECONDS, self._take_next
+        is_raw = self._settings.deserializer is None
         while True:
-            record = self._decode(call) if decoded is None else decoded
+            record = call.record if is_raw else self._decode(call) if decoded is None else decoded
             if call.is_abandoned:
                 return None
             result = self._handler(record) if producer is None else self._handler(record, producer=producer)

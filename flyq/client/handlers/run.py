@@ -37,6 +37,8 @@ _MIN_HUNG_SECONDS = 60.0
 HUNG = "hung_handlers"
 """A detail of `HandlerFailed`: only a new process can continue."""
 DEAD_LETTER_RETRY_SECONDS = 10.0
+PASS_SECONDS = 0.002
+"""A task calls one handler after another for at most this long, so that the event loop can run."""
 
 
 class HandlerRun(ABC):

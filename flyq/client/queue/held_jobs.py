@@ -118,11 +118,14 @@ class HeldJobs:
         self.return_unstarted(now)  # after a pause of the process, their locks may have ended
         if self.startable() <= 0:
             return None
+        self.free -= 1
+        return self._start_next(now)
+
+    def _start_next(self, now: float) -> HeldJob:
         job = self.waiting.popleft()
         job.since, self._start_seconds = now, START_SECONDS
         self.running[job] = None
         self._started[job.key, job.record.offset] = job
-        self.free -= 1
         return job
 
     def finish(self, outcome: Outcome, now: float) -> None:
@@ -142,8 +145,8 @@ class HeldJobs:
         if self.waiting[0].since <= now - self._start_seconds or self.is_exhausted(self.waiting[0]):
             return None
         self.finish(Outcome(job, ACCEPT), now)
-        self.free += 1
-        return self.take(now)
+        self._is_stalled = False
+        return self._start_next(now)
 
     def forget(self, job: HeldJob) -> None:
         """Let a running job's lock expire, as if the process had died."""

@@ -1,4 +1,7 @@
-"""Implements `worker.run`: a task for each job, which ends by accepting, releasing or dead-lettering it (Q7, Q13)."""
+"""Implements `worker.run`: each job ends by being accepted, released or dead-lettered (Q7, Q13).
+
+A job gets its own task, unless it follows one whose handler succeeded without suspending, in the same *pass*.
+"""
 
 from __future__ import annotations
 
@@ -11,14 +14,15 @@ from typing import Any
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.group.member import PartitionKey
 from flyq.client.handlers.attempts import Abandoned
-from flyq.client.handlers.call import Call, name_of, position_of
+from flyq.client.handlers.call import Call, is_context_unchanged, name_of, position_of
 from flyq.client.handlers.control import MAX_DELAY_MS
 from flyq.client.handlers.failure import ExecutorFailed, Failure, describe
-from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, HandlerRun, log_failure
+from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, PASS_SECONDS, HandlerRun, log_failure
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.queue.held_jobs import HeldJob
 from flyq.client.queue.session import WorkerSession
 from flyq.client.records import ConsumerRecord
+from flyq.host.clock import boot_time
 from flyq.model.errors import FlyqError, HandlerFailed
 from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RETURN
 
@@ -39,6 +43,8 @@ class JobRunner(HandlerRun):
         self._shared = session.shared
         self._jobs = session.shared.jobs
         self._starting = 0
+        self._pass_deadline = 0.0
+        """Shared by the tasks of one event loop iteration."""
         self._has_lost_output = False
         self._background_letters = 0
         self._kept: dict[tuple[PartitionKey, int], tuple[int, Failure]] = {}
@@ -108,8 +114,16 @@ class JobRunner(HandlerRun):
 
     async def _attempt(self, job: HeldJob) -> None:
         call = Call(job.record, job.count, self._settings.retry.attempts, job, asyncio.current_task())
+        if not self._pass_deadline and self._settings.executor is None:
+            self._pass_deadline = job.since + PASS_SECONDS
+            self._loop.call_soon(self._end_pass)
+        deadline = self._pass_deadline
         try:
-            failure = await self.attempts.make(call)
+            while (failure := await self.attempts.make(call)) is None and self._may_continue(call, deadline):
+                following = Call(call.record, call.number, call.limit, call.item, call.task)
+                if not self._take_next(following):
+                    break
+                call = following
         except Abandoned:
             return
         except BaseException as error:
@@ -121,19 +135,28 @@ class JobRunner(HandlerRun):
         if failure is None:
             self._jobs.finish(call.item, ACCEPT)
         elif failure.was_skipped:
-            await self._on_still_running(job, failure)
+            await self._on_still_running(call.item, failure)
         else:
             await self._on_failure(call.item, call.number, failure)
         if call.replacement is not None and not self._stopping.is_set():
             await call.replacement.wait()  # other workers can take the next job meanwhile
 
+    def _end_pass(self) -> None:
+        self._pass_deadline = 0.0
+
+    def _may_continue(self, call: Call, deadline: float) -> bool:
+        assert call.task is not None
+        if deadline != self._pass_deadline or boot_time() >= deadline or call.task.cancelling():
+            return False
+        return is_context_unchanged(self._context)
+
     def _take_next(self, call: Call) -> bool:
-        """In a handler's thread, accept its job and give it the next."""
+        """Accept the call's job and give it the next. Any thread may call this."""
         if self._stopping.is_set() or self._has_lost_output or self._kept:
             return False
         if (job := self._jobs.accept_and_take(call.item)) is None:
             return False
-        call.item, call.record, call.number = job, job.record, job.count
+        call.item, call.record, call.number, call.started = job, job.record, job.count, job.since
         return True
 
     # -- failures --------------------------------------------------------------------------------------------

@@ -116,8 +116,8 @@ class SharedJobs:
     def accept_and_take(self, job: HeldJob) -> HeldJob | None:
         with self._lock:
             following = self._jobs.accept_and_take(job, boot_time())
-        if following is not None:
-            self._wake_unless_busy()
+        if following is not None and not self._jobs.has_enough:
+            self._wake_driver()
         return following
 
     def forget(self, job: HeldJob) -> None:
