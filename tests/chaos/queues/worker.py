@@ -87,7 +87,8 @@ class NativeWorker:
             client.worker(TOPICS[group], group_id=group, schedules=schedules if group == PERIODIC else ()) as worker,
         ):
             if api == "run":
-                options = {"concurrency": _CONCURRENCY, "retry": flyq.Retry(_ATTEMPTS, "100ms..1s")}
+                concurrency = 128 if group == DELAYED else _CONCURRENCY  # its jobs come in thousands
+                options = {"concurrency": concurrency, "retry": flyq.Retry(_ATTEMPTS, "100ms..1s")}
                 loops = [worker.run(self._handle, dead_letter_topic=dead_letter_topic(group), **options)]
             else:
                 loops = [self._iterate(worker) for _ in range(_CONCURRENCY)]

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import itertools
 import json
+import math
 import random
 import time
 from collections import Counter
@@ -15,6 +16,7 @@ from functools import partial
 import flyq
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
+from flyq.model.limits import MAX_UNFINISHED_RECORDS
 from tests.chaos.queues.check import History, check, check_ticks
 from tests.chaos.queues.worker import DELAYED, INTERVALS, LOCK_SECONDS, PERIODIC, TOPICS, dead_letter_topic, job_name
 from tests.chaos.queues.workers import Workers
@@ -30,10 +32,10 @@ _INTERVAL_SECONDS = 0.5
 _LONG_DELAYS = 1_100
 """This many jobs are sent to one partition at a time, which makes its leader park them in a page.
 
-The first time it is four times as many, because only a full partition activates the feature level for pages.
+Until then it is four times as many, because only a full partition activates the feature level for pages.
 """
 _LONG_DELAY_SECONDS = (25, 75)
-_LONG_DELAY_ROUNDS = 60
+_LONG_DELAY_INTERVAL_SECONDS = 30
 
 
 class QueueWorkload:
@@ -45,7 +47,8 @@ class QueueWorkload:
         self._cluster, self._client = cluster, client
         self._groups = [Workers(cluster, group, seed, tuning) for group in groups]
         self._acknowledged: dict[str, list[str]] = {TOPICS[group]: [] for group in groups}
-        self._last_due_ms = self._most_parked = 0
+        self._last_due_ms = self._most_waiting = 0
+        self._unfinished = math.inf  # in the partition with long delays, once its workers have started
         self._offsets: dict[str, list[tuple[float, dict[int, int]]]] = {group: [(0.0, {})] for group in groups}
         self._stopping = False
         fed = self._acknowledged.keys() - {TOPICS[PERIODIC]}
@@ -55,7 +58,7 @@ class QueueWorkload:
         self._tasks += [asyncio.create_task(self._watch_offsets(group)) for group in groups]
 
     async def _feed(self, topic: str, rng: random.Random, backlog: int) -> None:
-        numbers, rounds, is_delayed = itertools.count(), itertools.count(), topic == TOPICS[DELAYED]
+        numbers, burst_at, is_delayed = itertools.count(), 0.0, topic == TOPICS[DELAYED]
 
         async def send(behaviour: str, delay: float, partition: int | None = None) -> None:
             job, headers = f"{behaviour} {(number := next(numbers))}", None
@@ -74,8 +77,9 @@ class QueueWorkload:
                 while not self._stopping:
                     for behaviour in behaviours:
                         sends.create_task(send(behaviour, rng.choice((0, 0.5, 3, 20)) if is_delayed else 0))
-                    if is_delayed and (turn := next(rounds)) % _LONG_DELAY_ROUNDS == 0:
-                        for _ in range(_LONG_DELAYS * (1 if turn else 4)):
+                    if is_delayed and time.monotonic() >= burst_at and self._unfinished < 2 * _LONG_DELAYS:
+                        burst_at, self._unfinished = time.monotonic() + _LONG_DELAY_INTERVAL_SECONDS, math.inf
+                        for _ in range(_LONG_DELAYS * (1 if self._most_waiting > MAX_UNFINISHED_RECORDS else 4)):
                             sends.create_task(send("quick", rng.uniform(*_LONG_DELAY_SECONDS), 0))
                     behaviours = rng.choices([*_BEHAVIOURS], [*_BEHAVIOURS.values()], k=_BURST)
                     await asyncio.sleep(_INTERVAL_SECONDS)
@@ -86,9 +90,10 @@ class QueueWorkload:
                 found = await self._client.admin.group_offsets(group)
                 self._offsets[group].append((time.monotonic(), {tp.partition: c.offset for tp, c in found.items()}))
                 if group == DELAYED:
-                    [described] = (await self._client.admin.describe_groups([group])).values()
-                    parked = sum(each.share.parked for each in described.offsets if each.share)
-                    self._most_parked = max(self._most_parked, parked)
+                    lag = (await self._client.admin.group_lag(group)).get(_partitions(group)[0])
+                    if lag is not None and lag.jobs is not None:
+                        self._unfinished = lag.records or 0
+                        self._most_waiting = max(self._most_waiting, lag.jobs.retrying)
             await asyncio.sleep(_INTERVAL_SECONDS)
 
     async def progress(self, timeout: float) -> None:
@@ -163,7 +168,7 @@ class QueueWorkload:
         dead = Counter(job.split()[0] for job in history.dead_letters)
         counts = f"{len(history.acknowledged)} jobs, {dict(events)}, dead letters {dict(dead)}"
         if workers.group == DELAYED:
-            counts += f", at most {self._most_parked} parked"
+            counts += f", at most {self._most_waiting} waiting in one partition"
         print(f"{workers.group}: {counts}, workers {dict(workers.faults)}", flush=True)
         anomalies = check(history)
         found = [f"{kind}: {len(texts)}, the first: {texts[0]}" for kind, texts in anomalies.items()]
