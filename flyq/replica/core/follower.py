@@ -171,7 +171,8 @@ class Follower:
         if self._must_reset(push, start):
             return self._check_end_and_reset(push, batches, start)
         stale_offset = self._stale_tail_offset(push)
-        if stale_offset != NONE:
+        # Otherwise the log is set aside, and its report needs the offset at which the logs diverge, which may be lower.
+        if stale_offset != NONE and stale_offset >= log.high_watermark:
             return self._truncate(stale_offset)
         if push.prev_offset >= log.log_end_offset:
             return self._nack(self._leader(), push, GAP, log.log_end_offset)
@@ -184,7 +185,7 @@ class Follower:
                 return False
             if max(self._compared_to, self.matched, log.log_start_offset, push.log_start) <= push.prev_offset:
                 return self._nack(self._leader(), push, GAP, push.prev_offset)  # to get a batch to compare (F9)
-        return self._apply_batches(push, batches, now)
+        return self._apply_batches(push, batches, stale_offset, now)
 
     def _must_compare_content(self) -> bool:
         """Return whether equal epochs may hide different records (F9), as they can after a takeover too."""
@@ -352,7 +353,7 @@ class Follower:
 
     # -- the log ------------------------------------------------------------------------------------------------
 
-    def _apply_batches(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
+    def _apply_batches(self, push: PartitionPush, batches: Batches, stale_offset: int, now: Now) -> bool:
         """Skip batches that the log has with the same epoch, truncate at a mismatch, and append the rest (F4)."""
         log = self._store.log
         log_start, log_end = log.log_start_offset, log.log_end_offset
@@ -385,8 +386,10 @@ class Follower:
             except StorageFull as error:
                 self._shared.write_refused(error)
                 return self._drop_records(push)
-        end = batches[-1][1].next_offset if batches else push.prev_offset + 1
-        self._advance_matched(push, max(end, log_start), now)
+        end = max(batches[-1][1].next_offset if batches else push.prev_offset + 1, log_start)
+        if NONE < stale_offset <= end:
+            return self._truncate(stale_offset)
+        self._advance_matched(push, end, now)
         return True
 
     def _drop_records(self, push: PartitionPush) -> bool:

@@ -138,8 +138,8 @@ def test_f5_a_conflict_below_the_high_watermark_leaves_the_isr_and_sets_the_log_
     assert bench.out.steps == [] and len(bench.out.replicas_to_drop) == 1
     assert bench.log.log_end_offset == 2
     bench.apply_state(leader_epoch=3, isr=(1, 3))
-    bench.push(prev=(0, 1), epoch=3, epoch_start=1)
-    assert bench.run() == [SetAside(1)]
+    bench.push(batch(0, 1), epoch=3, epoch_start=1)
+    assert bench.run()[-1] == SetAside(1)
     assert bench.manager.unacknowledged_tails[0].startswith("offsets 1 to 1 of t-0")
 
 

@@ -12,7 +12,7 @@ from flyq.metadata.commands.commands import RegisterBroker
 from flyq.records.builder import hole_batch
 from flyq.records.markers import marker_batch
 from flyq.replica.core.messages import AHEAD, GAP
-from flyq.replica.core.outputs import Reset, SetAside, Truncate
+from flyq.replica.core.outputs import CompareBatch, Reset, SetAside, Truncate
 from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.storage.datadir.peer_digests import NO_MATCH, NOT_RECORDED, read_peer_digests
 from flyq.storage.datadir.set_aside import find_tails
@@ -146,7 +146,9 @@ def test_a_crash_leaves_the_tail_in_the_log_or_reported(watermark):
     for operation in itertools.count(1):
         bench = follower(watermark)
         assigned = {TP: ("t", bench.log.config)}
-        bench.push(batch(1, 5), prev=(0, 1), epoch=5, epoch_start=1)
+        bench.push(batch(0, 1), batch(1, 5), epoch=5, epoch_start=1)
+        if watermark:
+            assert isinstance(bench.step(), CompareBatch)
         bench.fs.crash_at(operation)
         with contextlib.suppress(SimulatedCrash):
             bench.step()
@@ -157,6 +159,16 @@ def test_a_crash_leaves_the_tail_in_the_log_or_reported(watermark):
         log = manager.open_logs(assigned, threads=1).logs.get(TP)
         assert (log and log.log_end_offset == 3) or (manager.unacknowledged_tails and kept(bench) == [1, 2])
     assert operation > 10
+
+
+@pytest.mark.parametrize("watermark", [0, 2, 3])
+def test_the_report_begins_where_the_logs_diverge(watermark):
+    bench = follower(watermark)
+    bench.push(prev=(1, 4), epoch=5, epoch_start=2)
+    bench.run()
+    bench.push(batch(0, 1), batch(1, 4), epoch=5, epoch_start=2)
+    bench.run()
+    assert sorted(kept(bench)) == [1, 2]
 
 
 def test_a_damaged_digest_file_means_doubt():
