@@ -65,6 +65,8 @@ class Broker:
         """`host:port` for Kafka clients; empty unless the Kafka listener was started."""
         self.listener_addresses: dict[str, str] = {}
         """The advertised `host:port` of the additional listeners by endpoint name, such as `kafka-external`."""
+        self.volume_id = ""
+        """The UID of the volume's Kubernetes claim, if any. Set it before `start`."""
         self._additional = config.additional_listeners()
         self._tls_by_files: dict[PortFiles, ClientListenerTls] = {}
         self._peer_check = PeerCertificateCheck(config, self._fs, self._clock)
@@ -183,6 +185,7 @@ class Broker:
             data_dir=config.broker.data_dir,
             broker_id=config.broker.id,
             cluster_id=config.broker.cluster_id,
+            volume_id=self.volume_id,
             rack=config.broker.rack or None,
             advertised=advertised,
             topic_defaults=config.topic_defaults(),

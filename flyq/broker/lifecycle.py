@@ -53,6 +53,7 @@ from flyq.metadata.commands.commands import AlterIsr, BrokerEndpoint, Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import BrokerShuttingDown, FlyqError, NotReady, StorageFailed
 from flyq.model.ids import PartitionId
+from flyq.model.messages.backup import Lineage
 from flyq.model.request import ServiceRequest, ServiceResult
 from flyq.net.registry import ConnectionRegistry, NamedApi
 from flyq.protocol.request import Request, Stages
@@ -62,6 +63,7 @@ from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.directory import translate_os_errors
 from flyq.storage.datadir.disk_reserve import DiskReserve
+from flyq.storage.datadir.lineage import record_start
 from flyq.storage.datadir.voters import check_not_growing
 from flyq.storage.manager import LogManager
 from flyq.telemetry.metrics import Metrics
@@ -127,6 +129,7 @@ class BrokerCore:
         self._rewinder: OffsetRewinder | None = None
         self._history: History | None = None
         self._defaults = RetentionDefaults(self._fs, settings)
+        self._lineage: Lineage | None = None
         self.cluster_id = ""
         self._disk_reserve = DiskReserve(fs, settings.data_dir, settings.reserve_bytes)
 
@@ -184,6 +187,10 @@ class BrokerCore:
             lock_data_directory, self._fs, self._clock, self._settings, self._disk_reserve
         )
         await asyncio.to_thread(self._defaults.load, has_partitions=bool(self._logs.owned))
+        settings, is_new = self._settings, not self._logs.incarnation_tracker.previous
+        self._lineage = await asyncio.to_thread(
+            record_start, self._fs, data_dir, settings.broker_id, settings.volume_id, is_new=is_new
+        )
 
     async def start(self, host: str, port: int, extra_endpoints: Mapping[str, BrokerEndpoint] | None = None) -> None:
         """Start the broker, and return once it serves requests (B1). If this raises, call `stop(clean=False)`.
@@ -301,6 +308,7 @@ class BrokerCore:
             consensus_until=control_plane.consensus_until,
             max_transaction_timeout_ms=settings.max_transaction_timeout_ms,
             monotonic=self._clock.monotonic,
+            lineage=self._lineage,
         )
         logs = LogContext(
             *common,

@@ -35,6 +35,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
         first_user: The path of the file with a new cluster's first user; see `flyq.broker.cluster.first_user`.
         principals: Rules that map client certificates to principals.
         session_ms: The lifetime of a login session.
+        volume_id: A name of the data directory's volume that no copy of it has, or an empty string.
     """
 
     data_dir: str
@@ -67,3 +68,4 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     key_file: str = ""
     """The path of the TLS key that signs password reset requests; empty without TLS."""
     max_transaction_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
+    volume_id: str = ""

@@ -205,6 +205,10 @@ class FileSystem(Protocol):
         """Lock a directory for this process. Raises `DataFolderLocked`, naming the holder, if it is already locked."""
         ...
 
+    def file_identity(self, path: str) -> tuple[int, int, int]:
+        """Return the device and inode numbers, and `FileTimes.created_ms`."""
+        ...
+
     def boot_identity(self, path: str) -> str:
         """Return the host's boot id and the mount id of `path`. A change means unsynced data may be lost (B3)."""
         ...

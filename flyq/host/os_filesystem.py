@@ -298,6 +298,10 @@ class OsFileSystem:
     def lock_directory(self, path: str) -> DirectoryLock:
         return OsDirectoryLock(path)
 
+    def file_identity(self, path: str) -> tuple[int, int, int]:
+        status = os.stat(path)
+        return status.st_dev, status.st_ino, self.file_times(path).created_ms
+
     def boot_identity(self, path: str) -> str:
         return f"{_boot_id()}:{_mount_identity(path)}"
 

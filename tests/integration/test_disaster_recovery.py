@@ -194,7 +194,7 @@ async def test_each_cluster_expires_only_its_own_backups_by_its_own_retention(ol
     await rehearse(new, path)
     if released_format:
         manifest = decode_manifest((path / "manifest").read_bytes(), "")
-        manifest.guest, manifest.registrations = 0, []
+        manifest.guest, manifest.lineages = 0, []
         (path / "manifest").write_bytes(encode_manifest(manifest))
     for keep in 1, 2, None, None:
         await new.admin.create_backup(path, keep=keep)

@@ -209,6 +209,10 @@ class SimFileSystem(SimMachine):
             self.open_append(f"{path}/.lock").close()
             return SimDirectoryLock(self._locks, directory)
 
+    def file_identity(self, path: str) -> tuple[int, int, int]:
+        self.node(path)
+        return 0, 0, -1
+
     def boot_identity(self, path: str) -> str:
         self.node(path)
         return f"simulated boot {self._boots}"

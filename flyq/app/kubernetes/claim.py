@@ -49,6 +49,11 @@ class ClaimCheck:
         self.recovering = False
         """Whether the cluster continues from restored volumes, and this pod still has to recover its partitions."""
 
+    @property
+    def uid(self) -> str:
+        """The UID of the claim, or an empty string if it is not known."""
+        return self._record.claim if self._record else ""
+
     async def run(self, find_voters: FindVoters) -> None:
         """Return if the broker may start. Raises `NotReady` or `NotAvailable` if the caller must try again."""
         # The chart of 0.3.0 neither passes the pod's UID nor permits reading the claim.

@@ -21,6 +21,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_FETCH_BYTES, MAX_TRANSACTION_TIMEOUT_MS
+from flyq.model.messages.backup import Lineage
 from flyq.model.topic_config import TopicConfig
 from flyq.raft.interfaces import Consensus
 from flyq.records.header import BatchHeader
@@ -232,6 +233,7 @@ class ClusterContext(BrokerContext):
     max_transaction_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
     monotonic: Callable[[], float] = lambda: asyncio.get_running_loop().time()
     """The clock of leases, in seconds."""
+    lineage: Lineage | None = None
 
     def within(self, deadline: float | None) -> RequestConsensus:
         """Return the consensus interface to use for a request that times out at `deadline` (event loop time)."""

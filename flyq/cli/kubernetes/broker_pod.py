@@ -87,6 +87,7 @@ class BrokerPod:
                 return
             config = run_files.write_broker_files(self._fs, self._pod, volume, self._env, self._rack)
             broker = self._broker = create_broker(config)
+            broker.volume_id = self._claim.uid
             tasks = [
                 start_loop("flyq-pod", self._repeat, "status", _POLL_SECONDS, self._report_status),
                 start_loop("flyq-pod", self._repeat, "Secrets", _SECRETS_SECONDS, partial(self._check_secrets, broker)),

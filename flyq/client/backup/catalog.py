@@ -51,18 +51,27 @@ def _guest(manifest: Manifest, history: list[KeptBackup] | None) -> int:
 
 
 def default_backup(directory: BackupDirectory) -> tuple[Manifest, list[str]]:
-    """Return the owner's last backup, and a warning if a guest has a newer one. Raises as `read_manifest` does."""
+    """Return the owner's last backup, and warnings if another may be wanted. Raises as `read_manifest` does."""
     latest = directory.read_manifest()
     if not latest.guest:
-        return latest, []
+        return latest, _restart_warnings(latest)
     newer = (
         f"the latest backup is from cluster {latest.metadata.cluster_id}, whose takeover is unconfirmed; unless that "
         f"was a rehearsal, restore it with --backup {latest.backup_id}"
     )
     for backup in latest.history or ():
         if not backup.guest and (manifest := directory.read_earlier(backup.backup_id)):
-            return manifest, [f"using the older backup {manifest.backup_id}: {newer}"]
+            return manifest, [f"using the older backup {manifest.backup_id}: {newer}", *_restart_warnings(latest)]
     raise UsageError(newer)
+
+
+def _restart_warnings(latest: Manifest) -> list[str]:
+    marked = [backup.backup_id for backup in latest.history or () if backup.before_restart and not backup.guest]
+    return [
+        f"the cluster may have been restarted or copied after backup {backup_id}; if a copy of its disks has used "
+        "this location, pass --backup with an earlier backup"
+        for backup_id in marked[:1]
+    ]
 
 
 def missing_topic(directory: BackupDirectory, manifest: Manifest, name: str) -> UnknownTopic:

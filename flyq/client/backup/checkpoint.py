@@ -39,11 +39,11 @@ class PartialCopy(msgspec.Struct):
 
 
 class Checkpoints:
-    """The checkpoints of the runs that start from the backup `latest`. Those of `full` runs are separate."""
+    """The checkpoints of the runs that start from the backup `latest`, for one `source` cluster and value of `full`."""
 
-    def __init__(self, directory: BackupDirectory, latest: Manifest | None, cluster_id: str, full: bool) -> None:
+    def __init__(self, directory: BackupDirectory, latest: Manifest | None, source: str, full: bool) -> None:
         self._directory, self._storage = directory, directory.storage
-        base = f"{latest.backup_id if latest else ''} {cluster_id} {full}"
+        base = f"{latest.backup_id if latest else ''} {source} {full}"
         self._base = hashlib.sha256(base.encode()).hexdigest()[:16]
         self._copies: dict[str, PartialCopy] = {}
         self._names: list[str] = []

@@ -11,16 +11,20 @@ import contextlib
 import secrets
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
+from datetime import UTC, datetime
 from functools import partial
 
+from msgspec.structs import replace
+
 from flyq.client.backup.checkpoint import Checkpoints, PartialCopy
+from flyq.client.backup.copies import Relation, find_match
 from flyq.client.backup.directory import BackupDirectory, manifest_name
 from flyq.client.backup.history import History
 from flyq.client.backup.manifest import KeptBackup, Manifest, PartitionBackup, StoredRetention
 from flyq.client.backup.partition_copy import PartitionCopy
 from flyq.client.backup.remote import CONCURRENCY, Remote, for_each
 from flyq.client.backup.retention import KEEP_ALL, Retention, as_options, choose_retention
-from flyq.client.backup.takeover import is_same_cluster, is_successor, is_unused, may_be_same_cluster
+from flyq.client.backup.takeover import is_same_or_copy, is_successor, is_unused, may_be_same_cluster
 from flyq.client.backup.trim import trimmed
 from flyq.model.errors import (
     CorruptState,
@@ -35,7 +39,7 @@ from flyq.model.errors import (
     UsageError,
 )
 from flyq.model.feature_levels import BACKUP_LEVEL
-from flyq.model.messages.backup import ClusterMetadata, ExportedTopic, RecordBackupRequest
+from flyq.model.messages.backup import ClusterMetadata, ExportedTopic, Lineage, RecordBackupRequest
 from flyq.protocol import apis
 
 _MAX_CUTS = 20
@@ -77,6 +81,8 @@ class BackupRun:
         self._requested = retention or Retention()
         self._retention, self.stored_retention = choose_retention(self._requested, None)
         self._retention_source: Manifest | None = None
+        self._lineages: list[Lineage] = []
+        self._is_copy = False
         self._checkpoints: Checkpoints | None = None
         self._previous_topics = (
             {_identity(topic) for topic in self.previous.metadata.topics} if self.previous else set()
@@ -99,11 +105,13 @@ class BackupRun:
         metadata = await self.validate()
         retention, hold = self._retention_for(metadata), bool(self._all_losses(metadata))
         await asyncio.to_thread(self._history.select, retention, now_ms, hold_previous=hold)
+        self.warnings += self._protection_warnings()
         return metadata
 
     async def validate(self) -> ClusterMetadata:
         """Check that the directory can hold this cluster's backup, without writing. Raises `FlyqError`."""
         metadata = await self._remote.metadata()
+        self._lineages = await self._remote.lineages()
         if self.previous is not None:
             await asyncio.to_thread(self._claim_location, self.previous, metadata)
         if self._erase_deleted and self._is_shared():
@@ -113,27 +121,59 @@ class BackupRun:
         return metadata
 
     def _is_shared(self) -> bool:
-        return not self._history.take_over and bool(self._guests - {self._history.guest})
+        return not self._history.take_over and bool(self._history.demoted or self._guests - {self._history.guest})
 
     def _claim_location(self, latest: Manifest, cluster: ClusterMetadata) -> None:
         """Find out which backups are this cluster's, and which retention applies. Raises `ForeignFolder`."""
-        history, own, source = self._history, None, latest
-        if is_unused(latest) and cluster.cluster_id == latest.metadata.cluster_id:
+        history, backups = self._history, list(self._history.last_backups())
+        related = [backup for backup in backups if is_same_or_copy(cluster, self._lineages, backup)]
+        history.demoted, history.restarted_after = {}, None
+        own = self._own_backup(related) if related else None
+        if not related and is_unused(latest) and cluster.cluster_id == latest.metadata.cluster_id:
             own = latest
-        else:
-            for source in history.last_backups():
-                if is_same_cluster(cluster, self._remote.registrations, source):
-                    own = source
-                    break
         if not history.take_over:
-            if own is None and not self._replaced_cluster:
+            if own is not None and own.guest and 0 in history.after(own).values():
+                raise ForeignFolder(
+                    f"the owner of {self._directory.path} has added a backup since this cluster's unconfirmed one; use "
+                    "another location, or pass --take-over if this cluster replaces the owner"
+                )
+            if own is None and not related and not self._replaced_cluster:
                 self._check_new_guest(latest, cluster)
-            history.guest = own.guest if own else max(self._guests) + 1
+            history.guest = own.guest if own else max(self._guests | set(history.demoted.values())) + 1
+        self._is_copy = bool(history.guest) and any(not backup.guest for backup in related)
+        source = own or min(backups, key=lambda backup: bool(backup.guest))
         if own is not latest:
             self._previous_topics = set()  # topic ids and leader epochs have no meaning in another cluster
             self._replaced_cluster = latest.metadata.cluster_id
         self._retention_source = source  # a new cluster starts with the owner's retention
         self._retention, self.stored_retention = choose_retention(self._requested, source)
+
+    def _own_backup(self, related: list[Manifest]) -> Manifest | None:
+        """Return the backup that this cluster continues, among those of it and its copies."""
+        history, match = self._history, find_match(self._lineages, self._remote.index, related)
+        if match is None:
+            return None
+        own = match.backup
+        history.demoted = {
+            key: max(self._guests) + 1 for key, guest in history.after(own).items() if guest == own.guest
+        }
+        if match.is_disputed:
+            return None
+        can_compare = self._lineages or own.lineages  # brokers up to 0.4 never have any
+        if match.relation is not Relation.SAME and can_compare and not history.take_over:
+            history.restarted_after = own
+        if match.relation is Relation.UNKNOWN and any(backup.lineages for backup in related):
+            self._full = True  # a copy can have other records with the same offsets and leader epochs
+        return own
+
+    def _protection_warnings(self) -> list[str]:
+        if not (protected := self._history.protected):
+            return []
+        until = datetime.fromtimestamp(min(max(b.protected_until_ms for b in protected), 2**47) / 1000, UTC)
+        return [
+            f"{len(protected)} expired backup(s) are kept until {until:%Y-%m-%d}, because a reboot or upgrade looks "
+            "like a copy of the cluster's disks; to remove them now, pass --take-over once on the live cluster"
+        ]
 
     def _check_new_guest(self, latest: Manifest, cluster: ClusterMetadata) -> None:
         """Accept a complete restore, or a cluster that may have written `latest`. Raises `ForeignFolder`."""
@@ -165,7 +205,10 @@ class BackupRun:
             async with self._worker_threads() as workers:
                 await asyncio.wrap_future(workers.submit(self._history.remove_leftovers))
             raise
-        await self._record(manifest)
+        if not self._is_copy:  # if this is the live cluster after all, an alert must ask for the takeover
+            await self._record(manifest)
+        if self._erase_deleted and self._history.protected:
+            raise UsageError(f"the backup is complete, but {self._protection_warnings()[0]}")
         return manifest
 
     @contextlib.asynccontextmanager
@@ -193,7 +236,8 @@ class BackupRun:
         self._history.remove_leftovers()
         # A local directory frees the space of a failed run instead. A checkpoint may hold records deleted since.
         if not self._directory.storage.has_lock and not self._erase_deleted:
-            self._checkpoints = Checkpoints(self._directory, self.previous, cluster_id, self._full)
+            source = " ".join([cluster_id, *sorted(lineage.place for lineage in self._lineages)])
+            self._checkpoints = Checkpoints(self._directory, self.previous, source, self._full)
             self._checkpoints.load(self._history.sizes)
 
     def _retention_for(self, metadata: ClusterMetadata) -> Retention:
@@ -205,6 +249,10 @@ class BackupRun:
             self.warnings.append(f"the location's retention changes from {as_options(before)} to {as_options(after)}")
         if self._erase_deleted:
             return Retention(1)
+        if self._is_copy:
+            self.warnings.append(
+                "this cluster may run on copies of the owner's disks, so the backup's time is not recorded"
+            )
         if self._history.guest:
             self.warnings.append(
                 "this backup is unconfirmed: a restore uses it only with --backup, and the original cluster's backups "
@@ -263,7 +311,7 @@ class BackupRun:
             cut,
             retention=self.stored_retention,
             index=self._cut,
-            registrations=self._remote.registrations,
+            lineages=[replace(lineage, starts=lineage.starts[:1]) for lineage in self._lineages],
         )
 
     async def _copy_all(self, metadata: ClusterMetadata, workers: Executor) -> ClusterMetadata:
@@ -341,7 +389,7 @@ class BackupRun:
         deleted = self._previous_topics - set(map(_identity, metadata.topics))
         losses = self._losses + [f"topic {name} was deleted" for name, _, _ in sorted(deleted)]
         if self._replaced_cluster:
-            action = "shares the location with" if self._history.guest else "takes over the location from"
+            action = "takes over the location from" if self._history.take_over else "shares the location with"
             losses.append(f"this cluster {action} cluster {self._replaced_cluster}")
         return losses
 
@@ -356,7 +404,7 @@ class BackupRun:
             if all(backup.backup_id != self.previous.backup_id for backup in manifest.history or ()):
                 fate = "is not kept, as requested"
             losses = [f"{loss}; the previous backup {fate}" for loss in losses]
-        self.warnings += losses
+        self.warnings += losses + self._protection_warnings()
         try:
             self._history.prune(manifest, listing)
         except (FlyqError, OSError) as error:

@@ -14,13 +14,14 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Collection, Iterator
+from itertools import takewhile
 
 from msgspec.structs import replace
 
 from flyq.client.backup.checkpoint import CHECKPOINT_FILE
 from flyq.client.backup.directory import MANIFEST, MAX_MANIFEST_BYTES, BackupDirectory, earlier_id, manifest_name
 from flyq.client.backup.manifest import DATA_FILE, KeptBackup, Manifest, encode_manifest
-from flyq.client.backup.retention import Retention
+from flyq.client.backup.retention import Retention, protect
 from flyq.model.errors import CorruptState, DataFolderLocked, FlyqError, StorageFailed, UnsupportedVersion
 
 
@@ -38,6 +39,12 @@ class History:
         """The `Manifest.guest` of the new backup. Only backups with the same number can expire."""
         self.take_over = False
         """Whether all earlier backups become the owner's."""
+        self.restarted_after: Manifest | None = None
+        """The backup that this cluster continues, if the cluster may be a copy of the one that wrote it."""
+        self.demoted: dict[str, int] = {}
+        """The new `guest` number of each backup that turned out to be, or may be, a copy's."""
+        self.protected: list[KeptBackup] = []
+        """The backups that `select` kept only because they are protected."""
         self._may_have_committed = False
         if self.latest is None and any(map(earlier_id, self.sizes)):
             self._require_unchanged()
@@ -52,17 +59,27 @@ class History:
         return {self.latest.guest, *(b.guest for b in self.latest.history or () if self._exists(b))}
 
     def last_backups(self) -> Iterator[Manifest]:
-        """Yield the last readable backup of each cluster, with that cluster's history, back to that of the owner."""
+        """Yield each cluster's last readable backup and those marked `before_restart`, with that cluster's history."""
         if self.latest is None:
             return
         yield self.latest
         seen, history = {self.latest.guest}, self.latest.history or []
         for rank, backup in enumerate(history, 1):
+            is_wanted = backup.before_restart or backup.guest not in seen
             with contextlib.suppress(CorruptState, UnsupportedVersion):
-                if seen.isdisjoint((0, backup.guest)) and (found := self._directory.read_earlier(backup.backup_id)):
+                if is_wanted and (found := self._directory.read_earlier(backup.backup_id)):
                     seen.add(backup.guest)
                     own = [earlier for earlier in history[rank:] if earlier.guest == backup.guest]
                     yield replace(found, guest=backup.guest, history=own)
+
+    def after(self, backup: Manifest) -> dict[str, int]:
+        """Return the `guest` number of each newer backup, by its ID."""
+        assert self.latest is not None
+        guests = [
+            (self.latest.backup_id, self.latest.guest),
+            *((b.backup_id, b.guest) for b in self.latest.history or ()),
+        ]
+        return dict(takewhile(lambda item: item[0] != backup.backup_id, guests))
 
     def select(self, retention: Retention, now_ms: int, *, hold_previous: bool) -> tuple[list[KeptBackup], set[str]]:
         """Return the backups before a new one, newest first, and the IDs of those to keep. Changes no file."""
@@ -70,14 +87,20 @@ class History:
             return [], set()
         replaced = KeptBackup(self.latest.backup_id, max(now_ms, self.latest.created_ms), hold_previous)
         replaced.guest = self.latest.guest
-        earlier = [
-            replace(backup, pinned=False, guest=0 if self.take_over else backup.guest)
-            for backup in (replaced, *self._earlier(self.latest, now_ms))
-        ]
+        earlier = [replace(backup, pinned=False) for backup in (replaced, *self._earlier(self.latest, now_ms))]
+        for backup in earlier:
+            backup.guest = 0 if self.take_over else self.demoted.get(backup.backup_id, backup.guest)
+            if self.take_over or backup.protected_until_ms <= now_ms:
+                backup.before_restart, backup.protected_until_ms = False, 0
         present = [earlier[0], *filter(self._exists, earlier[1:])]
         own = [backup for backup in present if backup.guest == self.guest]
         kept = {backup.backup_id for backup in retention.kept(own, now_ms)}
-        kept |= {backup.backup_id for backup in present if backup.guest != self.guest}
+        if own and self.restarted_after is not None:
+            protect(own, self.restarted_after, now_ms)
+        elif own:
+            own[0].before_restart = False  # the cluster that wrote it has returned
+        self.protected = [backup for backup in own if backup.protected_until_ms and backup.backup_id not in kept]
+        kept |= {backup.backup_id for backup in present if backup.guest != self.guest or backup.protected_until_ms}
         if self.guest and (owners_last := next((backup for backup in present if not backup.guest), None)):
             owners_last.pinned = True  # so that an owner that runs FlyQ 0.4 can continue
         self.expired = [backup for backup in present if backup.backup_id not in kept]

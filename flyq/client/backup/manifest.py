@@ -13,7 +13,7 @@ import msgspec
 
 from flyq.model.errors import CorruptState, InvalidConfig, UnsupportedVersion
 from flyq.model.kafka_topic_config import split_kafka_only
-from flyq.model.messages.backup import BackupId, ClusterMetadata
+from flyq.model.messages.backup import BackupId, ClusterMetadata, Lineage
 from flyq.model.messages.core import NO_EPOCH, Epoch, Id
 from flyq.model.topic_config import canonical_config
 
@@ -70,6 +70,9 @@ class KeptBackup(msgspec.Struct, omit_defaults=True):
     `held` is set if it may hold the only copy of a deleted topic or a truncated partition. `files` names its data
     files that no newer backup uses, so that a run need not read its manifest. It is None if they are not known.
     `guest` is as in `Manifest`. `pinned` marks the owner's last backup while a guest has the latest one.
+
+    `before_restart` is set if the next backup may be from a copy of this one's disks. The backup does not expire
+    before `protected_until_ms`, which also ends that mark.
     """
 
     backup_id: BackupId
@@ -78,6 +81,8 @@ class KeptBackup(msgspec.Struct, omit_defaults=True):
     files: list[str] | None = None
     pinned: bool = False
     guest: Id = 0
+    before_restart: bool = False
+    protected_until_ms: int = 0
 
 
 class StoredRetention(msgspec.Struct, omit_defaults=True):
@@ -98,7 +103,7 @@ class Manifest(msgspec.Struct, omit_defaults=True):
     neither.
 
     `guest` is 0 if the location's owner wrote the backup. Otherwise it numbers a cluster whose takeover is not
-    confirmed. `registrations` are those of `ExportMetadataResponse`. FlyQ 0.4 stored neither.
+    confirmed. `lineages` are those of the running brokers. FlyQ 0.4 stored neither.
     """
 
     backup_id: BackupId
@@ -110,7 +115,7 @@ class Manifest(msgspec.Struct, omit_defaults=True):
     retention: StoredRetention | None = None
     index: Id = 0
     guest: Id = 0
-    registrations: list[str] = []
+    lineages: list[Lineage] = []
 
     def files(self, topics: list[str] | None = None) -> Iterator[DataFile]:
         for topic in self.partitions if topics is None else topics:

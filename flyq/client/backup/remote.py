@@ -12,7 +12,15 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import NotAuthorized, NotAvailable, NotReady, OutcomeUnknown, UnknownTopic, UnsupportedVersion
+from flyq.model.errors import (
+    FlyqError,
+    NotAuthorized,
+    NotAvailable,
+    NotReady,
+    OutcomeUnknown,
+    UnknownTopic,
+    UnsupportedVersion,
+)
 from flyq.model.ids import TopicPartition
 from flyq.model.messages import backup as b
 from flyq.model.messages.core import PartitionResult
@@ -25,6 +33,8 @@ PartitionResponse = TypeVar("PartitionResponse", bound=PartitionResult)
 
 CONCURRENCY = 4
 """The number of partitions copied concurrently. Each has at most two chunks of records in memory."""
+_BROKER_SECONDS = 5.0
+"""How long a backup waits for a broker that it does not need."""
 
 
 class _Client(Protocol):
@@ -44,8 +54,7 @@ class Remote:
         """That of the `ExportMetadataResponse`. Set by `metadata`."""
         self.index = 0
         """The Raft index of the latest result of `metadata`."""
-        self.registrations: list[str] = []
-        """Those of the `ExportMetadataResponse` at that index."""
+        self._lineage: b.Lineage | None = None
 
     async def metadata(self, purpose: str = "backup and restore") -> b.ClusterMetadata:
         """Export the cluster metadata and bring the client's cache up to date with it.
@@ -57,7 +66,7 @@ class Remote:
             first, metadata = await self._on_any_broker(self._pages)
         except NotAuthorized as error:
             raise NotAuthorized(f"{purpose} require a superuser: {error.message}") from None
-        self.principal, self.index, self.registrations = first.principal, first.index, first.registrations
+        self.principal, self.index, self._lineage = first.principal, first.index, first.lineage
         self.supported_level = first.supported_level
 
         async def catch_up() -> None:
@@ -68,6 +77,23 @@ class Remote:
 
         await self._cluster.retrying(catch_up)
         return metadata
+
+    async def lineages(self) -> list[b.Lineage]:
+        """Return the lineage of each broker that responds and has one. Call it after `metadata`."""
+
+        async def ask(broker_id: int) -> b.Lineage | None:
+            request = b.ExportMetadataRequest(lineage_only=True)
+            try:
+                async with asyncio.timeout(_BROKER_SECONDS):
+                    connection = await self._cluster.connection(broker_id)
+                    return (await self._request(connection, apis.EXPORT_METADATA, request))[0].lineage
+            except (FlyqError, TimeoutError):
+                return None
+
+        found = [self._lineage]
+        if len(brokers := self._cluster.cache.brokers) > 1:
+            found += await asyncio.gather(*map(ask, brokers))
+        return list({lineage.directory_id: lineage for lineage in found if lineage}.values())
 
     async def _pages(self, connection: Connection) -> tuple[b.ExportMetadataResponse, b.ClusterMetadata]:
         """Read all pages at one Raft index, so that they include all or none of a transaction's offsets (T12)."""

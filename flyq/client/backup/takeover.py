@@ -9,15 +9,16 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from flyq.client.backup.manifest import Manifest
-from flyq.model.messages.backup import ClusterMetadata
+from flyq.model.messages.backup import ClusterMetadata, Lineage
 
 
-def is_same_cluster(cluster: ClusterMetadata, registrations: Iterable[str], backup: Manifest) -> bool:
-    """Whether `backup` was certainly copied from `cluster`. The id is no proof, because a rebuilt cluster keeps it."""
+def is_same_or_copy(cluster: ClusterMetadata, lineages: Iterable[Lineage], backup: Manifest) -> bool:
+    """Whether `backup` is of `cluster`, or one started from the other's disks. A rebuilt cluster also keeps the id."""
+    starts = {start for lineage in lineages for start in lineage.starts}
     known = {(topic.topic_id, topic.created_ms) for topic in backup.metadata.topics}
     return cluster.cluster_id == backup.metadata.cluster_id and (
         any((topic.topic_id, topic.created_ms) in known for topic in cluster.topics)
-        or not set(registrations).isdisjoint(backup.registrations)
+        or any(lineage.starts[0] in starts for lineage in backup.lineages)
     )
 
 

@@ -87,11 +87,27 @@ class ClusterMetadata(Message):
     quotas: list[QuotaInfo] = field(default_factory=list)
 
 
+class Lineage(Message):
+    """Distinguishes a broker's data directory from its copies. Backups store it, with only the latest start.
+
+    Attributes:
+        directory_id: The same in every copy.
+        place: Different in every copy. Outside Kubernetes, it also changes with a reboot.
+        starts: A random name for each recent start of the broker, newest first.
+        copies: How often the directory was found to have been copied.
+    """
+
+    directory_id: str
+    place: str
+    starts: Annotated[list[str], Meta(min_length=1)]
+    copies: int = 0
+
+
 class ExportMetadataRequest(Message):
     """Requests one page of the cluster's metadata. Pages after the first contain only groups.
 
     For later pages, pass the `index` of the first page's response and ask the same broker, so that all pages show the
-    same metadata (T12). With an `index` of 0, the page shows the latest metadata.
+    same metadata (T12). With an `index` of 0, the page shows the latest metadata. `lineage_only` omits the page.
 
     `parked` says that the client keeps the pages of share groups. Otherwise their progress is rewound (Q17).
     """
@@ -100,19 +116,19 @@ class ExportMetadataRequest(Message):
     timeout_ms: Millis = 30_000
     index: Id = 0
     parked: bool = False
+    lineage_only: bool = False
 
 
 class ExportMetadataResponse(Message):
     """The payload is `ClusterMetadata` as JSON, at Raft index `index`. `principal` is the caller.
 
-    `next_page` is the page to request next, or 0 after the last page. `registrations` has a random name for the last
-    start of each broker, which distinguishes clusters that have the same id.
+    `next_page` is the page to request next, or 0 after the last page. `lineage` is the responding broker's.
     """
 
     index: int
     principal: str
     next_page: int = 0
-    registrations: list[str] = field(default_factory=list)
+    lineage: Lineage | None = None
     supported_level: int = 0
     """The highest feature level that every broker supports. Releases before 0.5 omit it."""
 

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from flyq.client.backup import partition_copy
+from flyq.client.backup.directory import BackupDirectory
 from flyq.model.errors import FlyqError, NotAuthorized
 from flyq.model.ids import TopicPartition
 from flyq.model.security import Acl, Operation, ResourceKind
@@ -48,6 +49,7 @@ async def test_backup_and_restore(tmp_path, monkeypatch):
         assert "orders" in await shell(old, "flyq admin backup create backups/flyq --dry-run")
         assert not path.parent.exists()
         await back_up(source, path, kill_leader)
+        assert len(BackupDirectory(str(path)).read_manifest().lineages) > 1
         await old.in_sync()
         await produce(source, range(6, 9))
         expected = await contents(source)

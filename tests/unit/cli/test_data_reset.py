@@ -16,6 +16,7 @@ from flyq.storage.datadir import disk_reserve as disk_reserve
 from flyq.storage.datadir.checkpoint import CHECKPOINT_FILE
 from flyq.storage.datadir.directory import DIRECTORY_META
 from flyq.storage.datadir.incarnation import CLEAN_FILE, INCARNATION_FILE
+from flyq.storage.datadir.lineage import LINEAGE_FILE
 from flyq.storage.datadir.manifest import MANIFEST_FILE, REBUILD_FILE
 from flyq.storage.datadir.markers import DAMAGED_FILE, LOSSY_FILE, UNFLUSHED_FILE
 from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE
@@ -59,7 +60,7 @@ def test_unknown_entries_are_named_and_nothing_is_removed(tmp_path: Path) -> Non
 def test_names_are_those_of_the_storage() -> None:
     written = {disk_reserve.RESERVE_FILE, CHECKPOINT_FILE, CLEAN_FILE, INCARNATION_FILE, MANIFEST_FILE, REBUILD_FILE}
     written |= {UNFLUSHED_FILE, LOSSY_FILE, DAMAGED_FILE, DIRECTORY_META, LOCK, SCRUB_FILE}
-    written |= {ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, STANDALONE_FILE, RETENTION_DEFAULTS_FILE}
+    written |= {ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, STANDALONE_FILE, RETENTION_DEFAULTS_FILE, LINEAGE_FILE}
     assert written == dev._FILES
 
 

@@ -46,7 +46,9 @@ class MetadataExport:
 
     async def page(self, request: ServiceRequest[b.ExportMetadataRequest]) -> Reply[b.ExportMetadataResponse]:
         """Export a page. An export begins once this broker has applied every acknowledged change."""
-        message = request.message
+        message, principal, lineage = request.message, request.peer.principal, self._context.lineage
+        if message.lineage_only:
+            return Reply(b.ExportMetadataResponse(0, principal, lineage=lineage))
         if not message.index:
             await self._proposer.refresh(asyncio.get_running_loop().time() + message.timeout_ms / 1000)
             image = self._context.image()
@@ -59,11 +61,8 @@ class MetadataExport:
             raise InvalidRequest(f"the metadata has {len(data)} bytes; at most {MAX_PAYLOAD} can be exported")
         if next_page:
             self._keep(image)
-        registrations = [broker.nonce[:8].hex() for broker in image.brokers.values()]
         level = min((broker.level for broker in image.brokers.values()), default=0)
-        return Reply(
-            b.ExportMetadataResponse(image.index, request.peer.principal, next_page, registrations, level), (data,)
-        )
+        return Reply(b.ExportMetadataResponse(image.index, principal, next_page, lineage, level), (data,))
 
     def _keep(self, image: MetadataImage) -> None:
         if image.index in self._kept:
