@@ -6,8 +6,9 @@ Relays of release 0.4.0 read the value of the topic's last record, so further in
 from __future__ import annotations
 
 import contextlib
+import sys
 import zlib
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import NamedTuple
 from uuid import UUID
 
@@ -17,27 +18,45 @@ from flyq.model.errors import TopicExists, UnknownGroup, UnknownTopic
 from flyq.model.ids import TopicPartition
 from flyq.outbox.blocking import BlockedRow
 
-KEY = b"checkpoint"
 MAX_LISTED_ROWS = 100
+_MAX_DISPLACED = 10
 
 
 class Checkpoint(NamedTuple):
-    """The rows that a transaction published, the location of their database, and the first rows that were blocked."""
+    """The rows that a transaction published, the location of their database, and the first rows that were blocked.
+
+    `displaced` has the locations that were assumed to have moved to this one, oldest first.
+    """
 
     ids: Sequence[int] = ()
     tokens: Sequence[UUID] = ()
     location: str | None = None
     blocked_count: int = 0
     blocked: tuple[BlockedRow, ...] = ()
+    displaced: tuple[str, ...] = ()
+
+    def moved_to(self, location: str) -> Checkpoint:
+        """Return the checkpoint with which `location` takes over, or returns."""
+        earlier = self.displaced if self.location is None else (*self.displaced, self.location)
+        if location in earlier:
+            earlier = earlier[: earlier.index(location)]
+        return self._replace(location=location, displaced=earlier[-_MAX_DISPLACED:])
 
     def value(self) -> bytes:
         return cbor.encode([list(self.ids), [token.bytes for token in self.tokens]])
 
     def headers(self) -> dict[str, bytes]:
         headers = {"location": cbor.encode(self.location)}
+        if self.displaced:
+            headers["displaced"] = cbor.encode(list(self.displaced))
         if self.blocked:
             headers["blocked"] = zlib.compress(cbor.encode([self.blocked_count, [list(row) for row in self.blocked]]))
         return headers
+
+
+def checkpoint_key(location: str | None) -> bytes:
+    """Return a key for each location, so that compaction keeps the last checkpoint of a displaced database."""
+    return f"checkpoint {location}".encode()
 
 
 def outbox_name(identity: UUID) -> str:
@@ -56,16 +75,25 @@ async def create_topic(client: Client, name: str) -> None:
 
 
 async def last_checkpoint(client: Client, name: str) -> Checkpoint:
+    found = [checkpoint async for checkpoint in checkpoints(client, name, 1)]
+    return found[0] if found else Checkpoint()
+
+
+async def checkpoints(client: Client, name: str, count: int = sys.maxsize) -> AsyncGenerator[Checkpoint]:
+    """Yield the checkpoints that compaction has kept, newest first."""
     async with client.consumer(name) as reader:
-        records = [record async for record in reader.backwards(1, TopicPartition(name, 0))]
-    if not records or not records[0].value:
-        return Checkpoint()
-    ids, tokens = cbor.decode(records[0].value)
-    headers = dict(records[0].headers)
+        async for record in reader.backwards(count, TopicPartition(name, 0)):
+            if record.value:
+                yield _decode(record.value, dict(record.headers))
+
+
+def _decode(value: bytes, headers: Mapping[str, bytes | None]) -> Checkpoint:
+    ids, tokens = cbor.decode(value)
+    displaced = tuple(cbor.decode(data)) if (data := headers.get("displaced")) else ()
     location = cbor.decode(data) if (data := headers.get("location")) else None
     count, blocked = cbor.decode(zlib.decompress(data)) if (data := headers.get("blocked")) else (0, ())
     rows = tuple(map(BlockedRow._make, blocked))
-    return Checkpoint(ids, [UUID(bytes=token) for token in tokens], location, count, rows)
+    return Checkpoint(ids, [UUID(bytes=token) for token in tokens], location, count, rows, displaced)
 
 
 async def count_relays(client: Client, name: str) -> int:

@@ -1,7 +1,7 @@
 """Tells a copy of a database from one that has moved. Both have the original's identity in another location. No I/O.
 
-A copy must not use that identity: its relay would displace the original's, and overwrite its checkpoint. A moved
-database must keep it, because the checkpoint names rows that are already published.
+A copy must not use that identity: its relay would displace the original's. A moved database must keep it, because the
+checkpoints name rows that are already published. A displaced database that gets new rows has not moved, and returns.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ from flyq.model.errors import (
 )
 from flyq.outbox.batching import Batching
 from flyq.outbox.blocking import Blocking
-from flyq.outbox.checkpoint import MAX_LISTED_ROWS, Checkpoint, outbox_name
+from flyq.outbox.checkpoint import MAX_LISTED_ROWS, Checkpoint, checkpoints, outbox_name
 from flyq.outbox.database import StoreCall
 from flyq.outbox.rows import Row, RowInfo
 from flyq.outbox.store import Scan, Store
@@ -52,6 +52,7 @@ class Publisher:
     """Call `start` first. After an exception, only a new publisher can know what was published."""
 
     def __init__(self, client: Client, writer: BatchWriter, store: Store, call: StoreCall, name: str) -> None:
+        self._client = client
         self._cluster = client._require_open_cluster()
         self._writer = writer
         self._store, self._call = store, call
@@ -63,8 +64,10 @@ class Publisher:
 
     async def start(self, last: Checkpoint, location: str) -> None:
         """Continue from the checkpoint that was read after fencing."""
-        self._checkpoint = last._replace(location=location)
-        await self._delete_published()
+        self._checkpoint = last.moved_to(location)
+        if last.location not in (None, location):
+            await self._delete_all_published()
+        await self._delete_published(self._checkpoint)
         if last.location != location:
             await self._writer.commit(self._checkpoint)
 
@@ -115,7 +118,7 @@ class Publisher:
                 self._reject(rows[0], error)
         else:
             self._batching.committed(len(rows), _clock.monotonic() - started)
-            await self._delete_published()
+            await self._delete_published(self._checkpoint)
             return len(rows)
         self.blocking.add_failure_time(_clock.monotonic() - started)
         return None
@@ -171,8 +174,18 @@ class Publisher:
         await self._writer.commit(checkpoint, [(row, self.blocking.partition(row)) for row in rows])
         self._checkpoint = checkpoint
 
-    async def _delete_published(self) -> None:
-        ids, tokens = self._checkpoint.ids, self._checkpoint.tokens
+    async def _delete_all_published(self) -> None:
+        """Delete the rows of every checkpoint. Rows that waited when a database was copied are in both."""
+        first, last_id = await self._call(self._store.scan, Scan(1)), await self._call(self._store.last_id)
+        if not first or last_id is None:
+            return
+        async with contextlib.aclosing(checkpoints(self._client, self._name)) as found:
+            async for checkpoint in found:
+                if any(first[0].id <= row_id <= last_id for row_id in checkpoint.ids):
+                    await self._delete_published(checkpoint)
+
+    async def _delete_published(self, checkpoint: Checkpoint) -> None:
+        ids, tokens = checkpoint.ids, checkpoint.tokens
         if not ids or await self._call(self._store.delete, ids, tokens) == len(ids):
             return
         # Usually the previous relay has deleted them. But a row security policy or a trigger can silently keep rows.

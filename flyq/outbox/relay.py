@@ -18,7 +18,7 @@ from flyq.client.api import Client
 from flyq.client.group.consumer import GroupConsumer
 from flyq.host.clock import SystemClock
 from flyq.model.errors import AuthenticationFailed, ClientClosed, ConfigError, FlyqError, NotAuthorized, UsageError
-from flyq.outbox.checkpoint import Checkpoint, count_relays, create_topic, last_checkpoint, outbox_name
+from flyq.outbox.checkpoint import checkpoint_key, count_relays, create_topic, last_checkpoint, outbox_name
 from flyq.outbox.copies import MIN_ABSENCE_SECONDS, MoveDetector, copy_message
 from flyq.outbox.database import Database
 from flyq.outbox.publisher import Publisher
@@ -47,6 +47,8 @@ class Relay:
         self._store = store
         self._poll_ms = poll_ms
         self._moves: dict[str, MoveDetector] = defaultdict(MoveDetector)
+        self._displaced_at: dict[str, int] = {}
+        """The last row id when this relay found that its database was displaced."""
         self._logged_at: dict[str, float] = {}
         self._backlog, self._measured_at = Backlog(), 0.0
         self.database = Database(store)
@@ -120,18 +122,39 @@ class Relay:
         self.is_ready = True  # also on a moved database, or a rolling update would never stop the old relays
         try:
             while self._is_current(name, location):
-                if original := self._original(await last_checkpoint(client, name), location):
-                    await self._wait_as_copy(client, name, location, original)
-                else:
+                last = await last_checkpoint(client, name)
+                if last.location is None or last.location == location:
+                    self._moves.clear()
+                    self._displaced_at.clear()
                     await self._run_as_member(client, name, location)
+                elif location in last.displaced:
+                    await self._wait_as_displaced(client, name, location, last.location)
+                else:
+                    await self._wait_as_copy(client, name, location, last.location)
         finally:
             self.is_ready = False
 
-    def _original(self, last: Checkpoint, location: str) -> str | None:
-        """Return the location of the database that this one may be a copy of."""
-        if last.location is None or last.location == location or self._moves[last.location].seconds_left <= 0:
-            return None
-        return last.location
+    async def _wait_as_displaced(self, client: Client, name: str, location: str, other: str) -> None:
+        """Return to work only when a row is added, so that a forgotten relay cannot undo a real move."""
+        last_id = await self.database.call(self._store.last_id) or 0
+        if last_id <= self._displaced_at.setdefault(location, last_id):
+            if self._may_log("displaced"):
+                _log.error("%s has taken over %s; this relay returns if %s gets a new row", other, name, location)
+            await asyncio.sleep(CHECK_SECONDS)
+            return
+        _log.error(
+            "%s has new rows, so it has not moved and takes %s back from %s, which may have published its own rows. "
+            "If the database did move, stop this relay and the application that writes here",
+            *(location, name, other),
+        )
+        await self._take_over(client, name, location, other)
+
+    async def _take_over(self, client: Client, name: str, location: str, previous: str) -> None:
+        """Write a checkpoint for this location, at which the relays of `previous` leave the group."""
+        async with BatchWriter(client, name) as writer:
+            last = await last_checkpoint(client, name)
+            if last.location == previous and self._is_current(name, location):
+                await Publisher(client, writer, self._store, self.database.call, name).start(last, location)
 
     async def _wait_as_copy(self, client: Client, name: str, location: str, original: str) -> None:
         move = self._moves[original]
@@ -143,6 +166,7 @@ class Relay:
         move.observe(await count_relays(client, name) > 0, CHECK_SECONDS)
         if move.seconds_left <= 0:
             _log.warning("%s has no relay, so it is assumed to have moved to %s", original, location)
+            await self._take_over(client, name, location, original)
 
     async def _run_as_member(self, client: Client, name: str, location: str) -> None:
         async with client.consumer(name, group_id=name) as member:
@@ -152,11 +176,10 @@ class Relay:
                     continue
                 async with BatchWriter(client, name) as writer:
                     last = await last_checkpoint(client, name)
-                    if self._original(last, location):
+                    if last.location not in (None, location):
                         return
                     publisher = Publisher(client, writer, self._store, self.database.call, name)
                     await publisher.start(last, location)
-                    self._moves.clear()
                     _log.info("this relay is now active")
                     self.publisher = publisher
                     try:
@@ -178,5 +201,9 @@ class Relay:
             wait_ms = 0 if self.published > before else max(self._poll_ms, pause_ms)
 
     async def _is_chosen(self, member: GroupConsumer[Any, Any], name: str, location: str, wait_ms: int) -> bool:
-        await member.getmany(timeout_ms=wait_ms)
+        records, key = await member.getmany(timeout_ms=wait_ms), checkpoint_key(location)
+        if self._client is not None and any(record.key != key for batch in records.values() for record in batch):
+            other = (await last_checkpoint(self._client, name)).location
+            if other not in (None, location):
+                raise FlyqError(f"the database {other} has taken over {name}")
         return bool(member.assignment) and self._is_current(name, location)

@@ -12,7 +12,7 @@ from flyq.client.producer.batch import Delivery
 from flyq.client.producer.transactional import TransactionalWriter
 from flyq.model.errors import DeliveryTimeout
 from flyq.model.ids import TopicPartition
-from flyq.outbox.checkpoint import KEY, Checkpoint
+from flyq.outbox.checkpoint import Checkpoint, checkpoint_key
 from flyq.outbox.rows import Row
 
 _CHECK_MS = 500
@@ -45,10 +45,11 @@ class BatchWriter:
     async def commit(self, checkpoint: Checkpoint, rows: Sequence[tuple[Row, int | None]] = ()) -> None:
         """Write rows, each with its partition or None. Raises `PartitionsUnavailable` or `FlyqError`."""
         producer, tracer = self._producer, tracing.active()
+        key = checkpoint_key(checkpoint.location)
         async with producer.transaction():
             with tracer.suppressed() if tracer else contextlib.nullcontext():
                 first = await producer.send(
-                    self._name, checkpoint.value(), key=KEY, headers=checkpoint.headers(), partition=0
+                    self._name, checkpoint.value(), key=key, headers=checkpoint.headers(), partition=0
                 )
             for row, partition in rows:
                 await producer.send(row.topic, row.value, key=row.key, headers=row.decode()[1], partition=partition)

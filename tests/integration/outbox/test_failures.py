@@ -110,6 +110,32 @@ async def test_a_moved_database_continues_from_its_checkpoint(engine, flyq_broke
         assert await values(flyq_broker, 2) == ["published but not deleted", "new"]
 
 
+async def test_the_original_returns_after_a_copy_took_over(engine, flyq_broker, monkeypatch, caplog):
+    monkeypatch.setattr(copies, "MIN_ABSENCE_SECONDS", 0.2)
+    await flyq_broker.aio.create_topic("orders")
+    (store := SqlAlchemyStore(engine)).identity()
+    for value in "abcdef":
+        save(engine, value)
+    save(copy := copy_of(engine), "staging")
+    execute(engine, "CREATE TABLE later AS SELECT * FROM flyq_outbox WHERE id > 2")
+    execute(engine, "DELETE FROM flyq_outbox WHERE id > 3")
+    async with flyq.connect(flyq_broker.bootstrap_servers) as client:
+        await apublish_pending(client, store)
+    execute(engine, "INSERT INTO flyq_outbox SELECT * FROM later")  # the relay died before deleting c
+    async with running(flyq_broker, copy):
+        await until(lambda: waiting(copy) == 0)
+        monkeypatch.setattr(copies, "MIN_ABSENCE_SECONDS", 600)
+        async with running(flyq_broker, engine):
+            await until(lambda: "this relay returns if" in caplog.text)
+            assert "has not moved" not in caplog.text  # as after a move, its rows were there before
+            save(engine, "g")
+            await until(lambda: waiting(engine) == 0)
+            save(copy, "refused")
+            save(engine, "h")
+            assert await values(flyq_broker, 9) == [*"abcdef", "staging", *"gh"]
+    assert waiting(copy) == 1 and "has not moved" in caplog.text
+
+
 async def test_a_move_behind_the_same_url_is_noticed_without_an_error(engine, flyq_broker, monkeypatch):
     """Otherwise the relay keeps the old location, and every other relay takes the database for a copy."""
     monkeypatch.setattr(copies, "MIN_ABSENCE_SECONDS", 0.2)
