@@ -54,10 +54,10 @@ def authenticate(logins: Logins, request: Request[AuthenticateRequest]) -> Reply
     peer.login = None
     if login is None:
         return _begin_login(logins, peer, message)
-    with logins.attempt(peer, login.server.user, message.max_delay_ms / 1000):
+    with logins.attempt(peer, login.server.user, lambda: login.server.fingerprint, message.max_delay_ms / 1000):
         if message.mechanism != login.mechanism:
             raise AuthenticationFailed(f"the mechanism changed from {login.mechanism} to {message.mechanism}")
-        response = login.server.final(message.data)
+        response = login.server.final(message.data, fingerprint=message.fingerprint)
         session = logins.by_password(peer.remote, login.server.user, login.server.matched_credential)
         if peer.session is not None and peer.session.principal != session.principal:
             raise AuthenticationFailed(f"already authenticated as {peer.session.principal}; open a new connection")

@@ -80,7 +80,7 @@ async def _scram_login(connection: ClientConnection, login: Login, timeout: floa
     scram = ScramClient(login.user, login.password, secrets.token_urlsafe(24), binding)
 
     async def exchange(data: bytes, max_delay_ms: int = 0) -> AuthenticateResponse:
-        message = AuthenticateRequest(mechanism, data, max_delay_ms)
+        message = AuthenticateRequest(mechanism, data, max_delay_ms, scram.fingerprint)
         return await connection.call(AUTHENTICATE, message, AuthenticateResponse, timeout=timeout + max_delay_ms / 1000)
 
     response = await exchange(scram.first())

@@ -70,7 +70,7 @@ def _scram(session: Session, token: bytes) -> bytes:
         challenge = server.first(token)
         logins.check_login_backoff(remote, server.user)
         return challenge
-    with logins.attempt(session.peer, server.user):
+    with logins.attempt(session.peer, server.user, lambda: server.fingerprint):
         # librdkafka before 2.6.1 repeats the client's part of the nonce.
         proof = server.final(token, allow_doubled_nonce=True)
         _complete_login(session, logins.by_password(remote, server.user, server.matched_credential))

@@ -22,6 +22,8 @@ class AuthenticateRequest(Message):
     data: Annotated[bytes, Meta(max_length=4096)] = b""
     max_delay_ms: Annotated[int, Meta(ge=0)] = 9_500
     """How long the broker may delay a failure response. Clients up to 0.4.0 omit it, and wait 10 s by default."""
+    fingerprint: Annotated[bytes, Meta(max_length=16)] = b""
+    """Identifies the password in the second request, so that repeating a wrong one causes no lockout."""
 
 
 class AuthenticateResponse(Message):

@@ -6,6 +6,9 @@ Addresses can be shared, so the per-address limit does not apply to a user who h
 Each failure adds `INTERVAL` seconds of debt, which drains in real time. Attempts are refused while another failure
 would raise the debt above `BURST * INTERVAL`. Delaying failure responses by `PENALTY` keeps a client that retries a
 wrong password below that limit, so other instances of the same application with the right password can still log in.
+
+Delays are not enough for many such clients. A repeated password is no new guess, so if its *fingerprint* shows the
+repetition, it adds debt only until the delays begin.
 """
 
 from __future__ import annotations
@@ -36,6 +39,7 @@ class _Failures(NamedTuple):
     times: int  # the number of failures
     refused_until: float  # attempts are refused until then
     repaid_at: float  # when the debt will have drained to zero
+    fingerprints: tuple[bytes, ...] = ()  # of the last wrong passwords
 
 
 class LoginBackoff:
@@ -53,9 +57,17 @@ class LoginBackoff:
         refused_until = max((self._failures[key].refused_until for key in keys if key in self._failures), default=now)
         return max(0.0, refused_until - now)
 
-    def failed(self, remote: str, name: str, now: float) -> None:
-        network = source_network(remote)
-        if self._add((network, name), BURST, INTERVAL, now) <= BURST:
+    def is_repeated(self, remote: str, name: str, fingerprint: bytes) -> bool:
+        """Return whether the password with this fingerprint is among the last that failed."""
+        failures = self._failures.get((source_network(remote), name))
+        return failures is not None and fingerprint in failures.fingerprints
+
+    def failed(self, remote: str, name: str, now: float, fingerprint: bytes = b"") -> None:
+        """Count a failure. Attempts with the same `fingerprint`, unless it is empty, must test the same password."""
+        network, is_repeated = source_network(remote), self.is_repeated(remote, name, fingerprint)
+        if is_repeated and self.penalty(remote, name, now):
+            return
+        if self._add((network, name), BURST, INTERVAL, now, b"" if is_repeated else fingerprint) <= BURST:
             self._add((network, None), ADDRESS_BURST, ADDRESS_INTERVAL, now)
         while len(self._failures) > MAX_ENTRIES:
             del self._failures[next(iter(self._failures))]
@@ -74,11 +86,12 @@ class LoginBackoff:
             return 0.0
         return min(PENALTY, max_delay)
 
-    def _add(self, key: tuple[str, str | None], burst: int, interval: float, now: float) -> int:
+    def _add(self, key: tuple[str, str | None], burst: int, interval: float, now: float, new: bytes = b"") -> int:
         before = self._failures.pop(key, None)
         times = 1 if before is None or now - before.repaid_at > RESET_SECONDS else before.times + 1
         repaid_at = max(now, now if before is None else before.repaid_at) + interval
-        self._failures[key] = _Failures(times, repaid_at - (burst - 1) * interval, repaid_at)
+        fingerprints = tuple(filter(None, (new, *(before.fingerprints if before else ()))))[:BURST]
+        self._failures[key] = _Failures(times, repaid_at - (burst - 1) * interval, repaid_at, fingerprints)
         return times
 
     def succeeded(self, remote: str, name: str) -> None:

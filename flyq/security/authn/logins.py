@@ -37,7 +37,7 @@ from flyq.model.security import (
 )
 from flyq.security.authn.attempts import LoginBackoff
 from flyq.security.authn.principal_rules import PrincipalRule, certificate_user
-from flyq.security.authn.scram import ChannelBinding, ScramServer, verify_password
+from flyq.security.authn.scram import LOGIN_FAILURE_MESSAGES, ChannelBinding, ScramServer, verify_password
 from flyq.security.authn.tokens import check_token, is_expired
 from flyq.security.authz.authorizer import covers, decide
 
@@ -85,6 +85,7 @@ class Logins:
         self._starting = starting
         self._hide_metrics_while_starting = hide_metrics_while_starting
         self._attempts = LoginBackoff()
+        self._fingerprint_key = secrets.token_bytes(32)
         self._password_check = asyncio.Lock()
         self._requires_login = False
         self._checked_view: SecurityView | None = None
@@ -131,7 +132,10 @@ class Logins:
         return (user,) if previous is None else (user, previous)
 
     def _credentials(self, name: str, algorithm: ScramHash = ScramHash.SHA_256) -> list[ScramCredential]:
-        return [credential for user in self._passwords(name) if (credential := user.credential(algorithm))]
+        """Include an expired previous password, so that its repetition is recognized. `by_password` refuses it."""
+        current = self._view().user(name)
+        users = (current, current.previous) if current else ()
+        return [credential for user in users if user and (credential := user.credential(algorithm))]
 
     def check_login_backoff(self, remote: str, name: str) -> None:
         """Raise `BrokerBusy` if too many recent attempts have failed."""
@@ -141,19 +145,21 @@ class Logins:
             self._observer("paused", remote, name)
             raise BrokerBusy(f"too many failed logins; retry in {wait:.0f} s")
 
-    def failed(self, remote: str, name: str, max_delay: float = math.inf) -> float:
+    def failed(self, remote: str, name: str, max_delay: float = math.inf, fingerprint: bytes = b"") -> float:
         """Count a wrong password, and return the seconds by which to delay the response (`LoginBackoff.penalty`)."""
         name = _truncate_name(name)
-        self._attempts.failed(remote, name, self._now())
+        self._attempts.failed(remote, name, self._now(), fingerprint)
         self._observer("refused", remote, name)
         return self._attempts.penalty(remote, name, self._now(), max_delay)
 
     @contextmanager
-    def attempt(self, peer: Peer, name: str, max_delay: float = math.inf) -> Iterator[None]:
+    def attempt(
+        self, peer: Peer, name: str, fingerprint: Callable[[], bytes], max_delay: float = math.inf
+    ) -> Iterator[None]:
         """Apply the limits on failed logins to the password check in the block. Every listener must use this.
 
         Raises `BrokerBusy` during a lockout. If the block raises `AuthenticationFailed`, the listener must delay its
-        response by `peer.login_delay`, which is at most `max_delay`.
+        response by `peer.login_delay`, which is at most `max_delay`. `fingerprint` then identifies the password.
         """
         self.check_login_backoff(peer.remote, name)
         try:
@@ -161,15 +167,19 @@ class Logins:
         except AuthenticationFailed:
             # Delaying a failed reauthentication would also hold up the connection's other requests.
             reauthenticates = peer.session is not None and peer.session.credential is Credential.PASSWORD
-            peer.login_delay = self.failed(peer.remote, name, 0.0 if reauthenticates else max_delay)
+            peer.login_delay = self.failed(peer.remote, name, 0.0 if reauthenticates else max_delay, fingerprint())
             raise
 
     async def by_plain_password(self, peer: Peer, name: str, password: str) -> Session:
         """Create a session for a password from the login form or SASL/PLAIN. See `attempt` for the errors."""
         # One check at a time limits CPU use, and keeps concurrent guesses from evading a lockout.
         async with self._password_check:
-            with self.attempt(peer, name):
-                credential = await asyncio.to_thread(self.check_password, name, password)
+            # It changes with the valid credentials, so a repetition is still wrong and need not be hashed again.
+            keys = [user.scram.stored_key for user in self._passwords(name) if user.scram]
+            fingerprint = hmac.digest(self._fingerprint_key, repr((keys, password)).encode(), "sha256")
+            with self.attempt(peer, name, lambda: fingerprint):
+                is_repeated = self._attempts.is_repeated(peer.remote, _truncate_name(name), fingerprint)
+                credential = None if is_repeated else await asyncio.to_thread(self.check_password, name, password)
                 if credential is None:
                     raise AuthenticationFailed("the user name or the password is wrong")
                 return self.by_password(peer.remote, name, credential)
@@ -182,6 +192,10 @@ class Logins:
         passwords = self._passwords(name)
         user = next((user for user in passwords if matched_credential in (user.scram, user.scram_sha512)), None)
         if user is None or matched_credential is None:
+            previous = passwords[0].previous if passwords else None
+            for algorithm, message in LOGIN_FAILURE_MESSAGES.items():
+                if previous and matched_credential and matched_credential == previous.credential(algorithm):
+                    raise AuthenticationFailed(message)  # as for any other wrong password
             raise AuthenticationFailed("the user was deleted or the password changed during login")
         self._attempts.succeeded(remote, name)
         self._observer("ok" if user is passwords[0] else "previous_password", remote, name)
@@ -193,7 +207,8 @@ class Logins:
 
         The password should have arrived over TLS or from this host. Takes milliseconds of CPU.
         """
-        return verify_password(self._credentials(name), self._view().secret, name, password)
+        credentials = [user.scram for user in self._passwords(name) if user.scram]
+        return verify_password(credentials, self._view().secret, name, password)
 
     # -- tokens and certificates --------------------------------------------------------------------------
 

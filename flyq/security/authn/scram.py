@@ -29,7 +29,7 @@ SALT_BYTES = 16
 _MIN_NONCE_LENGTH = 16
 _NONCE = re.compile(r"[!-+\--~]+\Z")
 """Printable ASCII except the comma."""
-_LOGIN_FAILURE_MESSAGES = {
+LOGIN_FAILURE_MESSAGES = {
     ScramHash.SHA_256: "the user name or the password is wrong",
     ScramHash.SHA_512: "the user name or the password is wrong, or the user has no SCRAM-SHA-512 credential; "
     "in that case, use SCRAM-SHA-256 or set the password again",
@@ -102,6 +102,8 @@ class ScramClient:
         self._header = f"p={binding.name},," if binding else "n,,"
         self._client_first_bare = f"n={user.replace('=', '=3D').replace(',', '=2C')},r={nonce}"
         self._server_signature = b""
+        self.fingerprint = b""
+        """After `final`, a value with which the server can recognize a repeated wrong password."""
 
     def first(self) -> bytes:
         return (self._header + self._client_first_bare).encode()
@@ -124,7 +126,8 @@ class ScramClient:
         without_proof = f"c={encoded_binding},r={nonce}"
         auth_message = f"{self._client_first_bare},{text},{without_proof}".encode()
         key = _mac(salted, b"Client Key")
-        proof = _xor(key, _mac(hashlib.sha256(key).digest(), auth_message))
+        stored_key = hashlib.sha256(key).digest()
+        proof, self.fingerprint = _xor(key, _mac(stored_key, auth_message)), _fingerprint(stored_key)
         self._server_signature = _mac(_mac(salted, b"Server Key"), auth_message)
         return f"{without_proof},p={_encoded(proof)}".encode()
 
@@ -169,6 +172,8 @@ class ScramServer:
         """The user name: claimed after `first`, and authenticated only once `final` has returned."""
         self.matched_credential: ScramCredential | None = None
         """The credential that the client's proof matched, after `final`."""
+        self.fingerprint = b""
+        """Identifies the password that `final` tested, if that is known."""
 
     def first(self, client_first: bytes) -> bytes:
         """Parse the client-first message and return the server-first message, with the salt and iteration count."""
@@ -201,10 +206,11 @@ class ScramServer:
             offered = self._binding.name if self._binding else "none"
             raise AuthenticationFailed(f"channel binding {binding[:50]} is not supported; available: {offered}")
 
-    def final(self, client_final: bytes, *, allow_doubled_nonce: bool = False) -> bytes:
+    def final(self, client_final: bytes, *, allow_doubled_nonce: bool = False, fingerprint: bytes = b"") -> bytes:
         """Verify the client's proof and return the server-final message. `user` is then authenticated.
 
         With `allow_doubled_nonce`, the nonce's client part may occur twice, as librdkafka before 2.6.1 sends it.
+        With the client's `fingerprint`, any other password fails, so that guesses cannot pass for repetitions.
         """
         candidates, self._candidates = self._candidates, ()
         if not candidates:
@@ -218,16 +224,23 @@ class ScramServer:
             raise AuthenticationFailed("the nonce does not match this login")
         auth_message = f"{self._auth_message},{text.rpartition(',p=')[0]}".encode()
         proof = _decoded(proof_text)
+        if fingerprint:
+            self.fingerprint = fingerprint
+            candidates = [c for c in candidates if hmac.compare_digest(_fingerprint(c.stored_key), fingerprint)]
         matched = [candidate for candidate in candidates if self._proves(candidate, auth_message, proof)]
         if not matched or not self._user_exists:
-            raise AuthenticationFailed(_LOGIN_FAILURE_MESSAGES[self._algorithm])
-        self.matched_credential = matched[0]
+            raise AuthenticationFailed(LOGIN_FAILURE_MESSAGES[self._algorithm])
+        self.matched_credential, self.fingerprint = matched[0], _fingerprint(matched[0].stored_key)
         return f"v={_encoded(_mac(matched[0].server_key, auth_message, self._algorithm))}".encode()
 
     def _proves(self, credential: ScramCredential, auth_message: bytes, proof: bytes) -> bool:
         signature = _mac(credential.stored_key, auth_message, self._algorithm)
         key = _xor(proof, signature) if len(proof) == len(signature) else b""
         return hmac.compare_digest(hashlib.new(self._algorithm, key).digest(), credential.stored_key)
+
+
+def _fingerprint(stored_key: bytes) -> bytes:
+    return _mac(stored_key, b"FlyQ password fingerprint")[:16]
 
 
 def _fake_credential(secret: bytes, user: str, algorithm: ScramHash = ScramHash.SHA_256) -> ScramCredential:

@@ -121,6 +121,20 @@ async def test_an_old_password_is_delayed_and_the_right_one_is_not(secure, start
         assert await third is False
 
 
+async def test_many_instances_with_an_old_password_lock_nobody_out(secure, start, monkeypatch):
+    monkeypatch.setattr(attempts, "INTERVAL", 600.0)
+    monkeypatch.setattr(attempts, "PENALTY", 0.001)
+    methods, expired, current = await start(), secure.admin_login.password, "the new long password"
+    async with secure.connect() as client:
+        await client.admin.rotate_password("admin", current, overlap_ms=60_000)
+    monkeypatch.setattr(secure.broker.core.logins, "_wall_ms", lambda: 2**45)
+    for log_in, port, tls in methods[4:]:
+        old = expired if log_in is kafka_scram else "old password"
+        assert not any(await asyncio.gather(*(log_in(port, tls, old) for _ in range(2 * attempts.BURST))))
+        assert not await log_in(port, tls, expired)
+        assert await log_in(port, tls, current)
+
+
 @pytest.mark.parametrize("ending", ["disconnect", "shutdown"])
 async def test_a_delayed_login_holds_nothing_after_its_connection_ends(secure, monkeypatch, ending):
     monkeypatch.setattr(attempts, "INTERVAL", 600.0)

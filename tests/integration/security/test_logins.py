@@ -122,9 +122,9 @@ async def test_a_login_cannot_be_downgraded(secure: Any) -> None:
 
 async def test_password_guessing_is_throttled(secure: Any, monkeypatch) -> None:
     monkeypatch.setattr("flyq.security.authn.attempts.PENALTY", 0.0)
-    for _ in range(5):
+    for number in range(5):
         with pytest.raises(AuthenticationFailed):
-            await secure.open(Login("admin", "wrong"))
+            await secure.open(Login("admin", f"guess {number}"))
     with pytest.raises(BrokerBusy, match="too many failed logins"):
         await secure.open(secure.admin_login)
 

@@ -30,8 +30,8 @@ class Rig:
         self.view = SecurityView(True, b"c" * 32, {"anna": anna}, index=9)
         self.logins = Logins(lambda: self.view, lambda: 1_700_000_000_000, lambda: 100.0)
 
-    def send(self, peer: Peer, data: bytes) -> bytes:
-        message = AuthenticateRequest(SCRAM, data)
+    def send(self, peer: Peer, data: bytes, fingerprint: bytes = b"") -> bytes:
+        message = AuthenticateRequest(SCRAM, data, fingerprint=fingerprint)
         reply: Reply = authenticate(self.logins, Request(apis.AUTHENTICATE, 1, 1, message, memoryview(b""), peer))
         assert isinstance(reply.message, AuthenticateResponse)
         return reply.message.data
@@ -56,6 +56,13 @@ def test_a_login_begun_with_the_old_password_fails() -> None:
     with pytest.raises(AuthenticationFailed, match="password changed during login"):
         rig.send(peer, final)
     assert peer.session is None
+
+
+def test_even_the_right_password_fails_with_another_fingerprint() -> None:
+    rig = Rig()
+    for password in "guess", "pencil":
+        with pytest.raises(AuthenticationFailed, match="the password is wrong"):
+            rig.send(*rig.begin(password), fingerprint=bytes(16))
 
 
 def test_concurrent_logins_do_not_bypass_the_failure_delay() -> None:
