@@ -22,7 +22,8 @@ async def test_a_rehearsal_across_versions(release: Version, tmp_path: Path) -> 
         await produce(rehearsal, "x")
         await back_up_with_release(rehearsal)
         await rehearsal.admin.create_backup(path, keep=1)
-        assert [backup.unconfirmed for backup in await live.admin.list_backups(path)] == [True, False, False]
+        # The backup that the release made of the rehearsal is protected, as after any upgrade.
+        assert [backup.unconfirmed for backup in await live.admin.list_backups(path)] == [True, True, False, False]
         await produce(live, "c")
         await back_up_with_release(live)
         await live.admin.restore_backup(path, ["orders"], rename={"orders": "restored"})

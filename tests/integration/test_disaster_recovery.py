@@ -202,7 +202,7 @@ async def test_each_cluster_expires_only_its_own_backups_by_its_own_retention(ol
         with pytest.raises(errors.UsageError, match="--take-over"):
             await client.admin.create_backup(path, erase_deleted=True)
     rehearsed = await backup_ids(old, path, unconfirmed=True)
-    assert (await backup_ids(old, path), len(rehearsed)) == (real, 2)
+    assert (await backup_ids(old, path), len(rehearsed)) == (real, 2 + released_format)  # an upgrade protects one
     assert [(await old.admin.create_backup(path)).removed for _ in range(2)] == [(), (real[-1],)]
     await old.admin.create_backup(path, keep=1)
     for backup_id in rehearsed:
