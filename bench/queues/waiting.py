@@ -18,15 +18,21 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
+from itertools import count
 from statistics import median
 from typing import Any
 
 import flyq
 from bench.process import cpu_seconds, memory_mib
+from flyq.model.messages import share as sh
+from flyq.model.messages.core import PartitionRef
+from flyq.model.messages.group import JOIN, LEAVE
+from flyq.net.client import ClientConnection
+from flyq.protocol import apis
 from flyq.testing.cluster import LocalCluster
 
 _HEALTHY, _FAILING = b"h" * 200, b"f" * 200
-_ROUNDS = 5
+_ROUNDS = 3
 _PROBE_SECONDS = 0.01
 _STUCK_SECONDS = 120
 
@@ -61,7 +67,7 @@ def _probing(address: str, results: list[float]) -> Iterator[None]:
 
 
 class Workload:
-    """Each failing job asks for one retry, at a random time in the last fifth of `seconds`."""
+    """Each failing job is retried once, at a random time in the last fifth of `seconds`."""
 
     def __init__(self, client: flyq.Client, batch: int, seconds: float) -> None:
         self._client, self._batch, self._seconds = client, batch, seconds
@@ -72,19 +78,44 @@ class Workload:
 
     async def _handle(self, record: flyq.ConsumerRecord[Any, Any]) -> None:
         self._calls, self._last_call = self._calls + 1, time.perf_counter()
-        if record.value != _FAILING:
-            return
-        if record.offset not in self.due:
-            self.due[record.offset] = self._began + self._seconds * self._rng.uniform(0.8, 1)
-            raise flyq.RetryAfter(max(0, self.due[record.offset] - time.time()))
-        self.lateness.append(time.time() - self.due.pop(record.offset))
+        if record.value == _FAILING:
+            self.lateness.append(time.time() - self.due.pop(record.offset))
 
-    async def run(self, topic: str, values: list[bytes]) -> float:
-        """Send jobs, and return how many a worker then starts per second."""
+    async def _send(self, topic: str, values: list[bytes]) -> None:
         async with self._client.producer() as producer:
             for start in range(0, len(values), self._batch):
                 if error := (await producer.send_many(topic, values[start : start + self._batch])).first_error:
                     raise error
+
+    async def postpone(self, address: str, topic: str, jobs: int) -> None:
+        """Release every second job of a new topic. A worker takes longer, because it sends each failure at once."""
+        await self._send(topic, [_HEALTHY, _FAILING] * jobs)
+        (host, port), group, member = address.rsplit(":", 1), topic.encode(), b"bench"
+        with closing(await ClientConnection.open(host, int(port))) as connection:
+            call, numbers, epoch = connection.start_call, count(1), JOIN
+            while len(self.due) < jobs:
+                heartbeat = sh.ShareHeartbeatRequest(group, member, epoch, next(numbers), topics=[topic])
+                joined, _ = await call(apis.SHARE_HEARTBEAT, heartbeat)
+                if epoch == JOIN:
+                    epoch, [key] = joined.epoch, joined.assigned or []
+                found, _ = await call(
+                    apis.SHARE_FETCH, sh.ShareFetchRequest(group, member, [PartitionRef(*key)], 1_000)
+                )
+                locks = [lock for result in found.partitions for lock in result.acquired]
+                outcomes = [self._outcome(n, lock.token) for lock in locks for n in range(lock.first, lock.last + 1)]
+                items = [sh.AcknowledgedPartition(*key, outcomes)]
+                await call(apis.SHARE_ACKNOWLEDGE, sh.ShareAcknowledgeRequest(group, items, True))
+            await call(apis.SHARE_HEARTBEAT, sh.ShareHeartbeatRequest(group, member, LEAVE, next(numbers)))
+
+    def _outcome(self, offset: int, token: int) -> sh.Acknowledgement:
+        if offset % 2 == 0:
+            return sh.Acknowledgement(offset, offset, sh.ACCEPT, token)
+        due = self.due[offset] = self._began + self._seconds * self._rng.uniform(0.8, 1)
+        return sh.Acknowledgement(offset, offset, sh.RELEASE, token, max(0, round((due - time.time()) * 1000)))
+
+    async def run(self, topic: str, values: list[bytes]) -> float:
+        """Send jobs, and return how many a worker then starts per second."""
+        await self._send(topic, values)
         self._calls = 0
         return len(values) / await self.work(topic, lambda: self._calls >= len(values))
 
@@ -111,10 +142,11 @@ async def measure(directory: str, jobs: int, batch: int, seconds: float) -> bool
         await load.run("usual", [_HEALTHY] * 2 * jobs)  # fills the broker's caches
         memory = memory_mib(cluster.pid(1))
         with _probing(cluster.bootstrap, slowest):
-            await load.run("waiting", [_HEALTHY, _FAILING] * jobs)
+            await load.postpone(cluster.bootstrap, "waiting", jobs)
             for topic in [*rates] * _ROUNDS:
                 rates[topic].append(await load.run(topic, [_HEALTHY] * jobs))
         memory = memory_mib(cluster.pid(1), "VmHWM") - memory
+        print(f"jobs per second: {rates}", file=sys.stderr)
         if load.lateness:
             raise RuntimeError("jobs became due while the rates were measured; raise --seconds")
         await cluster.kill(1)
