@@ -11,16 +11,20 @@ from flyq.app.config import parse_value
 from flyq.cli.common.runtime import Target
 from flyq.model.errors import ConfigError
 
-_SETTING = "FLYQ_CONNECTION"
+SETTING = "FLYQ_CONNECTION"
 
 
 def with_django_settings(target: Target) -> Target:
+    """Like `apply_django_settings`, but only if the environment names a Django project."""
+    return apply_django_settings(target) if os.environ.get("DJANGO_SETTINGS_MODULE") else target
+
+
+def apply_django_settings(target: Target) -> Target:
     """Apply the settings that no flag, variable or file has set. Raises `ConfigError`."""
-    if not (module := os.environ.get("DJANGO_SETTINGS_MODULE")):
-        return target
     from django.conf import settings
 
-    given, origin = getattr(settings, _SETTING, {}), f"{_SETTING} in {module}"
+    module = os.environ.get("DJANGO_SETTINGS_MODULE", "the settings")
+    given, origin = getattr(settings, SETTING, {}), f"{SETTING} in {module}"
     if not isinstance(given, Mapping):
         raise ConfigError(f'{origin} must be a dict, such as {{"BOOTSTRAP_SERVERS": "localhost:7171"}}')
     values = {}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Awaitable, Callable, Sequence
 from importlib.util import find_spec
 from typing import Any
@@ -65,6 +66,7 @@ from flyq.model.units import parse_duration_ms, parse_size
     help="Where to start without a committed offset.  [default: earliest]",
 )
 @click.option("--wait-for-topics", is_flag=True, help="Wait for missing topics instead of failing.")
+@click.option("--create-topics", hidden=True, default="{}", callback=lambda _, __, text: json.loads(text))
 @click.option("--transactional-id", metavar="ID", help="Write what the handler sends with `producer` exactly once.")
 @click.option(
     "--handler-timeout", metavar="DURATION", help="Time limit of each attempt.  [default: 5m; 1h with --queue]"

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from flyq.cli.common.logs import configure_logging
 from flyq.cli.common.runtime import Target
-from flyq.client.options import AutoOffsetReset, Ordering
+from flyq.client.options import AutoOffsetReset, NewTopic, Ordering
 
 log = logging.getLogger("flyq.worker")
 
@@ -33,6 +33,8 @@ class WorkerOptions(NamedTuple):
     value_codec: str | None
     auto_offset_reset: AutoOffsetReset | None
     wait_for_topics: bool
+    create_topics: dict[str, NewTopic]
+    """The topics that `manage.py flyq_worker` needs. Missing ones are created once the brokers are reachable."""
     transactional_id: str | None
     handler_timeout_ms: int
     shutdown_timeout_ms: int

@@ -10,7 +10,7 @@ import signal
 import threading
 import traceback
 from collections.abc import Callable, Coroutine
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from math import inf
 from typing import Any, NoReturn, TypeVar
 
@@ -31,7 +31,7 @@ from flyq.host.daemon_executor import DaemonExecutor
 from flyq.host.interpreter import module_command, module_environment
 from flyq.host.signals import SignalHandler
 from flyq.host.standard_streams import flush_standard_streams
-from flyq.model.errors import BrokerUnreachable, FlyqError, HandlerFailed, UnknownTopic
+from flyq.model.errors import BrokerUnreachable, FlyqError, HandlerFailed, TopicExists, UnknownTopic
 from flyq.model.limits import MAX_DECOMPRESSED_BYTES
 
 T = TypeVar("T")
@@ -193,6 +193,7 @@ class WorkerProcess:
             try:
                 async with AsyncExitStack() as stack:
                     client = await stack.enter_async_context(await options.target.client(self._on_event))
+                    await self._create_topics(client)
                     settings = await self._settings(application, client, stack)
                     self._reader = await stack.enter_async_context(self._new_reader(application, client))
                     self._started = True
@@ -205,6 +206,14 @@ class WorkerProcess:
                 log.warning("waiting for the brokers: %s", error.message)
             await asyncio.sleep(delay)
             delay = min(2 * delay, _MAX_RECONNECT_SECONDS)
+
+    async def _create_topics(self, client: Client) -> None:
+        for name, topic in self._options.create_topics.items():
+            try:
+                await client.admin.describe_topics([name])  # an existing topic needs no permission to create it
+            except UnknownTopic:
+                with suppress(TopicExists):
+                    await client.admin.create_topics({name: topic})
 
     def _is_worth_waiting(self, error: FlyqError) -> bool:
         if isinstance(error, UnknownTopic):

@@ -1,0 +1,1 @@
+"""Adapters that run the tasks of other frameworks on work queues."""

@@ -1,0 +1,84 @@
+"""`manage.py flyq_worker` replaces its process with `flyq worker --isolate`, whose parent holds no application."""
+
+from __future__ import annotations
+
+import json
+import os
+import site
+import sys
+import sysconfig
+from argparse import ArgumentParser
+from typing import Any
+
+from django import db
+from django.core.management import BaseCommand, CommandError
+
+from flyq.host.interpreter import module_command
+from flyq.host.standard_streams import flush_standard_streams
+from flyq.model.nearest import did_you_mean
+from flyq.tasks.django import worker
+
+_WORKER_OPTIONS = {
+    "concurrency": ("N", "Number of child processes. Default: 4."),
+    "attempts": ("N", "Attempts per task. Default: 1."),
+    "backoff": ("FIRST..MAX", "Delay between attempts. Default: 1s..1m."),
+    "handler-timeout": ("DURATION", "Time after which an attempt is killed. Default: 1h."),
+    "shutdown-timeout": ("DURATION", "Time for tasks to finish on SIGTERM. Default: 5s."),
+    "max-jobs": ("N", "Replace a child after N tasks."),
+    "max-memory": ("SIZE", "Replace a child that uses more, such as 500MiB."),
+    "listen": ("HOST:PORT", "Serve /livez, /readyz and /metrics."),
+    "log-level": ("LEVEL", "debug, info, warning or error. Default: info."),
+}
+
+
+class Command(BaseCommand):
+    help = "Run the tasks of a FlyQ backend in child processes, until SIGTERM or Ctrl-C."
+
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        parser.add_argument("--backend", default="default", metavar="ALIAS", help="Entry of TASKS. Default: default.")
+        parser.add_argument("-q", "--queue", action="append", help="Queue to work on. Repeatable. Default: all.")
+        parser.add_argument("--reload", action="store_true", help="Restart when a Python file changes.")
+        for name, (metavar, text) in _WORKER_OPTIONS.items():
+            parser.add_argument(f"--{name}", metavar=metavar, help=text)
+        parser.set_defaults(attempts=1)  # Django promises no retries, so a task may not expect one
+
+    def handle(self, *args: Any, backend: str, queue: list[str] | None, reload: bool, **options: Any) -> None:
+        if not os.environ.get("DJANGO_SETTINGS_MODULE"):
+            raise CommandError("set DJANGO_SETTINGS_MODULE, from which the child processes load the settings")
+        command = [*module_command("flyq"), "worker", f"{worker.__name__}:handle", "--isolate", *["--reload"] * reload]
+        for name in _WORKER_OPTIONS:
+            if (value := options[name.replace("-", "_")]) is not None:
+                command.append(f"--{name}={value}")
+        command += [f"--schedules={worker.__name__}:schedules", *_topic_arguments(backend, queue or [])]
+        db.connections.close_all()
+        flush_standard_streams()
+        os.execve(sys.executable, command, {**os.environ, "PYTHONPATH": _project_path()})  # noqa: S606
+
+
+def _topic_arguments(alias: str, selected: list[str]) -> list[str]:
+    backends = worker.backends()
+    if alias not in backends:
+        raise CommandError(f"--backend: TASKS has no FlyQ backend {alias!r}{did_you_mean(alias, backends)}")
+    options = backends[alias].config
+    sharing = [backend for backend in backends.values() if backend.config.prefix == options.prefix]
+    known = {queue for backend in sharing for queue in backend.queues}
+    if all(backend.queues for backend in sharing):
+        if unknown := sorted(set(selected) - known):
+            raise CommandError(f"--queue: QUEUES has no {unknown[0]!r}{did_you_mean(unknown[0], known)}")
+    elif not selected:
+        raise CommandError("an empty QUEUES allows any name, so name the queues with --queue")
+    queues = sorted(map(options.queue_topic, set(selected) or known))
+    topics = [*queues, options.dead_letter_topic, *(schedule.topic for schedule in worker.schedules())]
+    topics += [options.result_topic for backend in sharing if backend.config.results]
+    return [
+        *(f"--queue={topic}" for topic in queues),
+        f"--group={options.prefix}",
+        f"--dead-letter-topic={options.dead_letter_topic}",
+        f"--create-topics={json.dumps({topic: options.new_topic(topic) for topic in topics})}",
+    ]
+
+
+def _project_path() -> str:
+    """Return the part of `sys.path` that a new interpreter may lack, such as the directory of `manage.py`."""
+    standard = (sysconfig.get_path("stdlib"), site.getusersitepackages(), *site.getsitepackages())
+    return os.pathsep.join(os.path.abspath(entry) for entry in map(str, sys.path) if not entry.startswith(standard))

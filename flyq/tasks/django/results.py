@@ -1,0 +1,99 @@
+"""Reads a job's events, and derives its `TaskResult` from them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+
+from django.conf import settings
+from django.tasks import Task, TaskResult, TaskResultStatus
+from django.tasks.base import TaskError
+
+from flyq import sync
+from flyq.client.records import ConsumerRecord
+from flyq.model.dead_letters import Failure
+from flyq.model.errors import UnknownTopic
+from flyq.tasks.django.discovery import find_task
+from flyq.tasks.django.messages import TICK_SEPARATOR, Event, Job
+from flyq.tasks.django.options import TICK_INDEX, Options
+
+
+def task_of(job: Job) -> Task:
+    """Return the task as it was enqueued. Raises `InvalidTask` or `InvalidTaskBackend`."""
+    task = find_task(job.task)
+    if (task.backend, task.queue_name, None) == (job.backend, job.queue, job.run_after):
+        return task
+    return task.using(backend=job.backend, queue_name=job.queue, run_after=_datetime(job.run_after))
+
+
+def result_of(task: Task, job: Job, events: Sequence[Event]) -> TaskResult:
+    events = _effective(events)
+    starts = [event for event in events if event.status == "RUNNING"]
+    result = TaskResult(
+        task=task,
+        id=job.id,
+        status=TaskResultStatus(events[-1].status if events else "READY"),
+        enqueued_at=_datetime(job.enqueued_at),
+        started_at=_datetime(starts[0].at) if starts else None,
+        last_attempted_at=_datetime(starts[-1].at) if starts else None,
+        finished_at=_datetime(events[-1].at) if _is_finished(events) else None,
+        args=job.args,
+        kwargs=job.kwargs,
+        backend=job.backend,
+        errors=[TaskError(exception_class_path=e.error[0], traceback=e.error[1]) for e in events if e.error],
+        worker_ids=[event.worker for event in starts],
+    )
+    object.__setattr__(result, "_return_value", events[-1].value if events else None)  # as Django's backends do
+    return result
+
+
+def read_events(client: sync.Client, options: Options, job_id: str) -> list[Event]:
+    """Return the job's events in order. A killed task writes no outcome, so its dead letter counts as one."""
+
+    def stored() -> list[Event]:
+        values = [record.value for record in _lookup(client, options.result_topic, "key", job_id)]
+        return [Event.decode(value) for value in dict.fromkeys(reversed(values))]  # a worker may repeat a write
+
+    events = stored()
+    if not events or _is_finished(_effective(events)) or (failed := _dead_letter(client, options, job_id)) is None:
+        return events
+    events = stored()  # the task's own outcome precedes its letter, and may have arrived meanwhile
+    was_replayed = any((event.offset or 0) > (failed.offset or 0) for event in events)
+    return events if was_replayed or _is_finished(_effective(events)) else [*events, failed]
+
+
+def _dead_letter(client: sync.Client, options: Options, job_id: str) -> Event | None:
+    schedule, _, tick = job_id.rpartition(TICK_SEPARATOR)
+    field, value = (TICK_INDEX, tick) if schedule else ("key", job_id)
+    for letter in _lookup(client, options.dead_letter_topic, field, value):
+        if letter.key == (schedule or job_id).encode():
+            failure = Failure.of(letter.headers)
+            kind = "builtins.TimeoutError" if failure.error_type == "TimeoutError" else "flyq.errors.HandlerFailed"
+            error = kind, failure.traceback or failure.error or ""
+            return Event("FAILED", letter.timestamp / 1000, failure.source_offset or 0, error=error)
+    return None
+
+
+def _lookup(client: sync.Client, topic: str, field: str, value: str) -> Iterator[ConsumerRecord]:
+    with suppress(UnknownTopic):  # topics are created on first use
+        yield from client.lookup(topic, field, value)
+
+
+def _effective(events: Sequence[Event]) -> list[Event]:
+    """Return the workers' events up to the first success, which a repeated delivery cannot undo."""
+    kept = []
+    for event in events:
+        if event.offset is not None:
+            kept.append(event)
+            if event.status == "SUCCESSFUL":
+                break
+    return kept
+
+
+def _is_finished(events: Sequence[Event]) -> bool:
+    return bool(events) and events[-1].status in ("SUCCESSFUL", "FAILED")
+
+
+def _datetime(seconds: float | None) -> datetime | None:
+    return None if seconds is None else datetime.fromtimestamp(seconds, UTC if settings.USE_TZ else None)

@@ -1,0 +1,133 @@
+"""The application that each child of `manage.py flyq_worker` imports."""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+import time
+from inspect import iscoroutinefunction
+from typing import Any
+
+import msgspec
+from asgiref.sync import async_to_sync
+from django.tasks import TaskContext, TaskResult, task_backends
+from django.tasks.exceptions import InvalidTask, InvalidTaskBackend
+from django.tasks.signals import task_finished, task_started
+from django.utils import timezone
+from django.utils.json import normalize_json
+from django.utils.module_loading import autodiscover_modules
+
+from flyq.client.handlers.call import Call
+from flyq.client.handlers.callers import exit_fork
+from flyq.client.handlers.control import Fail, current_attempt
+from flyq.client.handlers.failure import assess, describe
+from flyq.client.periodic.schedule import TICK_HEADER, Schedule
+from flyq.client.records import ConsumerRecord
+from flyq.client.retry import Retry
+from flyq.model.errors import BrokerUnreachable, FlyqError
+from flyq.tasks.django.backend import Backend
+from flyq.tasks.django.connection import with_connection
+from flyq.tasks.django.messages import TICK_SEPARATOR, Event, Job, Status
+from flyq.tasks.django.options import Options
+from flyq.tasks.django.results import result_of, task_of
+from flyq.tasks.django.schedules import load_schedule
+
+_log = logging.getLogger("flyq.tasks")
+_HOST = socket.gethostname()
+_STORE_RETRY_SECONDS = 1.0
+
+autodiscover_modules("tasks")  # a broken module then stops the worker, instead of failing every task
+
+
+def backends() -> dict[str, Backend]:
+    return {backend.alias: backend for backend in task_backends.all() if isinstance(backend, Backend)}
+
+
+def schedules() -> list[Schedule]:
+    options = {alias: backend.config for alias, backend in backends().items()}
+    return [load_schedule(alias, each, name) for alias, each in options.items() for name in each.schedules]
+
+
+def handle(record: ConsumerRecord) -> None:
+    """Make one attempt at the record's task."""
+    job, attempt, events = _decode(record), current_attempt(), []
+    try:
+        task = task_of(job)
+    except (InvalidTask, InvalidTaskBackend) as error:
+        raise Fail(str(error)) from None
+    if not isinstance(backend := task.get_backend(), Backend):
+        raise Fail(f"TASKS[{job.backend!r}] is not a FlyQ backend")
+
+    def report(status: Status, **fields: Any) -> TaskResult:
+        event = Event(status, timezone.now().timestamp(), record.offset, **fields)
+        if backend.config.results:
+            _store(backend.config, job.id, event.encode())
+        events.append(event)
+        result = result_of(task, job, events)
+        result.worker_ids[:0] = [""] * (attempt.number - 1)  # Django counts the attempts by this list
+        return result
+
+    result = report("RUNNING", job=job, worker=f"{_HOST}:{os.getpid()}")
+    task_started.send_robust(type(backend), task_result=result)
+    try:
+        result = report("SUCCESSFUL", value=normalize_json(_call(result)))
+    except BaseException as error:
+        details = f"{type(error).__module__}.{type(error).__qualname__}", f"{describe(error).traceback.decode()}\n"
+        if assess(error, Call(record, attempt.number, attempt.limit), Retry(attempt.limit)).is_retriable:
+            report("READY", error=details)
+        else:
+            task_finished.send_robust(type(backend), task_result=report("FAILED", error=details))
+        raise
+    task_finished.send_robust(type(backend), task_result=result)
+
+
+def _decode(record: ConsumerRecord) -> Job:
+    try:
+        job = Job.decode(record.value)
+        if job.enqueued_at is None and (tick := dict(record.headers).get(TICK_HEADER)):
+            job.id, job.enqueued_at = f"{job.id}{TICK_SEPARATOR}{int(tick)}", int(tick) / 1000
+    except (ValueError, RecursionError, msgspec.ValidationError) as error:
+        raise Fail(f"the record is not a Django task: {error}") from None
+    return job
+
+
+def _call(result: TaskResult) -> Any:
+    """Like `Task.call`, but a fork of the task exits instead of reporting an outcome."""
+    function, pid = result.task.func, os.getpid()
+    args = [TaskContext(task_result=result), *result.args] if result.task.takes_context else result.args
+
+    def outcome(value: Any, error: BaseException | None) -> tuple[Any, BaseException | None]:
+        if os.getpid() != pid:
+            exit_fork(error)
+        return value, error
+
+    def call() -> tuple[Any, BaseException | None]:
+        try:
+            return outcome(function(*args, **result.kwargs), None)
+        except BaseException as error:
+            return outcome(None, error)
+
+    async def await_call() -> tuple[Any, BaseException | None]:
+        try:
+            return outcome(await function(*args, **result.kwargs), None)
+        except BaseException as error:  # futures lose or replace some exceptions
+            return outcome(None, error)
+
+    value, error = async_to_sync(await_call)() if iscoroutinefunction(function) else call()
+    if error is not None:
+        raise error
+    return value
+
+
+def _store(options: Options, job_id: str, event: bytes) -> None:
+    """Write an event. An outage of the brokers is not the task's failure, so wait for them."""
+    while True:
+        try:
+            with_connection(lambda each: each.send(options, options.result_topic, event, job_id), options.timeout)
+            return
+        except (FlyqError, TimeoutError) as error:
+            if not (isinstance(error, TimeoutError | BrokerUnreachable) or error.retriable):
+                raise
+            _log.warning("waiting for the brokers to store the status of task %s: %s", job_id, error)
+        time.sleep(_STORE_RETRY_SECONDS)
