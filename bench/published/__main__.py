@@ -27,6 +27,7 @@ from bench.published.plan import ROWS, SECTIONS, STAGES, Group
 from bench.published.results import Results
 from bench.published.session import Session
 from bench.queues import plan as queues
+from bench.queues.django_environment import django_python
 from bench.queues.valkey import CELERY, server_program
 from bench.source_tree import ROOT
 from bench.systems.kafka import Kafka
@@ -78,6 +79,8 @@ def install(rows: Sequence[headline.Row]) -> dict[str, str]:
     kafka = {}
     if any(row.system == "kafka" for row in rows):
         kafka = Kafka.install() | {"java": run(["java", "--version"], ROOT).split()[1]}
+    if any(row.action == "django" for row in rows):
+        django_python()
     need_python_package(CELERY)
     return {
         **describe_versions(),

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from bench.fleet.clients import FRANZ_GO
 from bench.fleet.plan import SECURE
 from bench.headline.plan import Row, Setup
-from bench.queues.plan import ISOLATE, KAFKA_BACKLOG, PREFORK
+from bench.queues.plan import DJANGO_PREFORK, DJANGO_TASKS, ISOLATE, KAFKA_BACKLOG, PREFORK
 from bench.transactions.plan import KAFKA_PIPELINE
 
 
@@ -109,6 +109,10 @@ _POOLS = (
     Line("Jobs in four child processes", ISOLATE, PREFORK),
     Line("Memory of the worker and its children", ISOLATE, PREFORK, "memory"),
 )
+_DJANGO = (
+    Line("Tasks in four child processes", DJANGO_TASKS, DJANGO_PREFORK),
+    Line("Memory of the worker and its children", DJANGO_TASKS, DJANGO_PREFORK, "memory"),
+)
 _STARTUP, _MEMORY = "Start to the first acknowledged record", "Memory of an idle broker"
 _FOOTPRINT = (_on_both(_STARTUP, _START, "seconds", _STARTUP), _on_both(_MEMORY, _START, "memory", _MEMORY))
 _CLUSTER = (
@@ -126,6 +130,7 @@ SECTIONS = (
     Section("Many small clients", "Kafka", _SMALL_CLIENTS),
     Section("Work queues", "Celery", _QUEUES),
     Section("Isolated handlers", "Celery", _POOLS),
+    Section("Django tasks", "Celery", _DJANGO),
     Section("Startup and memory", "Kafka", _FOOTPRINT),
     Section("A FlyQ cluster", "", _CLUSTER),
 )
@@ -160,7 +165,7 @@ STAGES = (
     ),
     (Group(_rows("1n", "start"), 35),),
     (Group(_rows("1n", "concurrent"), 45, seconds=2), Group(_rows("1n", "solo"), 45, seconds=2)),
-    (Group(_rows("1n", "pool"), 70),),
+    (Group(_rows("1n", "pool"), 70), Group(_rows("1n", "django"), 60, seconds=2)),
     (Group(_rows("3n", "start"), 20), Group(_rows("3n", "paced"), 20)),
     (
         Group(_rows("3n-os", "produce"), 230, warm_up=150),

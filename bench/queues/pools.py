@@ -1,4 +1,4 @@
-"""Measures `flyq worker --isolate` and Celery's prefork pool, as commands, from outside."""
+"""Measures `flyq worker --isolate`, `manage.py flyq_worker` and Celery's prefork pool, as commands, from outside."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from pathlib import Path
 from bench.headline.meter import Job, Sample
 from bench.process import Child, cpu_seconds, proportional_memory_mib
 from bench.published.other_load import outside, read_processes
+from bench.queues.django_environment import django_python
 from bench.queues.plan import CONCURRENCY
 from bench.queues.pool_app import DONE_VARIABLE, ENTRY_BYTES
 from bench.queues.progress import payloads
@@ -28,12 +29,22 @@ _CELERY_APP = "bench.queues.pool_celery"
 async def measure_pool(job: Job, directory: Path) -> Sample:
     """Fill a queue and time the worker. Raises `RuntimeError` if it exits or repeats a job."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("CELERY_")}
+    if job.action == "django":
+        environment["DJANGO_SETTINGS_MODULE"] = "bench.queues.pool_settings"
     if job.client == "celery":
-        python = str(python_environment(CELERY) / "bin/python")
+        python = django_python() if job.action == "django" else str(python_environment(CELERY) / "bin/python")
         environment["CELERY_BROKER_URL"] = f"redis://{job.address}"
-        command, values = [python, "-m", _CELERY_APP], b"\n".join(payloads(job.records))
-        await asyncio.to_thread(subprocess.run, command, input=values, env=environment, cwd=ROOT, check=True)
+        await _enqueue(job, [python, "-m", _CELERY_APP], environment)
         arguments = f"celery -A {_CELERY_APP} worker -P prefork --without-gossip --without-mingle --without-heartbeat"
+    elif job.action == "django":
+        python = django_python()
+        environment |= {
+            "FLYQ_BOOTSTRAP_SERVERS": job.address,
+            "FLYQ_NO_EXTENSIONS": "1",
+            "BENCH_TASK_PREFIX": job.topic,
+        }
+        await _enqueue(job, [python, "-m", "bench.queues.pool_django"], environment)
+        arguments = "django flyq_worker --log-level=warning"  # Celery's default level
     else:
         python = sys.executable
         await asyncio.to_thread(fill, job)
@@ -51,6 +62,11 @@ async def measure_pool(job: Job, directory: Path) -> Sample:
     if repeated := len(handled) - len(set(handled)):
         raise RuntimeError(f"{repeated} of {len(handled)} deliveries were repeats")
     return sample
+
+
+async def _enqueue(job: Job, command: list[str], environment: dict[str, str]) -> None:
+    values = b"\n".join(payloads(job.records))
+    await asyncio.to_thread(subprocess.run, command, input=values, env=environment, cwd=ROOT, check=True)
 
 
 async def _time_worker(job: Job, worker: Child, done: int) -> Sample:

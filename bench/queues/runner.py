@@ -30,7 +30,14 @@ from bench.systems.system import System
 
 _CLIENT_SECONDS = 90
 """The time after which a client counts as hung."""
-_JOBS_PER_SECOND = {"async": 100_000, "sync": 50_000, "confluent": 500_000, "isolate": 20_000, "celery": 2_000}
+_JOBS_PER_SECOND = {
+    "async": 100_000,
+    "sync": 50_000,
+    "confluent": 500_000,
+    "isolate": 20_000,
+    "tasks": 5_000,
+    "celery": 2_000,
+}
 """The size of the backlog for each second of a run."""
 _WARM_UP_RUNS = 3
 
@@ -89,7 +96,7 @@ class QueueRunner(Runner):
         await self._wait_until_idle()
         backlog = int(_JOBS_PER_SECOND[row.client] * seconds) + 2
         job = Job(row.action, row.client, address, topic, row.setup.partitions, row.setup.shape, seconds, backlog, pids)
-        if row.action == "pool":
+        if row.action in ("pool", "django"):
             return await measure_pool(job, self._options.directory)
         command = sys.executable, "-m", "bench.queues.worker", msgspec.json.encode(job).decode()
         # Celery's variables would override the broker's address.
