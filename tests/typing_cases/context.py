@@ -13,6 +13,7 @@ import flyq
 from flyq.testing import FlyqBroker, FlyqCluster
 
 __all__ = [
+    "INSTALLED_APPS",
     "FlyqBroker",
     "FlyqCluster",
     "asyncio",
@@ -30,6 +31,7 @@ __all__ = [
     "sys",
 ]
 
+INSTALLED_APPS: list[str] = []
 client = flyq.connect("localhost:7171")
 producer = client.producer()
 consumer = client.consumer("orders", group_id="billing")

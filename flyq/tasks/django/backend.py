@@ -72,7 +72,7 @@ class Backend(BaseTaskBackend):
             InvalidTask: A worker could not find the task, or its queue would not retain it until `run_after`.
             TypeError: An argument cannot be represented in JSON.
             FlyqError: The brokers are unreachable, or refused the task.
-            TimeoutError: The brokers did not confirm the task within `TIMEOUT`. It may still run.
+            RequestTimedOut: The brokers did not confirm the task within `TIMEOUT`. It may still run.
         """
         self.validate_task(task)
         find_task(task.module_path)
@@ -101,7 +101,6 @@ class Backend(BaseTaskBackend):
         Raises:
             TaskResultDoesNotExist: The id is unknown, has expired, or is still in the outbox.
             FlyqError: The brokers are unreachable, or refused the lookup.
-            TimeoutError: The brokers did not respond within `TIMEOUT`.
         """
         options, job_id = self.config, str(result_id)
         if not options.results:
@@ -135,5 +134,5 @@ class Backend(BaseTaskBackend):
             return with_connection(checked, self.config.timeout)
         try:
             return with_connection(checked, min(self.config.timeout, _OUTBOX_CHECK_SECONDS))
-        except (FlyqError, TimeoutError):  # the outbox must work without brokers; the worker checks again
+        except FlyqError:  # the outbox must work without brokers; the worker checks again
             return not_before(when)

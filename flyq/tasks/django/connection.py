@@ -17,7 +17,7 @@ from flyq.cli.common.django_settings import SETTING, apply_django_settings
 from flyq.cli.common.runtime import Target, make_target
 from flyq.client.events import StateEvent
 from flyq.host.threads import ModuleLock
-from flyq.model.errors import TopicExists, UnknownTopic
+from flyq.model.errors import DeliveryTimeout, RequestTimedOut, TopicExists, UnknownTopic
 from flyq.tasks.django.options import Options
 
 T = TypeVar("T")
@@ -73,8 +73,11 @@ def with_connection(function: Callable[[Connection], T], seconds: float) -> T:
         if _current is None or _current.is_outdated:
             _current = Connection()
         connection = _current
-    with sync.timeout(seconds):
-        return function(connection)
+    try:
+        with sync.timeout(seconds):
+            return function(connection)
+    except (TimeoutError, DeliveryTimeout) as error:
+        raise RequestTimedOut(f"FlyQ's brokers did not complete the request within {seconds:g} s: {error}") from error
 
 
 def _on_setting_changed(setting: str, **_: object) -> None:

@@ -21,7 +21,7 @@ class Options(msgspec.Struct, frozen=True, rename="upper"):
     prefix: Annotated[str, msgspec.Meta(min_length=1)] = "tasks"
     results: bool = False
     outbox: str | None = None
-    timeout: Annotated[float, msgspec.Meta(ge=0.01, le=3_600)] = 10
+    timeout: Annotated[float, msgspec.Meta(ge=0.01, le=600)] = 10
     schedules: dict[str, Any] = {}
 
     def queue_topic(self, queue: str) -> str:

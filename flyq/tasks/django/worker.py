@@ -25,7 +25,7 @@ from flyq.client.handlers.failure import assess, describe
 from flyq.client.periodic.schedule import TICK_HEADER, Schedule
 from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Retry
-from flyq.model.errors import BrokerUnreachable, FlyqError
+from flyq.model.errors import FlyqError
 from flyq.tasks.django.backend import Backend
 from flyq.tasks.django.connection import with_connection
 from flyq.tasks.django.messages import TICK_SEPARATOR, Event, Job, Status
@@ -126,8 +126,8 @@ def _store(options: Options, job_id: str, event: bytes) -> None:
         try:
             with_connection(lambda each: each.send(options, options.result_topic, event, job_id), options.timeout)
             return
-        except (FlyqError, TimeoutError) as error:
-            if not (isinstance(error, TimeoutError | BrokerUnreachable) or error.retriable):
+        except FlyqError as error:
+            if not error.retriable:
                 raise
             _log.warning("waiting for the brokers to store the status of task %s: %s", job_id, error)
         time.sleep(_STORE_RETRY_SECONDS)

@@ -1,9 +1,11 @@
 from contextlib import ExitStack, closing
+from functools import partial
 
 import pytest
 
 from flyq.testing import FlyqBroker
-from tests.conformance.handlers.paths import Run
+from tests.conformance.handlers.paths import DjangoRun, Run
+from tests.support import newest_python
 
 
 @pytest.fixture(scope="module")
@@ -13,9 +15,10 @@ def broker():
 
 
 @pytest.fixture
-def start(broker, tmp_path_factory):
-    def start(*args, **kwargs):
-        return stack.enter_context(closing(Run(broker, tmp_path_factory.mktemp("run"), *args, **kwargs)))
+def start(broker, tmp_path_factory, build_once):
+    def start(path, *args, **kwargs):
+        kind = partial(DjangoRun, newest_python.interpreter(build_once)) if path.api == "django" else Run
+        return stack.enter_context(closing(kind(broker, tmp_path_factory.mktemp("run"), path, *args, **kwargs)))
 
     with ExitStack() as stack:
         yield start

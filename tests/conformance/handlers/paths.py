@@ -1,6 +1,7 @@
 """Every way to run a handler, each as a process with its own topics."""
 
 import itertools
+import json
 import subprocess
 import sys
 import time
@@ -39,22 +40,27 @@ class RunPath(NamedTuple):
 
 
 PATHS = [RunPath(api, source, mode) for api, modes in MODES.items() for mode in modes for source in SOURCES]
+PATHS += [RunPath("django", "queue", mode) for mode in ("child", "child_coroutine")]
 
 
 class Run:
     def __init__(self, broker, directory, path, *options, limit_ms=LONG_MS, partitions=1):
         self.broker, self.directory, self.name = broker, directory, f"t{next(_numbers)}"
-        broker.create_topic(self.name, partitions)
-        for suffix in ("out", "dlq"):
-            broker.create_topic(f"{self.name}.{suffix}", configs={"max.message.bytes": 10_000})
         self.client = flyq.sync.connect(broker.bootstrap_servers)
-        arguments = [MODULE, *path, self.name, str(limit_ms)]
-        if path.api == "command":
-            arguments = ["flyq", "worker", *self._options(path, limit_ms), *options]
-        env = environment(FLYQ_BOOTSTRAP_SERVERS=broker.bootstrap_servers)
+        command = [*self._prepare(path, limit_ms, partitions), *options]
+        env = environment(PYTHONDONTWRITEBYTECODE="", FLYQ_BOOTSTRAP_SERVERS=broker.bootstrap_servers)
         (directory / "calls").touch()
         with open(directory / "log", "ab") as log:
-            self.process = subprocess.Popen([sys.executable, "-m", *arguments], cwd=directory, env=env, stderr=log)
+            self.process = subprocess.Popen(command, cwd=directory, env=env, stderr=log)
+
+    def _prepare(self, path, limit_ms, partitions):
+        """Create the topics, and return the command."""
+        self.broker.create_topic(self.name, partitions)
+        for suffix in ("out", "dlq"):
+            self.broker.create_topic(f"{self.name}.{suffix}", configs={"max.message.bytes": 10_000})
+        if path.api == "command":
+            return [sys.executable, "-m", "flyq", "worker", *self._options(path, limit_ms)]
+        return [sys.executable, "-m", MODULE, *path, self.name, str(limit_ms)]
 
     def _options(self, path, limit_ms):
         yield f"{MODULE}:{'coroutine' if path.is_async else 'plain'}"
@@ -105,3 +111,34 @@ class Run:
         """The kind and the error of each dead letter."""
         letters = self.broker.read_records(f"{self.name}.dlq")
         return [(each.value.rstrip(b"\0").decode(), dict(each.headers)["flyq-error"].decode()) for each in letters]
+
+
+class DjangoRun(Run):
+    """`manage.py flyq_worker`, on a Python that has Django 6."""
+
+    def __init__(self, python, *args, **kwargs):
+        self._python = python
+        super().__init__(*args, **kwargs)
+
+    def _prepare(self, path, limit_ms, partitions):
+        self._task = f"{application.__package__}.django_tasks.{'coroutine' if path.is_async else 'plain'}"
+        self.broker.create_topic(f"{self.name}.default", partitions)
+        tasks = {"default": {"BACKEND": "flyq.tasks.django.Backend", "OPTIONS": {"PREFIX": self.name, "RESULTS": True}}}
+        (self.directory / "settings.py").write_text(f"INSTALLED_APPS = ['flyq.tasks.django']\nTASKS = {tasks}")
+        limits = f"--attempts={application.ATTEMPTS}", "--backoff=10ms", f"--handler-timeout={limit_ms}ms"
+        return [self._python, "-m", "django", "flyq_worker", "--settings=settings", "--concurrency=3", *limits]
+
+    def send(self, *kinds):
+        jobs = [
+            (kind.encode(), json.dumps({"id": kind, "task": self._task, "args": [kind]}).encode()) for kind in kinds
+        ]
+        with self.client.producer() as producer:
+            assert producer.send_many(f"{self.name}.default", jobs).first_error is None
+
+    def outputs(self):
+        events = self.broker.read_records(f"{self.name}-results", value_deserializer=json.loads)
+        return [event.value["value"] for event in events if event.value["status"] == "SUCCESSFUL"]
+
+    def letters(self):
+        letters = self.broker.read_records(f"{self.name}-dead")
+        return [(each.key.decode(), dict(each.headers)["flyq-error"].decode()) for each in letters]

@@ -39,6 +39,9 @@ def ordinary_kinds(path):
         kinds |= dict.fromkeys(exits, (2, "RuntimeError: the handler raised"))
     if path.is_isolated:
         kinds |= dict.fromkeys(["ends_process", "killed", "dies_beside_fork"], (2, "ProcessDied"))
+    if path.api == "django":  # a task has neither a decoder nor a producer
+        absent = {"decoder_outage", "malformed", "mistyped_topic", "uses_results", "catches_error", "forgets_await"}
+        return {kind: outcome for kind, outcome in kinds.items() if kind not in absent and "send" not in kind}
     return kinds
 
 

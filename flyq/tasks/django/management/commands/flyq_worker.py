@@ -46,9 +46,8 @@ class Command(BaseCommand):
         if not os.environ.get("DJANGO_SETTINGS_MODULE"):
             raise CommandError("set DJANGO_SETTINGS_MODULE, from which the child processes load the settings")
         command = [*module_command("flyq"), "worker", f"{worker.__name__}:handle", "--isolate", *["--reload"] * reload]
-        for name in _WORKER_OPTIONS:
-            if (value := options[name.replace("-", "_")]) is not None:
-                command.append(f"--{name}={value}")
+        given = {name: options[name.replace("-", "_")] for name in _WORKER_OPTIONS}
+        command += [f"--{name}={value}" for name, value in given.items() if value is not None]
         command += [f"--schedules={worker.__name__}:schedules", *_topic_arguments(backend, queue or [])]
         db.connections.close_all()
         flush_standard_streams()
