@@ -17,7 +17,9 @@ from django.tasks.signals import task_enqueued
 from django.utils import timezone
 from django.utils.json import normalize_json
 
+from flyq.client.events import log
 from flyq.client.queue.due_times import not_before
+from flyq.host.clock import boot_time
 from flyq.model.errors import FlyqError, UsageError
 from flyq.model.names import check_topic_name
 from flyq.outbox.django import publish
@@ -30,6 +32,8 @@ from flyq.tasks.django.results import read_events, result_of, task_of
 
 _OUTBOX_CHECK_SECONDS = 1.0
 """How long a database transaction waits for the brokers to report a queue's retention."""
+_OUTBOX_PAUSE_SECONDS = 30.0
+"""How long the process skips that check after it has failed."""
 _MAX_ID_LENGTH = 63
 
 
@@ -38,6 +42,7 @@ class Backend(BaseTaskBackend):
 
     supports_defer = True
     supports_async_task = True
+    _next_outbox_check = 0.0
 
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
         super().__init__(alias, params)
@@ -100,6 +105,7 @@ class Backend(BaseTaskBackend):
 
         Raises:
             TaskResultDoesNotExist: The id is unknown, has expired, or is still in the outbox.
+            InvalidTask: The project no longer has the task or its queue.
             FlyqError: The brokers are unreachable, or refused the lookup.
         """
         options, job_id = self.config, str(result_id)
@@ -132,7 +138,10 @@ class Backend(BaseTaskBackend):
 
         if self.config.outbox is None:
             return with_connection(checked, self.config.timeout)
-        try:
-            return with_connection(checked, min(self.config.timeout, _OUTBOX_CHECK_SECONDS))
-        except FlyqError:  # the outbox must work without brokers; the worker checks again
-            return not_before(when)
+        if boot_time() >= Backend._next_outbox_check:
+            try:
+                return with_connection(checked, min(self.config.timeout, _OUTBOX_CHECK_SECONDS))
+            except FlyqError as error:  # the outbox must work without brokers; the worker checks again
+                log.warning("cannot check run_after against the retention of %s: %s", topic, error)
+                Backend._next_outbox_check = boot_time() + _OUTBOX_PAUSE_SECONDS
+        return not_before(when)

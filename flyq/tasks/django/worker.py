@@ -6,17 +6,16 @@ import logging
 import os
 import socket
 import time
+from collections.abc import AsyncGenerator, Awaitable, Generator
 from inspect import iscoroutinefunction
 from typing import Any
 
 import msgspec
 from asgiref.sync import async_to_sync
 from django.tasks import TaskContext, TaskResult, task_backends
-from django.tasks.exceptions import InvalidTask, InvalidTaskBackend
 from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
 from django.utils.json import normalize_json
-from django.utils.module_loading import autodiscover_modules
 
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.callers import exit_fork
@@ -25,19 +24,20 @@ from flyq.client.handlers.failure import assess, describe
 from flyq.client.periodic.schedule import TICK_HEADER, Schedule
 from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Retry
-from flyq.model.errors import FlyqError
+from flyq.model.errors import FlyqError, RecordTooLarge
 from flyq.tasks.django.backend import Backend
 from flyq.tasks.django.connection import with_connection
+from flyq.tasks.django.discovery import import_task_modules
 from flyq.tasks.django.messages import TICK_SEPARATOR, Event, Job, Status
 from flyq.tasks.django.options import Options
 from flyq.tasks.django.results import result_of, task_of
 from flyq.tasks.django.schedules import load_schedule
 
-_log = logging.getLogger("flyq.tasks")
+_log = logging.getLogger("flyq.worker")
 _HOST = socket.gethostname()
 _STORE_RETRY_SECONDS = 1.0
 
-autodiscover_modules("tasks")  # a broken module then stops the worker, instead of failing every task
+import_task_modules()
 
 
 def backends() -> dict[str, Backend]:
@@ -52,10 +52,7 @@ def schedules() -> list[Schedule]:
 def handle(record: ConsumerRecord) -> None:
     """Make one attempt at the record's task."""
     job, attempt, events = _decode(record), current_attempt(), []
-    try:
-        task = task_of(job)
-    except (InvalidTask, InvalidTaskBackend) as error:
-        raise Fail(str(error)) from None
+    task = task_of(job)  # an unknown task is retried, because a newer worker may know it
     if not isinstance(backend := task.get_backend(), Backend):
         raise Fail(f"TASKS[{job.backend!r}] is not a FlyQ backend")
 
@@ -71,15 +68,23 @@ def handle(record: ConsumerRecord) -> None:
     result = report("RUNNING", job=job, worker=f"{_HOST}:{os.getpid()}")
     task_started.send_robust(type(backend), task_result=result)
     try:
-        result = report("SUCCESSFUL", value=normalize_json(_call(result)))
+        value = _call(result)
     except BaseException as error:
-        details = f"{type(error).__module__}.{type(error).__qualname__}", f"{describe(error).traceback.decode()}\n"
         if assess(error, Call(record, attempt.number, attempt.limit), Retry(attempt.limit)).is_retriable:
-            report("READY", error=details)
+            report("READY", error=_details(error))
         else:
-            task_finished.send_robust(type(backend), task_result=report("FAILED", error=details))
+            task_finished.send_robust(type(backend), task_result=report("FAILED", error=_details(error)))
         raise
+    try:
+        result = report("SUCCESSFUL", value=normalize_json(value) if backend.config.results else value)
+    except Exception as error:  # a retry would only repeat the task's effects
+        task_finished.send_robust(type(backend), task_result=report("FAILED", error=_details(error)))
+        raise Fail(f"the task has run, but its return value cannot be stored: {error}") from error
     task_finished.send_robust(type(backend), task_result=result)
+
+
+def _details(error: BaseException) -> tuple[str, str]:
+    return f"{type(error).__module__}.{type(error).__qualname__}", f"{describe(error).traceback.decode()}\n"
 
 
 def _decode(record: ConsumerRecord) -> Job:
@@ -117,17 +122,19 @@ def _call(result: TaskResult) -> Any:
     value, error = async_to_sync(await_call)() if iscoroutinefunction(function) else call()
     if error is not None:
         raise error
+    if isinstance(value, Awaitable | Generator | AsyncGenerator):
+        raise Fail(f"the task returned a {type(value).__name__}, whose code has not run; is an `await` missing?")
     return value
 
 
 def _store(options: Options, job_id: str, event: bytes) -> None:
-    """Write an event. An outage of the brokers is not the task's failure, so wait for them."""
+    """Write an event. An outage or a missing permission would fail every task, so wait until it is resolved."""
     while True:
         try:
             with_connection(lambda each: each.send(options, options.result_topic, event, job_id), options.timeout)
             return
+        except RecordTooLarge:
+            raise
         except FlyqError as error:
-            if not error.retriable:
-                raise
             _log.warning("waiting for the brokers to store the status of task %s: %s", job_id, error)
         time.sleep(_STORE_RETRY_SECONDS)

@@ -120,7 +120,7 @@ def test_a_queue_without_a_worker_is_created_and_waits():
 
 
 def test_results_are_optional(client):
-    result = tasks.add.using(backend="plain").enqueue(1, 2)
+    result = tasks.unstorable.using(backend="plain").enqueue(0)
     assert signals(result) == ["READY", "RUNNING", "SUCCESSFUL"]
     assert not list(client.lookup("tasks-results", "key", result.id))
     with pytest.raises(NotImplementedError):
@@ -165,15 +165,16 @@ def test_a_retry():
     [
         (tasks.add, [1], [TypeError] * 2),
         (tasks.give_up, [], [flyq.Fail]),
-        (tasks.unstorable, [0], [TypeError] * 2),
-        (tasks.unstorable, [9 << 20], [flyq.errors.RecordTooLarge] * 2),
+        (tasks.unstorable, [0], [TypeError]),
+        (tasks.unstorable, [9 << 20], [flyq.errors.RecordTooLarge]),
+        (tasks.forgets_await, [], [flyq.Fail]),
     ],
 )
 def test_a_failure(client, task, args, errors):
     result = finished(task.enqueue(*args))
     assert (result.status, [error.exception_class for error in result.errors]) == ("FAILED", errors)
     assert signals(result) == ["READY", *["RUNNING"] * len(errors), "FAILED"]
-    assert letter(client, result.id)["flyq-error"].decode().startswith(errors[0].__name__)
+    assert errors[0].__name__ in letter(client, result.id)["flyq-traceback"].decode()
 
 
 def test_a_crashed_task_has_failed_until_its_replay_starts():
@@ -208,11 +209,16 @@ def test_a_success_outranks_later_events(client):
     ],
     ids=str,
 )
-def test_anything_but_a_task_becomes_a_dead_letter_at_once(client, value):
-    Path("script.py").write_text("raise SystemExit('imported')\n@command('task')\ndef main(): pass")
+def test_anything_but_a_task_becomes_a_dead_letter(client, value):
+    Path("script.py").write_text("raise SystemExit('imported')\nfrom invoke import task\n@task\ndef main(): pass")
     send(client, "tasks.default", value, key := uuid4().hex)
-    headers = letter(client, key)
-    assert (headers["flyq-attempts"], headers["flyq-error"][:5]) == (b"1", b"Fail:")
+    assert letter(client, key)["flyq-error"].startswith((b"InvalidTask", b"Fail: the record is not"))
+
+
+def test_a_task_of_a_module_that_no_view_imports():
+    from shop.reports.monthly import total
+
+    assert finished(total.enqueue([1, 2])).return_value == 3
 
 
 def test_enqueue_refuses_what_a_worker_could_not_run():

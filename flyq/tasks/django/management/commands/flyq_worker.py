@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import json
 import os
-import site
 import sys
-import sysconfig
 from argparse import ArgumentParser
+from itertools import takewhile
 from typing import Any
 
 from django import db
@@ -23,7 +22,7 @@ _WORKER_OPTIONS = {
     "attempts": ("N", "Attempts per task. Default: 1."),
     "backoff": ("FIRST..MAX", "Delay between attempts. Default: 1s..1m."),
     "handler-timeout": ("DURATION", "Time after which an attempt is killed. Default: 1h."),
-    "shutdown-timeout": ("DURATION", "Time for tasks to finish on SIGTERM. Default: 5s."),
+    "shutdown-timeout": ("DURATION", "Time for tasks to finish on SIGTERM. Default: 25s."),
     "max-jobs": ("N", "Replace a child after N tasks."),
     "max-memory": ("SIZE", "Replace a child that uses more, such as 500MiB."),
     "listen": ("HOST:PORT", "Serve /livez, /readyz and /metrics."),
@@ -41,6 +40,7 @@ class Command(BaseCommand):
         for name, (metavar, text) in _WORKER_OPTIONS.items():
             parser.add_argument(f"--{name}", metavar=metavar, help=text)
         parser.set_defaults(attempts=1)  # Django promises no retries, so a task may not expect one
+        parser.set_defaults(shutdown_timeout="25s")  # Kubernetes waits for 30 s
 
     def handle(self, *args: Any, backend: str, queue: list[str] | None, reload: bool, **options: Any) -> None:
         if not os.environ.get("DJANGO_SETTINGS_MODULE"):
@@ -78,6 +78,6 @@ def _topic_arguments(alias: str, selected: list[str]) -> list[str]:
 
 
 def _project_path() -> str:
-    """Return the part of `sys.path` that a new interpreter may lack, such as the directory of `manage.py`."""
-    standard = (sysconfig.get_path("stdlib"), site.getusersitepackages(), *site.getsitepackages())
-    return os.pathsep.join(os.path.abspath(entry) for entry in map(str, sys.path) if not entry.startswith(standard))
+    """Return the entries of `sys.path` before the standard library, such as the directory of `manage.py`."""
+    entries = takewhile(lambda entry: entry != os.path.dirname(json.__path__[0]), sys.path)
+    return os.pathsep.join(map(os.path.abspath, entries))

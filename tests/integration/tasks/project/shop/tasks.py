@@ -47,6 +47,11 @@ def flaky(context):
 
 
 @task
+async def forgets_await():
+    return add.aenqueue(1, 2)
+
+
+@task
 def give_up():
     raise flyq.Fail("no such customer")
 

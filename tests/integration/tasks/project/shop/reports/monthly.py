@@ -1,0 +1,6 @@
+from django.tasks import task as background
+
+
+@background
+def total(amounts):
+    return sum(amounts)
