@@ -126,7 +126,7 @@ class DjangoRun(Run):
         tasks = {"default": {"BACKEND": "flyq.tasks.django.Backend", "OPTIONS": {"PREFIX": self.name, "RESULTS": True}}}
         (self.directory / "settings.py").write_text(f"INSTALLED_APPS = ['flyq.tasks.django']\nTASKS = {tasks}")
         limits = f"--attempts={application.ATTEMPTS}", "--backoff=10ms", f"--handler-timeout={limit_ms}ms"
-        return [self._python, "-m", "django", "flyq_worker", "--settings=settings", "--concurrency=3", *limits]
+        return [self._python, "-m", "django", "flyq_worker", "--settings=settings", "--concurrency=1", *limits]
 
     def send(self, *kinds):
         jobs = [

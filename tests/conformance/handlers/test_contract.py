@@ -41,6 +41,7 @@ def ordinary_kinds(path):
         kinds |= dict.fromkeys(["ends_process", "killed", "dies_beside_fork"], (2, "ProcessDied"))
     if path.api == "django":  # a task has neither a decoder nor a producer
         absent = {"decoder_outage", "malformed", "mistyped_topic", "uses_results", "catches_error", "forgets_await"}
+        absent |= {"ends_process", "dies_beside_fork"}  # the pool is the command's, and each death costs an import
         return {kind: outcome for kind, outcome in kinds.items() if kind not in absent and "send" not in kind}
     return kinds
 
@@ -49,7 +50,9 @@ def hanging_kinds(path):
     # A retry runs only where the hung call has ended, as it has once `flyq worker --queue` has replaced its process.
     uncancellable = 2 if path[:2] == ("command", "queue") else 1
     calls = {"hangs": uncancellable if path.mode == "thread" else 2}
-    if path.mode == "child":
+    if path.api == "django":
+        calls = {"ignores_cancellation" if path.is_async else "holds_gil": 2}
+    elif path.mode == "child":
         calls |= {"holds_gil": 2, "spins": 2}
     elif path.mode == "child_coroutine":
         calls |= {"ignores_cancellation": 2, "hangs_in_thread": 2}
