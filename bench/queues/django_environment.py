@@ -8,7 +8,7 @@ from pathlib import Path
 
 from bench.queues.valkey import CELERY
 from bench.source_tree import ROOT
-from bench.systems.programs import cached, run
+from bench.systems.programs import Unavailable, cached, run
 
 PYTHON, DJANGO = "3.13", "6.1.4"
 
@@ -19,8 +19,11 @@ def django_python() -> str:
     packages = [f"django=={DJANGO}", CELERY, *project["dependencies"], *project["optional-dependencies"]["fast"]]
 
     def fetch(directory: Path) -> None:
-        channel = "--override-channels", "--channel", "conda-forge"
-        run(["micromamba", "create", "--yes", f"--prefix={directory}/env", *channel, f"python={PYTHON}"], directory)
-        run([f"{directory}/env/bin/python", "-m", "pip", "install", "--quiet", *packages], directory)
+        try:
+            run([f"python{PYTHON}", "-m", "venv", "env"], directory)
+        except (OSError, Unavailable):
+            options = "--yes", f"--prefix={directory}/env", "--override-channels", "--channel=conda-forge"
+            run(["micromamba", "create", *options, f"python={PYTHON}", "pip"], directory)
+        run([f"{directory}/env/bin/python", "-m", "pip", "install", "--no-compile", *packages], directory)
 
     return str(cached(f"django-python{PYTHON}-{zlib.crc32(repr(packages).encode()):08x}", fetch) / "env/bin/python")
