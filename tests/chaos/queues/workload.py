@@ -128,7 +128,8 @@ class QueueWorkload:
             for group in self._offsets:
                 listed = await client.admin.list_offsets(dict.fromkeys(_partitions(group), "latest"))
                 ends[group] = {tp.partition: end.offset for tp, end in listed.items()}
-            await wait_until(partial(self._is_drained, ends), timeout)
+            # The delayed queue has thousands of jobs more than the others.
+            await wait_until(partial(self._is_drained, ends), timeout * (3 if DELAYED in ends else 1))
             await self.aclose()
             found += [f"queues: a task failed: {task.exception()!r}" for task in self._tasks if not task.cancelled()]
             for workers in self._groups:
