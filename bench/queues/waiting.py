@@ -150,7 +150,8 @@ async def measure(directory: str, jobs: int, batch: int, seconds: float) -> bool
         if load.lateness:
             raise RuntimeError("jobs became due while the rates were measured; raise --seconds")
         await cluster.kill(1)
-        await cluster.restart(1)
+        await cluster.launch(1)
+        await cluster.wait_in_sync("waiting")
         with _probing(cluster.bootstrap, slowest):
             await asyncio.sleep(min(load.due.values()) - time.time() - 2)
             cpu = cpu_seconds(cluster.pid(1))
