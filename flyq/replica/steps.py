@@ -19,6 +19,7 @@ from flyq.replica.core.outputs import (
     MarkDamaged,
     MarkUnflushed,
     MoveStart,
+    NarrowReport,
     Prepare,
     ReadAhead,
     ReleaseReserve,
@@ -42,6 +43,7 @@ class MarkerStore(Protocol):
     def unmark_unflushed(self, partitions: Iterable[PartitionId]) -> None: ...
     def mark_damaged(self, partitions: Iterable[PartitionId]) -> None: ...
     def set_aside(self, partition: PartitionId, report_from: int | None = None) -> str | None: ...
+    def narrow_report(self, partition: PartitionId, offset: int) -> None: ...
     def keep_tail(self, log: Log, offset: int) -> None: ...
     def create(self, identity: PartitionIdentity, config: TopicConfig) -> Log: ...
 
@@ -182,4 +184,5 @@ _HANDLERS: dict[type[Step], Callable[[Log, MarkerStore, Any, int], Any]] = {
     Swap: _swap,
     ApplyConfig: _apply_config,
     SetAside: _set_aside,
+    NarrowReport: lambda log, markers, step, wall_ms: markers.narrow_report(log.identity.partition_id, step.offset),
 }

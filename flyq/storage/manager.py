@@ -42,7 +42,7 @@ from flyq.storage.datadir.manifest import Manifest
 from flyq.storage.datadir.metadata_index import write_metadata_index
 from flyq.storage.datadir.peer_digests import read_peer_digests, write_peer_digests
 from flyq.storage.datadir.quarantine import list_quarantined, new_quarantine_directory
-from flyq.storage.datadir.set_aside import copy_tail, find_tails, write_note
+from flyq.storage.datadir.set_aside import copy_tail, find_tails, narrow_note, write_note
 from flyq.storage.files.directory_names import choose_names
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity, write_identity
@@ -90,6 +90,7 @@ class LogManager:
         """Directories that are out of service and still have to be moved to `quarantine/`."""
         self._recovery_points = RecoveryPoints(fs, self._data_dir)
         self._notes: list[str] = []
+        self._last_set_aside: dict[PartitionId, str | None] = {}
         self.unacknowledged_tails: Sequence[str] = ()
         """A description of each tail in `set-aside/` that no operator has acknowledged (F8)."""
         self.flush_failed = False
@@ -426,8 +427,18 @@ class LogManager:
             moved_to = directory and move_to_set_aside(self._fs, self._data_dir, directory.rpartition("/")[2])
             self._directories.pop(partition, None)
             self._state().incarnation_tracker.damaged.discard([partition])
+            self._last_set_aside[partition] = moved_to
             self.refresh_tails()
             return moved_to
+
+    def narrow_report(self, partition: PartitionId, offset: int) -> None:
+        """Report the partition's log that was last set aside only from `offset` (F5)."""
+        with self._lock, translate_os_errors("updating a log that was set aside", self._data_dir):
+            path = self._last_set_aside.pop(partition, None)
+            for tail in find_tails(self._fs, self._data_dir):
+                if tail.path == path and not tail.acknowledged:
+                    narrow_note(self._fs, tail, offset)
+            self.refresh_tails()
 
     def accept_loss(self, partition: PartitionId, topic: str, config: TopicConfig) -> Log:
         """Open a damaged log up to its first corrupt batch, for an operator's unclean recovery (M5).

@@ -58,6 +58,7 @@ from flyq.replica.core.outputs import (
     FlushAll,
     ForgetEpochs,
     MoveStart,
+    NarrowReport,
     Now,
     Prepare,
     Reset,
@@ -99,6 +100,8 @@ class Follower:
         self._may_take_over = restarted is not False
         self._reported_ahead = self._end_matches = self._content_differs = False
         self._compared_to = self._epoch_start = NONE
+        self._diverged_at = NONE
+        """Where the log that was set aside diverges, while its report also covers the earlier records (F5)."""
 
     @property
     def is_settled(self) -> bool:
@@ -157,6 +160,8 @@ class Follower:
                 self._queued_bytes -= push.size
         if not self._queue and self._store.busy is None:
             self._advance_log_start()
+        if NONE < self._diverged_at <= self.matched and self._store.busy is None:
+            self._narrow_report()
 
     def _try_apply_push(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
         """Validate and apply a push. Returns True when it is finished, or False if a step must run first."""
@@ -435,16 +440,25 @@ class Follower:
         return False
 
     def _set_aside(self, offset: int) -> bool:
-        """Replace the log with an empty one, and report its records from `offset` on (F5)."""
+        """Replace the log with an empty one, and report it. The leader lacks the records from `offset` on (F5)."""
         store, log = self._store, self._store.log
         if self._reported_ahead or self._is_electable():
             # An empty log must not be electable. The request starts a new leader epoch, whose pushes lead here again.
             store.out.replicas_to_drop.append(PartitionAtEpoch(*store.id, self.leader_epoch))
             return True
         self.matched, self._content_differs = NONE, False
-        offset = max(offset, log.log_start_offset)
-        store.exclusive(SetAside(offset if offset < log.log_end_offset else None))
+        # Until the earlier records are replicated again, the leader could lose them too without anyone noticing.
+        start = log.log_start_offset
+        self._diverged_at = offset if start < offset else NONE
+        store.exclusive(SetAside(start if start < log.log_end_offset else None))
         return False
+
+    def _narrow_report(self) -> None:
+        if self._store.log.flushed_offset < self._diverged_at:
+            self._store.exclusive(FlushAll())
+        else:
+            self._store.exclusive(NarrowReport(self._diverged_at))
+            self._diverged_at = NONE
 
     # -- sending acks -------------------------------------------------------------------------------------------
 
@@ -507,7 +521,7 @@ class Follower:
         if isinstance(step, Reset):
             self.matched = self._store.log.log_end_offset
         self._apply_queued(now)
-        if isinstance(step, MoveStart):
+        if isinstance(step, MoveStart | NarrowReport):
             self._acknowledge()
 
     def step_failed(self, step: Step, error: FlyqError, now: Now) -> None:
@@ -515,7 +529,7 @@ class Follower:
         if self._queue and (self._may_take_over or not isinstance(step, MoveStart)):
             push, _ = self._queue.popleft()
             self._queued_bytes -= push.size
-        self._leader_log_start = NONE
+        self._leader_log_start = self._diverged_at = NONE
         self._apply_queued(now)
 
     def flushed(self, now: Now) -> None:

@@ -134,6 +134,12 @@ class SetAside(Step, frozen=True):
     report_from: int | None = None
 
 
+class NarrowReport(Step, frozen=True):
+    """Report the log that was last set aside only from `offset`, because its earlier records are back (F5)."""
+
+    offset: int
+
+
 class MoveStart(Step, frozen=True):
     """Durably advance the log start offset (L10). Result: the number of segments deleted below it.
 

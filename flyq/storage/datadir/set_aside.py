@@ -48,6 +48,12 @@ def write_note(fs: FileSystem, directory: str, log: Log, first_offset: int) -> N
     write_checked(fs, f"{directory}/{_UNACKNOWLEDGED}", _KIND, content)
 
 
+def narrow_note(fs: FileSystem, tail: SetAsideTail, first_offset: int) -> None:
+    """Durably raise the first offset of an unacknowledged tail. Raises `OSError`."""
+    content = [tail.topic, tail.partition, first_offset, tail.end_offset]
+    write_checked(fs, f"{tail.path}/{_UNACKNOWLEDGED}", _KIND, content)
+
+
 def copy_tail(fs: FileSystem, data_dir: str, log: Log, offset: int) -> None:
     """Durably copy the batch that holds `offset`, and all later ones, to `set-aside/`.
 

@@ -219,6 +219,12 @@ def test_random_reverts_erase_nothing():
     assert sum(run_reverts(seed).counts["disk reverted"] for seed in range(FIRST, FIRST + 6))
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1712280172, 1812280422])
+def test_a_report_covers_all_that_the_leader_lacks(seed):
+    assert run_reverts(seed).counts["kept and reported"]
+
+
 def random_faults():
     for seed in range(100_000, 100_100):
         run_reverts(seed)

@@ -139,7 +139,7 @@ def test_f5_a_conflict_below_the_high_watermark_leaves_the_isr_and_sets_the_log_
     assert bench.log.log_end_offset == 2
     bench.apply_state(leader_epoch=3, isr=(1, 3))
     bench.push(batch(0, 1), epoch=3, epoch_start=1)
-    assert SetAside(1) in bench.run()
+    assert SetAside(0) in bench.run()
     assert bench.manager.unacknowledged_tails[0].startswith("offsets 1 to 1 of t-0")
 
 

@@ -151,13 +151,14 @@ def test_a_crash_leaves_the_tail_in_the_log_or_reported(watermark):
             assert isinstance(bench.step(), CompareBatch)
         bench.fs.crash_at(operation)
         with contextlib.suppress(SimulatedCrash):
-            bench.step()
+            bench.run()
             break
         bench.fs.crash()
         manager = LogManager(bench.fs, "/data", "c", bench.clock, FileCache(), broker_id=2)
         manager.lock()
         log = manager.open_logs(assigned, threads=1).logs.get(TP)
-        assert (log and log.log_end_offset == 3) or (manager.unacknowledged_tails and kept(bench) == [1, 2])
+        end = log.log_end_offset if log else 0
+        assert end == 3 or (manager.unacknowledged_tails and kept(bench) in ([0, 1, 2], end and [1, 2]))
     assert operation > 10
 
 
