@@ -36,6 +36,7 @@ class Connection:
         self.client = sync.connect(target.settings.bootstrap_servers, **target.options(), on_state=self._on_state)
         self.is_outdated = False
         self._producers: dict[float, sync.Producer] = {}
+        self._topics: set[str] = set()
 
     def send(self, options: Options, topic: str, value: bytes, key: str, headers: Any = None) -> None:
         """Write a record, and wait until it is stored."""
@@ -43,6 +44,9 @@ class Connection:
             # Without this limit, a task could be delivered minutes after its `enqueue` had failed.
             producer = self.client.producer(delivery_timeout_ms=round(options.timeout * 1000))
             producer = self._producers.setdefault(options.timeout, producer)
+        if topic not in self._topics:  # a send to a missing topic would log a failed delivery
+            self.with_topic(options, topic, lambda: self.client.admin.describe_topics([topic]))
+            self._topics.add(topic)
         self.with_topic(options, topic, lambda: producer.send_and_wait(topic, value, key=key.encode(), headers=headers))
 
     def with_topic(self, options: Options, topic: str, function: Callable[[], T]) -> T:
