@@ -221,6 +221,8 @@ async def test_every_panel_and_alert_has_its_series(prometheus: Programs, tmp_pa
             await connect_unauthenticated(node)
         config = configured(cluster, port, relay_port, tmp_path)
         async with Prometheus(prometheus.prometheus, config, tmp_path / "data") as server:
+            # Until every target has data, a pass over all expressions would only use up the time limit.
+            await server.until(cluster, ["sum(max_over_time(up[5m])) == 5", "flyq_dead_letters_waiting"])
             wanted = [*panels(), *selectors(alerts().values())]
             wanted += [expression.replace("@", f"127.0.0.1:{port}") for expression in OF_KAFKA]
             expressions = {name.removeprefix("Flyq"): expression for name, expression in alerts().items()}
