@@ -149,7 +149,7 @@ class Node:
             self.world.propose(self.id, registration.command())
         elif stage is Stage.INCREASE_INCARNATION:
             tracker = manager.incarnation_tracker
-            tracker.raise_incarnation(registration.registered_incarnation)
+            manager.raise_incarnation(registration.registered_incarnation)
             registration.set_incarnation(tracker.incarnation, tracker.nonce, tracker.tried)
             self.lease = Lease(tracker.incarnation)
         elif stage is Stage.DONE:
