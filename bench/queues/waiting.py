@@ -32,7 +32,7 @@ from flyq.protocol import apis
 from flyq.testing.cluster import LocalCluster
 
 _HEALTHY, _FAILING = b"h" * 200, b"f" * 200
-_ROUNDS = 3
+_ROUNDS = 9
 _PROBE_SECONDS = 0.01
 _STUCK_SECONDS = 120
 
@@ -144,7 +144,7 @@ async def measure(directory: str, jobs: int, batch: int, seconds: float) -> bool
         with _probing(cluster.bootstrap, slowest):
             await load.postpone(cluster.bootstrap, "waiting", jobs)
             for topic in [*rates] * _ROUNDS:
-                rates[topic].append(await load.run(topic, [_HEALTHY] * jobs))
+                rates[topic].append(await load.run(topic, [_HEALTHY] * (jobs // 2)))
         memory = memory_mib(cluster.pid(1), "VmHWM") - memory
         print(f"jobs per second: {rates}", file=sys.stderr)
         if load.lateness:
@@ -159,15 +159,16 @@ async def measure(directory: str, jobs: int, batch: int, seconds: float) -> bool
             cpu = cpu_seconds(cluster.pid(1)) - cpu
     if load.due or len(load.lateness) != jobs or min(load.lateness) < -0.002:  # delays are whole milliseconds
         raise RuntimeError("a job was lost, repeated or early")
-    usual, waiting = map(median, rates.values())
+    # Neighbouring runs are compared, because the machine's speed drifts.
+    ratios = sorted(waiting / usual for usual, waiting in zip(*rates.values(), strict=True))
     print(f"""| With {jobs:,} jobs waiting | Measured | Target |
 |---|---:|---:|
-| Rate of healthy jobs | {waiting / usual:.0%} ({waiting:,.0f}/s of {usual:,.0f}/s) | 80% or more |
+| Rate of healthy jobs | {median(ratios):.0%} ({ratios[0]:.0%} to {ratios[-1]:.0%}) | 80% or more |
 | Growth of the broker's memory, at its peak | {memory:.0f} MiB | Under 50 MiB |
 | Slowest response of the broker | {max(slowest) * 1000:.0f} ms | Under 100 ms |
 | Broker CPU for each retry | {cpu / jobs * 1e6:.0f} µs | |
 | Lateness of retries, median and highest | {median(load.lateness):.1f} s, {max(load.lateness):.1f} s | |""")
-    return waiting >= 0.8 * usual and memory < 50 and max(slowest) < 0.1
+    return median(ratios) >= 0.8 and memory < 50 and max(slowest) < 0.1
 
 
 def main() -> int:
