@@ -23,6 +23,7 @@ SUPERVISED = {
     "client/group/exactly_once.py: _commit_loop",
     "client/handlers/run.py: _finish",
     "client/group/rebalance.py: _release",
+    "client/group/runner.py: _confirm_all",
     "client/group/runner.py: _run_pass",
     "host/tasks.py: _supervise",
     "outbox/api.py: _publish_pending",

@@ -422,10 +422,11 @@ class Runner(HandlerRun):
                     self._scheduler.done(order_key)
                 else:
                     self._spawn(self._handle(order_key, _Item(owned, tracker, call.record, 1), [failure]))
-        except asyncio.CancelledError as error:
+        except (Exception, asyncio.CancelledError) as error:
             if not self._aborting:
-                self._fail(_Item(owned, tracker, calls[0][1].record), error)
-            raise
+                self._fail(_Item(owned, tracker, call.record), error)
+            if isinstance(error, asyncio.CancelledError):
+                raise
         finally:
             timer.cancel()
             self._unconfirmed.remove(unconfirmed)
