@@ -46,6 +46,7 @@ class QueueWorkload:
     ) -> None:
         self._cluster, self._client = cluster, client
         self._groups = [Workers(cluster, group, seed, tuning) for group in groups]
+        self._tick_names: dict[tuple[int, int], str] = {}
         self._acknowledged: dict[str, list[str]] = {TOPICS[group]: [] for group in groups}
         self._last_due_ms = self._most_waiting = 0
         self._unfinished = math.inf  # in the partition with long delays, once its workers have started
@@ -133,7 +134,7 @@ class QueueWorkload:
             await self.aclose()
             found += [f"queues: a task failed: {task.exception()!r}" for task in self._tasks if not task.cancelled()]
             for workers in self._groups:
-                dead = await _read_dead_letters(client, group := workers.group, timeout)
+                dead = await _read_dead_letters(client, group := workers.group, self._tick_names, timeout)
                 jobs = self._acknowledged[TOPICS[group]]
                 history = History(jobs, workers.events(), dead, self._offsets[group], ends[group])
                 found += self._report(workers, history)
@@ -153,7 +154,8 @@ class QueueWorkload:
 
         async def is_complete() -> bool:
             for record in await read_to_end(consumer, partitions, timeout):
-                self._acknowledged[record.topic].append(job_name(record).decode())
+                self._tick_names[record.partition, record.offset] = name = job_name(record).decode()
+                self._acknowledged[record.topic].append(name)
                 ticks[record.value.decode()].append((int(dict(record.headers)["flyq-tick"]), record.timestamp))
             return not anomalies()
 
@@ -185,10 +187,18 @@ def _partitions(group: str) -> list[TopicPartition]:
     return [TopicPartition(TOPICS[group], number) for number in range(_PARTITIONS)]
 
 
-async def _read_dead_letters(client: flyq.Client, group: str, timeout: float) -> list[str]:
+async def _read_dead_letters(
+    client: flyq.Client, group: str, tick_names: dict[tuple[int, int], str], timeout: float
+) -> list[str]:
+    def name(letter: flyq.ConsumerRecord) -> str:
+        # A broker's letter lacks the job's headers, as in Kafka.
+        headers, own = dict(letter.headers), job_name(letter).decode()
+        origin = tuple(int(headers.get(f"__dlq.errors.{part}", -1)) for part in ("partition", "offset"))
+        return tick_names.get(origin, own) if group == PERIODIC else own
+
     partitions = [TopicPartition(dead_letter_topic(group), 0)]
     async with client.consumer(partitions=partitions, auto_offset_reset="earliest") as consumer:
-        return [job_name(each).decode() for each in await read_to_end(consumer, partitions, timeout) if each.value]
+        return [name(each) for each in await read_to_end(consumer, partitions, timeout) if each.value]
 
 
 @contextlib.asynccontextmanager
