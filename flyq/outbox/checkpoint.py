@@ -14,7 +14,7 @@ from uuid import UUID
 
 from flyq.client.api import Client
 from flyq.model import cbor
-from flyq.model.errors import TopicExists, UnknownGroup, UnknownTopic
+from flyq.model.errors import CorruptState, TopicExists, UnknownGroup, UnknownTopic
 from flyq.model.ids import TopicPartition
 from flyq.outbox.blocking import BlockedRow
 
@@ -84,16 +84,19 @@ async def checkpoints(client: Client, name: str, count: int = sys.maxsize) -> As
     async with client.consumer(name) as reader:
         async for record in reader.backwards(count, TopicPartition(name, 0)):
             if record.value:
-                yield _decode(record.value, dict(record.headers))
+                yield decode_checkpoint(record.value, dict(record.headers))
 
 
-def _decode(value: bytes, headers: Mapping[str, bytes | None]) -> Checkpoint:
-    ids, tokens = cbor.decode(value)
-    displaced = tuple(cbor.decode(data)) if (data := headers.get("displaced")) else ()
-    location = cbor.decode(data) if (data := headers.get("location")) else None
-    count, blocked = cbor.decode(zlib.decompress(data)) if (data := headers.get("blocked")) else (0, ())
-    rows = tuple(map(BlockedRow._make, blocked))
-    return Checkpoint(ids, [UUID(bytes=token) for token in tokens], location, count, rows, displaced)
+def decode_checkpoint(value: bytes, headers: Mapping[str, bytes | None]) -> Checkpoint:
+    try:
+        ids, tokens = cbor.decode(value)
+        displaced = tuple(cbor.decode(data)) if (data := headers.get("displaced")) else ()
+        location = cbor.decode(data) if (data := headers.get("location")) else None
+        count, blocked = cbor.decode(zlib.decompress(data)) if (data := headers.get("blocked")) else (0, ())
+        rows = tuple(map(BlockedRow._make, blocked))
+        return Checkpoint(ids, [UUID(bytes=token) for token in tokens], location, count, rows, displaced)
+    except (AssertionError, TypeError, ValueError, zlib.error) as error:  # UUID asserts its argument's type
+        raise CorruptState(f"the outbox's topic has a record that is not a checkpoint: {error}") from None
 
 
 async def count_relays(client: Client, name: str) -> int:

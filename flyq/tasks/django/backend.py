@@ -26,9 +26,9 @@ from flyq.outbox.django import publish
 from flyq.tasks.django.checks import check_backend
 from flyq.tasks.django.connection import Connection, with_connection
 from flyq.tasks.django.discovery import find_task
-from flyq.tasks.django.messages import Event, Job
-from flyq.tasks.django.options import Options, parse
+from flyq.tasks.django.options import Options, convert
 from flyq.tasks.django.results import read_events, result_of, task_of
+from flyq.tasks.messages import Event, Job
 
 _OUTBOX_CHECK_SECONDS = 1.0
 """How long a database transaction waits for the brokers to report a queue's retention."""
@@ -51,7 +51,7 @@ class Backend(BaseTaskBackend):
     @cached_property
     def config(self) -> Options:
         """The `OPTIONS`. They are parsed on first use, so that `check` can report their mistakes."""
-        return parse(self.options, Options, f"TASKS[{self.alias!r}]['OPTIONS']")
+        return convert(self.options, Options, f"TASKS[{self.alias!r}]['OPTIONS']")
 
     @property
     def supports_get_result(self) -> bool:

@@ -15,7 +15,7 @@ from flyq.client.api import connect
 from flyq.model.errors import FlyqError
 from flyq.model.names import check_changeable, check_topic_name
 from flyq.tasks.django.connection import connection_settings
-from flyq.tasks.django.options import Options, parse
+from flyq.tasks.django.options import Options, convert
 from flyq.tasks.django.schedules import load_schedule
 
 
@@ -35,8 +35,8 @@ def check_backend(alias: str, params: Mapping[str, Any]) -> Iterator[checks.Chec
     except FlyqError as error:
         yield checks.Error(f"FlyQ's connection settings are invalid: {error}", id="flyq.E001")
     try:
-        entry = parse(params, _Entry, origin)
-        options = parse(entry.options, Options, f"{origin}['OPTIONS']")
+        entry = convert(params, _Entry, origin)
+        options = convert(entry.options, Options, f"{origin}['OPTIONS']")
     except ImproperlyConfigured as error:
         yield checks.Error(str(error), id="flyq.E002")
         return

@@ -42,7 +42,7 @@ class Options(msgspec.Struct, frozen=True, rename="upper"):
         return {"configs": {"index.secondary": "key"}} if topic == self.result_topic else {}
 
 
-def parse(given: object, kind: type[S], origin: str) -> S:
+def convert(given: object, kind: type[S], origin: str) -> S:
     """Convert a dict of the settings. Raises `ImproperlyConfigured`."""
     known = kind.__struct_encode_fields__
     for key in given if isinstance(given, Mapping) else ():

@@ -15,8 +15,8 @@ from flyq.client.records import ConsumerRecord
 from flyq.model.dead_letters import Failure
 from flyq.model.errors import UnknownTopic
 from flyq.tasks.django.discovery import find_task
-from flyq.tasks.django.messages import TICK_SEPARATOR, Event, Job
 from flyq.tasks.django.options import TICK_INDEX, Options
+from flyq.tasks.messages import TICK_SEPARATOR, Event, Job
 
 
 def task_of(job: Job) -> Task:

@@ -14,8 +14,8 @@ from flyq.client.handlers.signature import signature_of
 from flyq.client.periodic.schedule import Schedule
 from flyq.model.errors import FlyqError
 from flyq.tasks.django.discovery import find_task
-from flyq.tasks.django.messages import Job
-from flyq.tasks.django.options import Options, parse
+from flyq.tasks.django.options import Options, convert
+from flyq.tasks.messages import Job
 
 _MAX_NAME_LENGTH = 49
 """The name and a tick form a task's id, for which Django allows 63 characters."""
@@ -34,7 +34,7 @@ class _Entry(msgspec.Struct, rename="upper"):
 def load_schedule(alias: str, options: Options, name: str) -> Schedule:
     """Import the entry's task, and return its schedule. Raises `ImproperlyConfigured`."""
     origin = f"TASKS[{alias!r}]['OPTIONS']['SCHEDULES'][{name!r}]"
-    entry = parse(options.schedules[name], _Entry, origin)
+    entry = convert(options.schedules[name], _Entry, origin)
     if len(name) > _MAX_NAME_LENGTH:
         raise ImproperlyConfigured(f"{origin}: a name can have at most {_MAX_NAME_LENGTH} characters")
     try:

@@ -10,7 +10,6 @@ from collections.abc import AsyncGenerator, Awaitable, Generator
 from inspect import iscoroutinefunction
 from typing import Any
 
-import msgspec
 from asgiref.sync import async_to_sync
 from django.tasks import TaskContext, TaskResult, task_backends
 from django.tasks.signals import task_finished, task_started
@@ -21,17 +20,17 @@ from flyq.client.handlers.call import Call
 from flyq.client.handlers.callers import exit_fork
 from flyq.client.handlers.control import Fail, current_attempt
 from flyq.client.handlers.failure import assess, describe
-from flyq.client.periodic.schedule import TICK_HEADER, Schedule
+from flyq.client.periodic.schedule import Schedule
 from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Retry
 from flyq.model.errors import FlyqError, RecordTooLarge
 from flyq.tasks.django.backend import Backend
 from flyq.tasks.django.connection import with_connection
 from flyq.tasks.django.discovery import import_task_modules
-from flyq.tasks.django.messages import TICK_SEPARATOR, Event, Job, Status
 from flyq.tasks.django.options import Options
 from flyq.tasks.django.results import result_of, task_of
 from flyq.tasks.django.schedules import load_schedule
+from flyq.tasks.messages import Event, Status, decode_job
 
 _log = logging.getLogger("flyq.worker")
 _HOST = socket.gethostname()
@@ -51,7 +50,7 @@ def schedules() -> list[Schedule]:
 
 def handle(record: ConsumerRecord) -> None:
     """Make one attempt at the record's task."""
-    job, attempt, events = _decode(record), current_attempt(), []
+    job, attempt, events = decode_job(record.value, record.headers), current_attempt(), []
     task = task_of(job)  # an unknown task is retried, because a newer worker may know it
     if not isinstance(backend := task.get_backend(), Backend):
         raise Fail(f"TASKS[{job.backend!r}] is not a FlyQ backend")
@@ -85,16 +84,6 @@ def handle(record: ConsumerRecord) -> None:
 
 def _details(error: BaseException) -> tuple[str, str]:
     return f"{type(error).__module__}.{type(error).__qualname__}", f"{describe(error).traceback.decode()}\n"
-
-
-def _decode(record: ConsumerRecord) -> Job:
-    try:
-        job = Job.decode(record.value)
-        if job.enqueued_at is None and (tick := dict(record.headers).get(TICK_HEADER)):
-            job.id, job.enqueued_at = f"{job.id}{TICK_SEPARATOR}{int(tick)}", int(tick) / 1000
-    except (ValueError, RecursionError, msgspec.ValidationError) as error:
-        raise Fail(f"the record is not a Django task: {error}") from None
-    return job
 
 
 def _call(result: TaskResult) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.fuzz.target import Target
 from tests.fuzz.targets import (
+    applications,
     backup,
     compiled,
     kafka_records,
@@ -35,4 +36,5 @@ TARGETS: tuple[Target, ...] = (
     *security.TARGETS,
     *rest.TARGETS,
     *backup.TARGETS,
+    *applications.TARGETS,
 )

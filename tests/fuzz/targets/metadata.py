@@ -16,8 +16,9 @@ from flyq.metadata.machine import MetadataMachine
 from flyq.model.cbor import decode, encode
 from flyq.model.feature_levels import KAFKA_LEVEL, SECURITY_LEVEL, TRANSACTION_HISTORY_LEVEL
 from flyq.model.messages.group import Generation, Subscription
-from flyq.model.messages.offset import ShareState
+from flyq.model.messages.offset import ParkedPage, ShareState
 from flyq.model.security import Operation, ResourceKind
+from flyq.model.share_pages import PageReader, encode_page
 from flyq.model.share_runs import decode_runs, encode_runs
 from flyq.model.share_state import restored_state
 from flyq.model.topic_config import canonical_config, describe_config, parse_topic_config
@@ -185,6 +186,12 @@ def _share_runs(data: bytes) -> None:
     assert sum(run.end - run.first for run in decode_runs(offset, state)) == state.unfinished
 
 
+def _parked_page(data: bytes) -> None:
+    reader = PageReader(ParkedPage(1, data=data))
+    reader.validate()
+    assert reader.offsets() == [run.first for run in reader.take(len(reader))]
+
+
 def _image(data: bytes) -> None:
     machine = MetadataMachine(_CLUSTER)
     machine.restore(data, 2**62)
@@ -246,6 +253,7 @@ TARGETS = (
         (),
         tree=CBOR,
     ),
+    Target("parked-page", _parked_page, [encode_page(1, SHARE_RUNS, 5).data]),
     Target("share-runs", _share_runs, [encode_runs(SHARE_RUNS, 12)[1].runs], tree=CBOR),
     Target("offset-record", _offset_record, _offset_records(), tree=CBOR),
     Target("topic-config", _topic_config, _CONFIGS, tree=CBOR),

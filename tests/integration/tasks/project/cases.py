@@ -32,7 +32,7 @@ import flyq
 from flyq.outbox import publish_pending
 from flyq.outbox.django import DjangoStore
 from flyq.sync import background
-from flyq.tasks.django.messages import Event
+from flyq.tasks.messages import Event
 
 ADDRESS = settings.FLYQ_CONNECTION["BOOTSTRAP_SERVERS"]
 LOG = Path("worker.log")

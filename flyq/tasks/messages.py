@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from typing import Any, Literal, Self
 
 import msgspec
+
+from flyq.client.handlers.control import Fail
+from flyq.client.periodic.schedule import TICK_HEADER
 
 TICK_SEPARATOR = "@"
 """The id of a periodic job consists of its schedule's name, this separator and its tick."""
@@ -53,3 +57,14 @@ class Event(_Message):
     worker: str = ""
     value: Any = None
     error: tuple[str, str] | None = None
+
+
+def decode_job(value: bytes | None, headers: Iterable[tuple[str, bytes | None]]) -> Job:
+    """Raises `Fail`."""
+    try:
+        job = Job.decode(value)
+        if job.enqueued_at is None and (tick := dict(headers).get(TICK_HEADER)):
+            job.id, job.enqueued_at = f"{job.id}{TICK_SEPARATOR}{int(tick)}", int(tick) / 1000
+    except (ValueError, OverflowError, RecursionError, msgspec.ValidationError) as error:
+        raise Fail(f"the record is not a Django task: {error}") from None
+    return job
