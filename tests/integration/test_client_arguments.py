@@ -18,6 +18,7 @@ SECOND = timedelta(seconds=1)
 VALID = {
     ("str", "bytes", "GroupName", "TransactionalIdName"): "t",
     ("int", "float", "bool"): 1,
+    ("datetime",): datetime.now(UTC),
     ("Mapping",): {},
     ("Iterable", "Sequence"): [],
     ("Handler", "Callable"): print,
