@@ -77,6 +77,17 @@ class Run:
         self.process.wait()
         self.client.close()
 
+    @property
+    def topic(self):
+        return self.name
+
+    @property
+    def output_topic(self):
+        return f"{self.name}.out"
+
+    def value(self, kind):
+        return kind.encode()
+
     def send(self, *kinds, key=None, partition=0):
         with self.client.producer() as producer:
             records = [(key, kind.encode()) for kind in kinds]
@@ -105,7 +116,7 @@ class Run:
         return [(int(attempt), int(pid)) for name, attempt, pid in rows if name == kind]
 
     def outputs(self):
-        return [record.value.decode() for record in self.broker.read_records(f"{self.name}.out")]
+        return [record.value.decode() for record in self.broker.read_records(self.output_topic)]
 
     def letters(self):
         """The kind and the error of each dead letter."""
@@ -122,21 +133,30 @@ class DjangoRun(Run):
 
     def _prepare(self, path, limit_ms, partitions):
         self._task = f"{application.__package__}.django_tasks.{'coroutine' if path.is_async else 'plain'}"
-        self.broker.create_topic(f"{self.name}.default", partitions)
+        self.broker.create_topic(self.topic, partitions)
         tasks = {"default": {"BACKEND": "flyq.tasks.django.Backend", "OPTIONS": {"PREFIX": self.name, "RESULTS": True}}}
         (self.directory / "settings.py").write_text(f"INSTALLED_APPS = ['flyq.tasks.django']\nTASKS = {tasks}")
         limits = f"--attempts={application.ATTEMPTS}", "--backoff=10ms", f"--handler-timeout={limit_ms}ms"
         return [self._python, "-m", "django", "flyq_worker", "--settings=settings", "--concurrency=1", *limits]
 
+    @property
+    def topic(self):
+        return f"{self.name}.default"
+
+    @property
+    def output_topic(self):
+        return f"{self.name}-results"
+
+    def value(self, kind):
+        return json.dumps({"id": kind, "task": self._task, "args": [kind]}).encode()
+
     def send(self, *kinds):
-        jobs = [
-            (kind.encode(), json.dumps({"id": kind, "task": self._task, "args": [kind]}).encode()) for kind in kinds
-        ]
+        jobs = [(kind.encode(), self.value(kind)) for kind in kinds]
         with self.client.producer() as producer:
-            assert producer.send_many(f"{self.name}.default", jobs).first_error is None
+            assert producer.send_many(self.topic, jobs).first_error is None
 
     def outputs(self):
-        events = self.broker.read_records(f"{self.name}-results", value_deserializer=json.loads)
+        events = self.broker.read_records(self.output_topic, value_deserializer=json.loads)
         return [event.value["value"] for event in events if event.value["status"] == "SUCCESSFUL"]
 
     def letters(self):

@@ -26,17 +26,17 @@ def due_ms(headers):
 def test_a_handler_gets_a_job_when_it_is_due(start, broker, path):
     run = start(path)
     run.send("first")
-    run.until(run.outputs)
+    run.until(run.finished)
     nearly_expired = int((time.time() - 7 * DAY + 600) * 1000)
     with run.client.producer() as producer:
-        producer.send(run.name, b"tomorrow", headers=run.client.not_before(run.name, DAY))
-        producer.send(run.name, b"soon", headers=(soon := flyq.not_before(0.4)))
-        producer.send(run.name, b"expiring", headers=flyq.not_before(DAY), timestamp=nearly_expired)
-        producer.send(run.name, b"retry_tomorrow", timestamp=nearly_expired)
+        producer.send(run.topic, run.value("tomorrow"), headers=run.client.not_before(run.topic, DAY))
+        producer.send(run.topic, run.value("soon"), headers=(soon := flyq.not_before(0.4)))
+        producer.send(run.topic, run.value("expiring"), headers=flyq.not_before(DAY), timestamp=nearly_expired)
+        producer.send(run.topic, run.value("retry_tomorrow"), timestamp=nearly_expired)
     run.until(lambda: {"soon", "expiring"} <= {*run.outputs()})
-    run.until(lambda: all(f"delay_shortened: {run.name}-0 offset {offset} cannot" in run.log() for offset in (3, 4)))
-    [output] = [record for record in broker.read_records(f"{run.name}.out") if record.value == b"soon"]
-    assert output.timestamp >= due_ms(soon)
+    run.until(lambda: all(f"delay_shortened: {run.topic}-0 offset {offset} cannot" in run.log() for offset in (3, 4)))
+    outputs = [record for record in broker.read_records(run.output_topic) if b"soon" in record.value]
+    assert min(output.timestamp for output in outputs) >= due_ms(soon)
     assert ([attempt for attempt, _ in run.calls("soon")], run.calls("tomorrow"), run.letters()) == ([1], [], [])
 
 
