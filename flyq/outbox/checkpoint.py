@@ -5,16 +5,16 @@ Relays of release 0.4.0 read the value of the topic's last record, so further in
 
 from __future__ import annotations
 
-import contextlib
 import sys
 import zlib
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import NamedTuple
 from uuid import UUID
 
+from flyq.client.admin.missing_topics import create_if_missing
 from flyq.client.api import Client
 from flyq.model import cbor
-from flyq.model.errors import CorruptState, TopicExists, UnknownGroup, UnknownTopic
+from flyq.model.errors import CorruptState, UnknownGroup
 from flyq.model.ids import TopicPartition
 from flyq.outbox.blocking import BlockedRow
 
@@ -65,13 +65,9 @@ def outbox_name(identity: UUID) -> str:
 
 
 async def create_topic(client: Client, name: str) -> None:
-    try:
-        await client.admin.describe_topics([name])  # an exhausted partition quota refuses even an existing topic
-    except UnknownTopic:
-        with contextlib.suppress(TopicExists):
-            await client.admin.create_topics(
-                {name: {"num_partitions": 1, "configs": {"cleanup.policy": "compact", "segment.bytes": "16MiB"}}}
-            )
+    await create_if_missing(
+        client.admin, name, {"num_partitions": 1, "configs": {"cleanup.policy": "compact", "segment.bytes": "16MiB"}}
+    )
 
 
 async def last_checkpoint(client: Client, name: str) -> Checkpoint:

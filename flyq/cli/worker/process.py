@@ -10,7 +10,7 @@ import signal
 import threading
 import traceback
 from collections.abc import Callable, Coroutine
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from math import inf
 from typing import Any, NoReturn, TypeVar
 
@@ -19,6 +19,7 @@ from flyq.cli.common.runtime import loop_factory
 from flyq.cli.worker.application import Application, load_application, with_connection_settings
 from flyq.cli.worker.options import WorkerOptions, log
 from flyq.cli.worker.status import CallMeter, Status
+from flyq.client.admin.missing_topics import create_if_missing
 from flyq.client.api import Client
 from flyq.client.events import KINDS, StateEvent
 from flyq.client.handlers.attempts import Attempts
@@ -31,7 +32,7 @@ from flyq.host.daemon_executor import DaemonExecutor
 from flyq.host.interpreter import module_command, module_environment
 from flyq.host.signals import SignalHandler
 from flyq.host.standard_streams import flush_standard_streams
-from flyq.model.errors import BrokerUnreachable, FlyqError, HandlerFailed, TopicExists, UnknownTopic
+from flyq.model.errors import BrokerUnreachable, FlyqError, HandlerFailed, UnknownTopic
 from flyq.model.limits import MAX_DECOMPRESSED_BYTES
 
 T = TypeVar("T")
@@ -209,11 +210,7 @@ class WorkerProcess:
 
     async def _create_topics(self, client: Client) -> None:
         for name, topic in self._options.create_topics.items():
-            try:
-                await client.admin.describe_topics([name])  # an existing topic needs no permission to create it
-            except UnknownTopic:
-                with suppress(TopicExists):
-                    await client.admin.create_topics({name: topic})
+            await create_if_missing(client.admin, name, topic)
 
     def _is_worth_waiting(self, error: FlyqError) -> bool:
         if isinstance(error, UnknownTopic):

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from typing import Self
 
 import msgspec
 
 from flyq.client import tracing
 from flyq.client.admin.admin import Admin
+from flyq.client.admin.missing_topics import create_if_missing
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.consumer.backwards import read_backwards
 from flyq.client.events import log
@@ -19,7 +20,6 @@ from flyq.client.periodic.state import State
 from flyq.client.producer.producer import Producer
 from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.settings import ConsumerSettings, ProducerSettings
-from flyq.model.errors import TopicExists, UnknownTopic
 from flyq.model.ids import TopicPartition
 
 _TRANSACTION_MS = 10_000
@@ -27,13 +27,9 @@ _TRANSACTION_MS = 10_000
 
 
 async def create_topic(admin: Admin, name: str) -> None:
-    try:
-        await admin.describe_topics([name])  # needs neither the permission nor the quota to create a topic
-    except UnknownTopic:
-        with suppress(TopicExists):
-            await admin.create_topics(
-                {name: {"num_partitions": 1, "configs": {"cleanup.policy": "compact", "segment.bytes": "1MiB"}}}
-            )
+    await create_if_missing(
+        admin, name, {"num_partitions": 1, "configs": {"cleanup.policy": "compact", "segment.bytes": "1MiB"}}
+    )
 
 
 async def read_states(cluster: Cluster, name: str) -> dict[str, State]:
