@@ -119,7 +119,7 @@ async def fetch(ledger: Ledger, request: m.FetchRequest) -> tuple[Any, memoryvie
 async def test_every_partition_gets_records_without_waiting_for_min_bytes(ledger: Ledger, backwards: bool) -> None:
     offset = ledger.log.next_offset if backwards else 0
     wanted = [m.FetchPartition(ledger.topic_id, partition, offset) for partition in range(PARTITIONS)]
-    request = m.FetchRequest(wanted, 60_000, 1 << 20, backwards=backwards, formats=ALL_FORMATS)
+    request = m.FetchRequest(wanted, 60_000, 512 * KIB, backwards=backwards, formats=ALL_FORMATS)
     for response, _ in await asyncio.gather(*(fetch(ledger, request) for _ in range(READERS))):
         assert [result.size > 0 for result in response.partitions] == [True] * PARTITIONS
     assert 0 < max(ledger.filtered.values()) <= MAX_BATCHES

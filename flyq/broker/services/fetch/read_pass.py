@@ -16,10 +16,13 @@ from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.model.errors import BrokerShuttingDown, FlyqError
 from flyq.model.limits import MAX_READ_BATCHES, MIB
 from flyq.model.messages.core import NO_EPOCH
+from flyq.records.header import count_batches, iter_headers
 from flyq.records.isolation.visibility import ABORTED_ENTRY_BYTES
 
 MAX_SLOW_READS = 2
 """A pass starts no disk read after it has waited in vain for this many, or in a topic that has this many slow ones."""
+MAX_FURTHER_READS = 64
+"""Limits the time that a pass spends on continuing capped reads. The turns of other readers in the pacer count too."""
 _MAX_DISCARDED_BYTES = 4 * MIB
 """A pass ends once it has read and discarded this many bytes of batches that exceed their partition's limit."""
 _LARGE_RESPONSE_BYTES = 2 * MIB
@@ -33,14 +36,16 @@ _QUIET_RECORDS, _QUIET_BYTES = 256, RESPONSE_BYTES // 8
 class ReadPass:
     """Reads the slots that are not idle, in order, and stores the records in them. It never waits; see `run`.
 
+    A read that `MAX_READ_BATCHES` capped is continued after the other slots have had their turn.
+
     Attributes:
         total: The bytes in all slots, including those that earlier passes counted.
         overdue: Set by the caller at the deadline. A pass that has records then starts no disk read.
     """
 
     __slots__ = (
-        "_converted", "_discarded", "_first", "_limits", "_pending", "_set", "_slow_topics", "_slow_waits", "_source",
-        "_unread", "_urgent", "overdue", "total",
+        "_converted", "_discarded", "_first", "_further_reads", "_limits", "_pending", "_set", "_slow_topics",
+        "_slow_waits", "_source", "_unread", "_urgent", "overdue", "total",
     )  # fmt: skip
 
     def __init__(self, source: FetchSource, slots: SlotSet, limits: FetchLimits, counted: int, rotate: bool) -> None:
@@ -51,6 +56,7 @@ class ReadPass:
         self.total = counted
         self._slow_waits = self._converted = self._discarded = 0
         self._slow_topics: tuple[int, ...] = ()  # the topic id of each slow read
+        self._further_reads = 0 if counted else MAX_FURTHER_READS  # with `counted`, everything is read again anyway
         self.overdue = False
         self._urgent = False  # waiting would not improve the response
         self._pending: tuple[asyncio.Future[Any], bool] | None = None  # the current slot's work, and if it is a scan
@@ -66,7 +72,7 @@ class ReadPass:
             slot = unread.pop()
             if slot.error is not None:
                 self._urgent = True
-            elif not slot.idle or self._pending is not None:
+            elif not slot.idle or self._pending is not None or len(slot.data):
                 try:
                     blocker = self._read(slot) if self._pending is None else self._take_pending(slot)
                 except FlyqError as error:
@@ -91,7 +97,7 @@ class ReadPass:
         """Whether the slot may be short of `min_bytes` only because batches were hidden, or a read was capped.
 
         The fetch must not wait in that case, or the client would skip only one read's aborted batches per
-        `max_wait_ms`. A response has one read of each partition, so reading beyond `MAX_READ_BATCHES` is wasted.
+        `max_wait_ms`. A response has the reads of one pass, so counting further batches is wasted.
         """
         assert slot.partition is not None
         capped = slot.next_offset - slot.wanted.offset >= MAX_READ_BATCHES
@@ -109,6 +115,7 @@ class ReadPass:
             self._end()
             return None
         if slot.disk_read is None:
+            slot.read_in_epoch = partition.leader_epoch
             result = converter.read(
                 partition, self._set.reader, slot.next_offset, self._room(slot), wanted.leader_epoch,
                 NO_EPOCH if slot.size else wanted.last_epoch,
@@ -128,6 +135,8 @@ class ReadPass:
 
     def _has_room(self, slot: Slot) -> bool:
         """Return whether to read a slot although the response already has records."""
+        if len(slot.data) and not self._may_continue(slot):
+            return False
         if slot.size:
             if not (room := self._room(slot)):
                 slot.watch()
@@ -142,6 +151,11 @@ class ReadPass:
             self._urgent = True
             return False
         return True
+
+    def _may_continue(self, slot: Slot) -> bool:
+        if slot.partition is None or slot.partition.leader_epoch != slot.read_in_epoch:
+            return False  # the log may have been truncated since the previous read
+        return not self._converted or (self._converted < RESPONSE_BYTES and not self._source.converter.is_busy)
 
     def _take_disk_read(self, slot: Slot, partition: ServedPartition) -> asyncio.Future[Any] | None:
         read = slot.disk_read
@@ -181,6 +195,8 @@ class ReadPass:
             return read
         if not len(read.data):
             return None
+        if len(slot.data) and next(iter_headers(read.data))[1].base_offset < slot.next_offset:
+            return None  # compaction has merged this batch with one that the slot already has
         if not slot.size and has_no_records(read.data):
             reader = self._set.reader
             at_end = read.next_offset >= reader.end(partition)
@@ -207,14 +223,34 @@ class ReadPass:
                 self._urgent = True
         if isinstance(read, ConvertedRead) and not self._count_conversion(slot, read.plain_size):
             return
-        slot.data, slot.aborted = read.data, self._set.reader.aborted_in(read.data)
+        aborted, offsets = self._set.reader.aborted_in(read.data), read.next_offset - slot.next_offset
+        if len(slot.data):
+            assert isinstance(slot.data, bytearray)
+            slot.data += read.data
+            slot.aborted = [*slot.aborted, *aborted]
+        else:
+            slot.data, slot.aborted = read.data, aborted
         slot.size += size
         slot.next_offset = read.next_offset
-        total = self.total = self.total + size + ABORTED_ENTRY_BYTES * len(slot.aborted)
+        total = self.total = self.total + size + ABORTED_ENTRY_BYTES * len(aborted)
         if total >= limits.max_bytes:
             self._end(rotate=limits.reduced)
         elif total >= _LARGE_RESPONSE_BYTES and total + size // 2 >= limits.max_bytes and self._set.incremental:
             self._end()  # the next partition probably has equally large batches, which would be discarded
+        elif offsets >= MAX_READ_BATCHES and self._further_reads > 0 and self._was_capped(slot, read):
+            self._further_reads -= 1 + self._source.converter.pacer.queued
+            self._unread.insert(0, slot)
+            if slot.data is read.data:  # other fetches may share it
+                slot.data = bytearray(read.data)
+
+    def _was_capped(self, slot: Slot, read: Read) -> bool:
+        assert slot.partition is not None
+        if slot.unread_records() <= 0:
+            return False
+        # Hidden batches cannot be counted, so with transactions it is enough that another such read would fit.
+        if slot.partition.log.has_transactions and len(read.data) <= self._room(slot):
+            return True
+        return count_batches(read.data, MAX_READ_BATCHES)[0] == MAX_READ_BATCHES
 
     def _count_conversion(self, slot: Slot, plain_size: int) -> bool:
         """Return whether the response may have these converted records."""

@@ -35,7 +35,7 @@ class Slot:
 
     __slots__ = (
         "aborted", "checked", "data", "disk_read", "error", "idle", "next_offset", "order", "owner", "partition",
-        "reported", "served_to", "size", "wanted",
+        "read_in_epoch", "reported", "served_to", "size", "wanted",
     )  # fmt: skip
 
     def __init__(self, owner: SlotSet, wanted: FetchPartition, order: int = 0) -> None:
@@ -44,7 +44,9 @@ class Slot:
         self.partition: ServedPartition | None = None
         self.next_offset = wanted.offset
         self.data: Buffer = b""
-        """The result of the latest read. A sleeping fetch drops it."""
+        """What the latest pass has read. A sleeping fetch drops it."""
+        self.read_in_epoch = -1
+        """The leader epoch in which the latest read began."""
         self.aborted: Sequence[bytes] = ()
         """The aborted transactions to list with `data`."""
         self.size = 0
