@@ -6,6 +6,8 @@ An image is an immutable view of all cluster metadata, and a record is one chang
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import msgspec
 
 from flyq.metadata.commands.commands import decode_command
@@ -14,7 +16,7 @@ from flyq.metadata.controller.controller import handle
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.records import Record, TopicDeleted
 from flyq.metadata.image.replay import replay_all
-from flyq.metadata.snapshot.snapshot import decode_image, encode_image
+from flyq.metadata.snapshot.snapshot import decode_image, encode_image, image_pieces
 from flyq.model.errors import CorruptState, FlyqError, InvalidRequest, MalformedCbor
 
 
@@ -61,6 +63,10 @@ class MetadataMachine:
     def snapshot(self) -> bytes:
         """Return the encoded image."""
         return encode_image(self.image)
+
+    def snapshot_pieces(self) -> Iterable[bytes]:
+        """Return `snapshot` in pieces, which are encoded on demand from the current, immutable image."""
+        return image_pieces(self.image)
 
     def restore(self, data: bytes, index: int) -> None:
         """Replace the image with a snapshot.

@@ -8,9 +8,10 @@ input's size, which callers limit, and never on the lengths that the input decla
 from __future__ import annotations
 
 import io
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NoReturn
 
-from cbor2 import CBORDecoder, CBORError, dumps
+from cbor2 import CBORDecoder, CBOREncoder, CBORError, dumps
 
 from flyq.model.errors import MalformedCbor
 from flyq.model.limits import KIB, MAX_CBOR_DEPTH
@@ -56,6 +57,26 @@ _READ_SIZE = 64 * KIB
 
 encode = dumps
 """Encode plain values (maps, arrays, strings, bytes, ints, floats, booleans, null) with definite lengths."""
+
+
+class LazyArray:
+    """An array for `encode_pieces`, which calls `convert` on each item only when it reaches that item."""
+
+    def __init__(self, items: Iterable[Any], convert: Callable[[Any], Any] = lambda item: item) -> None:
+        self.items = list(items)
+        self.convert = convert
+
+
+def encode_pieces(value: Any) -> Iterator[bytes]:
+    """Like `encode`, but with a piece for each item of a `LazyArray`. Only a `LazyArray` can contain another."""
+    if not isinstance(value, LazyArray):
+        yield encode(value)
+        return
+    head = io.BytesIO()
+    CBOREncoder(head).encode_length(4, len(value.items))  # major type 4 is an array
+    yield head.getvalue()
+    for item in value.items:
+        yield from encode_pieces(value.convert(item))
 
 
 def decode(data: bytes | bytearray | memoryview, *, max_depth: int = MAX_CBOR_DEPTH, immutable: bool = False) -> Any:

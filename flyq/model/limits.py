@@ -139,7 +139,7 @@ MAX_PARTITIONS_PER_TOPIC = 10_000
 MAX_COMMAND_BYTES = MIB
 """One metadata command, which is a Raft log entry that changes the metadata. It is half of `RAFT_BATCH_BYTES`."""
 MAX_PARTITIONS_PER_CLUSTER = 100_000
-"""Every broker holds all the metadata in memory, about 0.5 KiB a partition, and snapshots it in one piece."""
+"""Every broker holds all the metadata in memory, about 0.5 KiB a partition, and loads a snapshot in one piece."""
 MAX_VOTERS = 5
 """Brokers that vote in Raft; a cluster has 1, 3 or 5."""
 MAX_BROKERS = 32

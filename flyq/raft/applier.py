@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 from collections.abc import Callable
 from typing import Any, Protocol, TypeAlias
 
@@ -14,6 +15,8 @@ from flyq.raft.machine_types import SnapshotData
 
 SLICE_SECONDS = 0.005
 SLICE_ENTRIES = 256
+SNAPSHOT_SLICE_SECONDS = 0.002
+"""Serializing alternates with pauses of this length, because a replicated write needs many event loop iterations."""
 
 ResultCallback: TypeAlias = Callable[[int, Any], None]
 
@@ -84,12 +87,22 @@ class Applier:
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
 
-    def capture(self) -> bytes:
-        """Serialize the state as of `index`. If the state machine fails, call `on_failure` and raise `FlyqError`."""
+    async def capture(self) -> tuple[int, bytes]:
+        """Return the current `index` and the serialized state as of it. Entries continue to be applied meanwhile.
+
+        If the state machine fails, call `on_failure` and raise `FlyqError`.
+        """
+        index, body = self.index, io.BytesIO()
         try:
-            return self._machine.snapshot()
+            deadline = self._clock.monotonic() + SNAPSHOT_SLICE_SECONDS
+            for piece in self._machine.snapshot_pieces():
+                body.write(piece)
+                if self._clock.monotonic() >= deadline:
+                    await asyncio.sleep(SNAPSHOT_SLICE_SECONDS)
+                    deadline = self._clock.monotonic() + SNAPSHOT_SLICE_SECONDS
+            return index, body.getvalue()
         except Exception as error:
-            failure = state_machine_failure(self.index, error)
+            failure = state_machine_failure(index, error)
             self._fail(failure)
             raise failure from error
 

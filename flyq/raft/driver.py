@@ -294,8 +294,8 @@ class Driver:
         for future in self._snapshot_writes.values():
             _fail_with_storage_full(future, "the disk is full; the snapshot is queued behind earlier writes")
 
-    def save_snapshot(self, body: bytes) -> asyncio.Future[None] | None:
-        """Queue `body`, the state at the applied index, as a snapshot and return a future for the write.
+    def save_snapshot(self, index: int, body: bytes) -> asyncio.Future[None] | None:
+        """Queue `body`, the state at `index`, as a snapshot and return a future for the write.
 
         Returns None if a snapshot at that index or a later one exists. On a full disk the future raises `StorageFull`.
         """
@@ -306,7 +306,7 @@ class Driver:
             )
             return refused
         before = set(self._snapshot_writes)
-        self.handle(SnapshotTaken(self._applier.index, body))
+        self.handle(SnapshotTaken(index, body))
         self.turn()
         new_writes = [future for seq, future in self._snapshot_writes.items() if seq not in before]
         return new_writes[0] if new_writes else None

@@ -5,7 +5,7 @@ One conformance suite tests these interfaces on a standalone node and on a three
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Protocol, TypeAlias
 
 import msgspec
@@ -45,8 +45,11 @@ class StateMachine(Protocol):
         """
         ...
 
-    def snapshot(self) -> bytes:
-        """Serialize the whole state as of the last applied command."""
+    def snapshot_pieces(self) -> Iterable[bytes]:
+        """Serialize the whole state as of the last applied command.
+
+        Commands and snapshots that are applied while the caller iterates must not affect the result.
+        """
         ...
 
     def restore(self, data: bytes, index: int) -> None:

@@ -16,6 +16,7 @@ import msgspec
 
 from flyq.host.clock import Clock, SystemClock
 from flyq.host.filesystem import FileSystem
+from flyq.host.tasks import start_loop
 from flyq.model.errors import BrokerShuttingDown, FlyqError, InvalidRequest, NotReady, OutcomeUnknown
 from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_COMMAND_BYTES, MAX_NODE_ID
 from flyq.net.peer.transport import PROCESS_ID_SIZE, Hello, Transport
@@ -96,6 +97,8 @@ class ClusterNode:
         self._applier.on_progress = self._on_applied
         self._proposal_timeout_us = int(proposal_seconds * 1_000_000)
         self._snapshot_bytes = self._snapshot_due_bytes = snapshot_bytes
+        self._serializing = asyncio.Lock()  # keeps snapshots in the order of their indexes
+        self._snapshot_task: asyncio.Task[None] | None = None
         self._driver: Driver | None = None
         self._writer: ClusterWriter | None = None
         self._failure: FlyqError | None = None
@@ -145,6 +148,8 @@ class ClusterNode:
         self._stopped = asyncio.get_running_loop().create_future()
         self._accepts_proposals = False
         try:
+            if self._snapshot_task is not None and self._snapshot_task.cancel():
+                await asyncio.wait([self._snapshot_task])
             if self._failure is None:
                 await self._prepare_shutdown()
             await self._close_transport()
@@ -409,35 +414,40 @@ class ClusterNode:
 
     async def take_snapshot(self) -> None:
         """See `Consensus.take_snapshot`."""
-        driver = self._check_open()
-        saved = driver.save_snapshot(self._serialize_state(driver))
+        saved = await self._queue_snapshot()
         if saved is not None:
             await asyncio.shield(saved)
 
-    def _serialize_state(self, driver: Driver) -> bytes:
-        body = self._applier.capture()
-        self.disk.check_snapshot(len(body) + self._store.journal.size, driver.unwritten_bytes)
-        return body
+    async def _queue_snapshot(self) -> asyncio.Future[None] | None:
+        """Serialize the state in slices, and pass it to the writer. See `Driver.save_snapshot`."""
+        async with self._serializing:
+            driver = self._check_open()
+            index, body = await self._applier.capture()
+            self._check_open()  # if a full disk has replaced `driver` meanwhile, it refuses with `StorageFull`
+            self.disk.check_snapshot(len(body) + self._store.journal.size, driver.unwritten_bytes)
+            return driver.save_snapshot(index, body)
 
     def _on_applied(self, index: int) -> None:
-        """Start a snapshot if one is due. The state is serialized here, on the event loop; the writer stores it."""
+        """Start a snapshot if one is due."""
         driver = self._driver
         if (
-            driver is None
-            or not self._accepts_proposals
-            or driver.is_snapshot_pending
-            or driver.appended_bytes < self._snapshot_due_bytes
+            driver is not None
+            and driver.appended_bytes >= self._snapshot_due_bytes
+            and self._accepts_proposals
+            and not driver.is_snapshot_pending
+            and (self._snapshot_task is None or self._snapshot_task.done())
         ):
-            return
+            self._snapshot_task = start_loop("flyq-raft-snapshot", self._take_due_snapshot, on_failure=self._fail)
+
+    async def _take_due_snapshot(self) -> None:
         try:
-            body = self._serialize_state(driver)
+            await self._queue_snapshot()
         except FlyqError:
             # If the disk check failed, retry once the journal has grown by another `snapshot_bytes`. If the state
             # machine failed, the applier has already called `_fail`.
-            self._snapshot_due_bytes = driver.appended_bytes + self._snapshot_bytes
+            self._snapshot_due_bytes = self._require_driver().appended_bytes + self._snapshot_bytes
         else:
             self._snapshot_due_bytes = self._snapshot_bytes
-            driver.save_snapshot(body)
 
     # -- failure --------------------------------------------------------------------------------------------
 

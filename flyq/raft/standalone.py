@@ -119,7 +119,8 @@ class StandaloneNode(ClusterNode):
 
     def _on_applied(self, index: int) -> None:
         super()._on_applied(index)
-        self._require_driver().engine.machine.log.compact(index)  # no follower will request applied entries
+        if not self._serializing.locked():  # saving a snapshot needs the entry at its index
+            self._require_driver().engine.machine.log.compact(index)  # no follower will request applied entries
 
     def _disk_full(self) -> None:
         """Reject the unwritten commands, so that they do not block a command that frees space.

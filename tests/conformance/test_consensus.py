@@ -47,8 +47,8 @@ class ListMachine:
         self.applied.append((index, command))
         return len(self.applied)
 
-    def snapshot(self) -> bytes:
-        return b"".join(b"%d %s\n" % item for item in self.applied)
+    def snapshot_pieces(self) -> list[bytes]:
+        return [b"".join(b"%d %s\n" % item for item in self.applied)]
 
     def restore(self, data: bytes, index: int) -> None:
         items = (line.split(b" ", 1) for line in data.splitlines())
@@ -291,6 +291,42 @@ async def test_proposals_continue_while_a_snapshot_is_taken(factory: NodeFactory
     restarted = ListMachine()
     await factory.started(restarted)
     assert restarted.applied == machine.applied
+
+
+class SlowSnapshots(ListMachine):
+    """Serializing lasts until `finish` is set."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.began, self.finish = asyncio.Event(), False
+
+    def snapshot_pieces(self):
+        yield from super().snapshot_pieces()
+        self.began.set()
+        while not self.finish:
+            yield b""
+
+
+async def test_commands_are_applied_while_the_state_is_serialized(factory: NodeFactory) -> None:
+    node = await factory.started(machine := SlowSnapshots())
+    first = await node.propose(b"a")
+    snapshot = asyncio.create_task(node.take_snapshot())
+    await machine.began.wait()
+    second = await node.propose(b"b")
+    machine.finish = True
+    await snapshot
+    await node.stop()
+    await factory.started(restarted := ListMachine())
+    assert restarted.commands == [b"a", b"b"] and first.index <= restarted.restored_at < second.index
+
+
+async def test_a_stop_abandons_an_automatic_snapshot(factory: NodeFactory) -> None:
+    node = await factory.started(machine := SlowSnapshots(), snapshot_bytes=2_000)
+    await node.propose(b"a" * 2_000)
+    await machine.began.wait()
+    await asyncio.wait_for(node.stop(), TIMEOUT)
+    await factory.started(restarted := ListMachine())
+    assert (restarted.applied, factory.failures) == (machine.applied, [])
 
 
 async def test_an_index_is_never_used_twice(factory: NodeFactory) -> None:

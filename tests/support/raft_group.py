@@ -85,8 +85,8 @@ class CountingMachine:
         self.count += 1
         return self.count
 
-    def snapshot(self) -> bytes:
-        return b"%d" % self.count
+    def snapshot_pieces(self) -> list[bytes]:
+        return [b"%d" % self.count]
 
     def restore(self, data: bytes, index: int) -> None:
         """Ignore the snapshot, which may come from node 0's different state machine."""

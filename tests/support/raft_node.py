@@ -82,8 +82,8 @@ class Numbers:
         self.index = index
         return len(self.numbers)
 
-    def snapshot(self) -> bytes:
-        return self.digest + struct.pack(">Q", self.index) + self.numbers.tobytes()
+    def snapshot_pieces(self) -> list[bytes]:
+        return [self.digest + struct.pack(">Q", self.index) + self.numbers.tobytes()]
 
     def restore(self, data: bytes, index: int) -> None:
         self.digest = data[:32]

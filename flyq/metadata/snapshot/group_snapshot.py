@@ -57,6 +57,7 @@ from flyq.metadata.image.group_image import (
 )
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import Tombstone, Tombstones
+from flyq.model.cbor import LazyArray
 from flyq.model.errors import CorruptState
 from flyq.model.messages.group import Generation
 from flyq.model.messages.offset import ShareState
@@ -114,20 +115,15 @@ class GroupsRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     partitions: list[OffsetsPartitionRow]
 
 
-def groups_fields(groups: GroupsImage) -> list[Any]:
+def groups_fields(groups: GroupsImage) -> LazyArray:
     """Convert all groups to plain values for the snapshot."""
-    return [groups.topic_id, [_partition_fields(partition) for partition in groups.partitions]]
+    return LazyArray([groups.topic_id, LazyArray(groups.partitions, _partition_fields)])
 
 
-def _partition_fields(partition: OffsetsPartition) -> list[Any]:
-    return [
-        partition.coordinator,
-        partition.leader_epoch,
-        partition.next_offset,
-        partition.epochs,
-        [group_fields(group_id, group) for group_id, group in sorted(partition.groups.items(), key=_by_key)],
-        [(t.group, t.topic_id, t.partition, t.log_offset, t.time_ms) for t in partition.tombstones],
-    ]
+def _partition_fields(p: OffsetsPartition) -> LazyArray:
+    groups = LazyArray(sorted(p.groups), lambda group_id: group_fields(group_id, p.groups[group_id]))
+    tombstones = LazyArray(p.tombstones, lambda t: (t.group, t.topic_id, t.partition, t.log_offset, t.time_ms))
+    return LazyArray([p.coordinator, p.leader_epoch, p.next_offset, p.epochs, groups, tombstones])
 
 
 def _by_key(item: tuple[Any, Any]) -> Any:

@@ -29,6 +29,7 @@ Version 1 is still read: it ends after `topics`, its brokers after `fenced` and 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from types import MappingProxyType
 from typing import Annotated, Any
 
@@ -132,8 +133,17 @@ class _Snapshot(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 def encode_image(image: MetadataImage) -> bytes:
     """Encode the image. The module docstring says which snapshot version is written."""
+    return b"".join(image_pieces(image))
+
+
+def image_pieces(image: MetadataImage) -> Iterator[bytes]:
+    """Yield `encode_image` in pieces, each with at most one partition, group or transactional id."""
+    return cbor.encode_pieces(cbor.LazyArray(_image_fields(image)))
+
+
+def _image_fields(image: MetadataImage) -> list[Any]:
     brokers = [broker_fields(broker) for _, broker in sorted(image.brokers.items())]
-    topics = [topic_fields(topic) for _, topic in sorted(image.topics_by_id.items())]
+    topics = cbor.LazyArray(sorted(image.topics_by_id), lambda topic_id: _lazy_topic(image.topics_by_id[topic_id]))
     producers = [image.producers.next_id, [list(entry) for entry in image.producers.epochs.items()]]
     content = [image.cluster_id, image.index, brokers, topics, dict(image.configs), producers, image.feature_level]
     groups = None if image.groups is None else groups_fields(image.groups)
@@ -146,18 +156,16 @@ def encode_image(image: MetadataImage) -> bytes:
             if image.feature_level >= TRANSACTION_HISTORY_LEVEL:
                 added = [history_fields(image.transactions.history), *([image.managed] if image.managed else [])]
                 version = VERSION if image.feature_level >= PARKING_LEVEL else _VERSION_WITH_HISTORY
-                return cbor.encode([version, *content, groups, security, *rest, image.last_backup_ms, *added])
+                return [version, *content, groups, security, *rest, image.last_backup_ms, *added]
             if image.feature_level >= BACKUP_LEVEL:
-                return cbor.encode([_VERSION_WITH_BACKUP, *content, groups, security, *rest, image.last_backup_ms])
-            return cbor.encode([_VERSION_WITH_TRANSACTIONS, *content, groups, security, *rest])
+                return [_VERSION_WITH_BACKUP, *content, groups, security, *rest, image.last_backup_ms]
+            return [_VERSION_WITH_TRANSACTIONS, *content, groups, security, *rest]
         version = _VERSION_WITH_DISK_STATE if image.feature_level >= DISK_STATE_LEVEL else _VERSION_WITH_ROSTER
         optional = [roster, settings] if (settings := broker_config_fields(image)) else [roster] if any(roster) else []
-        return cbor.encode([version, *content, groups, security, *optional])
+        return [version, *content, groups, security, *optional]
     if security is not None:
-        return cbor.encode([_VERSION_WITH_SECURITY, *content, groups, security])
-    return cbor.encode(
-        [_VERSION_WITHOUT_GROUPS, *content] if groups is None else [_VERSION_WITHOUT_SECURITY, *content, groups]
-    )
+        return [_VERSION_WITH_SECURITY, *content, groups, security]
+    return [_VERSION_WITHOUT_GROUPS, *content] if groups is None else [_VERSION_WITHOUT_SECURITY, *content, groups]
 
 
 def broker_config_fields(image: MetadataImage) -> list[Any]:
@@ -167,7 +175,15 @@ def broker_config_fields(image: MetadataImage) -> list[Any]:
 
 def topic_fields(t: TopicState) -> list[Any]:
     """Convert a topic to plain values for the snapshot."""
-    return [t.name, t.topic_id, dict(t.configs), t.created_ms, [_partition_fields(p) for p in t.partitions]]
+    return [*_topic_head(t), [_partition_fields(p) for p in t.partitions]]
+
+
+def _lazy_topic(t: TopicState) -> cbor.LazyArray:
+    return cbor.LazyArray([*_topic_head(t), cbor.LazyArray(t.partitions, _partition_fields)])
+
+
+def _topic_head(t: TopicState) -> list[Any]:
+    return [t.name, t.topic_id, dict(t.configs), t.created_ms]
 
 
 def broker_fields(b: BrokerState) -> list[Any]:

@@ -18,7 +18,6 @@ end          = [leader_epoch, offset]
 from __future__ import annotations
 
 from collections import Counter
-from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -40,6 +39,7 @@ from flyq.metadata.image.transaction_image import (
     TransactionsImage,
     TransactionState,
 )
+from flyq.model.cbor import LazyArray
 from flyq.model.errors import CorruptState
 from flyq.model.ids import PartitionId
 from flyq.model.messages.core import Id, TransactionalId
@@ -75,10 +75,10 @@ class HistoryRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     first_topic_id: Id
 
 
-def history_fields(history: TransactionHistory) -> list[Any]:
+def history_fields(history: TransactionHistory) -> LazyArray:
     """Convert the history to plain values for the snapshot."""
-    markers = [(*key, msgspec.to_builtins(history.markers[key])) for key in sorted(history.markers)]
-    return [markers, history.dropped.fields(), history.first_topic_id]
+    markers = LazyArray(sorted(history.markers), lambda key: (*key, msgspec.to_builtins(history.markers[key])))
+    return LazyArray([markers, history.dropped.fields(), history.first_topic_id])
 
 
 def with_history_from(image: MetadataImage, row: HistoryRow) -> MetadataImage:
@@ -93,9 +93,9 @@ def with_history_from(image: MetadataImage, row: HistoryRow) -> MetadataImage:
     return image.with_transactions(image.index, image.transactions.changed({}, history=history))
 
 
-def transactions_fields(transactions: TransactionsImage) -> list[Any]:
+def transactions_fields(transactions: TransactionsImage) -> LazyArray:
     """Convert all transactional ids to plain values for the snapshot."""
-    return sorted(map(transaction_fields, transactions.ids.values()), key=itemgetter(0))
+    return LazyArray(sorted(transactions.ids), lambda name: transaction_fields(transactions.ids[name]))
 
 
 def transaction_fields(state: TransactionState) -> tuple[Any, ...]:
@@ -115,7 +115,7 @@ def transaction_fields(state: TransactionState) -> tuple[Any, ...]:
         state.offsets_stamp,
         state.opened,
         state.started_ms,
-        # Most ids are idle. Allocating nothing for them shortens the pause for a snapshot.
+        # Most ids are idle. Allocating nothing for them makes a snapshot faster.
         sorted(state.partitions) if state.partitions else (),
         [(*key, astuple(offsets[key])) for key in sorted(offsets)] if offsets else (),
         [(*key, astuple(unmarked[key])) for key in sorted(unmarked)] if unmarked else (),

@@ -46,10 +46,10 @@ class Machine:
         self.applied.append(index)
         return f"result {index}"
 
-    def snapshot(self) -> bytes:
+    def snapshot_pieces(self) -> list[bytes]:
         if self.poison == 0:
             raise ValueError("poison")
-        return b"state"
+        return [b"state"]
 
     def restore(self, data: bytes, index: int) -> None:
         self.applied = [index]
@@ -138,10 +138,10 @@ async def test_a_broken_invariant_is_fatal(bench: Bench, failing_part: str) -> N
 
 
 async def test_a_snapshot_that_raises_is_fatal(bench: Bench) -> None:
-    assert bench.applier.capture() == b"state"
+    assert await bench.applier.capture() == (0, b"state")
     bench.machine.poison = 0
     with pytest.raises(FlyqError, match="poison"):
-        bench.applier.capture()
+        await bench.applier.capture()
     assert len(bench.failures) == 1
 
 

@@ -55,8 +55,8 @@ class Commands:
         self.applied.append(command)
         return len(self.applied)
 
-    def snapshot(self) -> bytes:
-        return b"\n".join(self.applied)
+    def snapshot_pieces(self) -> list[bytes]:
+        return [b"\n".join(self.applied)]
 
     def restore(self, data: bytes, index: int) -> None:
         self.applied = data.split(b"\n") if data else []
@@ -450,9 +450,9 @@ async def test_a_snapshot_that_finds_the_disk_full_is_abandoned(group: Group) ->
     leader = await group.leader()
     await leader.propose(b"x")
     await group.settled(leader)
-    body = leader._applier.capture()
+    index, body = await leader._applier.capture()
     group.disks[leader.node_id].limit_space(1000)
-    saved = leader.driver.save_snapshot(body)
+    saved = leader.driver.save_snapshot(index, body)
     assert saved is not None
     with pytest.raises(StorageFull):
         await asyncio.wait_for(saved, TIMEOUT)
@@ -491,12 +491,12 @@ async def test_a_snapshot_behind_an_append_that_waits_for_room_is_abandoned(grou
     leader = await group.leader()
     await leader.propose(b"x")
     proposal = await an_append_that_waits_for_room(group, leader)
-    saved = leader.driver.save_snapshot(leader._applier.capture())
+    saved = leader.driver.save_snapshot(*await leader._applier.capture())
     assert saved is not None
     with pytest.raises(StorageFull):
         await asyncio.wait_for(saved, TIMEOUT)
     assert leader.driver.is_snapshot_pending
-    later = leader.driver.save_snapshot(leader._applier.capture())
+    later = leader.driver.save_snapshot(*await leader._applier.capture())
     assert later is not None
     for refused in (later, leader.take_snapshot()):
         with pytest.raises(StorageFull):
