@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from flyq.cli.common.output import note
 from flyq.host.allocator import reuse_freed_memory, use_one_heap
 from flyq.host.process import raise_open_files_limit
+from flyq.host.tasks import start_loop
 from flyq.model.errors import BrokerUnreachable, FlyqError
 
 if TYPE_CHECKING:
@@ -54,6 +55,8 @@ async def serve_until_stopped(broker: Broker, on_started: Work, before_stop: Wor
     The first signal stops the broker cleanly, once `before_stop` has returned; a second ends the process immediately.
     Raises the broker's startup error, its fatal error (S3), or the error of `on_started`.
     """
+    from flyq.broker.heap import HeapFreezer
+
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
 
@@ -65,6 +68,7 @@ async def serve_until_stopped(broker: Broker, on_started: Work, before_stop: Wor
 
     for number in SIGNALS:
         loop.add_signal_handler(number, on_signal)
+    freezing = start_loop("flyq-heap", HeapFreezer().run, lambda: broker.core.image if broker.is_open else None)
     try:
         if not await _start(broker, stop):
             return
@@ -74,6 +78,7 @@ async def serve_until_stopped(broker: Broker, on_started: Work, before_stop: Wor
         finally:
             await broker.stop(clean=clean)
     finally:
+        freezing.cancel()
         _restore_signals(loop)
 
 

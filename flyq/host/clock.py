@@ -8,6 +8,8 @@ from typing import Protocol
 
 stopwatch = time.perf_counter
 """A precise timer, in seconds, for short durations. The event loop's time can be a millisecond old under uvloop."""
+thread_time = time.thread_time
+"""The CPU seconds of the calling thread, which other load on the machine does not inflate."""
 
 
 class Clock(Protocol):

@@ -1,0 +1,67 @@
+"""Keeps the state of a large broker out of garbage collections, whose pauses would otherwise grow with it.
+
+The survivors of a slow collection are frozen (`gc.freeze`), so that no later one scans them. Reference counting still
+frees frozen objects, but not their cycles. Everything is therefore collected again when the heap has outgrown what the
+metadata explains. Sizes are in the blocks of `sys.getallocatedblocks`, because counting objects would scan them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import sys
+from collections.abc import Callable
+
+from flyq.host.clock import thread_time
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.limits import DEFAULT_REPLICATION_FACTOR
+
+LARGE_STATE_BLOCKS = 200_000
+"""A broker with less state leaves garbage collection to Python."""
+SLOW_SECONDS = 0.02
+"""Freezing after faster collections too would mostly freeze requests in flight."""
+_INTERVAL_SECONDS = 2.0
+_BLOCKS_PER_REPLICA = 150
+_BLOCKS_PER_TRANSACTIONAL_ID = 10
+_GROUP_BYTES_PER_BLOCK = 64
+
+
+def state_blocks(image: MetadataImage) -> int:
+    """Estimate the blocks that one broker needs for the metadata and its replicas."""
+    share = DEFAULT_REPLICATION_FACTOR / max(len(image.brokers), DEFAULT_REPLICATION_FACTOR)
+    group_bytes = sum(partition.size for partition in image.groups.partitions) if image.groups else 0
+    return (
+        int(image.partition_count * share) * _BLOCKS_PER_REPLICA
+        + len(image.transactions.ids) * _BLOCKS_PER_TRANSACTIONAL_ID
+        + group_bytes // _GROUP_BYTES_PER_BLOCK
+    )
+
+
+class HeapFreezer:
+    """Affects the whole process, so a broker that is embedded in an application must not use it."""
+
+    def __init__(self) -> None:
+        self._has_frozen = False
+        self._startup_blocks = self._other_blocks = sys.getallocatedblocks()
+
+    async def run(self, image: Callable[[], MetadataImage | None]) -> None:
+        """Call `collect` periodically. `image` returns None while the broker is not open."""
+        while self._startup_blocks:  # PYTHONMALLOC=malloc counts no blocks, so frozen garbage would go unnoticed
+            await asyncio.sleep(_INTERVAL_SECONDS)
+            if (current := image()) is not None:
+                self.collect(state_blocks(current))
+
+    def collect(self, state: int) -> None:
+        """Collect garbage if the broker is large, or has been. `state` is the result of `state_blocks`."""
+        thaws = self._has_frozen and sys.getallocatedblocks() > 2 * (state + self._other_blocks)
+        if thaws:
+            gc.unfreeze()
+        elif state < LARGE_STATE_BLOCKS:
+            return
+        started = thread_time()
+        gc.collect()
+        if thread_time() - started >= SLOW_SECONDS:
+            gc.freeze()
+            self._has_frozen = True
+        if thaws:  # what remains is in use, for example by connections
+            self._other_blocks = max(sys.getallocatedblocks() - state, self._startup_blocks)
