@@ -77,6 +77,7 @@ class GroupDriver:
         self._pending_requests: set[asyncio.Future[Any]] = set()
         self._timer = self._loop.call_later(TICK_SECONDS, self._tick)
         self._expiry_due = clock.monotonic() + EXPIRY_SECONDS
+        self._to_expire: list[int] = []
         self._stopped = False
 
     def _moment(self) -> Moment:
@@ -206,13 +207,15 @@ class GroupDriver:
     def _expire(self) -> None:
         """Periodically propose to remove expired offsets from the groups that this broker coordinates (O4)."""
         now, groups = self._clock.monotonic(), self._image.groups
-        if now < self._expiry_due or groups is None:
+        if groups is None:
             return
-        self._expiry_due = now + EXPIRY_SECONDS
-        for partition in groups.partitions:
-            if partition.coordinator == self._broker_id:
-                for command in expired(partition, self._clock.wall_ms()):
-                    self._spawn(self._propose_ignoring_errors(command))
+        if now >= self._expiry_due and not self._to_expire:
+            self._expiry_due = now + EXPIRY_SECONDS
+            self._to_expire = [p.number for p in groups.partitions if len(p.groups) or len(p.tombstones)]
+        # One partition per tick, because only a partition's size is limited.
+        if self._to_expire and (partition := groups.partitions[self._to_expire.pop()]).coordinator == self._broker_id:
+            for command in expired(partition, self._clock.wall_ms()):
+                self._spawn(self._propose_ignoring_errors(command))
 
     async def _propose_ignoring_errors(self, command: Command) -> None:
         async with self._proposal_slots:

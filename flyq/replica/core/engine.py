@@ -36,6 +36,7 @@ from flyq.replica.core.store import FOREVER, ReplicaLog
 MAX_PARTITIONS_PER_COMMAND = 1_000
 SWEEP_SECONDS = 5.0
 """The interval at which every replica's deadlines are checked, even without input."""
+SWEEP_REPLICAS_PER_TICK = 500
 MAX_EARLY_PUSHES = 10_000
 """The maximum number of pushes that are buffered for logs that are not open yet."""
 _IMMEDIATELY = float("-inf")
@@ -75,6 +76,7 @@ class ReplicationEngine:
         still checked (F1)."""
         self._due_at: dict[PartitionId, float] = {}
         """When `tick` must next check each replica. Any input makes a replica due at once. Idle ones are absent."""
+        self._unswept: list[PartitionId] = []
         self._deferred: dict[PartitionId, None] = {}
         self._heartbeats_at = self._reachability_checked_at = self._swept_at = now.seconds
         self._update_links(now)
@@ -241,8 +243,11 @@ class ReplicationEngine:
         """Run the timers that are due."""
         if now.seconds - self._swept_at >= SWEEP_SECONDS:
             self._swept_at = now.seconds
-            self._due_at.update(dict.fromkeys(self.replicas, _IMMEDIATELY))
+            self._unswept = self._unswept or list(self.replicas)
             self._early_pushes.clear()
+        if self._unswept:
+            self._due_at.update(dict.fromkeys(self._unswept[-SWEEP_REPLICAS_PER_TICK:], _IMMEDIATELY))
+            del self._unswept[-SWEEP_REPLICAS_PER_TICK:]
         for partition in [partition for partition, due in self._due_at.items() if due <= now.seconds]:
             replica = self.replicas.get(partition)
             due = FOREVER if replica is None else replica.next_due()
