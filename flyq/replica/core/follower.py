@@ -93,7 +93,7 @@ class Follower:
         self._queued_bytes = 0
         self._round = 0
         self._leader_log_start = NONE
-        self._last_ack: tuple[int, int, int, int] | None = None
+        self._last_ack: tuple[int, int, int] | None = None
         restarted = not store.settled and shared.peer_restarts.occurred(shared.image, state, min_insync)
         self._doubts_leader = bool(restarted)
         """Whether a restart may have left the leader without acknowledged records that this log has (F8)."""
@@ -476,18 +476,19 @@ class Follower:
     def _acknowledge(self, *, always: bool = False) -> None:
         """Send an ack if it differs from the last one, or if `always` is true.
 
-        With flush.policy `group`, only flushed records are reported as matched (F6).
+        With flush.policy `group`, only flushed records are reported as matched (F6). A new high watermark alone is
+        no difference: the ack of the pending flush reports it.
         """
         log = self._store.log
         if self.matched == NONE or self.leader is None:
             return
         flushed = min(self.matched, log.flushed_offset)
         matched = flushed if self._store.policy == "group" else self.matched
-        offsets = (matched, flushed, log.log_start_offset, log.high_watermark)
+        offsets = (matched, flushed, log.log_start_offset)
         if not always and offsets == self._last_ack:
             return
         self._last_ack = offsets
-        ack = PartitionAck(*self._store.id, self.leader_epoch, self._round, OK, *offsets)
+        ack = PartitionAck(*self._store.id, self.leader_epoch, self._round, OK, *offsets, log.high_watermark)
         self._store.out.ack(self.leader, ack)
 
     def _nack(self, sender: int, push: PartitionPush, code: int, hint: int, epoch: int = NONE) -> bool:

@@ -57,6 +57,17 @@ def test_nothing_is_acknowledged_before_the_flush(bench: Bench) -> None:
     assert bench.acks()[-1].matched == 2
 
 
+def test_a_flush_has_one_ack_which_reports_the_latest_high_watermark(bench: Bench) -> None:
+    filled(bench, batch(0, 1), batch(1, 1))
+    bench.push(batch(2, 1), prev=(1, 1), high_watermark=1)
+    bench.push(prev=(2, 1), high_watermark=2)
+    assert bench.log.high_watermark == 2
+    bench.run()
+    assert [(ack.flushed, ack.high_watermark) for ack in bench.acks()] == [(3, 2)]
+    bench.push(prev=(2, 1), high_watermark=3)
+    assert [(ack.flushed, ack.high_watermark) for ack in bench.acks()] == [(3, 3)]
+
+
 def test_without_group_flush_the_ack_is_immediate_and_the_flush_is_reported() -> None:
     bench = Bench(2, "os")
     bench.push(batch(0, 1))
