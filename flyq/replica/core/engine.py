@@ -209,6 +209,7 @@ class ReplicationEngine:
         is_new_incarnation = frame.incarnation > link.peer_incarnation
         if not link.record_frame(frame):
             return
+        link.measure_round_trip(now.seconds)
         if is_new_incarnation:
             # A starting broker drops all frames until it has registered (B1), so resend the pushes in flight.
             self.peer_lost(frame.sender, now)

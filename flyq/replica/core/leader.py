@@ -1,4 +1,4 @@
-"""The leader state machine for one partition and leader epoch (L1, L2, L5 to L14, C1 to C3, T4, T7).
+"""The leader state machine for one partition and leader epoch (L1, L2, L5 to L15, C1 to C3, T4, T7).
 
 Invariants: the high watermark never exceeds what every quorum member has acknowledged in this epoch (L5), and only the
 leader advances it. `epoch_start` is the leader epoch start offset: the log end offset when the epoch began.
@@ -79,7 +79,9 @@ class Leader:
         self.serving = False
         self.isr_proposer = IsrProposer()
         self.pusher = Pusher(shared, store, state, self.epoch_start, now)
-        self.produce_queue = ProduceQueue(shared, store, state.leader_epoch, self.pusher.appended)
+        self.produce_queue = ProduceQueue(
+            shared, store, state.leader_epoch, self.pusher.appended, self.pusher.has_near_quorum
+        )
         self.markers = self.produce_queue.markers
         self.backup_cuts = BackupCuts(shared, store, self.markers)
         self._shared = shared
@@ -230,7 +232,7 @@ class Leader:
         disk_full_at = self.produce_queue.disk_full_at
         if self.produce_queue.drain(now):
             self._appended(now)
-        else:  # nothing was appended, but a duplicate batch may be acknowledged at once (P3)
+        elif not self.produce_queue.is_holding:  # a duplicate batch may be acknowledged at once (P3)
             self.produce_queue.complete_up_to(self._acks_leader_offset(self._store.position), self._acks_all_offset())
         if self.produce_queue.disk_full_at != disk_full_at:
             self.resign(now)
@@ -296,6 +298,8 @@ class Leader:
             self._maybe_propose_isr(now)
             if advanced:
                 self._schedule_push_if_needed(now)
+        if self.produce_queue.is_holding:
+            self.append_queued(now)
         return advanced
 
     def _acks_all_offset(self) -> int:
@@ -422,9 +426,13 @@ class Leader:
     def flushed(self, now: Now) -> None:
         """Continue after the flushed offset has advanced."""
         if self.serving:
-            if self.produce_queue.drain(now):
-                self._schedule_push()
-            self.reevaluate(now)
+            self._drain_and_reevaluate(now)
+
+    def _drain_and_reevaluate(self, now: Now) -> None:
+        # `reevaluate` appends held requests, and resigns if they find the disk full.
+        if not self.produce_queue.is_holding and self.produce_queue.drain(now):
+            self._schedule_push()
+        self.reevaluate(now)
 
     def resume(self, step: Step | None, now: Now) -> None:
         """Continue after an exclusive step has completed."""
@@ -436,9 +444,7 @@ class Leader:
         if isinstance(step, ReleaseReserve) and now.seconds < self.markers.retry_at:
             self.resign(now)  # releasing the disk reserve did not make room for a marker; another replica may have room
         self._maybe_move_log_start()
-        if self.produce_queue.drain(now):
-            self._schedule_push()
-        self.reevaluate(now)
+        self._drain_and_reevaluate(now)
         self._schedule_push()
 
     def step_failed(self, step: Step, error: FlyqError, now: Now) -> None:
@@ -469,15 +475,15 @@ class Leader:
             return
         self.pusher.tick(now)
         self.markers.resend_reports(now)
-        if self.produce_queue.drain(now):
-            self._schedule_push()
-        self.reevaluate(now)
+        self._drain_and_reevaluate(now)
 
     def next_due(self) -> float:
         """Return when `tick` must next be called."""
         if not self.serving:
             return FOREVER if self._comparison is None else self._comparison.review_at
-        return min(self.pusher.next_due(), self.isr_proposer.next_due(), self.markers.next_due())
+        return min(
+            self.pusher.next_due(), self.isr_proposer.next_due(), self.markers.next_due(), self.produce_queue.next_due()
+        )
 
     def resign(self, now: Now) -> None:
         """Ask the controller to elect another leader if possible. Asks at most once a second (M4, L2, L8)."""

@@ -20,6 +20,9 @@ UNREACHABLE_SECONDS = 3.0
 """A peer is unreachable if it has confirmed no frame that was sent within this time (L8)."""
 FULL_LINK_SECONDS = 5.0
 """A link counts as full for this long after it was last found so (B11), which lets its followers catch up."""
+NEAR_SECONDS, STILL_NEAR_SECONDS, NEAR_EXPIRY_SECONDS = 0.003, 0.015, 30.0
+"""A peer becomes near with one round trip within the first time, and stays so until none has been within the second for
+the third (L15). Load lengthens round trips, and must not end the merging that relieves it."""
 LINK_WINDOW_BYTES = 16 * MIB
 """With this many bytes in flight to a peer, each partition sends one small push at a time (L12). Busy partitions would
 otherwise overflow the send queue, and delay all others."""
@@ -64,6 +67,7 @@ class Link:
         self._seq = 0
         self._sent: deque[_SentFrame] = deque()
         self._sent_at = self._confirmed_at = self._last_retry_at = self._full_at = float("-inf")
+        self._near_until = float("-inf")
         self._received_seq = 0
         self._catch_up_queued = self._catch_up_framed = self._catch_up_confirmed = 0
         """Running totals of catch-up bytes: queued, packed into frames, and confirmed by the peer."""
@@ -130,6 +134,15 @@ class Link:
             if sent.catch_up_bytes > self._catch_up_confirmed:
                 self._catch_up_confirmed = sent.catch_up_bytes
         return True
+
+    def measure_round_trip(self, now: float) -> None:
+        """Call this after `record_frame`. The age of the newest confirmed frame is at least one round trip."""
+        if now - self._confirmed_at <= (STILL_NEAR_SECONDS if now < self._near_until else NEAR_SECONDS):
+            self._near_until = now + NEAR_EXPIRY_SECONDS
+
+    def is_near(self, now: float) -> bool:
+        """Return whether an additional round trip to the peer costs little (L15)."""
+        return now < self._near_until
 
     def add_pushed_bytes(self, size: int) -> None:
         """Account for any push of `size` bytes that is queued for the next frames."""

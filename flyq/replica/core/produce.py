@@ -1,9 +1,10 @@
-"""Admit, append and acknowledge produce requests on the leader (L2, L6, P3, T3).
+"""Admit, append and acknowledge produce requests on the leader (L2, L6, L15, P3, T3).
 
 Requests are appended whole and in order. They wait in a bounded queue while a step (a disk operation in a worker)
 modifies the log, or while too much data is unflushed. Each request completes exactly once. A request with acks=0
 completes as soon as its buffer is no longer needed. Transaction markers go ahead of all queued requests (T4).
-Consecutive small requests in the queue are appended with one write if all of them would succeed on their own.
+Consecutive small requests in the queue are appended with one write if all of them would succeed on their own. A busy
+broker holds them until the previous append commits, so that they also share a flush, a push and an ack.
 
 Invariant: every request awaiting acknowledgement was admitted in the current leader epoch.
 """
@@ -44,6 +45,10 @@ Batches = Sequence[tuple[int, BatchHeader]]
 MAX_COMBINED_REQUEST_BYTES = 16 * KIB
 """A larger request is appended on its own, because copying it would cost more than a separate write."""
 _MAX_COMBINED_BYTES = 256 * KIB
+HOLD_SECONDS = 0.05
+"""Requests are held at most this long after the previous append, so that a slow follower does not end pipelining."""
+MAX_HELD_BYTES = 64 * KIB
+"""Merging more would save little per record."""
 
 
 class _QueuedRequest(msgspec.Struct, frozen=True):
@@ -58,7 +63,8 @@ class _QueuedRequest(msgspec.Struct, frozen=True):
 class ProduceQueue:
     """The pending produce requests of one partition in one leader epoch.
 
-    `on_append` is called with the data, base offset, next offset and time of each append.
+    `on_append` is called with the data, base offset, next offset and time of each append. For `has_near_quorum`, see
+    `Pusher`.
     """
 
     def __init__(
@@ -67,11 +73,16 @@ class ProduceQueue:
         store: Store,
         leader_epoch: int,
         on_append: Callable[[memoryview, int, int, Now], None],
+        has_near_quorum: Callable[[float], bool],
     ) -> None:
         self._shared = shared
         self._store = store
         self._leader_epoch = leader_epoch
         self._on_append = on_append
+        self._has_near_quorum = has_near_quorum
+        self._hold_until = -FOREVER
+        self.is_holding = False
+        """Whether the queued requests wait for the previous append to commit (L15). `drain` must follow each commit."""
         self.markers = Markers(shared, store)
         self._queue: deque[_QueuedRequest] = deque()
         self._queued_bytes = 0
@@ -103,9 +114,34 @@ class ProduceQueue:
             )
         self._queue.append(_QueuedRequest(request, data, batches, acks))
         self._queued_bytes += len(data)
+        if (
+            acks != ACKS_ALL
+            or len(data) > MAX_COMBINED_REQUEST_BYTES
+            or self._queued_bytes > MAX_HELD_BYTES
+            or batches[0][1].attributes & TRANSACTIONAL
+        ):
+            self._hold_until = -FOREVER
+
+    def next_due(self) -> float:
+        """Return when `drain` must be called even if nothing commits."""
+        return self._hold_until if self.is_holding else FOREVER
+
+    def _should_hold(self, now: Now) -> bool:
+        """Return whether the queued requests should wait for the uncommitted ones (L15)."""
+        if now.seconds >= self._hold_until or self.markers.unwritten:
+            return False
+        return self.is_holding or (
+            self._shared.uncommitted_requests >= self._shared.limits.busy_requests
+            and self._store.policy == "group"
+            and not self._store.log.has_transactions  # its requests are never combined
+            and self._has_near_quorum(now.seconds)
+        )
 
     def drain(self, now: Now) -> bool:
         """Append markers, then queued requests, in order until one must wait. Return whether anything was appended."""
+        self.is_holding = bool(self._queue and self._awaiting_quorum and self._should_hold(now))
+        if self.is_holding:
+            return False
         appended, may_combine = False, True
         store, markers = self._store, self.markers
         while (self._queue or markers.unwritten) and store.busy is None:
@@ -130,6 +166,10 @@ class ProduceQueue:
                 self._queue.popleft()
                 self._queued_bytes -= size
                 appended |= self._append(queued, now)
+        if self._queue:  # these requests already wait for the disk
+            self._hold_until = -FOREVER
+        elif appended:
+            self._hold_until = now.seconds + HOLD_SECONDS
         return appended
 
     def _combinable(self) -> list[_QueuedRequest]:
@@ -244,6 +284,7 @@ class ProduceQueue:
             # The batch is in the log at an unknown offset. Clients take this error as success, so it is not sent until
             # the batch is committed (L6). The batch is known to lie below the offset in `details["below"]`.
             self._tie_breaker += 1
+            self._shared.uncommitted_requests += 1
             heapq.heappush(
                 self._awaiting_quorum,
                 (int(error.details["below"]), self._tie_breaker, WriteOutcome(queued.request, error=error)),
@@ -312,6 +353,7 @@ class ProduceQueue:
             self._store.out.outcomes.append(outcome)
             return
         self._tie_breaker += 1
+        self._shared.uncommitted_requests += queued.acks != ACKS_LEADER
         entry = (end, self._tie_breaker, outcome)
         heapq.heappush(self._awaiting_leader if queued.acks == ACKS_LEADER else self._awaiting_quorum, entry)
 
@@ -320,6 +362,7 @@ class ProduceQueue:
         while self._awaiting_leader and self._awaiting_leader[0][0] <= leader_offset:
             self._store.out.outcomes.append(heapq.heappop(self._awaiting_leader)[2])
         while self._awaiting_quorum and self._awaiting_quorum[0][0] <= quorum_offset:
+            self._shared.uncommitted_requests -= 1
             self._store.out.outcomes.append(heapq.heappop(self._awaiting_quorum)[2])
 
     def fail(self) -> None:
@@ -335,6 +378,8 @@ class ProduceQueue:
             self._store.out.outcomes.append(WriteOutcome(outcome.request, error=unknown))
         self._queue.clear()
         self._queued_bytes = 0
+        self.is_holding = False
+        self._shared.uncommitted_requests -= len(self._awaiting_quorum)
         self._awaiting_leader.clear()
         self._awaiting_quorum.clear()
 

@@ -123,6 +123,11 @@ class Pusher:
             for broker, progress in self.followers.items()
         )
 
+    def has_near_quorum(self, now: float) -> bool:
+        """Return whether the quorum has followers, and all of them are near (L15)."""
+        links, peers = self._shared.links, self._members.intersection(self.followers)
+        return bool(peers) and all(peer in links and links[peer].is_near(now) for peer in peers)
+
     def keeps_lagging_member(self, broker: int, min_insync: int, now: float) -> bool:
         """Return whether a member lags only because its link is full, and the others cannot do without it (L12)."""
         links, progress, end = self._shared.links, self.followers[broker], self._store.log.log_end_offset

@@ -23,7 +23,8 @@ class Limits(msgspec.Struct, frozen=True):
 
     `push_bytes` limits one push (a message in which a leader sends batches to a follower), `queued_bytes` a partition's
     queued appends, and `follower_queue_*` the pushes that a follower has yet to apply. `catch_up_bytes_per_second`
-    limits the total sent to out-of-sync followers; 0 means no limit.
+    limits the total sent to out-of-sync followers; 0 means no limit. From `busy_requests` uncommitted requests, the
+    broker merges small appends (L15).
     """
 
     push_bytes: int = 1024 * 1024
@@ -31,6 +32,7 @@ class Limits(msgspec.Struct, frozen=True):
     follower_queue_bytes: int = 8 * 1024 * 1024
     follower_queue_pushes: int = 32
     catch_up_bytes_per_second: int = 0
+    busy_requests: int = 8
 
 
 class ReplicationState:
@@ -45,6 +47,8 @@ class ReplicationState:
         """Keyed by peer id."""
         self.unreachable: frozenset[int] = frozenset()
         """The unfenced peers that leaders keep out of the ISR, because their links have failed (L11)."""
+        self.uncommitted_requests = 0
+        """The acks=all requests of all partitions that have been appended and await their quorum."""
         self.tails = Tails()
         """Limits the total size of the caches in which leaders keep their latest appends."""
         self.peer_restarts = PeerRestarts(me)

@@ -44,7 +44,9 @@ if TYPE_CHECKING:
 
 DATA = "/data"
 DOWN, STARTING, UP = "down", "starting", "up"
-LIMITS = Limits(push_bytes=2048, queued_bytes=64 * 1024, follower_queue_bytes=16 * 1024, follower_queue_pushes=8)
+LIMITS = Limits(
+    push_bytes=2048, queued_bytes=64 * 1024, follower_queue_bytes=16 * 1024, follower_queue_pushes=8, busy_requests=1
+)
 
 
 class NodeClock:
