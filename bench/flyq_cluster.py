@@ -14,10 +14,11 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
+from bench.delay_proxy import delay_proxy
 from bench.options import Options
 from bench.process import Child
 from deploy.cluster_help import free_ports
-from flyq.app.new_cluster import make_plan, write_cluster
+from flyq.app.new_cluster import encode_toml, make_plan, write_cluster
 from flyq.client.api import Client, connect
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import FlyqError, TopicExists
@@ -40,14 +41,27 @@ class FlyqCluster:
         self._options = options
         self._children: dict[int, Child] = {}
         count = options.nodes
-        ports = free_ports(4 * count)
-        self._kafka_ports = dict(enumerate(ports[3 * count :], 1)) if options.kafka_listener else {}
+        ports = free_ports(6 * count)
+        self.proxied_ports: dict[int, int] = {}
+        """The port on which a broker listens, by the port to which the others connect."""
+        self._kafka_ports = dict(enumerate(ports[3 * count : 4 * count], 1)) if options.kafka_listener else {}
         self.kafka_address = ",".join(f"127.0.0.1:{port}" for port in self._kafka_ports.values())
         if count > 1:
             members = [f"{n + 1}@127.0.0.1:{':'.join(map(str, ports[3 * n : 3 * n + 3]))}" for n in range(count)]
             plan = make_plan(members, peer_tls=options.peer_tls, security=options.security)
             write_cluster(OsFileSystem(), str(self.directory), plan, datetime.datetime.now(datetime.UTC))
             self.addresses = {broker.member.broker_id: broker.client for broker in plan.brokers}
+            if options.round_trip:
+                self._move_peer_ports(ports[4 * count :])
+
+    def _move_peer_ports(self, unused_ports: list[int]) -> None:
+        for broker in self.addresses:
+            path = self.directory / str(broker) / "flyq.toml"
+            config = tomllib.loads(path.read_text())
+            for name in ("port", "raft_port"):
+                advertised, config["peer"][name] = config["peer"][name], unused_ports.pop()
+                self.proxied_ports[advertised] = config["peer"][name]
+            path.write_bytes(encode_toml(config))
 
     @property
     def address(self) -> str:
@@ -99,7 +113,9 @@ class FlyqCluster:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("FLYQ_")}
         if disabled := os.environ.get("FLYQ_NO_EXTENSIONS") if self._options.accelerator else "1":
             environment["FLYQ_NO_EXTENSIONS"] = disabled
-        command = [sys.executable, "-m", "flyq", *arguments]
+        # With -P, the working tree does not shadow the other interpreter's FlyQ.
+        python = [self._options.python, "-P"] if self._options.python else [sys.executable]
+        command = [*python, "-m", "flyq", *arguments]
         if self._kafka_ports:
             command += ["--kafka-port", str(self._kafka_ports[broker])]
         log = self.directory / f"{broker}.log"
@@ -149,10 +165,13 @@ async def running_cluster(options: Options, *, new_session: bool = False) -> Asy
     """Start brokers in a temporary directory. On exit, stop them and remove their data."""
     with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.directory, ignore_cleanup_errors=True) as name:
         cluster = FlyqCluster(options._replace(directory=Path(name)))
-        try:
-            await cluster.start(new_session=new_session)
-            yield cluster
-        except BaseException:
-            await cluster.kill()
-            raise
-        await cluster.stop()
+        async with contextlib.AsyncExitStack() as proxies:
+            for port, target in cluster.proxied_ports.items():
+                await proxies.enter_async_context(delay_proxy(port, target, options.round_trip / 2))
+            try:
+                await cluster.start(new_session=new_session)
+                yield cluster
+            except BaseException:
+                await cluster.kill()
+                raise
+            await cluster.stop()

@@ -24,3 +24,9 @@ class Options(NamedTuple):
     accelerator: bool = True
     profiler: str = ""
     """A command to run while a row is timed, in which `{pid}` stands for a broker's process ID."""
+    python: str = ""
+    """The interpreter whose installed FlyQ the brokers run; empty for the working tree."""
+    base_python: str = ""
+    """`python` for the rows of the system `base`."""
+    round_trip: float = 0
+    """The seconds that are added to each round trip between FlyQ's brokers."""

@@ -30,7 +30,7 @@ from flyq.cli.common.runtime import loop_factory
 from flyq.host import accelerator
 
 _SHUTDOWN_SECONDS = 15
-_LOCAL_OPTIONS = ("--output", "--directory", "--profiler")
+_LOCAL_OPTIONS = ("--output", "--directory", "--profiler", "--base")
 
 Measure = Callable[[Sequence[Row], Options, float, Callable[[Row, Sample | str], None]], Coroutine[Any, Any, None]]
 
@@ -91,7 +91,9 @@ def arguments(module: str, suites: Sequence[Suite]) -> argparse.ArgumentParser:
     add("--output", type=Path, help="results file  [build/bench/SUITE.json]")
     if any(suite.name == "fleet" for suite in suites):
         add("--profiler", metavar="COMMAND", help="run this while a fleet row is timed; {pid} is the first broker's")
-    parser.set_defaults(profiler="")
+    if any(suite.name == "cluster" for suite in suites):
+        add("--base", metavar="PYTHON", type=os.path.abspath, help="an interpreter with the FlyQ to compare with")
+    parser.set_defaults(profiler="", base=None)
     add("--report", action="store_true", help="only print the tables of the saved results")
     return parser
 
@@ -128,7 +130,11 @@ def run(
         os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
         os.environ.setdefault("PYTHONPYCACHEPREFIX", f"{directory}/bytecode")
         options = Options(
-            Path(directory), runs=args.runs, seconds=args.seconds or suite.seconds, profiler=args.profiler
+            Path(directory),
+            runs=args.runs,
+            seconds=args.seconds or suite.seconds,
+            profiler=args.profiler,
+            base_python=args.base or "",
         )
         if args.smoke:
             options = options._replace(runs=1, seconds=args.seconds or 0.1, smoke=True)

@@ -23,6 +23,9 @@ UNITS = {
     "seconds": " s",
     "broker_cpu": " µs",
     "core_share": "%",
+    "flushes": "",
+    "pushes": "",
+    "acks": "",
 }
 
 

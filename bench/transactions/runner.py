@@ -105,7 +105,8 @@ class TransactionRunner(Runner):
             if row.client != "idle":
                 child, _ = await stack.enter_async_context(self._client(row, brokers, 4))
                 await child.read_line("started", _CLIENT_SECONDS)
-            times = await _acknowledgements_during_kill(client, brokers, probe.name)
+            controller = (await client.admin.describe_cluster()).controller
+            times = await acknowledgements_during_kill(client, brokers, probe.name, controller)
             verify(len(times), await probe.count_records())
             sample = {"longest": (await _sample(child))["longest"]} if child else {}
             await brokers.start()
@@ -127,16 +128,18 @@ async def _counters(client: Client, topics: list[str]) -> Sample:
     }
 
 
-async def _acknowledgements_during_kill(client: Client, brokers: FlyqCluster, topic: str) -> list[float]:
-    controller = (await client.admin.describe_cluster()).controller
-    led = [state.partition for state in await client.admin.describe_partitions([topic]) if state.leader == controller]
-    if controller is None or not led:
-        raise RuntimeError(f"the controller ({controller}) leads no partition of {topic}")
+async def acknowledgements_during_kill(
+    client: Client, brokers: FlyqCluster, topic: str, victim: int | None
+) -> list[float]:
+    """Kill a broker while writing to a partition that it leads, and return the time of each acknowledgement."""
+    led = [state.partition for state in await client.admin.describe_partitions([topic]) if state.leader == victim]
+    if victim is None or not led:
+        raise RuntimeError(f"broker {victim} leads no partition of {topic}")
     times = []
     async with client.producer() as producer:
         for number in range(2 * _SURROUNDING_ACKS):
             if number == _SURROUNDING_ACKS:
-                await brokers.kill_broker(controller)
+                await brokers.kill_broker(victim)
             await producer.send_and_wait(topic, b"probe", partition=led[0])
             times.append(time.perf_counter())
             await asyncio.sleep(_PROBE_SECONDS)

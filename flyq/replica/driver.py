@@ -121,6 +121,7 @@ class ReplicationDriver:
         self.runner = StepRunner(context, self._log_of, lambda *done: self._run_or_stop_broker(self._step_done, *done))
         self.isr_changes = IsrChanges(shared.me)
         self.flushes = FlushWatch()
+        self.sent_pushes = self.sent_acks = 0
         self.is_combining = False
         """Whether appends may be deferred until `combining` ends."""
         self._scheduled = self._stopped = False
@@ -263,6 +264,8 @@ class ReplicationDriver:
 
     def _send(self, peer: int, frame: PeerFrame) -> None:
         """Send a frame. An oversized frame is dropped instead of raising, so that other partitions are unaffected."""
+        self.sent_pushes += len(frame.pushes)
+        self.sent_acks += len(frame.acks)
         try:
             if self._peers is not None:
                 self._peers.send_frame(peer, frame)

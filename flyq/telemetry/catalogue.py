@@ -176,6 +176,8 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                "increase without a restart"),
         Metric("flyq_isr_expands_total", COUNTER, "Replicas added to the ISR; reported by the leader", (),
                "fewer than shrinks"),
+        Metric("flyq_replication_messages_total", COUNTER,
+               "Messages about one partition that were sent to other brokers; `kind` is `push` or `ack`", ("kind",)),
         Metric("flyq_follower_lag_records", GAUGE,
                "Follower lag in records (the whole log until the follower responds); reported by the leader", _FOLLOWER,
                "growing"),

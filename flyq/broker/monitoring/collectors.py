@@ -165,6 +165,8 @@ class BrokerCollector:
         if partitions.driver is not None:
             yield single_snapshot("flyq_isr_shrinks_total", partitions.driver.isr_changes.shrinks)
             yield single_snapshot("flyq_isr_expands_total", partitions.driver.isr_changes.expands)
+            sent = [(("push",), partitions.driver.sent_pushes), (("ack",), partitions.driver.sent_acks)]
+            yield metric_snapshot("flyq_replication_messages_total", sent)
         total = partitions.compactor.history.total
         yield metric_snapshot("flyq_compaction_runs_total", [(("done",), total.passes), (("failed",), total.failures)])
         yield single_snapshot("flyq_compaction_reclaimed_bytes_total", total.reclaimed_bytes)
