@@ -81,6 +81,8 @@ def make_targets(full: bool) -> list[Target]:
         targets += [_against_kafka(KAFKA_CLIENTS, Setup(nodes, "fsync"), "produce-100", 1)]
         for action, partitions in _VARIED if nodes == 1 or full else ():
             targets += [_against_kafka(OTHER_COUNTS, Setup(nodes, "os", partitions), action)]
+    for partitions, bound in ((12, 0.8), (120, 0.6)):
+        targets += [_against_kafka(KAFKA_CLIENTS, Setup(3, "default", partitions), "produce-100", bound)]
     for action, partitions in _MAIN:
         setup = Setup(3, "fsync", partitions, SECURE)
         targets += [_against_kafka(SECURE_CLUSTER, setup, action)]

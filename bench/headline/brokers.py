@@ -23,7 +23,7 @@ Brokers = FlyqCluster | System
 
 MAX_RECORDS = (8 << 30) // 320
 """Limits a run to about 8 GiB over all replicas."""
-_FLUSH_POLICIES = {"os": "os", "fsync": "group"}
+_FLUSH_POLICIES = {"os": "os", "fsync": "group", "default": "group"}
 _ADMIN_TIMEOUT_MS = 120_000
 """Long, because the disk may still be freeing gigabytes from the previous run."""
 _topic_numbers = itertools.count(1)

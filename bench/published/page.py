@@ -39,6 +39,9 @@ def _figure(results: Results, row: Row, metric: str, spread: bool) -> str:
 
 
 def _cells(results: Results, line: Line, spread: bool) -> list[str]:
+    attempted = results.runs | (results.supplement.runs if results.supplement else {})
+    if attempted.keys().isdisjoint(map(str, line.rows)):
+        return ["not measured", "not measured", ""] if line.reference else ["not measured"]
     cells = [_figure(results, row, line.metric, spread) for row in reversed(line.rows)]
     if comparison := compare(results, line):
         note = "<br><small>ranges overlap</small>" if comparison.overlaps else ""
@@ -56,7 +59,7 @@ def table(section: Section, results: Results) -> str:
 
 def headlines(results: Results) -> str:
     rows = [[line.headline, *_cells(results, line, False)] for line in LINES if line.headline]
-    return markdown_table(("One broker", "FlyQ", "Kafka", "FlyQ compared"), rows, {1, 2})
+    return markdown_table(("One broker, unless stated", "FlyQ", "Kafka", "FlyQ compared"), rows, {1, 2})
 
 
 def environment(results: Results) -> str:

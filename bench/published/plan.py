@@ -8,7 +8,7 @@ from bench.fleet.clients import FRANZ_GO
 from bench.fleet.plan import SECURE
 from bench.headline.plan import Row, Setup
 from bench.queues.plan import DJANGO_PREFORK, DJANGO_TASKS, ISOLATE, KAFKA_BACKLOG, PREFORK
-from bench.transactions.plan import KAFKA_PIPELINE
+from bench.transactions.plan import KAFKA_COPY, KAFKA_PIPELINE, TRACKED_COPY
 
 
 class Line(NamedTuple):
@@ -99,6 +99,14 @@ _SMALL_CLIENTS = (
     _on_both("Delivery time to 20 groups, median", _fleet("follow-20-500", _ONE), "p50"),
     _on_both("Broker CPU for 2,000 idle consumers", _fleet("idle-2000-500", _ONE), "core_share"),
 )
+_DEFAULTS = (
+    _on_both(
+        "100 producers, 12 partitions",
+        _fleet("produce-100", Setup(3, "default")),
+        headline="100 producers on three brokers (only FlyQ flushes)",
+    ),
+    _on_both("100 producers, 120 partitions", _fleet("produce-100", Setup(3, "default", 120))),
+)
 _QUEUES = (
     _worker("64 jobs at a time, asyncio", "concurrent", "async"),
     _worker("64 jobs at a time, threads", "concurrent", "sync"),
@@ -126,8 +134,10 @@ _CLUSTER = (
 )
 SECTIONS = (
     Section("FlyQ's Python client", "Kafka", _FLYQ_CLIENT),
+    Section("Copying at least once", "Kafka", (Line("Copy a topic", TRACKED_COPY, KAFKA_COPY),)),
     Section("confluent-kafka on both brokers", "Kafka", _CONFLUENT),
     Section("Many small clients", "Kafka", _SMALL_CLIENTS),
+    Section("Three brokers with their defaults", "Kafka", _DEFAULTS),
     Section("Work queues", "Celery", _QUEUES),
     Section("Isolated handlers", "Celery", _POOLS),
     Section("Django tasks", "Celery", _DJANGO),
@@ -144,7 +154,7 @@ def _rows(prefix: str, action: str) -> tuple[Row, ...]:
     return tuple(dict.fromkeys(row for line in lines for row in line.rows))
 
 
-NEW_JVM_WARM_UP = {1: 35, 3: 150}
+NEW_JVM_WARM_UP = {1: 35, 3: 300}
 """The minimum warm-up of the first workload on new JVMs, by cluster size."""
 
 STAGES = (
@@ -160,6 +170,7 @@ STAGES = (
         Group(_rows("1n-fsync", "produce"), 50, warm_up=8),
         Group(_rows("1n", "consume"), 95, warm_up=8),
         Group(_rows("1n", "pipeline"), 100, warm_up=20),
+        Group(_rows("1n", "copy"), 80, warm_up=8),
         Group(_rows("1n", "backlog"), 80, warm_up=35, seconds=2),
         Group(_rows("1n", "idle-2000-500"), 340, warm_up=15, seconds=2),
     ),
@@ -168,11 +179,14 @@ STAGES = (
     (Group(_rows("1n", "pool"), 70), Group(_rows("1n", "django"), 60, seconds=2)),
     (Group(_rows("3n", "start"), 20), Group(_rows("3n", "paced"), 20)),
     (
+        # After one minute of small requests, three JVMs on two cores have only half of their final rate.
+        Group(_rows("3n-default-12p", "produce-100"), 380, warm_up=300),
+        Group(_rows("3n-default-120p", "produce-100"), 130, warm_up=60),
         Group(_rows("3n-os", "produce"), 230, warm_up=150),
         Group(_rows("3n-fsync", "produce"), 65, warm_up=12),
         Group(_rows("3n", "consume"), 65, warm_up=8),
     ),
     (Group(_rows("3n", "failover"), 50, optional=True),),
-    (Group(_rows("3n", "produce-100"), 45, optional=True),),
+    (Group(_rows("3n-fsync", "produce-100"), 45, optional=True),),
 )
 """The groups of a stage share their brokers."""

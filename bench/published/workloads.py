@@ -19,6 +19,7 @@ from bench.headline.plan import Row
 from bench.headline.runner import Runner
 from bench.queues.runner import QueueRunner, QuickKafka
 from bench.systems.system import System
+from bench.transactions.plan import BULK_ACTIONS
 from bench.transactions.runner import TransactionRunner
 
 
@@ -74,7 +75,7 @@ class Workloads(Runner):
             return await self._measure_failover(row)
         if row.action == "paced-end-to-end":
             return await self._measure_latency(row, int(seconds * latency.RATE))
-        runner_type = TransactionRunner if row.action == "pipeline" else QueueRunner
+        runner_type = TransactionRunner if row.action in BULK_ACTIONS else QueueRunner
         return await self.sharing_brokers(runner_type, seconds).measure_once(row)
 
     async def _measure_failover(self, row: Row) -> Sample:

@@ -13,7 +13,7 @@ from bench.headline.meter import Meter, Sample
 from bench.headline.records import CHUNK, Record
 from bench.stats import latency_ms
 from bench.transactions.job import CopyJob, input_records, verify_copy
-from bench.transactions.plan import COMMIT_SECONDS
+from bench.transactions.plan import BULK_ACTIONS, COMMIT_SECONDS
 from flyq import Client, ConsumerRecord, connect
 from flyq.errors import TransactionAborted
 
@@ -28,7 +28,7 @@ async def measure(job: CopyJob, meter: Meter) -> Sample:
         async with client.producer() as producer:
             for start in range(0, len(records), 10 * CHUNK):
                 await producer.send_many(job.topic, records[start : start + 10 * CHUNK])
-        if job.action == "pipeline":
+        if job.action in BULK_ACTIONS:
             counts, sample = [await _pipeline(client, job, meter)], {}
         else:
             counts, sample = await _transactions(job, meter)
@@ -110,6 +110,8 @@ async def _pipeline(client: Client, job: CopyJob, meter: Meter) -> int:
     async with producer, consumer, asyncio.TaskGroup() as tasks:
         if waits:
             await consumer.run(handler, concurrency=_WAITING_HANDLERS)
+        elif job.client == "tracked":
+            await consumer.run(handler, producer=producer)
         else:
             await consumer.run(handler, exactly_once=producer if exactly_once else None)
         await producer.flush()

@@ -60,33 +60,40 @@ def _produce(producer: Any, topic: str, key: bytes, value: bytes, headers: Any) 
 
 
 def _copy(job: CopyJob, name: str, meter: Meter, durations: list[float]) -> tuple[int, int]:
-    """Copy the input in transactions. Returns the number of records, and the sum of the committed offsets."""
-    single = job.action == "single"
-    producer = _producer(job, {"transactional.id": name} | (_LOW_LATENCY if single else _THROUGHPUT))
-    producer.init_transactions(_TIMEOUT_SECONDS)
+    """Copy the input. Returns the number of records, and the sum of the committed offsets."""
+    single, transactional = job.action == "single", job.action != "copy"
+    identity = {"transactional.id": name} if transactional else {"enable.idempotence": True}
+    producer = _producer(job, identity | (_LOW_LATENCY if single else _THROUGHPUT))
+    if transactional:
+        producer.init_transactions(_TIMEOUT_SECONDS)
 
-    def transaction(limit: int) -> int:
+    def copy_and_commit(limit: int) -> int:
         count, begin = 0, time.perf_counter()
-        producer.begin_transaction()
+        if transactional:
+            producer.begin_transaction()
         while count < limit and (not count or time.perf_counter() < begin + COMMIT_SECONDS):
             messages = consumer.consume(min(limit - count, CHUNK), COMMIT_SECONDS)
             for message in messages:
                 _produce(producer, job.output, message.key(), message.value(), message.headers())
             count += len(messages)
-        positions = consumer.position(consumer.assignment())
-        producer.send_offsets_to_transaction(positions, consumer.consumer_group_metadata(), _TIMEOUT_SECONDS)
-        producer.commit_transaction(_TIMEOUT_SECONDS)
+        if transactional:
+            positions = consumer.position(consumer.assignment())
+            producer.send_offsets_to_transaction(positions, consumer.consumer_group_metadata(), _TIMEOUT_SECONDS)
+            producer.commit_transaction(_TIMEOUT_SECONDS)
+        else:
+            producer.flush()  # an offset may be committed only once its record's copy is stored
+            consumer.commit(asynchronous=False)
         durations.append(time.perf_counter() - begin)
         return count
 
     with closing(_consumer(job, name, {})) as consumer:
         consumer.subscribe([job.topic])
-        count = transaction(1)  # joins the group, so it is not timed
+        count = copy_and_commit(1)  # joins the group, so it is not timed
         durations.pop()
         meter.start()
         deadline = time.perf_counter() + job.seconds
         while count < job.records and not (single and time.perf_counter() > deadline):
-            count += transaction(1 if single else job.records - count)
+            count += copy_and_commit(1 if single else job.records - count)
         meter.stop(count - 1)
         return count, sum(max(tp.offset, 0) for tp in consumer.committed(consumer.assignment(), _TIMEOUT_SECONDS))
 

@@ -7,15 +7,20 @@ from bench.headline.plan import Row, Setup, Target
 WORKERS = 50
 COMMIT_SECONDS = 0.1
 """The interval between the transactions of a worker, and of confluent-kafka's pipeline."""
+BULK_ACTIONS = ("pipeline", "copy")
+"""These copy their whole input; `copy` uses no transactions."""
 
 SINGLE = "One record and its offset per transaction, against confluent-kafka on Kafka"
 LOAD = f"{WORKERS} workers that commit every 100 ms"
 PIPELINE = "Copying the standard records with `run(exactly_once=...)`"
+AT_LEAST_ONCE = "The same with `run(producer=...)`"
 MEMORY = "Memory"
-SECTIONS = (SINGLE, LOAD, PIPELINE, MEMORY)
+SECTIONS = (SINGLE, LOAD, PIPELINE, AT_LEAST_ONCE, MEMORY)
 
 KAFKA_SINGLE = Row(Setup(3, partitions=1), "single", "kafka", "confluent")
 KAFKA_PIPELINE = Row(Setup(), "pipeline", "kafka", "confluent")
+KAFKA_COPY = Row(Setup(), "copy", "kafka", "confluent")
+TRACKED_COPY = Row(Setup(), "copy", "flyq", "tracked")
 WORKERS_ROW = Row(Setup(3, "fsync"), "workers", "flyq", "native")
 LOADED_FAILOVER = WORKERS_ROW._replace(action="failover")
 _EXACTLY_ONCE = Row(Setup(), "pipeline", "flyq", "exactly-once")
@@ -32,6 +37,7 @@ TARGETS = [
     Target(PIPELINE, "against at least once", _EXACTLY_ONCE, (_EXACTLY_ONCE._replace(client="at-least-once"),), 0.8),
     Target(PIPELINE, "against unconfirmed sends", _EXACTLY_ONCE, (_EXACTLY_ONCE._replace(client="unconfirmed"),), None),
     Target(PIPELINE, "against confluent-kafka on Kafka", _EXACTLY_ONCE, (KAFKA_PIPELINE,), 1),
+    Target(AT_LEAST_ONCE, "against confluent-kafka on Kafka", TRACKED_COPY, (KAFKA_COPY,), 1),
     *(
         Target(MEMORY, "idle broker / limit", Row(Setup(nodes, partitions=1), "start", "flyq"), 70, 1, "memory")
         for nodes in (1, 3)

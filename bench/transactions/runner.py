@@ -20,13 +20,20 @@ from bench.options import Options
 from bench.process import Child
 from bench.systems.system import System
 from bench.transactions.job import CopyJob
-from bench.transactions.plan import KAFKA_PIPELINE, KAFKA_SINGLE, WORKERS
+from bench.transactions.plan import BULK_ACTIONS, KAFKA_PIPELINE, KAFKA_SINGLE, WORKERS
 from flyq import Client, connect
 from flyq.errors import FlyqError
 
 _CLIENT_SECONDS = 180
 """The time after which a client counts as hung."""
-_RECORDS_PER_SECOND = {"single": 2_000, "workers": 20, "failover": 20, "pipeline": 100_000, "at-least-once": 20_000}
+_RECORDS_PER_SECOND = {
+    "single": 2_000,
+    "workers": 20,
+    "failover": 20,
+    "pipeline": 100_000,
+    "copy": 100_000,
+    "at-least-once": 20_000,
+}
 """The size of the input for each second of a run, by action or client."""
 _PROBE_SECONDS = 0.005
 _SURROUNDING_ACKS = 40
@@ -49,7 +56,7 @@ class TransactionRunner(Runner):
             return await self._measure_startup(row)
         brokers = await self._brokers(row.system)
         await self._wait_until_idle()
-        if isinstance(brokers, System) or row.action == "pipeline":
+        if isinstance(brokers, System) or row.action in BULK_ACTIONS:
             return await self._run_client(row, brokers, self._options.seconds)
         async with connect(brokers.address) as client:
             if row.action == "failover":
@@ -84,7 +91,7 @@ class TransactionRunner(Runner):
         else:
             address = brokers.kafka_address if row.client == "confluent" else brokers.address
         rate = _RECORDS_PER_SECOND.get(row.client) or _RECORDS_PER_SECOND[row.action]
-        input_setup = row.setup if row.action == "pipeline" else row.setup._replace(partitions=1)
+        input_setup = row.setup if row.action in BULK_ACTIONS else row.setup._replace(partitions=1)
         async with temporary_topic(brokers, input_setup) as source, temporary_topic(brokers, row.setup) as output:
             job = CopyJob(
                 row.action, row.client, address, source.name, row.setup.partitions, row.setup.shape, seconds,

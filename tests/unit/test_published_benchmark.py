@@ -197,6 +197,7 @@ def test_a_table_shows_both_figures_their_spread_and_what_is_missing() -> None:
         "| 1,230/s 900–2,100 | 2,470/s 2,000–3,000 | 2.0× slower ranges overlap |"
     )
     assert "| too few valid runs | 2,470/s" in second
+    assert "only FlyQ flushes) | not measured | not measured |" in page.headlines(results)
     assert "| 1,230/s | 2,470/s | 2.0× slower" in page.headlines(results)
 
 
