@@ -84,6 +84,7 @@ sim: $(VENV)/.installed-test
 	@echo "SEED=$(FIRST)"
 	$(PY) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what log $(ARGS)
 	$(PY) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what manager $(ARGS)
+	$(PY) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what journal $(ARGS)
 	$(PY) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what transactions $(ARGS)
 	$(PY) -m tests.sim.raft.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 	$(PY) -m tests.sim.replication.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
@@ -97,6 +98,7 @@ sim-mutants: $(VENV)/.installed-test
 	$(PY) -m tests.sim.raft.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.replication.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.replication.link_mutants
+	FLYQ_TEST_SEED=$(FIRST) $(PY) -m pytest -qs tests/sim/test_journal_crashes.py
 	$(PY) -m tests.sim.groups.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.transactions.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.queues.mutants --first $(FIRST) $(ARGS)

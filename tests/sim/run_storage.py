@@ -1,4 +1,4 @@
-"""Run the storage crash simulations (a single log, the log manager, compaction or transactions) over many seeds:
+"""Run the storage crash simulations (log, log manager, compaction, transactions or append journal) over many seeds:
 
     python -m tests.sim.run_storage --seeds 1000 --first 0 --steps 60 --what log
 
@@ -14,16 +14,18 @@ import traceback
 from collections.abc import Callable
 
 from tests.sim.compaction_sim import CompactionSim
+from tests.sim.journal_sim import JournalSim
 from tests.sim.manager_sim import ManagerSim
 from tests.sim.storage_sim import StorageSim
 from tests.sim.transaction_log_sim import TransactionLogSim
 
 STEPS = 60
-SIMULATIONS: dict[str, Callable[[int], StorageSim | ManagerSim | CompactionSim]] = {
+SIMULATIONS: dict[str, Callable[[int], StorageSim | ManagerSim | CompactionSim | JournalSim]] = {
     "log": StorageSim,
     "manager": ManagerSim,
     "compaction": CompactionSim,
     "transactions": TransactionLogSim,
+    "journal": JournalSim,
 }
 
 

@@ -4,6 +4,7 @@ The model guarantees no more than the contract in `flyq.host.filesystem`:
 - A file has durable bytes and an ordered list of changes since the last sync. A power failure keeps a prefix of those
   changes and may tear the next append at any byte. It may leave zeros, zeroed sectors or garbage in place of unsynced
   bytes, because a filesystem may extend a file before writing its data.
+- Of unsynced writes in place, a power failure keeps any subset of the sectors.
 - A directory has durable entries, and changes to entries wait in one shared journal. A power failure keeps a prefix
   of each directory's changes. A rename between two directories is atomic, as on any journaling filesystem.
 - Synced data never changes by itself. After a failed sync, the unsynced bytes are lost although still readable: a
@@ -34,23 +35,43 @@ class Truncation(NamedTuple):
     size: int
 
 
+class Patch(NamedTuple):
+    """An unsynced write in place, within one sector."""
+
+    position: int
+    data: bytes
+
+
 class FileNode:
     """A simulated file.
 
-    Invariant: applying `pending` to `durable` gives the length of `live`, and the same bytes unless a sync has failed.
+    Invariant: applying `pending` and then `patches` to `durable` gives the length of `live`, and the same bytes unless
+    a sync has failed.
     """
 
     def __init__(self) -> None:
         self.live = bytearray()
         self.durable = bytearray()
         self.pending: list[Append | Truncation] = []
+        self.patches: list[Patch] = []
         self.map_sizes: list[int] = []
 
     def append(self, data: bytes) -> None:
         self.live += data
         self.pending.append(Append(data))
 
+    def write_at(self, position: int, data: bytes) -> None:
+        assert position <= len(self.live), "the write would leave a hole"
+        end = min(position + len(data), len(self.live))
+        self.live[position:end] = data[: end - position]
+        for sector in range(position - position % SECTOR, end, SECTOR):
+            start = max(sector, position)
+            self.patches.append(Patch(start, bytes(self.live[start : min(sector + SECTOR, end)])))
+        if rest := data[end - position :]:
+            self.append(rest)
+
     def truncate(self, size: int) -> None:
+        self.patches = [Patch(at, data[: size - at]) for at, data in self.patches if at < size]
         if size < len(self.live):
             del self.live[size:]
         else:
@@ -61,15 +82,21 @@ class FileNode:
         for change in self.pending:
             _apply(self.durable, change)
         self.pending.clear()
+        for patch in self.patches:
+            _patch(self.durable, 0, *patch)
+        self.patches.clear()
 
     def fail_sync(self) -> None:
         """Lose the unsynced bytes: they never reach the disk, although readers still see them."""
         self.pending = [Append(bytes(len(c.data))) if isinstance(c, Append) else c for c in self.pending]
+        self.patches.clear()
 
     def overwrite(self, position: int, data: bytes) -> None:
         """Corrupt bytes both on the disk and in the page cache."""
         _patch(self.live, 0, position, data)
         _patch(self.durable, 0, position, data)
+        if self.patches:
+            self.patches.append(Patch(position, data))
         end = len(self.durable)
         for i, change in enumerate(self.pending):
             if isinstance(change, Truncation):
@@ -82,6 +109,15 @@ class FileNode:
 
     def after_power_cut(self, rng: random.Random, unsynced: CrashMode) -> bytearray:
         """Return the file's contents after a power failure."""
+        contents = self._after_pending(rng, unsynced)
+        if self.patches and unsynced != "lose":
+            chance = 1.0 if unsynced == "keep" else rng.choice((0.0, 0.5, 0.9, 1.0))
+            for patch in self.patches:
+                if rng.random() < chance:
+                    _patch(contents, 0, *patch)
+        return contents
+
+    def _after_pending(self, rng: random.Random, unsynced: CrashMode) -> bytearray:
         contents = bytearray(self.durable)
         if unsynced == "lose" or not self.pending:
             return contents
@@ -250,4 +286,5 @@ def _restore_durable_state(directory: DirNode, rng: random.Random, unsynced: Cra
         contents = bytearray(node.after_power_cut(rng, unsynced))
         node.live, node.durable = contents, bytearray(contents)
         node.pending.clear()
+        node.patches.clear()
         node.map_sizes.clear()

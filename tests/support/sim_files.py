@@ -64,6 +64,23 @@ class SimFile:
 
         self._machine.step("overwrite", self.path, write)
 
+    def write_at(self, position: int, data: Buffer) -> None:
+        node = self._writable_node(errno.EBADF)
+        growth = max(0, position + len(data) - len(node.live))
+        room = len(data) - growth + self._machine.room(growth)
+
+        def write(end: int) -> None:
+            node.write_at(position, bytes(data[:end]))
+
+        self._machine.step(
+            "write_at", self.path, lambda: write(room), lambda rng: write(rng.randint(0, room)), partial_on_error=True
+        )
+        if room < len(data):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self.path)
+
+    def start_write_back(self, offset: int) -> None:
+        self._open()
+
     def truncate(self, size: int) -> None:
         node = self._writable_node(errno.EINVAL)
         if any(size < mapped for mapped in node.map_sizes):

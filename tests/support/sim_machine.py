@@ -94,7 +94,7 @@ class SimMachine:
         """Fail the `nth` next operation of `kind` on a path that contains `path`, once, with `error`.
 
         Kinds: append, overwrite, truncate, sync, create, mkdir, rename, unlink, sync_dir, sync_all, write_back, read,
-        open, map and list.
+        write_at, open, map and list.
         """
         self._faults.append((nth, _Fault(kind, path, error)))
 
@@ -121,7 +121,7 @@ class SimMachine:
 
     def unsynced(self, path: str) -> int:
         """Return the number of changes to the file that a power failure may undo."""
-        return len(self.file(path).pending)
+        return len(self.file(path).pending) + len(self.file(path).patches)
 
     def all_files(self) -> dict[str, bytes]:
         """Return the contents of every visible file, by path."""

@@ -1,0 +1,66 @@
+"""The append journal survives crashes, and its simulation notices each broken rule."""
+
+from __future__ import annotations
+
+import pytest
+
+from flyq.storage.journal import replay
+from flyq.storage.journal.file import JournalFile
+from flyq.storage.journal.format import _groups, decode_journal
+from flyq.storage.journal.router import FlushRouter
+from flyq.storage.journal.space import JournalSpace
+from flyq.storage.log.log import Log
+from flyq.storage.manager import LogManager
+from tests.sim.run_storage import run_seed
+from tests.support.mutation import FunctionEdit, check_detection
+from tests.support.seed import SEED
+
+SEEDS = 40
+MUTANT_SEEDS = 1000
+_HAS_ENTRY, _RESTORE = Log.has_journal_entry.fget, replay._restore
+_MARK_LOSSY = "self._state().incarnation_tracker.lossy.add(lossy)"
+MUTANTS = {
+    "S9-group-not-flushed": (JournalFile.write, "self._file.sync()", "pass"),
+    "S9-entry-after-a-gap": (_HAS_ENTRY, "self._entry_offset <= self._flushed", "True"),
+    "S9-entry-after-a-failed-append": (_HAS_ENTRY, "self._failed_writes == self._synced_failed_writes", "True"),
+    "S9-later-appends-acknowledged": (FlushRouter._written, "callback(end)", "callback(_.log_end_offset)"),
+    "S10-released-without-a-sync": (FlushRouter._write_group, "self._in_current_half[log] = None", "pass"),
+    "S10-reused-before-the-release": (FlushRouter._write_group, " and space.may_switch", ""),
+    "S10-both-halves-released": (JournalSpace.release, "self._first_in_half", "self._next_number"),
+    "S10-refused-group-acknowledged": (FlushRouter._written, "if stored:", "if True:"),
+    "S11-truncated-without-a-sync": (Log.truncate_to, "self.sync_journaled()", "pass"),
+    "S11-closed-without-a-sync": (LogManager._close_log, "log.sync_journaled()", "pass"),
+    "S11-generation-reused": (LogManager._close_log, "generation + 1", "generation"),
+    "S11-old-generation-replayed": (_RESTORE, "generation < state.generation", "False"),
+    "S11-sealed-segment-replayed": (_RESTORE, "if segment < last:", "if False:"),
+    "S11-accepted-loss-replayed": (LogManager.accept_loss, "log.invalidate_journal_entries()", "pass"),
+    "S12-replay-not-flushed": (_RESTORE, "file.sync()", "pass"),
+    "S12-page-cache-trusted": (_RESTORE, "for entry in entries:", "for entry in _absent(fs, path, entries):"),
+    "S12-journal-kept": (LogManager._replay_journal, "self.journal.remove()", "pass"),
+    "S12-loss-stored-late": (LogManager._replay_journal, _MARK_LOSSY, f"self.journal.remove(); {_MARK_LOSSY}"),
+    "S13-no-checksum": (_groups, " and _is_sealed(view[position:], _GROUP.size + length)", ""),
+    "S13-gap-ignored": (decode_journal, "if missing else", "if False else"),
+    "S13-size-ignored": (decode_journal, "len(view) != size", "False"),
+    "S13-missing-file-ignored": (JournalFile.read, "if missing else", "if False else"),
+    "S13-unplaced-entries-ignored": (replay.replay, "if rest:", "if False:"),
+    "S14-not-announced": (JournalFile.create, "self.data_dir, True", "self.data_dir, False"),
+    "S14-new-file-not-flushed": (JournalFile.create, "file.sync()", "pass"),
+    "S14-name-not-flushed": (JournalFile._rename, "self._fs.sync_dir(self.data_dir)", "pass"),
+    "S14-kept-at-a-clean-stop": (LogManager.close_all, "self.journal.remove()", "pass"),
+}
+FIRST_SEEDS = {}
+"""The first seed to try for mutants that few seeds detect."""
+
+
+def test_acknowledged_records_survive():
+    assert sum(run_seed(SEED * SEEDS + seed, simulation="journal") for seed in range(SEEDS)) > SEEDS
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_broken_rule_is_detected(name):
+    first = SEED * MUTANT_SEEDS + FIRST_SEEDS.get(name, 0)
+    with FunctionEdit(*MUTANTS[name]).applied(), pytest.raises(AssertionError, match="replay: python") as failure:
+        for seed in range(first, first + MUTANT_SEEDS):
+            run_seed(seed, simulation="journal")
+    check_detection(failure.value)
+    print(name, str(failure.value).partition("\n")[0][:150])
