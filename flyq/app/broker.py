@@ -192,6 +192,7 @@ class Broker:
             explicit_topic_defaults=config.explicit_log_keys,
             open_segment_files=config.storage.open_segment_files,
             flush_threads=config.storage.flush_threads,
+            journal_bytes=config.storage.journal_bytes,
             reserve_bytes=config.storage.reserve_bytes,
             housekeeping_seconds=config.storage.housekeeping_interval_ms / 1000,
             shutdown_seconds=config.broker.shutdown_timeout_ms / 1000,

@@ -122,6 +122,7 @@ class StorageSection(msgspec.Struct, frozen=True):
     secondary_index_memory: int = 64 * MIB
     scrub_interval_ms: int = 7 * _DAY
     scrub_bytes_per_second: int = 16 * MIB
+    journal_bytes: int = 32 * MIB
 
 
 class ValidationSection(msgspec.Struct, frozen=True):
@@ -291,6 +292,9 @@ KEYS: dict[str, Key] = {
     ),
     "storage.open_segment_files": Key(integer(16, 1_000_000), "maximum sealed segment files kept open"),
     "storage.flush_threads": Key(integer(1, 64), "number of threads that flush data to disk"),
+    "storage.journal_bytes": Key(
+        size(0, 256 * MIB), "size of the journal in which one flush covers small writes to many partitions; 0 = off"
+    ),
     "storage.reserve_bytes": Key(
         size(0, 64 * GIB), "space reserved for metadata and deletions when the disk is full (at most 2% of the disk)"
     ),

@@ -211,8 +211,7 @@ class BrokerCore:
     async def _start(self, endpoints: Mapping[str, BrokerEndpoint]) -> None:
         assert self._logs is not None, "lock comes first"
         loop = asyncio.get_running_loop()
-        started_at = loop.time()
-        settings = self._settings
+        started_at, settings = loop.time(), self._settings
         control_plane = self._control_plane = self._make_control_plane(self._logs)
         control_plane.serve(Method.DESCRIBE_RETENTION, self._defaults.respond)
         await control_plane.start()
@@ -226,6 +225,7 @@ class BrokerCore:
             self.fail,
             topic_defaults=self.topic_defaults,
             flush_threads=settings.flush_threads,
+            journal_bytes=settings.journal_bytes,
             on_sync=self._on_flush,
             disk_reserve=self._disk_reserve,
             housekeeping_seconds=settings.housekeeping_seconds,

@@ -47,6 +47,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     explicit_topic_defaults: frozenset[str] = frozenset()
     open_segment_files: int = MAX_OPEN_SEGMENT_FILES
     flush_threads: int = 4
+    journal_bytes: int = 32 * MIB
     housekeeping_seconds: float = 5.0
     reserve_bytes: int = 64 * MIB
     shutdown_seconds: float = 30.0

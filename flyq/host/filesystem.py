@@ -4,7 +4,7 @@ Paths are strings. Only `File.pread_cached` and `File.append` are called on the 
 page cache. Other calls may block, and run in worker threads or at startup.
 
 The durability contract, which the simulated file system enforces:
-- appends and truncations survive a power failure only after `File.sync`;
+- writes and truncations survive a power failure only after the file's `sync`;
 - creations, renames and removals survive only after `sync_dir` of the directory;
 - after a power failure, a file replaced by rename is either the old or the new one, with all its synced data intact.
 
@@ -84,10 +84,33 @@ class File(Protocol):
 
 
 class OverwritableFile(Protocol):
-    """A small file of a fixed size that is rewritten in place. It is closed when its last reference is dropped."""
+    """A file that is written in place. It is closed when its last reference is dropped."""
 
     def overwrite(self, data: bytes) -> None:
         """Write `data` at the start of the file, without a sync. A power failure can leave old or invalid contents."""
+        ...
+
+    def write_at(self, position: int, data: Buffer) -> None:
+        """Write all of `data` at `position`, which is at most the file's size. An error may leave a part written.
+
+        Until `sync`, a power failure can keep any of the sectors and lose the others.
+        """
+        ...
+
+    def truncate(self, size: int) -> None:
+        """Truncate the file to `size` bytes."""
+        ...
+
+    def sync(self) -> None:
+        """Make all writes and truncations durable."""
+        ...
+
+    def start_write_back(self, offset: int) -> None:
+        """Advise the system to write the data from `offset` on, and to drop what is written from the page cache."""
+        ...
+
+    def close(self) -> None:
+        """Close; idempotent."""
         ...
 
 

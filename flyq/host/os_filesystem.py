@@ -85,6 +85,14 @@ class OsFile:
     def overwrite(self, data: bytes) -> None:
         os.pwrite(self._fd, data, 0)
 
+    def write_at(self, position: int, data: Buffer) -> None:
+        done = 0
+        while done < len(data):
+            written = os.pwrite(self._fd, memoryview(data)[done:], position + done)
+            if not written:
+                raise OSError(errno.ENOSPC, "short write", self.path)
+            done += written
+
     def start_write_back(self, offset: int) -> None:
         """Have Linux start writing the data from `offset` on, which shortens a later `sync`."""
         if hasattr(os, "posix_fadvise"):

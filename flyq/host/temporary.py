@@ -7,7 +7,7 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from flyq.host.filesystem import File
+from flyq.host.filesystem import File, OverwritableFile
 from flyq.host.os_filesystem import OsFile, OsFileSystem
 
 
@@ -28,6 +28,9 @@ class UnflushedFileSystem(OsFileSystem):
 
     def open_append(self, path: str, *, exclusive: bool = False) -> File:
         return _UnflushedFile(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | (os.O_EXCL if exclusive else 0))
+
+    def open_overwrite(self, path: str) -> OverwritableFile:
+        return _UnflushedFile(path, os.O_WRONLY | os.O_CREAT)
 
     def sync_dir(self, path: str) -> None:
         pass

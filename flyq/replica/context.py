@@ -15,6 +15,7 @@ from flyq.model.ids import PartitionId
 from flyq.replica.read_pool import ReadPool
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.flusher import Flusher
+from flyq.storage.journal.router import FlushRouter
 from flyq.storage.manager import LogManager
 
 P = ParamSpec("P")
@@ -38,6 +39,7 @@ class ReplicaContext:
         flusher: Flusher,
         clock: Clock,
         on_fatal: Callable[[FlyqError], None],
+        journal_bytes: int = 0,
         *,
         disk_reserve: DiskReserve | None = None,
         workers: int = 4,
@@ -65,6 +67,12 @@ class ReplicaContext:
         """For the disk operations that appends wait for, such as segment rolls."""
         self.replication_read_threads = ThreadPoolExecutor(REPLICATION_READ_THREADS, thread_name_prefix="flyq-push")
         self.reads = ReadPool(clock)
+        self.flush_router: FlushRouter | None = None
+        """None if the append journal is turned off."""
+        if journal_bytes:
+            self.flush_router = FlushRouter(
+                flusher, logs.journal, journal_bytes, clock, self._loop.call_soon, lambda *call: self.call_soon(*call)
+            )
 
     async def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Apply a metadata change to the disk in a worker. Reads for clients must use `reads`."""

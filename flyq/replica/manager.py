@@ -82,6 +82,7 @@ class PartitionManager:
         *,
         topic_defaults: Mapping[str, str] = MappingProxyType({}),
         flush_threads: int = 2,
+        journal_bytes: int = 0,
         on_sync: Callable[[float], None] | None = None,
         disk_reserve: DiskReserve | None = None,
         housekeeping_seconds: float = HOUSEKEEPING_SECONDS,
@@ -98,10 +99,9 @@ class PartitionManager:
         self.get, self.local = self.directory.get, self.directory.local
         self.wait_until_serving = self.directory.wait_until_serving
         self.wait_until_removed = self.directory.wait_until_removed
-        self._broker_id = broker_id
-        self._loop = asyncio.get_running_loop()
+        self._broker_id, self._loop = broker_id, asyncio.get_running_loop()
         flusher = self._make_flusher(fs, logs, flush_threads, clock, on_sync)
-        self.context = ReplicaContext(logs, flusher, clock, on_fatal, disk_reserve=disk_reserve)
+        self.context = ReplicaContext(logs, flusher, clock, on_fatal, journal_bytes, disk_reserve=disk_reserve)
         self.compactor = Compactor(self.context, compaction)
         self.indexer = Indexer(self.context, fs, indexing)
         self.scrubber = Scrubber(self.context, fs, scrubbing)

@@ -222,6 +222,9 @@ class StepRunner:
         if log is None:
             return
         self._flushes[partition] = _Flush(step, log)
+        if (router := self._context.flush_router) is not None:
+            router.submit(log, partial(self._flushed, partition, step))
+            return
         try:
             self._context.flusher.submit(log, partial(self._context.call_soon, self._flushed, partition, step))
         except (StorageFailed, LogClosed):

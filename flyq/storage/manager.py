@@ -9,6 +9,7 @@ The manifest is the file that lists every partition stored here. An incarnation 
 from __future__ import annotations
 
 import contextlib
+import errno
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
@@ -48,6 +49,8 @@ from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity, write_identity
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.files.parallel import parallel_map
+from flyq.storage.journal.file import JournalFile
+from flyq.storage.journal.replay import replay
 from flyq.storage.log.accepted_loss import open_intact_prefix
 from flyq.storage.log.log import Log
 
@@ -91,6 +94,10 @@ class LogManager:
         self._recovery_points = RecoveryPoints(fs, self._data_dir)
         self._notes: list[str] = []
         self._last_set_aside: dict[PartitionId, str | None] = {}
+        self.journal = JournalFile(fs, self._data_dir)
+        self._journal_replayed = False
+        self._first_generation = 0
+        """The generation of new logs: above that of every journal entry of a closed log (S11)."""
         self.unacknowledged_tails: Sequence[str] = ()
         """A description of each tail in `set-aside/` that no operator has acknowledged (F8)."""
         self.flush_failed = False
@@ -173,6 +180,7 @@ class LogManager:
                 )
             # B1: add a manifest entry after the directory is durable and before the first append.
             manifest.add({p: assigned[p][0] for p in found if p not in manifest})
+            report.notes += self._replay_journal(threads)
             # A crash in `remove` may have left a marker that lists partitions which are no longer in the manifest.
             for marker in (
                 incarnation_tracker.unflushed,
@@ -190,6 +198,18 @@ class LogManager:
             report.peer_digests = read_peer_digests(self._fs, self._data_dir, found)
             self.refresh_tails()
             return report
+
+    def _replay_journal(self, threads: int) -> list[str]:
+        """Replay and remove the append journal (S12), and return messages for the operator."""
+        try:
+            lossy, notes = replay(self._fs, self.journal, self._directories, frozenset(self.owned), threads)
+        except OSError as error:
+            self.flush_failed = error.errno == errno.EIO
+            raise
+        self._state().incarnation_tracker.lossy.add(lossy)
+        self.journal.remove()
+        self._journal_replayed = True
+        return notes
 
     def _flush_after_crash(self, flush: Callable[[str], None], path: str) -> None:
         """Flush writes that a killed process left in the page cache. Must run before the logs are opened.
@@ -282,10 +302,11 @@ class LogManager:
                 [identity.partition_id for identity, _ in requested], self._open_logs_by_id()
             )
             created: list[Log] = []
+            create = partial(Log.create, cache=self._cache, generation=self._first_generation)
 
             def create_one(number: int) -> None:
                 directory = f"{self._data_dir}/{names[number]}"
-                created.append(Log.create(self._fs, directory, *requested[number], self._clock, cache=self._cache))
+                created.append(create(self._fs, directory, *requested[number], self._clock))
 
             try:
                 parallel_map(create_one, range(len(requested)), threads)
@@ -449,9 +470,10 @@ class LogManager:
         with self._lock:
             if (directory := self._directories.get(partition)) is None:
                 raise PartitionOffline(f"the directory of {topic}-{partition.partition} is missing")
-            if (log := self._logs.pop(partition, None)) is not None:  # the log is open if recovery missed the damage
+            if (log := self._logs.get(partition)) is not None:  # the log is open if recovery missed the damage
+                log.invalidate_journal_entries()
                 self._recovery_points.save_point(partition, log)
-                log.close(clean=False)
+                self._close_log(partition)
         open_log = partial(self._open_log, partition, topic, config, RecoveryPoint(), directory_synced=False)
         with translate_os_errors("opening a damaged log", self._data_dir):  # slow, so it runs without the lock
             log = open_intact_prefix(self._fs, directory, open_log)
@@ -468,12 +490,18 @@ class LogManager:
 
     def _close(self, partition: PartitionId) -> str | None:
         """Close the log if it is open, and return its directory, which stays in `_directories` until it is moved."""
+        self._close_log(partition)
         self._recovery_points.forget(partition)
         self._identities.pop(partition, None)
-        log = self._logs.pop(partition, None)
-        if log is not None:
-            log.close(clean=False)
         return self._directories.get(partition)
+
+    def _close_log(self, partition: PartitionId) -> None:
+        if (log := self._logs.get(partition)) is None:
+            return
+        log.sync_journaled()
+        if log.uses_journal:
+            self._first_generation = max(self._first_generation, log.saved_state.generation + 1)
+        self._logs.pop(partition).close(clean=False)
 
     def mark_unflushed(self, partitions: Iterable[PartitionId]) -> None:
         """Durably mark partitions as unflushed, before their first append with flush.policy `interval` or `os` (B3)."""
@@ -539,10 +567,14 @@ class LogManager:
             try:
                 with translate_os_errors("closing the logs", self._data_dir):
                     parallel_map(lambda log: log.close(clean), list(logs.values()), threads)
-                    if clean:
+                    if clean and self._journal_replayed:
+                        self.journal.remove()
+                    if clean and not self._fs.exists(self.journal.path):
                         self._recovery_points.write(logs)
                         state.incarnation_tracker.record_clean_shutdown()
             finally:
+                self.journal.close()
+                self._journal_replayed = False
                 self._logs.clear()
                 self._directories.clear()
                 self._open = None

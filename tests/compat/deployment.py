@@ -17,8 +17,8 @@ from tests.compat.versions import CURRENT, Version
 from tests.support.cluster import Node, ProcessCluster
 
 
-async def start(version: Version, *nodes: Node) -> None:
-    """Start brokers and wait until they are ready."""
+async def launch(version: Version, *nodes: Node) -> None:
+    """Start brokers without waiting for them."""
     for node in nodes:
         command = ("flyq", "serve", "-c", node.directory / "flyq.toml")
         env = version.environment(FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS="500")
@@ -30,6 +30,11 @@ async def start(version: Version, *nodes: Node) -> None:
                     *node.prefix, *version.command(*command), env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
                 )
         node.expect_running = True
+
+
+async def start(version: Version, *nodes: Node) -> None:
+    """Start brokers and wait until they are ready."""
+    await launch(version, *nodes)
     for node in nodes:
         await node.ready()
 

@@ -50,6 +50,17 @@ def test_a_file_is_overwritten_in_place(volume: Volume) -> None:
     assert volume.fs.read_bytes(path) == b"six"
 
 
+def test_a_positional_write_replaces_and_extends(volume: Volume) -> None:
+    file = volume.fs.open_overwrite(path := f"{volume.root}/a")
+    for position, data in ((0, b"abcd"), (1, b"X"), (3, b"YZ!")):
+        file.write_at(position, data)
+    file.truncate(5)
+    file.sync()
+    file.start_write_back(0)
+    file.close()
+    assert volume.fs.read_bytes(path) == b"aXcYZ"
+
+
 def test_appends_are_sequential_and_reads_are_positional(volume: Volume) -> None:
     file = volume.fs.open_append(f"{volume.root}/a")
     assert file.size() == 0

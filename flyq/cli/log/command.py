@@ -31,6 +31,7 @@ from flyq.model.errors import UnknownPartition
 from flyq.model.topic_config import parse_topic_config
 from flyq.secondary.offline import find_files
 from flyq.storage.datadir.directory import DIRECTORY_META, partition_directories
+from flyq.storage.journal.file import check_replayed
 from flyq.storage.tools import offline
 from flyq.storage.tools import verify as offline_verify
 
@@ -186,10 +187,12 @@ def reindex(path: str, index_strategy: str, dry_run: bool, form: str, **interval
 
 
 def _directories(path: str) -> list[str]:
-    """Expand a data directory to its partition directories; keep any other path. Raises `UnknownPartition`."""
+    """Expand a data directory to its partition directories; keep any other path. Raises `FlyqError`."""
     path = path.rstrip("/") or "/"
     if not FS.exists(path):
         raise UnknownPartition(f"{path} does not exist; specify a data directory, a partition directory or a .log file")
+    if (data_dir := _data_directory(path)) is not None:
+        check_replayed(FS, data_dir)
     if not FS.exists(f"{path}/{DIRECTORY_META}"):
         return [path]
     directories = [f"{path}/{name}" for name in sorted(partition_directories(FS, path))]
@@ -201,16 +204,18 @@ def _directories(path: str) -> list[str]:
 @contextlib.contextmanager
 def _locked(path: str) -> Iterator[None]:
     """Lock the data directory that contains `path`, if any. Raises `DataFolderLocked` if a broker is using it."""
+    with contextlib.ExitStack() as stack:
+        if (data_dir := _data_directory(path)) is not None:
+            stack.callback(FS.lock_directory(data_dir).release)
+        yield
+
+
+def _data_directory(path: str) -> str | None:
     # A symbolic link can lead into a data directory, or out of one if a partition was moved to another disk.
     for directory in (os.path.abspath(path), os.path.realpath(path)):
         # The data directory is at most two levels above `path`, which may be a log file in a partition directory.
         for _ in range(3):
             if FS.exists(f"{directory}/{DIRECTORY_META}"):
-                lock = FS.lock_directory(directory)
-                try:
-                    yield
-                finally:
-                    lock.release()
-                return
+                return directory
             directory = os.path.dirname(directory)
-    yield
+    return None

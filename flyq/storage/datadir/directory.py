@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import threading
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
@@ -27,12 +28,16 @@ FORMAT_VERSION = 1
 VOTER_ENTRY_FORMAT_VERSION = 3
 """The format once Raft stores a voter entry, which releases up to 0.3.0 would drop as a torn write (V11).
 Format 2 was written by their `flyq admin cluster grow`."""
+JOURNAL_FORMAT_VERSION = 4
+"""The format while there is an append journal, which releases up to 0.4.0 would ignore (S14)."""
 
 _KIND = b"FQDF"
+_FORMAT_LOCK = threading.Lock()
+"""Raft and the journal change the format from different threads."""
 _NOT_WRITABLE = frozenset((errno.EROFS, errno.EACCES, errno.EPERM))
 
 
-class DirectoryMeta(msgspec.Struct, frozen=True):
+class DirectoryMeta(msgspec.Struct, frozen=True, omit_defaults=True):
     """The content of `flyq.meta`: the broker and cluster that a data directory belongs to.
 
     Fields may be added. Increase `format_version` if older releases must refuse to open the directory.
@@ -41,6 +46,8 @@ class DirectoryMeta(msgspec.Struct, frozen=True):
     format_version: int
     cluster_id: str
     broker_id: int
+    format_without_journal: int = 0
+    """The format to return to when the append journal is removed, or 0 if there is no journal."""
 
 
 def read_directory_meta(fs: FileSystem, data_dir: str) -> DirectoryMeta | None:
@@ -58,10 +65,10 @@ def read_directory_meta(fs: FileSystem, data_dir: str) -> DirectoryMeta | None:
     except OSError as error:
         raise StorageFailed(f"{path} cannot be read: {error}; check the disk") from error
     version = content.get("format_version") if isinstance(content, dict) else None
-    if isinstance(version, int) and version > VOTER_ENTRY_FORMAT_VERSION:
+    if isinstance(version, int) and version > JOURNAL_FORMAT_VERSION:
         raise CorruptState(
             f"{data_dir} has data format {version}, written by a newer FlyQ; this version supports formats up to "
-            f"{VOTER_ENTRY_FORMAT_VERSION}: run the newer version or use another directory"
+            f"{JOURNAL_FORMAT_VERSION}: run the newer version or use another directory"
         )
     try:
         return msgspec.convert(content, DirectoryMeta)
@@ -102,12 +109,34 @@ def write_directory_meta(
 
 def raise_directory_format(fs: FileSystem, data_dir: str) -> None:
     """Make releases without voter entries refuse the directory. Raises `StorageFull` or another `FlyqError`."""
+    with translate_os_errors("raising the data format", data_dir):
+        _change_format(fs, data_dir, at_least=VOTER_ENTRY_FORMAT_VERSION)
+
+
+def announce_journal(fs: FileSystem, data_dir: str, exists: bool) -> None:
+    """Durably record whether there is an append journal. Raises `OSError`, or the errors of `read_directory_meta`."""
+    if exists or is_journal_announced(fs, data_dir):
+        _change_format(fs, data_dir, journal=exists)
+
+
+def is_journal_announced(fs: FileSystem, data_dir: str) -> bool:
+    """Return what `announce_journal` last recorded. Raises the errors of `read_directory_meta`."""
     meta = read_directory_meta(fs, data_dir)
-    if meta is None:
-        raise CorruptState(f"{data_dir}/{DIRECTORY_META} is missing; restore it from a backup of this directory")
-    if meta.format_version < VOTER_ENTRY_FORMAT_VERSION:
-        with translate_os_errors("raising the data format", data_dir):
-            write_directory_meta(fs, data_dir, meta.cluster_id, meta.broker_id, VOTER_ENTRY_FORMAT_VERSION)
+    return meta is not None and bool(meta.format_without_journal)
+
+
+def _change_format(fs: FileSystem, data_dir: str, *, at_least: int = 0, journal: bool | None = None) -> None:
+    with _FORMAT_LOCK:
+        meta = read_directory_meta(fs, data_dir)
+        if meta is None:
+            raise CorruptState(f"{data_dir}/{DIRECTORY_META} is missing; restore it from a backup of this directory")
+        version = max(meta.format_without_journal or meta.format_version, at_least)
+        if journal or (journal is None and meta.format_without_journal):
+            changed = DirectoryMeta(JOURNAL_FORMAT_VERSION, meta.cluster_id, meta.broker_id, version)
+        else:
+            changed = DirectoryMeta(version, meta.cluster_id, meta.broker_id)
+        if changed != meta:
+            write_checked(fs, f"{data_dir}/{DIRECTORY_META}", _KIND, msgspec.to_builtins(changed))
 
 
 def lock_data_directory(fs: FileSystem, data_dir: str) -> DirectoryLock:
@@ -139,7 +168,7 @@ def translate_os_errors(operation: str, data_dir: str) -> Iterator[None]:
 def have_voters_changed(fs: FileSystem, data_dir: str) -> bool:
     """Return whether `raise_directory_format` has run. Raises the errors of `read_directory_meta`."""
     meta = read_directory_meta(fs, data_dir)
-    return meta is not None and meta.format_version >= VOTER_ENTRY_FORMAT_VERSION
+    return meta is not None and (meta.format_without_journal or meta.format_version) >= VOTER_ENTRY_FORMAT_VERSION
 
 
 def partition_directories(fs: FileSystem, data_dir: str) -> list[str]:

@@ -7,6 +7,7 @@ from typing import NamedTuple
 import msgspec
 
 from flyq.host.filesystem import Buffer
+from flyq.model.ids import PartitionId
 
 NO_TIMESTAMP = -1
 """max_timestamp of a segment without records."""
@@ -30,6 +31,20 @@ class ReadResult(NamedTuple):
     data: Buffer
     start_offset: int
     next_offset: int
+
+
+class JournalEntry(msgspec.Struct, frozen=True, gc=False):
+    """Whole batches that belong at byte `position` of the segment with the base offset `segment` (S9)."""
+
+    partition: PartitionId
+    generation: int
+    segment: int
+    position: int
+    data: bytearray
+
+    def ends_at(self, generation: int, segment: int, position: int) -> bool:
+        """Return whether an append at this place continues the entry."""
+        return self.position + len(self.data) == position and self.segment == segment and self.generation == generation
 
 
 class RecoveryPoint(msgspec.Struct, frozen=True):

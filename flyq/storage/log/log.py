@@ -38,7 +38,7 @@ from flyq.model.errors import (
     StorageFailed,
     StorageFull,
 )
-from flyq.model.limits import MIB
+from flyq.model.limits import KIB, MIB
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.records.header import CONTROL, TRANSACTIONAL, BatchHeader, stamp
 from flyq.records.isolation.transactions import OpenTransaction
@@ -54,6 +54,7 @@ from flyq.storage.files.log_types import (
     DeletedSegments,
     IndexGap,
     IndexState,
+    JournalEntry,
     LogDescription,
     LogTotals,
     ReadResult,
@@ -129,6 +130,8 @@ SNAPSHOT_BATCHES = 2_000
 """A snapshot is due after this many batches, and one more for each producer. Replaying fewer is as quick as saving."""
 SNAPSHOT_BATCHES_WITHOUT_FLUSHES = 100_000
 """The same under flush.policy=os, where a snapshot causes an fsync that would not otherwise happen."""
+MAX_JOURNAL_ENTRY_BYTES = 64 * KIB
+"""A log with more to flush syncs its own file, so that bulk data is not written twice (S9)."""
 
 
 class _Snapshot(NamedTuple):
@@ -178,6 +181,12 @@ class Log:
         self._range = OffsetRange(state.log_start_offset, recovered.segments[-1].next_offset)
         self._flushed = self._range.end
         self._flushed_end = FlushedEndWriter(fs, cache, directory)
+        self.uses_journal = False
+        """Whether the append journal may have, or get, entries of this log. Never reset."""
+        self._entry: JournalEntry | None = None
+        """A copy of the latest appends, from `_entry_offset` to the log end. Only the owner uses it."""
+        self._entry_offset = 0
+        self._failed_writes = self._synced_failed_writes = 0
         self._high_watermark = state.high_watermark
         self._high_watermark_epoch = state.high_watermark_epoch
         self._lock = threading.RLock()
@@ -199,6 +208,7 @@ class Log:
         clock: Clock,
         *,
         cache: FileCache | None = None,
+        generation: int = 0,
     ) -> Log:
         """Create the directory and an empty log at offset 0, atomically and durably.
 
@@ -210,7 +220,8 @@ class Log:
         try:
             fs.remove_tree(staging)
             fs.make_dirs(staging)
-            contents = ((META_FILE, encode_identity(identity)), (STATE_FILE, encode_state(LogState())))
+            state = LogState(generation=generation)
+            contents = ((META_FILE, encode_identity(identity)), (STATE_FILE, encode_state(state)))
             for name, data in (*contents, (stem_of("", 0)[1:] + LOG_SUFFIX, b"")):
                 file = fs.open_append(f"{staging}/{name}", exclusive=True)
                 try:
@@ -728,9 +739,13 @@ class Log:
         try:
             position = active.write(data)
         except ShortWrite as error:
+            self._failed_writes += 1
             raise StorageFull(f"appending to {self.identity.topic_partition}: {error}; free some disk space") from error
         except OSError as error:
+            self._failed_writes += 1
             self._status.fail(error, "appending to the log")
+        if self.uses_journal:
+            self._copy_for_journal(data, active.base_offset, position, base)
         if not active.first_append_ms:
             active.first_append_ms = now_ms
         if now_ms > active.last_append_ms:
@@ -779,12 +794,63 @@ class Log:
         """
         with self._lock:
             self._status.check_usable()
-            end = self._range.end
+            end, failed_writes = self._range.end, self._failed_writes
             self._sync_active()
+            self._synced_failed_writes = failed_writes
             if self.has_transactions:
                 self._flushed_end.write(self._state.generation, end)
             self._indexes.write_journal(_MIN_INDEX_ENTRIES_PER_WRITE)
             return end
+
+    # -- The append journal ---------------------------------------------------------------------------------------
+
+    def enable_journal(self) -> None:
+        """Under flush.policy=group, keep a copy of small appends from now on. For the owner."""
+        if self.config.flush_policy == "group":
+            self.uses_journal = True
+
+    def _copy_for_journal(self, data: Buffer, segment: int, position: int, offset: int) -> None:
+        entry, generation = self._entry, self._state.generation
+        if entry is None or not entry.ends_at(generation, segment, position):
+            entry = self._entry = JournalEntry(self.identity.partition_id, generation, segment, position, bytearray())
+            self._entry_offset = offset
+        if len(entry.data) + len(data) <= MAX_JOURNAL_ENTRY_BYTES and self.config.flush_policy == "group":
+            entry.data.extend(data)
+        else:
+            self._entry = None
+
+    @property
+    def has_journal_entry(self) -> bool:
+        """Whether journaling one entry would make the whole log durable (S9)."""
+        return (
+            self._entry is not None
+            and self._entry_offset <= self._flushed
+            and self._entry.generation == self._state.generation
+            and self._failed_writes == self._synced_failed_writes
+            and self._status.failure is None
+            and not self._status.closed
+        )
+
+    def take_journal_entry(self) -> JournalEntry | None:
+        """Return that entry, or None if the log needs `sync`. Later appends start a new entry. For the owner."""
+        entry = self._entry if self.has_journal_entry else None
+        self._entry = None
+        return entry
+
+    def sync_journaled(self) -> None:
+        """Make the log independent of the journal (S11). Runs in a worker with appends paused; raises like `sync`."""
+        with self._lock:
+            if self.uses_journal and not self._segments.active.is_synced:
+                self._status.check_usable()
+                self._sync_active()
+
+    def invalidate_journal_entries(self) -> None:
+        """Start a new generation, so that the files may be repaired (S11). Raises `StorageFull`, `StorageFailed`."""
+        with self._lock:
+            if self.uses_journal:
+                self.sync_journaled()
+                state = msgspec.structs.replace(self._current_state(), generation=self._state.generation + 1)
+                self._commit_truncation(state, self._range.end, "invalidating the journal entries")
 
     # -- Read -----------------------------------------------------------------------------------------------------
 
@@ -907,6 +973,7 @@ class Log:
                 raise OffsetOutOfRange(f"cannot truncate to {offset}: the log start offset is {self._range.start}")
             index = max(i for i, segment in enumerate(self._segments.all) if segment.base_offset <= offset)
             kept, dropped = self._segments.all[:index], self._segments.all[index:]
+            self.sync_journaled()  # the new generation also invalidates the entries for the batches that stay
             with self._status.guard("truncating the log", fatal=True):
                 truncated = self._truncated_segment(dropped[0], offset)
                 if truncated.next_offset < self._high_watermark and not below_high_watermark:

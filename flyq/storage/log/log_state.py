@@ -28,6 +28,7 @@ class LogState(msgspec.Struct, frozen=True):
         recovery_offset: Everything below this offset was flushed.
         high_watermark_epoch: The leader epoch in which the high watermark last advanced (F5).
         generation: Incremented by each truncation and reset, and when an operator accepts the loss of damaged records.
+            A new log can start above 0 (S11).
         active_base: The base offset of the active segment.
         active_since_ms: Wall time of the first append to the active segment, or 0. Used for `segment.ms`.
         pending: The unfinished operation, if any: a truncation or reset to `pending_offset`, or a swap (`swap_base`).

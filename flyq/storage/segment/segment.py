@@ -197,12 +197,17 @@ class Segment:
         """Whether the file is open for appending."""
         return self._append_file is not None
 
+    @property
+    def is_synced(self) -> bool:
+        """Whether the file's own syncs have covered every write."""
+        return self._synced_size == self.size
+
     def close_if_clean(self) -> bool:
         """Close the append handle unless it has unsynced bytes, and return whether it is closed.
 
         The file cache is shared, so it may call this from the worker thread of any log.
         """
-        if self._synced_size == self.size:
+        if self.is_synced:
             self._append_file = None  # an append in flight holds its own reference
         return self._append_file is None
 

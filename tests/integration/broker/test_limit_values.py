@@ -25,6 +25,7 @@ DAY_MS = 86_400_000
 STORAGE_RANGES = {
     "open_segment_files": (16, 1_000_000),
     "flush_threads": (1, 64),
+    "journal_bytes": (1, 256 * limits.MIB),
     "housekeeping_interval_ms": (1, DAY_MS),
     "compaction_bytes_per_second": (1, 64 * limits.GIB),
     "compaction_key_bytes": (limits.MIN_COMPACTION_KEY_BYTES, 64 * limits.GIB),

@@ -16,6 +16,7 @@ from flyq.records.builder import build_batch
 from flyq.records.formats.compression import codec_number
 from flyq.records.header import iter_headers
 from flyq.records.message import Message
+from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.log.log import Log
 from tests.support.clock import ManualClock
@@ -45,6 +46,18 @@ def flyq(capfdbinary: pytest.CaptureFixture[bytes], *arguments: object) -> tuple
     code = run([*map(str, arguments)])
     out, err = capfdbinary.readouterr()
     return code, out.decode(), err.decode()
+
+
+@pytest.mark.parametrize("command", ["dump", "verify", "stat", "reindex"])
+def test_an_unreplayed_journal_is_refused_after_a_reboot(capfdbinary, directory, monkeypatch, command):
+    IncarnationTracker(FS, str(directory.parent), ())
+    for name in ("flyq.meta", "append-journal"):
+        (directory.parent / name).touch()
+    assert flyq(capfdbinary, "log", command, directory)[0] == 0
+    monkeypatch.setattr(OsFileSystem, "boot_identity", lambda fs, path: "another")
+    for path in (directory.parent, directory, first_segment(directory)):
+        code, out, err = flyq(capfdbinary, "log", command, path)
+        assert code and not out and "start and stop it first" in err
 
 
 def first_segment(directory: Path) -> Path:

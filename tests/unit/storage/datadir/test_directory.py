@@ -18,7 +18,7 @@ from flyq.model.errors import (
 from flyq.storage.datadir.directory import (
     DIRECTORY_META,
     FORMAT_VERSION,
-    VOTER_ENTRY_FORMAT_VERSION,
+    JOURNAL_FORMAT_VERSION,
     DirectoryMeta,
     check_directory_meta,
     contains_records,
@@ -58,7 +58,7 @@ def test_a_directory_of_another_cluster_or_broker_is_refused(fs: SimFileSystem, 
 
 
 def test_a_newer_format_is_refused_in_plain_words(fs: SimFileSystem) -> None:
-    newer = {"format_version": VOTER_ENTRY_FORMAT_VERSION + 1, "cluster_id": "c1", "broker_id": 1, "something": "new"}
+    newer = {"format_version": JOURNAL_FORMAT_VERSION + 1, "cluster_id": "c1", "broker_id": 1, "something": "new"}
     write_checked(fs, f"/d/{DIRECTORY_META}", b"FQDF", newer)
     with pytest.raises(CorruptState, match=r"newer FlyQ.*run the newer version"):
         check_directory_meta(fs, "/d", "c1", 1)

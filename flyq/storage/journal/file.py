@@ -1,0 +1,125 @@
+"""Creates, writes, reads and removes the file of the append journal (S14).
+
+The file has its final name only while `flyq.meta` announces it, and `flyq.meta` announces it only while it exists under
+its final or its temporary name. So older releases never ignore a journal, and a missing one is noticed.
+"""
+
+from __future__ import annotations
+
+import errno
+import secrets
+from contextlib import closing
+
+from flyq.host.filesystem import FileSystem, OverwritableFile
+from flyq.model.errors import CorruptState
+from flyq.model.limits import KIB, MIB
+from flyq.storage.datadir.directory import announce_journal, is_journal_announced
+from flyq.storage.datadir.incarnation import ended_in_power_failure
+from flyq.storage.files.failures import is_full
+from flyq.storage.journal.format import BLOCK, NONCE_BYTES, Contents, decode_journal, encode_header
+from flyq.storage.journal.space import JournalSpace
+
+JOURNAL_FILE = "append-journal"
+MIN_JOURNAL_BYTES = 128 * KIB
+_FREE_SPACE_DIVISOR = 50
+"""The journal takes at most 2% of the free space, so that the default disk reserve has room for its replay (S7)."""
+
+
+class JournalFile:
+    """The journal of a locked data directory. Methods block and must not overlap.
+
+    They raise `OSError`, or the errors of `read_directory_meta`.
+    """
+
+    def __init__(self, fs: FileSystem, data_dir: str) -> None:
+        self._fs = fs
+        self.data_dir = data_dir
+        self.path = f"{data_dir}/{JOURNAL_FILE}"
+        self._temporary = f"{self.path}.tmp"
+        self._file: OverwritableFile | None = None
+
+    def create(self, size: int) -> JournalSpace | None:
+        """Create an empty journal of about `size` bytes, unless space is short. After an error, call `remove`."""
+        affordable = self._fs.disk_usage(self.data_dir).free // _FREE_SPACE_DIVISOR
+        if affordable < MIN_JOURNAL_BYTES:
+            return None
+        size = max(MIN_JOURNAL_BYTES, min(size, affordable)) // BLOCK * BLOCK
+        nonce = secrets.token_bytes(NONCE_BYTES)
+        space = JournalSpace(nonce, size)
+        file = self._file = self._fs.open_overwrite(self._temporary)
+        file.truncate(0)
+        # Unlike fallocate, written zeros leave no file system metadata for later flushes to update.
+        for position in range(0, size, MIB):
+            file.write_at(position, bytes(min(MIB, size - position)))
+        for position in (0, size - BLOCK):
+            file.write_at(position, encode_header(nonce, size))
+        file.write_at(*space.next_group(()))
+        file.sync()
+        file.start_write_back(0)  # drops the large cached pages, which each small write would dirty as a whole
+        self._fs.sync_dir(self.data_dir)
+        announce_journal(self._fs, self.data_dir, True)
+        self._rename(self._temporary, self.path)
+        return space
+
+    def write(self, position: int, group: bytes) -> bool:
+        """Write and flush a group. Return False if the write found no space, as on a copy-on-write file system."""
+        assert self._file is not None
+        try:
+            self._file.write_at(position, group)
+        except OSError as error:
+            if not is_full(error):
+                raise
+            return False
+        self._file.sync()
+        return True
+
+    def read(self) -> Contents:
+        """Return what an earlier process left to replay."""
+        if not self._fs.exists(self.path):
+            missing = not self._fs.exists(self._temporary) and is_journal_announced(self._fs, self.data_dir)
+            return Contents([], "is missing" if missing else "")
+        data, damage = bytearray(), ""
+        with closing(self._fs.open_read(self.path)) as file:
+            for position in range(0, file.size(), BLOCK):
+                try:
+                    data += file.pread(BLOCK, position)
+                except OSError as error:
+                    if error.errno != errno.EIO:
+                        raise
+                    data += bytes(BLOCK)
+                    damage = f"cannot be read at byte {position}"
+        contents = decode_journal(data)
+        return Contents(contents.entries, damage or contents.damage)
+
+    def remove(self) -> None:
+        """Durably remove the journal, if there is one. Every log with an entry in it must have been synced."""
+        self.close()
+        if self._fs.exists(self.path):
+            self._rename(self.path, self._temporary)
+        if not self._fs.exists(self._temporary):
+            announce_journal(self._fs, self.data_dir, False)
+            return
+        self._fs.sync_dir(self.data_dir)  # an earlier attempt may have failed between a rename and its sync
+        with closing(self._fs.open_overwrite(self._temporary)) as file:
+            file.truncate(0)  # on a full disk, this makes room for the next write
+        announce_journal(self._fs, self.data_dir, False)
+        self._fs.unlink(self._temporary)
+
+    def close(self) -> None:
+        """Close the file, and leave it in place."""
+        if self._file is not None:
+            self._file.close()
+            self._file = None
+
+    def _rename(self, source: str, target: str) -> None:
+        self._fs.rename(source, target)
+        self._fs.sync_dir(self.data_dir)
+
+
+def check_replayed(fs: FileSystem, data_dir: str) -> None:
+    """Raise `CorruptState` if the segments in `data_dir` may lack records that are in its journal."""
+    if fs.exists(path := f"{data_dir}/{JOURNAL_FILE}") and ended_in_power_failure(fs, data_dir):
+        raise CorruptState(
+            f"the newest records may be only in {path}, because the broker did not shut down: start and stop it first, "
+            "or copy a partition directory elsewhere to read it without them"
+        )

@@ -1,0 +1,229 @@
+"""Sends each flush to the append journal or to the log's own file, and creates and removes the journal (S9, S10).
+
+The router runs on the event loop. Its disk operations run in the flusher, which times them for the stall monitor (B6)
+and stops the broker if one fails (S3).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from flyq.host.clock import Clock
+from flyq.model.errors import FlyqError, LogClosed, StorageFailed
+from flyq.storage.datadir.directory import translate_os_errors
+from flyq.storage.files.failures import is_disk_failure
+from flyq.storage.files.log_types import JournalEntry
+from flyq.storage.flusher import Flushable, FlushCallback, Flusher
+from flyq.storage.journal.file import JournalFile
+from flyq.storage.journal.format import ENTRY_OVERHEAD, GROUP_OVERHEAD
+from flyq.storage.journal.space import JournalSpace
+from flyq.storage.log.log import Log
+
+T = TypeVar("T")
+
+_log = logging.getLogger("flyq.storage")
+
+OVERLAPS = 64
+OVERLAP_SECONDS = 5.0
+"""The journal is created once `OVERLAPS` small flushes within this time have each overlapped another one."""
+EXPIRY_SECONDS = 300.0
+"""The journal is removed if a half takes longer to fill. A failed creation is not repeated for as long."""
+
+
+class _Job(Generic[T]):
+    """Lets the flusher run any disk operation."""
+
+    result: T
+
+    def __init__(self, work: Callable[[], T]) -> None:
+        self._work = work
+
+    def sync(self) -> int:
+        self.result = self._work()
+        return 0
+
+
+class FlushRouter:
+    """Flushes logs through a journal of `size` bytes where that is possible.
+
+    `call_soon` schedules a call from the event loop, and `call_from_thread` from a flusher thread.
+    """
+
+    def __init__(
+        self,
+        flusher: Flusher,
+        journal: JournalFile,
+        size: int,
+        clock: Clock,
+        call_soon: Callable[[Callable[[], None]], Any],
+        call_from_thread: Callable[..., None],
+    ) -> None:
+        self._flusher = flusher
+        self._journal = journal
+        self._size = size
+        self._clock = clock
+        self._call_soon = call_soon
+        self._call_from_thread = call_from_thread
+        self._space: JournalSpace | None = None
+        """None unless the journal accepts groups."""
+        self._has_file = False
+        """True from the start of the journal's creation to the end of its removal."""
+        self._waiting: list[tuple[Log, FlushCallback]] = []
+        self._writing = self._releasing = False
+        self._in_current_half: dict[Log, None] = {}
+        self._to_release: list[Log] = []
+        self._last_small_flush: Log | None = None
+        self._overlaps = 0
+        self._counting_since = self._half_since = self._create_after = clock.monotonic()
+
+    def submit(self, log: Log, callback: FlushCallback) -> None:
+        """Like `Flusher.submit`, but `callback` runs on the event loop, and nothing is raised."""
+        if not log.has_journal_entry:
+            log.enable_journal()
+            self._flush_file(log, callback)
+        elif self._space is None:
+            self._flush_file(log, partial(self._small_flush_done, log, callback))
+            self._count_overlap(log)
+        else:
+            self._waiting.append((log, callback))
+            if not self._writing:
+                self._writing = True
+                self._call_soon(self._write_group)  # the rest of this loop iteration joins the group
+
+    def expire(self) -> None:
+        """Remove a journal that is hardly used. Call this every few seconds."""
+        unused = self._clock.monotonic() - self._half_since >= EXPIRY_SECONDS
+        if unused and self._space is not None and not self._writing:
+            self._stop_journaling()
+
+    def _flush_file(self, log: Log, callback: FlushCallback) -> None:
+        log.take_journal_entry()
+        self._submit(log, callback)
+
+    def _submit(self, flushable: Flushable, callback: FlushCallback) -> None:
+        with contextlib.suppress(StorageFailed, LogClosed):  # the broker is stopping, and reports the cause elsewhere
+            self._flusher.submit(flushable, partial(self._call_from_thread, callback))
+
+    def _run(self, work: Callable[[], T], done: Callable[[T], None]) -> None:
+        job = _Job(work)
+        self._submit(job, lambda _: done(job.result))
+
+    # -- groups -------------------------------------------------------------------------------------------
+
+    def _write_group(self) -> None:
+        space = self._space
+        assert space is not None
+        if not space.has_room and space.may_switch:
+            space.switch()
+            self._release_current_half()
+        room = space.max_group_bytes - GROUP_OVERHEAD if space.has_room else 0
+        waiting, self._waiting = self._waiting, []
+        entries: list[JournalEntry] = []
+        covered: list[tuple[Log, FlushCallback, int]] = []
+        for log, callback in waiting:
+            end, entry = log.log_end_offset, log.take_journal_entry()
+            if entry is None or ENTRY_OVERHEAD + len(entry.data) > room:
+                self._flush_file(log, callback)
+                continue
+            room -= ENTRY_OVERHEAD + len(entry.data)
+            entries.append(entry)
+            covered.append((log, callback, end))
+            self._in_current_half[log] = None
+        if entries or space.has_unstored_release:
+            self._run(partial(self._journal.write, *space.next_group(entries)), partial(self._written, covered))
+        else:
+            self._writing = False
+
+    def _written(self, covered: list[tuple[Log, FlushCallback, int]], stored: bool) -> None:
+        if stored:
+            for _, callback, end in covered:
+                callback(end)
+        else:
+            waiting, self._waiting = self._waiting, []
+            for log, callback in [request[:2] for request in covered] + waiting:
+                self._flush_file(log, callback)
+            self._stop_journaling()
+        self._writing = bool(self._waiting)
+        if self._writing:
+            self._call_soon(self._write_group)
+
+    # -- releasing a half ---------------------------------------------------------------------------------
+
+    def _release_current_half(self) -> None:
+        self._to_release += self._in_current_half
+        self._in_current_half = {}
+        self._half_since = self._clock.monotonic()
+        if not self._releasing:
+            self._release_next()
+
+    def _release_next(self, _: None = None) -> None:
+        """Sync one log at a time, so that groups do not queue behind all of them."""
+        self._releasing = bool(self._to_release)
+        if self._to_release:
+            self._run(partial(_sync_unless_closed, self._to_release.pop()), self._release_next)
+        elif self._space is not None:
+            self._space.release()
+        else:
+            self._run(partial(_remove, self._journal), self._removed)
+
+    # -- creation and removal -----------------------------------------------------------------------------
+
+    def _small_flush_done(self, log: Log, callback: FlushCallback, end: int) -> None:
+        if self._last_small_flush is log:
+            self._last_small_flush = None
+        callback(end)
+
+    def _count_overlap(self, log: Log) -> None:
+        other, self._last_small_flush = self._last_small_flush, log
+        if other is None or self._has_file:
+            return
+        now = self._clock.monotonic()
+        if now - self._counting_since > OVERLAP_SECONDS:
+            self._counting_since, self._overlaps = now, 0
+        self._overlaps += 1
+        if self._overlaps >= OVERLAPS and now >= self._create_after:
+            self._has_file, self._create_after = True, now + EXPIRY_SECONDS
+            self._run(partial(_create, self._journal, self._size), self._created)
+
+    def _created(self, space: JournalSpace | None) -> None:
+        self._space, self._has_file, self._half_since = space, space is not None, self._clock.monotonic()
+
+    def _stop_journaling(self) -> None:
+        self._space = None
+        self._release_current_half()
+
+    def _removed(self, _: None) -> None:
+        self._has_file = False
+
+
+def _sync_unless_closed(log: Log) -> None:
+    with contextlib.suppress(LogClosed):  # `LogManager` synced the log before closing it (S11)
+        log.sync()
+
+
+def _create(journal: JournalFile, size: int) -> JournalSpace | None:
+    with _optional("creating", journal):
+        return journal.create(size)
+    _remove(journal)
+    return None
+
+
+def _remove(journal: JournalFile) -> None:
+    with _optional("removing", journal):  # the entries of a journal that stays are safe to replay
+        journal.remove()
+
+
+@contextlib.contextmanager
+def _optional(operation: str, journal: JournalFile) -> Iterator[None]:
+    """Log and suppress an error, such as a lack of space or descriptors, unless the disk has failed."""
+    try:
+        with translate_os_errors(f"{operation} {journal.path}", journal.data_dir):
+            yield
+    except FlyqError as error:
+        if is_disk_failure(error):
+            raise
+        _log.warning("each log is flushed separately: %s", error.message)

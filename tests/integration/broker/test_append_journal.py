@@ -1,0 +1,99 @@
+"""The append journal in a complete broker."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+import pytest
+
+import flyq
+from flyq.app.broker import Broker
+from flyq.app.config import BrokerConfig, BrokerSection, ListenSection, StorageSection
+from flyq.model.errors import StorageFailed
+from flyq.replica.liveness import disk_state
+from flyq.storage.journal import router
+from tests.integration.broker.test_storage_faults import Gate, manager_of
+from tests.support.client_transactions import until
+from tests.support.journaled_logs import JOURNAL
+from tests.support.sim_filesystem import SimFileSystem
+
+pytestmark = pytest.mark.slow
+PARTITIONS = 8
+
+
+@contextlib.asynccontextmanager
+async def running(fs, journal_bytes=1):
+    storage = StorageSection(reserve_bytes=0, journal_bytes=journal_bytes)
+    config = BrokerConfig(broker=BrokerSection(data_dir="/data"), listen=ListenSection(port=0), storage=storage)
+    async with Broker(config, fs=fs) as broker, flyq.connect(broker.address, close_timeout_ms=100) as client:
+        await client.admin.create_topics({"t": {"num_partitions": PARTITIONS}}, raise_errors=False)
+        yield broker, client
+
+
+async def write(producer, value=b"x"):
+    await asyncio.gather(*(producer.send_and_wait("t", value, partition=number) for number in range(PARTITIONS)))
+
+
+async def write_until(client, done):
+    """Write to every partition until `done()`, and return the number of records."""
+    count = 0
+    async with asyncio.timeout(60), client.producer() as producer:
+        while not done():
+            await write(producer)
+            count += PARTITIONS
+    return count
+
+
+async def start_journal(broker, client):
+    return await write_until(client, lambda: manager_of(broker).context.flush_router._in_current_half)
+
+
+async def test_records_and_transactions_survive_a_power_failure_also_with_the_journal_turned_off():
+    fs = SimFileSystem(1)
+    async with running(fs) as (broker, client):
+        count = await start_journal(broker, client)
+        async with client.producer(transactional_id="id") as producer:
+            with contextlib.suppress(KeyError):
+                async with producer.transaction():
+                    await write(producer, b"aborted")
+                    raise KeyError
+            async with producer.transaction():
+                await write(producer, b"committed")
+        count += await write_until(client, lambda: fs.unsynced(f"/data/t-0/{0:020}.log"))
+        crashed = fs.fork(2)
+    assert not fs.exists(JOURNAL)
+    crashed.crash("lose")
+    async with running(crashed, journal_bytes=0) as (broker, client):
+        async with asyncio.timeout(60), client.consumer("t", auto_offset_reset="earliest") as consumer:
+            values = [(await consumer.getone()).value for _ in range(count + PARTITIONS)]
+        assert sorted(values) == [b"committed"] * PARTITIONS + [b"x"] * count
+        assert not any(state.data_loss_possible for state in await client.admin.describe_partitions(["t"]))
+        assert manager_of(broker).context.flush_router is None and not crashed.exists(JOURNAL)
+
+
+async def test_a_hung_flush_is_a_stall_and_a_failed_one_stops_the_broker(monkeypatch):
+    fs = SimFileSystem(1)
+    async with running(fs) as (broker, client):
+        await start_journal(broker, client)
+        monkeypatch.setattr(disk_state, "HUNG_WRITE_SECONDS", 0.1)
+        gate, core = Gate(fs, "sync", JOURNAL), broker.core
+        fs.fail("sync", path=JOURNAL)
+        writing = asyncio.create_task(write_until(client, lambda: False))
+        await gate.reached.wait()
+        await until(lambda: core.facts().disk_stalled)
+        logs = [partition.log for partition in manager_of(broker).partitions]
+        gate.open()
+        await until(lambda: isinstance(core.failure, StorageFailed))
+        assert any(log.high_watermark < log.log_end_offset for log in logs)
+        writing.cancel()
+        await asyncio.gather(writing, return_exceptions=True)
+    assert fs.exists(JOURNAL) and not fs.exists("/data/clean-shutdown")
+
+
+async def test_housekeeping_removes_an_unused_journal(monkeypatch):
+    fs = SimFileSystem(1)
+    async with running(fs) as (broker, client):
+        await start_journal(broker, client)
+        monkeypatch.setattr(router, "EXPIRY_SECONDS", 0)
+        await until(lambda: manager_of(broker).context.maintenance_requested.set() or not fs.exists(JOURNAL))

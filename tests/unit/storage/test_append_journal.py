@@ -1,0 +1,225 @@
+"""The append journal's rules, one case at a time. `tests/sim/journal_sim.py` combines them."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import itertools
+from pathlib import Path
+
+import pytest
+
+from flyq.model.errors import CorruptState, StorageFull
+from flyq.model.topic_config import TopicConfig
+from flyq.storage.datadir.directory import have_voters_changed, raise_directory_format, read_directory_meta
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.files.log_types import JournalEntry
+from flyq.storage.journal import router
+from flyq.storage.journal.file import check_replayed
+from flyq.storage.journal.format import BLOCK, decode_journal, encode_group, encode_header
+from flyq.storage.journal.space import JournalSpace
+from flyq.storage.log.flushed_end import read_flushed_end
+from flyq.storage.manager import LogManager
+from flyq.storage.tools.offline import read_batches
+from tests.support.journaled_logs import JOURNAL, PARTITIONS, JournaledLogs
+from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
+from tests.unit.storage.log_helpers import batch, everything, marker, put, transactional
+
+FIRST = PARTITIONS[0]
+SEGMENT = f"/data/t-0/{0:020}.log"
+NONCE = bytes(range(16))
+
+
+def write(broker, data=None, partitions=PARTITIONS):
+    """Append to the partitions and flush them. Return the paths that were synced."""
+    before, logs = broker.fs.operations, [broker.logs[partition] for partition in partitions]
+    for log in logs:
+        put(log, data or batch())
+        broker.router.submit(log, log.mark_flushed)
+    broker.run_all()
+    assert all(log.flushed_offset == log.log_end_offset for log in logs)
+    return [op.path for op in broker.fs.log if op.number > before and op.kind == "sync"]
+
+
+def expire(broker):
+    broker.clock.advance(router.EXPIRY_SECONDS)
+    broker.router.expire()
+    broker.run_all()
+
+
+def ends(broker):
+    return [len(everything(log)) for log in broker.logs.values()]
+
+
+@pytest.fixture
+def idle(monkeypatch):
+    monkeypatch.setattr(router, "OVERLAPS", 2)
+    broker = JournaledLogs(SimFileSystem(1))
+    for partition in PARTITIONS:
+        broker.create(partition)
+    write(broker)
+    return broker
+
+
+@pytest.fixture
+def broker(idle):
+    """Each log has two synced records, and two that are durable only in the journal."""
+    write(idle)
+    assert write(idle) == write(idle) == [JOURNAL]
+    return idle
+
+
+def test_flushes_that_rarely_overlap_create_no_journal(idle):
+    for partition in PARTITIONS * 3:
+        write(idle, partitions=[partition])
+        write(idle, partitions=PARTITIONS[:2])
+        idle.clock.advance(router.OVERLAP_SECONDS + 1)
+    assert not idle.fs.exists(JOURNAL)
+
+
+def test_the_halves_alternate_without_falling_back(broker):
+    synced = [path for _ in range(60) for path in write(broker)]
+    assert synced.count(JOURNAL) == 60 and synced.count(SEGMENT) == 5
+
+
+def test_large_appends_and_other_policies_sync_their_own_file(broker):
+    assert write(broker, batch(size=70_000), [FIRST]) == [SEGMENT]
+    assert write(broker) == [JOURNAL]
+    broker.logs[FIRST].apply_config(TopicConfig(flush_policy="interval"))
+    assert write(broker) == [SEGMENT, JOURNAL]
+
+
+def test_a_full_journal_resumes_once_its_release_is_stored(broker, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(JournalSpace, "release", lambda space: None)
+        assert JOURNAL not in [write(broker) for _ in range(25)][-1]
+    broker.router._space.release()
+    assert not broker.router._space.may_switch
+    assert [write(broker) for _ in range(3)][-1] == [JOURNAL]
+
+
+def test_a_journal_that_is_hardly_used_is_removed_and_returns_under_load(broker):
+    expire(broker)
+    assert not [name for name in broker.fs.list_dir("/data") if "journal" in name]
+    assert not broker.fs.unsynced(SEGMENT)
+    write(broker)
+    assert write(broker) == [JOURNAL]
+
+
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EMFILE])
+@pytest.mark.parametrize(("kind", "path"), [("write_at", "journal"), ("create", "flyq.meta"), ("rename", "journal")])
+def test_writes_continue_if_the_journal_cannot_be_created(idle, kind, path, code):
+    idle.fs.fail(kind, error=code, path=path)
+    write(idle)
+    assert len(write(idle)) == len(PARTITIONS)
+    assert not [name for name in idle.fs.list_dir("/data") if "journal" in name]
+    assert read_directory_meta(idle.fs, "/data").format_version == 1
+
+
+def test_a_replay_that_finds_the_disk_full_is_repeated(broker):
+    broker.fs.crash("lose")
+    broker.fs.fail("write_at", 2, errno.ENOSPC)
+    with pytest.raises(StorageFull):
+        JournaledLogs(broker.fs)
+    broker.fs.kill()
+    assert ends(JournaledLogs(broker.fs)) == [4, 4, 4]
+
+
+def test_a_crash_at_any_step_of_the_replay_loses_nothing(broker):
+    broker.fs.crash("lose")
+    for step in itertools.count(1):
+        fs = broker.fs.fork(step)
+        fs.crash_at(step)
+        with contextlib.suppress(SimulatedCrash):
+            JournaledLogs(fs)
+            break
+        fs.crash()
+        again = JournaledLogs(fs)
+        assert ends(again) == [4, 4, 4] and not again.lossy
+
+
+def test_a_stop_before_the_replay_keeps_the_journal(broker):
+    broker.fs.crash("lose")
+    manager = LogManager(broker.fs, "/data", "c1", broker.clock, FileCache())
+    manager.lock()
+    manager.close_all(clean=True)
+    with pytest.raises(CorruptState):
+        check_replayed(broker.fs, "/data")
+    assert ends(JournaledLogs(broker.fs)) == [4, 4, 4]
+
+
+def test_an_unreadable_block_is_a_loss_and_the_rest_is_replayed(broker):
+    broker.fs.crash("lose")
+    broker.fs.fail("read", 4, path=JOURNAL)
+    again = JournaledLogs(broker.fs)
+    assert ends(again) == [3, 3, 3] and again.lossy == set(PARTITIONS)
+
+
+@pytest.mark.parametrize("lost", ["directory", "partition.meta", "log.state", f"{0:020}.log", "tail"])
+def test_entries_that_cannot_be_placed_are_reported_and_kept(broker, lost):
+    fs = broker.fs
+    fs.crash("lose")
+    if lost == "directory":
+        fs.remove_tree("/data/t-0")
+    elif lost == "tail":
+        fs.open_append(SEGMENT).truncate(len(batch()))
+    else:
+        fs.unlink(f"/data/t-0/{lost}")
+    again = JournaledLogs(fs)
+    assert again.lossy == {FIRST}
+    kept = again.report.notes[0].rpartition(" ")[2]
+    assert [found.header.base_offset for found in read_batches(fs, kept, 0)] == [2, 3]
+
+
+def test_a_lost_state_file_is_no_loss_if_the_segment_is_complete(broker):
+    broker.fs.kill()
+    broker.fs.unlink("/data/t-0/log.state")
+    again = JournaledLogs(broker.fs)
+    assert ends(again) == [4, 4, 4] and not again.lossy
+
+
+def test_transactions_are_restored_and_flushed_end_takes_over(broker):
+    for data in (transactional(7, b"aborted"), marker(7, commit=False), transactional(8, b"open")):
+        assert write(broker, data) == [JOURNAL]
+    fs = broker.fs.fork(1)
+    fs.crash("lose")
+    log = JournaledLogs(fs).logs[FIRST]
+    assert list(log.open_transactions) == [8]
+    assert log.is_aborted(next(read_batches(fs, SEGMENT, 4)).header)
+    expire(broker)
+    assert read_flushed_end(broker.fs, "/data/t-0", 0) == 7
+
+
+def test_offline_tools_refuse_only_segments_that_may_be_incomplete(broker):
+    broker.fs.kill()
+    check_replayed(broker.fs, "/data")
+    broker.fs.crash()
+    with pytest.raises(CorruptState, match="start and stop it first"):
+        check_replayed(broker.fs, "/data")
+    JournaledLogs(broker.fs)
+    check_replayed(broker.fs, "/data")
+
+
+def test_a_voter_change_outlasts_the_journal(broker):
+    assert not have_voters_changed(broker.fs, "/data")
+    raise_directory_format(broker.fs, "/data")
+    assert have_voters_changed(broker.fs, "/data") and read_directory_meta(broker.fs, "/data").format_version == 4
+    broker.manager.close_all(clean=True)
+    assert read_directory_meta(broker.fs, "/data").format_version == 3
+
+
+def journal_of(*groups):
+    header = encode_header(NONCE, 2 * BLOCK + sum(map(len, groups)))
+    return b"".join((header, *groups, header))
+
+
+def test_the_format_is_stable_and_one_header_suffices():
+    entries = [JournalEntry(PARTITIONS[2], 3, 4, 5, bytearray(b"batches"))]
+    golden = (Path(__file__).parents[2] / "formats" / "append_journal.bin").read_bytes()
+    assert journal_of(encode_group(NONCE, 6, 6, entries)) == golden
+    for data in (golden, bytes(BLOCK) + golden[BLOCK:], golden[:-BLOCK] + bytes(BLOCK)):
+        assert decode_journal(data) == (entries, "")
+
+
+def test_a_group_inside_a_record_is_ignored():
+    assert decode_journal(journal_of(encode_group(NONCE, 0, 0, ()), encode_group(bytes(16), 9, 0, ()))) == ([], "")
