@@ -13,7 +13,10 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
+from flyq.storage.journal.file import JOURNAL_FILE
+from flyq.storage.journal.format import BLOCK, decode_journal
 from tests.chaos.context import FaultContext, NoEffect
+from tests.chaos.disks import remount
 from tests.chaos.schedule import Step
 from tests.chaos.transactions.journal import OUTPUT
 from tests.support.cluster import Node
@@ -203,6 +206,47 @@ async def consensus(context: FaultContext, step: Step) -> None:
     await _corrupt_and_restart(context, step, lambda: [*(context.corruption_target.data / "raft").iterdir()])
 
 
+def damage_journal(file: Path, rng: random.Random) -> str:
+    """Damage the journal. Most of it is padding, so bits and blocks are chosen among the used ones."""
+    data = bytearray(file.read_bytes())
+    position = rng.choice([at for at in range(0, len(data), BLOCK) if any(data[at : at + 32])])
+    how = rng.choice(("flipped a bit", "flipped a bit", "zeroed the block", "truncated", "removed"))
+    if how == "removed":
+        file.unlink()
+        return how
+    if how == "flipped a bit":
+        data[position + rng.randrange(len(data[position : position + BLOCK].rstrip(b"\0")))] ^= 1 << rng.randrange(8)
+    elif how == "zeroed the block":
+        data[position : position + BLOCK] = bytes(BLOCK)
+    else:
+        del data[position:]
+    file.write_bytes(data)
+    return f"{how} at {position}"
+
+
+async def journal(context: FaultContext, step: Step) -> None:
+    """Damage the append journal after a kill or, on a loop disk, a power cut. A loss must be reported (S13)."""
+    node = context.corruption_target
+    file = node.data / JOURNAL_FILE
+    await context.wait_until_healthy()
+    await context.wait_for_effect(file.exists, f"{node!r} has an append journal")
+    await asyncio.sleep(step.hold / 2)
+    await node.kill()
+    try:
+        if disk := context.env.disks.get(node.node_id):
+            await asyncio.to_thread(remount, disk)
+        if not file.exists():
+            raise NoEffect("the journal was just removed")
+        context.log(f"corrupted {file}: {damage_journal(file, step.random())}")
+        loss = decode_journal(file.read_bytes()).damage if file.exists() else "is missing"
+        logged = node.log.stat().st_size
+    finally:
+        await node.launch()
+    await _ensure_started(context, node)
+    if loss and f"{JOURNAL_FILE} {loss}".encode() not in node.log.read_bytes()[logged:]:
+        context.violation(f"{node!r} did not report that its journal {loss}")
+
+
 async def new_disk(context: FaultContext, step: Step) -> None:
     """Restart the broker with an empty disk."""
     await context.wait_until_healthy()
@@ -219,5 +263,6 @@ FAULTS = {
     "damaged-partition-state": partition_state,
     "damaged-checkpoint": checkpoint,
     "damaged-consensus": consensus,
+    "damaged-journal": journal,
     "new-disk": new_disk,
 }

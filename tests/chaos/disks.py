@@ -11,6 +11,7 @@ from pathlib import Path
 
 import flyq
 from flyq.model.errors import FlyqError
+from flyq.storage.journal.file import JOURNAL_FILE
 from tests.chaos.context import FaultContext, NoEffect, log_tail
 from tests.chaos.schedule import Step
 from tests.support.cluster import Node
@@ -197,12 +198,14 @@ async def power_on(context: FaultContext, nodes: list[Node]) -> None:
             await node.kill()
         node.expect_running = False
     for node in nodes:
-        await asyncio.to_thread(_remount, context.env.disks[node.node_id])
+        await asyncio.to_thread(remount, context.env.disks[node.node_id])
+    context.log(f"brokers with a journal to replay: {sum((node.data / JOURNAL_FILE).exists() for node in nodes)}")
     for node in nodes:
         await node.launch()
 
 
-def _remount(disk: LoopDisk) -> None:
+def remount(disk: LoopDisk) -> None:
+    """Lose the unflushed data of a disk that no process uses."""
     disk.cut_power()
     disk.unmount()
     assert not os.path.ismount(disk.directory), f"{disk.directory} is still in use"

@@ -41,6 +41,7 @@ class Choices(NamedTuple):
 def _chances(mode: str) -> dict[str, float]:
     """Return the features of a campaign, each with the probability that it is drawn."""
     chances = dict.fromkeys(WORKLOADS, 0.5) | dict.fromkeys(tuning.SETTINGS, 0.35) | {"compaction": 0.6}
+    chances["no-journal"] = 0.25
     if mode == "chaos":
         chances |= dict.fromkeys(slowed.WORKLOADS, 0.3) | dict.fromkeys(ALL, 0.3)
         return chances | dict.fromkeys(LONG_OUTAGES | QUIET, 0.12)  # Each takes as long as ten others.
@@ -70,6 +71,8 @@ def draw(mode: str, seed: int, choices: Choices, *, privileged: bool) -> Draw:
         excluded.add("one-replica")
     if "narrow-links" in forced:  # The queues of `slow-links` are deeper than I22 allows.
         excluded.add("slow-links")
+    if not forced.isdisjoint({"damaged-journal", "small-journal"}):
+        excluded.add("no-journal")
     if unavailable := forced - chances.keys():
         raise ValueError(f"not available in this campaign, or without privileges: {' '.join(sorted(unavailable))}")
     if both := forced & excluded:
@@ -80,6 +83,7 @@ def draw(mode: str, seed: int, choices: Choices, *, privileged: bool) -> Draw:
         *(_NEED_REPLICAS if "one-replica" in drawn else ()),
         *(() if MIXED.topic in drawn else scaling.FAULTS),
         *(["narrow-links"] if "slow-links" in drawn else ()),
+        *(["damaged-journal"] if "no-journal" in drawn else ()),
     }
     drawn -= impossible
     main = set(rounds.MAIN.get(mode, ALL))

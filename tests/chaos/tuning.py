@@ -6,7 +6,7 @@ from flyq.model.limits import KIB
 
 SETTINGS = (
     "one-replica", "produce-quota", "fetch-quota", "slow-links", "backlog", "compaction", "short-timeouts",
-    "small-broker-limits", "small-client-limits",
+    "small-broker-limits", "small-client-limits", "small-journal", "no-journal",
 )  # fmt: skip
 PRIVILEGED = frozenset({"slow-links"})
 _BACKLOG_RECORDS = 2_000
@@ -42,7 +42,12 @@ class Tuning(frozenset[str]):
 
     @property
     def broker(self) -> dict[str, str]:
-        return self._when("small-broker-limits", _SMALL_BROKER_LIMITS)
+        return (
+            {"SHIM_EAGER_JOURNAL": "1"}  # The workloads can be too light, and the runs between faults too short.
+            | self._when("small-broker-limits", _SMALL_BROKER_LIMITS)
+            | self._when("small-journal", {"FLYQ_STORAGE__JOURNAL_BYTES": "256KiB"})
+            | self._when("no-journal", {"FLYQ_STORAGE__JOURNAL_BYTES": "0"})
+        )
 
     @property
     def keyed_topic(self) -> dict[str, object]:

@@ -5,6 +5,7 @@ clocks are unaffected. If the file SHIM_DISK_FILE exists, it names a disk fault:
 `hang` blocks flushes until the file is removed, `sync ERRNO` fails flushes, and `write ERRNO` fails writes to a
 partition's log. `read SECONDS` delays each read of a log, as if only its last 8 KiB were in the page cache. When a
 fault takes effect, a byte is appended to FILE.seen. SIGUSR2 blocks the main thread for SHIM_STALL_SECONDS.
+With SHIM_EAGER_JOURNAL, the first overlap of two flushes creates the append journal.
 
 The interpreter imports this module at startup; `warm_process` loads it into a forked process.
 """
@@ -105,3 +106,7 @@ if _disk:
         os.fdatasync = _with_faults(os.fdatasync, "sync")
         if files := sys.modules.get("flyq.host.os_filesystem"):  # Once imported, it holds the original function.
             files._DATASYNC = os.fdatasync  # type: ignore[attr-defined]
+if os.environ.get("SHIM_EAGER_JOURNAL"):
+    from flyq.storage.journal import router
+
+    router.OVERLAPS = 1
