@@ -201,13 +201,12 @@ class LogManager:
 
     def _replay_journal(self, threads: int) -> list[str]:
         """Replay and remove the append journal (S12), and return messages for the operator."""
+        lossy = self._state().incarnation_tracker.lossy
         try:
-            lossy, notes = replay(self._fs, self.journal, self._directories, frozenset(self.owned), threads)
+            notes = replay(self._fs, self.journal, self._directories, frozenset(self.owned), lossy, threads)
         except OSError as error:
             self.flush_failed = error.errno == errno.EIO
             raise
-        self._state().incarnation_tracker.lossy.add(lossy)
-        self.journal.remove()
         self._journal_replayed = True
         return notes
 

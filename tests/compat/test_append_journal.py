@@ -10,7 +10,7 @@ from tests.integration.broker.test_append_journal import PARTITIONS, write_until
 
 
 @on_releases("0.4.0")
-async def test_a_rollback_needs_a_clean_stop(release, tmp_path):
+async def test_a_rollback_needs_a_clean_stop_or_a_replay(release, tmp_path):
     async with deploy(CURRENT, tmp_path, "standalone") as cluster:
         [node], client = cluster.nodes.values(), await cluster.client()
         await client.admin.create_topics({"t": {"num_partitions": PARTITIONS}})
@@ -22,6 +22,9 @@ async def test_a_rollback_needs_a_clean_stop(release, tmp_path):
         assert await node.wait_for_exit() != 0
         assert "has data format 4" in node.tail()
 
+        await CURRENT.run("flyq", "log", "replay", node.data)
+        await start(release, node)
+        assert await node.stop() == 0
         await start(CURRENT, node)
         count += await write_until(client, journal.exists)
         assert await node.stop() == 0

@@ -18,7 +18,6 @@ from tests.support.seed import SEED
 SEEDS = 40
 MUTANT_SEEDS = 1000
 _HAS_ENTRY, _RESTORE = Log.has_journal_entry.fget, replay._restore
-_MARK_LOSSY = "self._state().incarnation_tracker.lossy.add(lossy)"
 MUTANTS = {
     "S9-group-not-flushed": (JournalFile.write, "self._file.sync()", "pass"),
     "S9-entry-after-a-gap": (_HAS_ENTRY, "self._entry_offset <= self._flushed", "True"),
@@ -36,8 +35,8 @@ MUTANTS = {
     "S11-accepted-loss-replayed": (LogManager.accept_loss, "log.invalidate_journal_entries()", "pass"),
     "S12-replay-not-flushed": (_RESTORE, "file.sync()", "pass"),
     "S12-page-cache-trusted": (_RESTORE, "for entry in entries:", "for entry in _absent(fs, path, entries):"),
-    "S12-journal-kept": (LogManager._replay_journal, "self.journal.remove()", "pass"),
-    "S12-loss-stored-late": (LogManager._replay_journal, _MARK_LOSSY, f"self.journal.remove(); {_MARK_LOSSY}"),
+    "S12-journal-kept": (replay.replay, "journal.remove()", "pass"),
+    "S12-loss-stored-late": (replay.replay, "lossy.add(lost)", "journal.remove(); lossy.add(lost)"),
     "S13-no-checksum": (_groups, " and _is_sealed(view[position:], _GROUP.size + length)", ""),
     "S13-gap-ignored": (decode_journal, "if missing else", "if False else"),
     "S13-size-ignored": (decode_journal, "len(view) != size", "False"),

@@ -32,6 +32,7 @@ from flyq.model.topic_config import parse_topic_config
 from flyq.secondary.offline import find_files
 from flyq.storage.datadir.directory import DIRECTORY_META, partition_directories
 from flyq.storage.journal.file import check_replayed
+from flyq.storage.journal.replay import replay_offline
 from flyq.storage.tools import offline
 from flyq.storage.tools import verify as offline_verify
 
@@ -184,6 +185,18 @@ def reindex(path: str, index_strategy: str, dry_run: bool, form: str, **interval
                 found = offline.reindex(FS, directory, config)  # type: ignore[assignment]
             rows += [{"path": segment.path, "entries": entries} for segment, entries in found]
     emit(form, {"reindexed": rows}, rows, (Column("SEGMENT", "path"), Column("ENTRIES", "entries", number=True)))
+
+
+@log.command(epilog=EXIT_CODES)
+@click.argument("data_dir")
+def replay(data_dir: str) -> None:
+    """Move a crashed broker's append journal into its segments.
+
+    A broker does this when it starts. Afterwards the other commands, and older releases, can open the directory.
+    Run it as the broker's user.
+    """
+    for message in replay_offline(FS, os.path.abspath(data_dir)) or ["nothing to replay"]:
+        note(message)
 
 
 def _directories(path: str) -> list[str]:

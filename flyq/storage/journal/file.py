@@ -120,6 +120,6 @@ def check_replayed(fs: FileSystem, data_dir: str) -> None:
     """Raise `CorruptState` if the segments in `data_dir` may lack records that are in its journal."""
     if fs.exists(path := f"{data_dir}/{JOURNAL_FILE}") and ended_in_power_failure(fs, data_dir):
         raise CorruptState(
-            f"the newest records may be only in {path}, because the broker did not shut down: start and stop it first, "
-            "or copy a partition directory elsewhere to read it without them"
+            f"the newest records may be only in {path}, because the broker did not shut down: first run "
+            f"`flyq log replay {data_dir}`"
         )

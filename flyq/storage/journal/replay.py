@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from contextlib import closing
-from typing import NamedTuple
+from contextlib import ExitStack, closing
 
 from flyq.host.filesystem import FileSystem, write_durably
-from flyq.model.errors import CorruptState
+from flyq.model.errors import CorruptState, UsageError
 from flyq.model.ids import PartitionId
 from flyq.records.header import parse_header
-from flyq.storage.datadir.directory import SET_ASIDE_DIRECTORY
+from flyq.storage.datadir.directory import SET_ASIDE_DIRECTORY, read_directory_meta, translate_os_errors
+from flyq.storage.datadir.inventory import scan_partition_directories
+from flyq.storage.datadir.manifest import Manifest
+from flyq.storage.datadir.markers import LOSSY_FILE, Marker
 from flyq.storage.files.log_types import JournalEntry
 from flyq.storage.files.parallel import parallel_map
 from flyq.storage.journal.file import JournalFile
@@ -20,28 +22,23 @@ from flyq.storage.log.segments import segment_bases
 from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
 
 
-class Replayed(NamedTuple):
-    """The partitions that may have lost acknowledged records, and messages for the operator."""
-
-    lossy: list[PartitionId]
-    notes: list[str]
-
-
 def replay(
     fs: FileSystem,
     journal: JournalFile,
     directories: Mapping[PartitionId, str],
     owned: Collection[PartitionId],
+    lossy: Marker,
     threads: int,
-) -> Replayed:
-    """Make the journal's entries durable in their segments. Safe to repeat until a log is opened. Raises `OSError`.
+) -> list[str]:
+    """Replay and remove the journal, and return messages for the operator. Safe to repeat. Raises `OSError`.
 
     `owned` lists the partitions in the manifest. Other partitions without a directory were removed.
     """
-    contents, result = journal.read(), Replayed([], [])
+    contents, notes = journal.read(), []
+    lost: list[PartitionId] = []
     if contents.damage:
-        result.lossy.extend({*owned, *directories})
-        result.notes.append(f"{journal.path} {contents.damage}: every partition may have lost acknowledged records")
+        lost.extend({*owned, *directories})
+        notes.append(f"{journal.path} {contents.damage}: every partition may have lost acknowledged records")
     entries = _newest_entries(contents.entries)
     partitions = [partition for partition in entries if partition in directories or partition in owned]
 
@@ -52,14 +49,30 @@ def replay(
 
     for partition, rest in zip(partitions, parallel_map(restore, partitions, threads), strict=True):
         if rest:
-            result.lossy.append(partition)
-            result.notes.append(
+            lost.append(partition)
+            notes.append(
                 f"partition {partition} may have lost acknowledged records, because its files are missing or damaged; "
                 f"those from {journal.path} are kept in {_set_aside(fs, journal.data_dir, rest)}"
             )
     if partitions:
-        result.notes.append(f"replayed {len(contents.entries)} entries of {journal.path}")
-    return result
+        notes.append(f"replayed {len(contents.entries)} entries of {journal.path}")
+    lossy.add(lost)
+    journal.remove()
+    return notes
+
+
+def replay_offline(fs: FileSystem, data_dir: str) -> list[str]:
+    """Do the same without starting the broker. Raises `DataFolderLocked` while it runs, or another `FlyqError`."""
+    if not fs.is_dir(data_dir) or (meta := read_directory_meta(fs, data_dir)) is None:
+        raise UsageError(f"{data_dir} is not the data directory of a broker that has run")
+    with translate_os_errors("replaying the journal", data_dir), ExitStack() as stack:
+        stack.callback(fs.lock_directory(data_dir).release)
+        fs.sync_all(data_dir)
+        owned = frozenset(Manifest.load(fs, data_dir))
+        found = scan_partition_directories(fs, data_dir, meta.cluster_id)
+        notes = [f"{each.reason}; moved to {each.moved_to}" for each in found.set_aside]
+        lossy = Marker(fs, data_dir, LOSSY_FILE, owned)
+        return notes + replay(fs, JournalFile(fs, data_dir), found.directories, owned, lossy, threads=4)
 
 
 def _newest_entries(entries: Iterable[JournalEntry]) -> dict[PartitionId, list[JournalEntry]]:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from flyq.model.errors import CorruptState, StorageFull
+from flyq.model.errors import CorruptState, DataFolderLocked, StorageFull, UsageError
 from flyq.model.topic_config import TopicConfig
 from flyq.storage.datadir.directory import have_voters_changed, raise_directory_format, read_directory_meta
 from flyq.storage.files.file_cache import FileCache
@@ -17,6 +17,7 @@ from flyq.storage.files.log_types import JournalEntry
 from flyq.storage.journal import router
 from flyq.storage.journal.file import check_replayed
 from flyq.storage.journal.format import BLOCK, decode_journal, encode_group, encode_header
+from flyq.storage.journal.replay import replay_offline
 from flyq.storage.journal.space import JournalSpace
 from flyq.storage.log.flushed_end import read_flushed_end
 from flyq.storage.manager import LogManager
@@ -194,10 +195,19 @@ def test_offline_tools_refuse_only_segments_that_may_be_incomplete(broker):
     broker.fs.kill()
     check_replayed(broker.fs, "/data")
     broker.fs.crash()
-    with pytest.raises(CorruptState, match="start and stop it first"):
+    with pytest.raises(CorruptState, match="flyq log replay"):
         check_replayed(broker.fs, "/data")
-    JournaledLogs(broker.fs)
+    replay_offline(broker.fs, "/data")
     check_replayed(broker.fs, "/data")
+    assert len(list(read_batches(broker.fs, SEGMENT, 0))) == 4
+
+
+@pytest.mark.parametrize(
+    ("path", "error"), [("/data", DataFolderLocked), ("/data/t-0", UsageError), (JOURNAL, UsageError)]
+)
+def test_an_offline_replay_needs_the_directory_of_a_stopped_broker(broker, path, error):
+    with pytest.raises(error):
+        replay_offline(broker.fs, path)
 
 
 def test_a_voter_change_outlasts_the_journal(broker):

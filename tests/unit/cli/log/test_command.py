@@ -57,7 +57,7 @@ def test_an_unreplayed_journal_is_refused_after_a_reboot(capfdbinary, directory,
     monkeypatch.setattr(OsFileSystem, "boot_identity", lambda fs, path: "another")
     for path in (directory.parent, directory, first_segment(directory)):
         code, out, err = flyq(capfdbinary, "log", command, path)
-        assert code and not out and "start and stop it first" in err
+        assert code and not out and "flyq log replay" in err
 
 
 def first_segment(directory: Path) -> Path:
