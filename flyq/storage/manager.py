@@ -9,7 +9,6 @@ The manifest is the file that lists every partition stored here. An incarnation 
 from __future__ import annotations
 
 import contextlib
-import errno
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
@@ -50,6 +49,7 @@ from flyq.storage.files.identity import PartitionIdentity, write_identity
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.files.parallel import parallel_map
 from flyq.storage.journal.file import JournalFile
+from flyq.storage.journal.placement import FlushFailed
 from flyq.storage.journal.replay import replay
 from flyq.storage.log.accepted_loss import open_intact_prefix
 from flyq.storage.log.log import Log
@@ -204,9 +204,10 @@ class LogManager:
         lossy = self._state().incarnation_tracker.lossy
         try:
             notes = replay(self._fs, self.journal, self._directories, frozenset(self.owned), lossy, threads)
-        except OSError as error:
-            self.flush_failed = error.errno == errno.EIO
+        except FlushFailed:
+            self.flush_failed = True
             raise
+        self._first_generation = max((entry.generation + 1 for entry in self.journal.read_pending()), default=0)
         self._journal_replayed = True
         return notes
 

@@ -54,6 +54,8 @@ class JournalSim:
         self.crashes = self.values = 0
         self.models = {partition: Model() for partition in PARTITIONS}
         self.moved: dict[str, bytes] = {}
+        self.without_state = None
+        """The partition that lost its state file, and so may get truncated records back behind its own."""
         self.damaged = False
         self.slow_jobs = self.rng.choice((0.0, 0.5, 0.95))
         self.start()
@@ -236,8 +238,8 @@ class JournalSim:
         self.crash()
 
     def expire(self, _=None) -> None:
-        self.broker.clock.advance(EXPIRY_SECONDS)
-        self.broker.router.expire()
+        self.broker.clock.advance(self.rng.choice((0, EXPIRY_SECONDS)))
+        self.broker.router.maintain()
 
     def restart(self, _) -> None:
         self.broker.manager.close_all(clean=True, threads=1)
@@ -262,6 +264,7 @@ class JournalSim:
                 self.fs.open_append(JOURNAL).truncate(self.rng.randrange(len(data)))
             else:
                 self.fs.unlink(JOURNAL if how == "remove" else f"/data/t-{partition.partition}/log.state")
+            self.without_state = partition if how == "state" else None
             self.fs.sync_all("/data")
         self.crash()
 
@@ -301,7 +304,7 @@ class JournalSim:
                 self.models[partition] = Model()
             broker.logs[partition].begin_epoch(1)
         broker.manager.clear_lossy()
-        self.damaged = False
+        self.damaged, self.without_state = False, None
 
     def check(self, partition) -> None:
         log, model = self.broker.logs.get(partition), self.models[partition]
@@ -310,7 +313,8 @@ class JournalSim:
             found = dict(everything(log)) if log is not None else {}
         for offset, value in found.items():
             written = any(records.get(offset) == value for records in (model.records, *model.refused))
-            assert written, f"S11: {partition} has {value[:20]} at offset {offset}"
+            came_back = lossy and partition == self.without_state and offset >= model.acknowledged
+            assert written or came_back, f"S11: {partition} has {value[:20]} at offset {offset}"
         lost = [offset for offset in model.required() if offset not in found]
         assert lossy or not lost, f"I16: {partition} lost the acknowledged offsets {lost}"
         if log is not None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.storage.journal import replay
+from flyq.storage.journal import placement, replay
 from flyq.storage.journal.file import JournalFile
 from flyq.storage.journal.format import _groups, decode_journal
 from flyq.storage.journal.router import FlushRouter
@@ -17,7 +17,7 @@ from tests.support.seed import SEED
 
 SEEDS = 40
 MUTANT_SEEDS = 1000
-_HAS_ENTRY, _RESTORE = Log.has_journal_entry.fget, replay._restore
+_HAS_ENTRY = Log.has_journal_entry.fget
 MUTANTS = {
     "S9-group-not-flushed": (JournalFile.write, "self._file.sync()", "pass"),
     "S9-entry-after-a-gap": (_HAS_ENTRY, "self._entry_offset <= self._flushed", "True"),
@@ -30,18 +30,22 @@ MUTANTS = {
     "S11-truncated-without-a-sync": (Log.truncate_to, "self.sync_journaled()", "pass"),
     "S11-closed-without-a-sync": (LogManager._close_log, "log.sync_journaled()", "pass"),
     "S11-generation-reused": (LogManager._close_log, "generation + 1", "generation"),
-    "S11-old-generation-replayed": (_RESTORE, "generation < state.generation", "False"),
-    "S11-sealed-segment-replayed": (_RESTORE, "if segment < last:", "if False:"),
+    "S11-old-generation-replayed": (placement._is_outdated, "entry.generation < state.generation", "False"),
+    "S11-sealed-segment-replayed": (placement._is_outdated, "is_sealed or ", ""),
     "S11-accepted-loss-replayed": (LogManager.accept_loss, "log.invalidate_journal_entries()", "pass"),
-    "S12-replay-not-flushed": (_RESTORE, "file.sync()", "pass"),
-    "S12-page-cache-trusted": (_RESTORE, "for entry in entries:", "for entry in _absent(fs, path, entries):"),
+    "S12-replay-not-flushed": (placement._write, "file.sync()", "pass"),
+    "S12-page-cache-trusted": (
+        placement._write,
+        "in entries:",
+        "in absent_entries(fs, path.rpartition('/')[0], entries):",
+    ),
     "S12-journal-kept": (replay.replay, "journal.remove()", "pass"),
-    "S12-loss-stored-late": (replay.replay, "lossy.add(lost)", "journal.remove(); lossy.add(lost)"),
+    "S12-loss-stored-late": (replay.replay, "lossy.add({", "journal.remove(); lossy.add({"),
     "S13-no-checksum": (_groups, " and _is_sealed(view[position:], _GROUP.size + length)", ""),
     "S13-gap-ignored": (decode_journal, "if missing else", "if False else"),
     "S13-size-ignored": (decode_journal, "len(view) != size", "False"),
     "S13-missing-file-ignored": (JournalFile.read, "if missing else", "if False else"),
-    "S13-unplaced-entries-ignored": (replay.replay, "if rest:", "if False:"),
+    "S13-unplaced-entries-ignored": (replay.replay, "if unplaced:", "if False:"),
     "S14-not-announced": (JournalFile.create, "self.data_dir, True", "self.data_dir, False"),
     "S14-new-file-not-flushed": (JournalFile.create, "file.sync()", "pass"),
     "S14-name-not-flushed": (JournalFile._rename, "self._fs.sync_dir(self.data_dir)", "pass"),

@@ -25,19 +25,22 @@ from flyq.cli.log.rows import (
     stat_document,
 )
 from flyq.cli.log.set_aside import set_aside
-from flyq.host.os_filesystem import OsFileSystem
+from flyq.host.os_filesystem import OsFileSystem, is_owner
 from flyq.model.config_input import normalize_config
-from flyq.model.errors import UnknownPartition
+from flyq.model.errors import CorruptState, UnknownPartition, UsageError
 from flyq.model.topic_config import parse_topic_config
 from flyq.secondary.offline import find_files
-from flyq.storage.datadir.directory import DIRECTORY_META, partition_directories
-from flyq.storage.journal.file import check_replayed
-from flyq.storage.journal.replay import replay_offline
+from flyq.storage.datadir.directory import DIRECTORY_META, SET_ASIDE_DIRECTORY, partition_directories
 from flyq.storage.tools import offline
 from flyq.storage.tools import verify as offline_verify
+from flyq.storage.tools.journal import incomplete_segments, replay_offline
 
 FS = OsFileSystem()
 path_argument = click.argument("path")
+ignore_journal_option = click.option(
+    "--ignore-journal", is_flag=True, help="Read segments even if they lack records from the append journal."
+)
+_INCOMPLETE = "lacks records that are in the append journal; stop the broker and run `flyq log replay DATA_DIR`"
 
 
 @click.group(epilog=EXIT_CODES)
@@ -59,12 +62,14 @@ log.add_command(set_aside)
 )
 @click.option("-n", "--count", type=click.IntRange(1), help="Stop after COUNT batches.")
 @format_option
-def dump(path: str, print_data: bool, from_offset: int, count: int | None, form: str) -> None:
+@ignore_journal_option
+def dump(path: str, ignore_journal: bool, print_data: bool, from_offset: int, count: int | None, form: str) -> None:
     """Print record batches.
 
     With --format json, prints one JSON document per line.
     """
     remaining = count
+    _check_journal(path, ignore_journal)
     batches = (batch for directory in _directories(path) for batch in offline.read_batches(FS, directory, from_offset))
     for number, batch in enumerate(batches):
         if number == 0 and form != JSON:
@@ -103,6 +108,10 @@ def verify(path: str, deep: bool, form: str) -> int:
         for directory in _directories(path)
         for problem in [*offline_verify.verify(FS, directory, deep=deep), *_secondary_problems(directory)]
     ]
+    rows += [
+        msgspec.structs.asdict(offline_verify.Problem("journal", segment, -1, -1, _INCOMPLETE))
+        for segment in _incomplete_segments(path)
+    ]
     columns = (
         Column("KIND", "kind"),
         Column("FILE", "path"),
@@ -131,11 +140,13 @@ def _secondary_problems(directory: str) -> list[offline_verify.Problem]:
 @log.command(epilog=EXIT_CODES)
 @path_argument
 @format_option
-def stat(path: str, form: str) -> None:
+@ignore_journal_option
+def stat(path: str, ignore_journal: bool, form: str) -> None:
     """Show segment and index statistics.
 
     Includes records, bytes, codecs, index density and secondary index files.
     """
+    _check_journal(path, ignore_journal)
     directories = [
         stat_document(directory, offline.stat(FS, directory), find_files(FS, directory))
         for directory in _directories(path)
@@ -195,17 +206,31 @@ def replay(data_dir: str) -> None:
     A broker does this when it starts. Afterwards the other commands, and older releases, can open the directory.
     Run it as the broker's user.
     """
+    if FS.exists(meta := f"{data_dir}/{DIRECTORY_META}") and not is_owner(meta):
+        raise UsageError(f"run this as the owner of {meta}, or the broker cannot read the files that it writes")
     for message in replay_offline(FS, os.path.abspath(data_dir)) or ["nothing to replay"]:
         note(message)
 
 
+def _incomplete_segments(path: str) -> list[str]:
+    data_dir = _data_directory(path)
+    if data_dir is None or f"{data_dir}/{SET_ASIDE_DIRECTORY}/" in os.path.abspath(path):
+        return []
+    return incomplete_segments(FS, data_dir, _directories(path))
+
+
+def _check_journal(path: str, ignore: bool) -> None:
+    for segment in _incomplete_segments(path):
+        if not ignore:
+            raise CorruptState(f"{segment} {_INCOMPLETE}, or pass --ignore-journal")
+        note(f"{segment} {_INCOMPLETE}")
+
+
 def _directories(path: str) -> list[str]:
-    """Expand a data directory to its partition directories; keep any other path. Raises `FlyqError`."""
+    """Expand a data directory to its partition directories; keep any other path. Raises `UnknownPartition`."""
     path = path.rstrip("/") or "/"
     if not FS.exists(path):
         raise UnknownPartition(f"{path} does not exist; specify a data directory, a partition directory or a .log file")
-    if (data_dir := _data_directory(path)) is not None:
-        check_replayed(FS, data_dir)
     if not FS.exists(f"{path}/{DIRECTORY_META}"):
         return [path]
     directories = [f"{path}/{name}" for name in sorted(partition_directories(FS, path))]

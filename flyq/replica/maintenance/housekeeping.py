@@ -35,7 +35,7 @@ async def run_housekeeping(context: ReplicaContext, seconds: float, run_round: C
                 await context.maintenance_requested.wait()
         context.maintenance_requested.clear()
         if context.flush_router is not None:
-            context.flush_router.expire()
+            context.flush_router.maintain()
         await run_round()
         if loop.time() >= checkpoint_due:
             checkpoint_due = loop.time() + CHECKPOINT_SECONDS

@@ -10,13 +10,12 @@ import errno
 import secrets
 from contextlib import closing
 
-from flyq.host.filesystem import FileSystem, OverwritableFile
-from flyq.model.errors import CorruptState
+from flyq.host.filesystem import FileSystem, OverwritableFile, write_durably
 from flyq.model.limits import KIB, MIB
 from flyq.storage.datadir.directory import announce_journal, is_journal_announced
-from flyq.storage.datadir.incarnation import ended_in_power_failure
 from flyq.storage.files.failures import is_full
-from flyq.storage.journal.format import BLOCK, NONCE_BYTES, Contents, decode_journal, encode_header
+from flyq.storage.files.log_types import JournalEntry
+from flyq.storage.journal.format import BLOCK, NONCE_BYTES, Contents, decode_journal, encode_group, encode_header
 from flyq.storage.journal.space import JournalSpace
 
 JOURNAL_FILE = "append-journal"
@@ -36,6 +35,7 @@ class JournalFile:
         self.data_dir = data_dir
         self.path = f"{data_dir}/{JOURNAL_FILE}"
         self._temporary = f"{self.path}.tmp"
+        self._pending = f"{self.path}.pending"
         self._file: OverwritableFile | None = None
 
     def create(self, size: int) -> JournalSpace | None:
@@ -59,6 +59,8 @@ class JournalFile:
         self._fs.sync_dir(self.data_dir)
         announce_journal(self._fs, self.data_dir, True)
         self._rename(self._temporary, self.path)
+        file.close()
+        self._file = self._fs.open_overwrite(self.path)  # so that errors have the final name
         return space
 
     def write(self, position: int, group: bytes) -> bool:
@@ -91,6 +93,21 @@ class JournalFile:
         contents = decode_journal(data)
         return Contents(contents.entries, damage or contents.damage)
 
+    def read_pending(self) -> list[JournalEntry]:
+        """Return the entries that wait for a missing directory. Their loss has been reported, so damage is not."""
+        return decode_journal(self._fs.read_bytes(self._pending)).entries if self._fs.exists(self._pending) else []
+
+    def write_pending(self, entries: list[JournalEntry]) -> None:
+        """Durably replace those entries."""
+        if entries:
+            nonce = secrets.token_bytes(NONCE_BYTES)
+            group = encode_group(nonce, 0, 0, entries)
+            header = encode_header(nonce, len(group) + 2 * BLOCK)
+            write_durably(self._fs, self._pending, header + group + header)
+        elif self._fs.exists(self._pending):
+            self._fs.unlink(self._pending)
+            self._fs.sync_dir(self.data_dir)
+
     def remove(self) -> None:
         """Durably remove the journal, if there is one. Every log with an entry in it must have been synced."""
         self.close()
@@ -114,12 +131,3 @@ class JournalFile:
     def _rename(self, source: str, target: str) -> None:
         self._fs.rename(source, target)
         self._fs.sync_dir(self.data_dir)
-
-
-def check_replayed(fs: FileSystem, data_dir: str) -> None:
-    """Raise `CorruptState` if the segments in `data_dir` may lack records that are in its journal."""
-    if fs.exists(path := f"{data_dir}/{JOURNAL_FILE}") and ended_in_power_failure(fs, data_dir):
-        raise CorruptState(
-            f"the newest records may be only in {path}, because the broker did not shut down: first run "
-            f"`flyq log replay {data_dir}`"
-        )

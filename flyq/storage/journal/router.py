@@ -94,11 +94,15 @@ class FlushRouter:
                 self._writing = True
                 self._call_soon(self._write_group)  # the rest of this loop iteration joins the group
 
-    def expire(self) -> None:
-        """Remove a journal that is hardly used. Call this every few seconds."""
-        unused = self._clock.monotonic() - self._half_since >= EXPIRY_SECONDS
-        if unused and self._space is not None and not self._writing:
+    def maintain(self) -> None:
+        """Remove a journal that is hardly used, or end an idle one with an empty group. Call this every few seconds."""
+        if self._space is None or self._writing:
+            return
+        if self._clock.monotonic() - self._half_since >= EXPIRY_SECONDS:
             self._stop_journaling()
+        elif self._space.ends_with_entries:  # damage to the last group would look like a torn write (S13)
+            self._writing = True
+            self._write_group(even_if_empty=True)
 
     def _flush_file(self, log: Log, callback: FlushCallback) -> None:
         log.take_journal_entry()
@@ -114,7 +118,7 @@ class FlushRouter:
 
     # -- groups -------------------------------------------------------------------------------------------
 
-    def _write_group(self) -> None:
+    def _write_group(self, even_if_empty: bool = False) -> None:
         space = self._space
         assert space is not None
         if not space.has_room and space.may_switch:
@@ -133,7 +137,7 @@ class FlushRouter:
             entries.append(entry)
             covered.append((log, callback, end))
             self._in_current_half[log] = None
-        if entries or space.has_unstored_release:
+        if entries or space.has_unstored_release or (even_if_empty and space.has_room):
             self._run(partial(self._journal.write, *space.next_group(entries)), partial(self._written, covered))
         else:
             self._writing = False

@@ -19,6 +19,7 @@ class JournalSpace:
         self._nonce = nonce
         self._half_bytes = (size // BLOCK - 2) // 2 * BLOCK
         self.max_group_bytes = min(_MAX_GROUP_BYTES, self._half_bytes // 4 // BLOCK * BLOCK)
+        self.ends_with_entries = False
         self._half = self._used = 0
         self._next_number = self._first_in_half = 0
         self._needed_from = self._stored_needed_from = 0
@@ -52,5 +53,6 @@ class JournalSpace:
         position = BLOCK + self._half * self._half_bytes + self._used
         self._used += len(data)
         self._next_number += 1
+        self.ends_with_entries = bool(entries)
         self._stored_needed_from = self._needed_from
         return position, data

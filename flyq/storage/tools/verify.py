@@ -39,8 +39,8 @@ class Problem(msgspec.Struct, frozen=True):
 
     `kind` is `damage` (an invalid batch), `tail` (a torn write, which recovery truncates without reporting a loss),
     `gap` (missing offsets), `epoch` (leader epochs), `index` (an offset or time index), `body` (undecodable records),
-    `state` (the partition's state or identity file), `secondary` (a secondary index file) or `transactions` (a
-    segment's transaction file).
+    `state` (the partition's state or identity file), `secondary` (a secondary index file), `transactions` (a
+    segment's transaction file) or `journal` (records that are only in the append journal).
     """
 
     kind: str

@@ -9,18 +9,18 @@ from pathlib import Path
 
 import pytest
 
-from flyq.model.errors import CorruptState, DataFolderLocked, StorageFull, UsageError
+from flyq.model.errors import DataFolderLocked, StorageFailed, StorageFull, UsageError
 from flyq.model.topic_config import TopicConfig
 from flyq.storage.datadir.directory import have_voters_changed, raise_directory_format, read_directory_meta
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.log_types import JournalEntry
 from flyq.storage.journal import router
-from flyq.storage.journal.file import check_replayed
 from flyq.storage.journal.format import BLOCK, decode_journal, encode_group, encode_header
-from flyq.storage.journal.replay import replay_offline
 from flyq.storage.journal.space import JournalSpace
 from flyq.storage.log.flushed_end import read_flushed_end
+from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager
+from flyq.storage.tools.journal import incomplete_segments, replay_offline
 from flyq.storage.tools.offline import read_batches
 from tests.support.journaled_logs import JOURNAL, PARTITIONS, JournaledLogs
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
@@ -44,7 +44,7 @@ def write(broker, data=None, partitions=PARTITIONS):
 
 def expire(broker):
     broker.clock.advance(router.EXPIRY_SECONDS)
-    broker.router.expire()
+    broker.router.maintain()
     broker.run_all()
 
 
@@ -144,8 +144,7 @@ def test_a_stop_before_the_replay_keeps_the_journal(broker):
     manager = LogManager(broker.fs, "/data", "c1", broker.clock, FileCache())
     manager.lock()
     manager.close_all(clean=True)
-    with pytest.raises(CorruptState):
-        check_replayed(broker.fs, "/data")
+    assert not broker.fs.exists("/data/clean-shutdown")
     assert ends(JournaledLogs(broker.fs)) == [4, 4, 4]
 
 
@@ -172,11 +171,22 @@ def test_entries_that_cannot_be_placed_are_reported_and_kept(broker, lost):
     assert [found.header.base_offset for found in read_batches(fs, kept, 0)] == [2, 3]
 
 
-def test_a_lost_state_file_is_no_loss_if_the_segment_is_complete(broker):
-    broker.fs.kill()
+@pytest.mark.parametrize(("unsynced", "lossy"), [("keep", set()), ("lose", {FIRST})])
+def test_a_lost_state_file_loses_no_record(broker, unsynced, lossy):
+    broker.fs.crash(unsynced)
     broker.fs.unlink("/data/t-0/log.state")
     again = JournaledLogs(broker.fs)
-    assert ends(again) == [4, 4, 4] and not again.lossy
+    assert ends(again) == [4, 4, 4] and again.lossy == lossy
+
+
+def test_without_a_state_file_truncated_entries_replace_no_record(broker):
+    log = broker.logs[FIRST]
+    log.truncate_to(2)
+    write(broker, batch(size=70_000), [FIRST])
+    records = everything(log)
+    broker.fs.crash("lose")
+    broker.fs.unlink("/data/t-0/log.state")
+    assert everything(JournaledLogs(broker.fs).logs[FIRST]) == records
 
 
 def test_transactions_are_restored_and_flushed_end_takes_over(broker):
@@ -188,18 +198,77 @@ def test_transactions_are_restored_and_flushed_end_takes_over(broker):
     assert list(log.open_transactions) == [8]
     assert log.is_aborted(next(read_batches(fs, SEGMENT, 4)).header)
     expire(broker)
-    assert read_flushed_end(broker.fs, "/data/t-0", 0) == 7
+    assert read_flushed_end(broker.fs, "/data/t-0", 0) == read_flushed_end(fs, "/data/t-0", 0) == 7
 
 
-def test_offline_tools_refuse_only_segments_that_may_be_incomplete(broker):
+def test_offline_tools_find_and_complete_segments(broker):
+    fs, paths = broker.fs, [SEGMENT, "/data/t-1", f"/data/t-2/{9:020}.log"]
+    assert not incomplete_segments(fs, "/data", paths)
+    fs.crash("lose")
+    assert incomplete_segments(fs, "/data", paths) == [SEGMENT, SEGMENT.replace("t-0", "t-1")]
+    replay_offline(fs, "/data")
+    assert not incomplete_segments(fs, "/data", paths) and len(list(read_batches(fs, SEGMENT, 0))) == 4
+
+
+@pytest.mark.parametrize("kind", ["sync_all", "sync"])
+def test_a_failed_flush_of_an_offline_replay_is_recorded(broker, kind):
     broker.fs.kill()
-    check_replayed(broker.fs, "/data")
-    broker.fs.crash()
-    with pytest.raises(CorruptState, match="flyq log replay"):
-        check_replayed(broker.fs, "/data")
-    replay_offline(broker.fs, "/data")
-    check_replayed(broker.fs, "/data")
-    assert len(list(read_batches(broker.fs, SEGMENT, 0))) == 4
+    broker.fs.fail(kind)
+    with pytest.raises(StorageFailed):
+        replay_offline(broker.fs, "/data")
+    assert JournaledLogs(broker.fs).lossy == set(PARTITIONS)
+
+
+@pytest.mark.parametrize("recreated", [False, True])
+def test_entries_wait_for_a_missing_directory(broker, recreated):
+    fs = broker.fs
+    fs.crash("lose")
+    fs.rename("/data/t-0", "/elsewhere")
+    JournaledLogs(fs).manager.close_all(clean=True)
+    again = JournaledLogs(fs)
+    if recreated:
+        again.manager.set_aside(FIRST)
+        put(again.create(FIRST), batch(), batch())
+    else:
+        fs.rename("/elsewhere", "/data/t-0")
+    fs.kill()
+    assert ends(JournaledLogs(fs)) == [2 if recreated else 4, 4, 4]
+    assert not fs.exists(f"{JOURNAL}.pending")
+
+
+def test_a_directory_from_a_diverged_replica_is_not_overwritten(broker):
+    fs = broker.fs
+    fs.crash("lose")
+    fs.remove_tree("/data/t-0")
+    other = Log.create(fs, "/data/t-0", broker.logs[FIRST].identity, TopicConfig(), broker.clock)
+    other.begin_epoch(2)
+    put(other, *[batch(text=b"other")] * 5)
+    records = everything(other)
+    assert everything(JournaledLogs(fs).logs[FIRST]) == records
+
+
+@pytest.mark.parametrize(
+    ("blocks", "is_idle", "reported"), [([3], False, False), ([3], True, True), ([2, 3], False, True)]
+)
+def test_only_the_last_group_can_be_torn(broker, blocks, is_idle, reported):
+    if is_idle:
+        broker.router.maintain()
+        broker.run_all()
+    broker.fs.crash("lose")
+    for block in blocks:
+        broker.fs.flip_bit(JOURNAL, block * BLOCK + 100)
+    assert bool(JournaledLogs(broker.fs).lossy) == reported
+
+
+def test_a_damaged_journal_and_the_records_behind_its_gap_are_kept(broker):
+    fs = broker.fs
+    fs.crash("lose")
+    fs.open_append(SEGMENT).append([bytes(2 * len(batch()))])
+    fs.flip_bit(JOURNAL, 2 * BLOCK + 100)
+    data = fs.read_bytes(JOURNAL)
+    paths = [note.rpartition(" ")[2] for note in JournaledLogs(fs).report.notes]
+    assert [found.header.base_offset for found in read_batches(fs, paths[1], 0)] == [3]
+    assert fs.read_bytes(paths[-1]) == data
 
 
 @pytest.mark.parametrize(

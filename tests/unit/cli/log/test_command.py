@@ -11,13 +11,17 @@ import pytest
 
 from flyq.cli.root import run
 from flyq.host.os_filesystem import OsFileSystem
+from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import build_batch
 from flyq.records.formats.compression import codec_number
 from flyq.records.header import iter_headers
 from flyq.records.message import Message
-from flyq.storage.datadir.incarnation import IncarnationTracker
+from flyq.storage.datadir.directory import write_directory_meta
+from flyq.storage.datadir.manifest import Manifest
 from flyq.storage.files.identity import PartitionIdentity
+from flyq.storage.files.log_types import JournalEntry
+from flyq.storage.journal.file import JournalFile
 from flyq.storage.log.log import Log
 from tests.support.clock import ManualClock
 from tests.unit.storage.log_helpers import batch, marker, new_log, put, transactional
@@ -48,16 +52,26 @@ def flyq(capfdbinary: pytest.CaptureFixture[bytes], *arguments: object) -> tuple
     return code, out.decode(), err.decode()
 
 
-@pytest.mark.parametrize("command", ["dump", "verify", "stat", "reindex"])
-def test_an_unreplayed_journal_is_refused_after_a_reboot(capfdbinary, directory, monkeypatch, command):
-    IncarnationTracker(FS, str(directory.parent), ())
-    for name in ("flyq.meta", "append-journal"):
-        (directory.parent / name).touch()
-    assert flyq(capfdbinary, "log", command, directory)[0] == 0
-    monkeypatch.setattr(OsFileSystem, "boot_identity", lambda fs, path: "another")
-    for path in (directory.parent, directory, first_segment(directory)):
-        code, out, err = flyq(capfdbinary, "log", command, path)
-        assert code and not out and "flyq log replay" in err
+def test_a_segment_that_lacks_journal_records_needs_a_replay(capfdbinary, directory, monkeypatch):
+    data, last = str(directory.parent), max(directory.glob("*.log"))
+    write_directory_meta(FS, data, "c", 1)
+    Manifest.create(FS, data, {})
+    journal, records = JournalFile(FS, data), last.read_bytes()
+    entry = JournalEntry(PartitionId(7, 0), 0, int(last.stem), 0, bytearray(records))
+    journal.write(*journal.create(1).next_group([entry]))
+    assert flyq(capfdbinary, "log", "verify", data)[0] == 0
+    last.write_bytes(b"")
+    for command in ("dump", "stat", "verify"):
+        for path in (data, directory, last):
+            code, out, err = flyq(capfdbinary, "log", command, path)
+            assert code and "flyq log replay" in out + err
+    assert flyq(capfdbinary, "log", "dump", first_segment(directory))[0] == 0
+    assert flyq(capfdbinary, "log", "dump", data, "--ignore-journal")[0] == 0
+    with monkeypatch.context() as patch:
+        patch.setattr("os.geteuid", lambda: -1)
+        assert "as the owner" in flyq(capfdbinary, "log", "replay", data)[2]
+    assert flyq(capfdbinary, "log", "replay", data)[0] == 0
+    assert last.read_bytes() == records
 
 
 def first_segment(directory: Path) -> Path:

@@ -1,0 +1,60 @@
+"""Checks and replays the append journal without a broker, for the `flyq log` commands (S14)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import ExitStack, suppress
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import ForeignFolder, UsageError
+from flyq.storage.datadir.directory import read_directory_meta, translate_os_errors
+from flyq.storage.datadir.inventory import scan_partition_directories
+from flyq.storage.datadir.manifest import Manifest
+from flyq.storage.datadir.markers import LOSSY_FILE, Marker
+from flyq.storage.files.identity import read_identity
+from flyq.storage.journal.file import JournalFile
+from flyq.storage.journal.placement import FlushFailed, absent_entries, segment_path
+from flyq.storage.journal.replay import newest_entries, replay
+from flyq.storage.segment.segment import LOG_SUFFIX
+
+
+def incomplete_segments(fs: FileSystem, data_dir: str, paths: Iterable[str]) -> list[str]:
+    """Return the segments that lack records from the journal. `paths` are partition directories or log files."""
+    journal, incomplete = JournalFile(fs, data_dir), []
+    entries = journal.read_pending()
+    with suppress(FileNotFoundError):  # a running broker may remove it
+        entries += journal.read().entries if fs.exists(journal.path) else []
+    by_partition = newest_entries(entries)
+    for path in paths if entries else ():
+        directory = (path.rpartition("/")[0] or ".") if path.endswith(LOG_SUFFIX) else path
+        with suppress(ForeignFolder, NotADirectoryError):
+            found = by_partition.get(read_identity(fs, directory).partition_id)
+            if found and absent_entries(fs, directory, found):
+                segment = segment_path(directory, found[0])
+                incomplete += [segment] if path == directory or segment.endswith(path) else []
+    return incomplete
+
+
+def replay_offline(fs: FileSystem, data_dir: str) -> list[str]:
+    """Replay the journal, and return messages for the operator. Raises `DataFolderLocked` or another `FlyqError`."""
+    if not fs.is_dir(data_dir) or (meta := read_directory_meta(fs, data_dir)) is None:
+        raise UsageError(f"{data_dir} is not the data directory of a broker that has run")
+    with translate_os_errors("replaying the journal", data_dir), ExitStack() as stack:
+        stack.callback(fs.lock_directory(data_dir).release)
+        owned = frozenset(Manifest.load(fs, data_dir))
+        lossy = Marker(fs, data_dir, LOSSY_FILE, owned)
+        try:
+            _flush(fs, data_dir)
+            found = scan_partition_directories(fs, data_dir, meta.cluster_id)
+            notes = [f"{each.reason}; moved to {each.moved_to}" for each in found.set_aside]
+            return notes + replay(fs, JournalFile(fs, data_dir), found.directories, owned, lossy, threads=4)
+        except FlushFailed:
+            lossy.add(owned)  # the broker's own flush will not see the error again (S3)
+            raise
+
+
+def _flush(fs: FileSystem, data_dir: str) -> None:
+    try:
+        fs.sync_all(data_dir)
+    except OSError as error:
+        raise FlushFailed(f"{data_dir} cannot be flushed: {error}") from error
