@@ -65,7 +65,7 @@ class JournalSim:
             self.truncate, self.reset, self.recreate, self.compact, self.retain, self.checkpoint, self.accept_loss,
             self.refuse_append, self.fill_disk, self.fail_flush, self.expire, self.restart, self.damage,
         )  # fmt: skip
-        operations = [*[self.traffic] * 8, self.crash, *self.rng.sample(optional, 4)]
+        operations = [*[self.traffic] * 6, self.crash, *self.rng.sample(optional, 4)]
         with (
             patch("flyq.storage.journal.router.OVERLAPS", 1),
             patch("flyq.storage.journal.router._log"),
@@ -77,7 +77,14 @@ class JournalSim:
                 operation, partition = self.rng.choice(operations), self.rng.choice(PARTITIONS)
                 self.trace.append(f"{operation.__name__} {partition}")
                 try:
+                    is_isolated = operation != self.traffic and self.rng.random() < 0.3
+                    if is_isolated:  # with entries in the journal, and before a later sync hides a mistake
+                        self.write_and_wait(partition, 4)
                     operation(partition)
+                    if is_isolated:
+                        self.write_and_wait(partition, self.rng.randrange(2))
+                        for _ in range(self.rng.randint(1, 2)):
+                            self.crash()
                 except SimulatedCrash as crash:
                     self.trace.append(f"  {crash}")
                     self.crash()
@@ -97,6 +104,13 @@ class JournalSim:
                         self.broker.run_job(self.rng.randrange(jobs))
                     elif jobs > 1:
                         self.broker.run_job(-1)
+
+    def write_and_wait(self, partition, count: int) -> None:
+        self.broker.run_all()
+        for _ in range(count):
+            self.append(partition, 1, 20)
+            self.append(self.rng.choice(PARTITIONS), 1, 20)
+            self.broker.run_all()
 
     def append(self, partition, count: int, size: int) -> None:
         log, model = self.broker.logs[partition], self.models[partition]
@@ -130,13 +144,13 @@ class JournalSim:
 
     def truncate(self, partition) -> None:
         log, model = self.broker.logs[partition], self.models[partition]
-        offset = max(log.high_watermark, model.compacted, model.start, log.log_end_offset - self.rng.randint(1, 4))
+        offset = max(log.high_watermark, model.compacted, model.start, log.log_end_offset - self.rng.randint(1, 2))
         if offset < log.log_end_offset:
             model.acknowledged = min(model.acknowledged, offset)
             if self.rng.random() < 0.3:
                 self.broker.manager.keep_tail(log, offset)
-            if self.rng.random() < 0.3:
-                self.fs.crash_at(self.rng.randint(4, 14))
+            if self.rng.random() < 0.5:
+                self.fs.crash_at(self.rng.randint(5, 11))
             log.truncate_to(offset)
             model.truncated(offset)
             log.begin_epoch(1)
@@ -206,8 +220,10 @@ class JournalSim:
     # -- faults ---------------------------------------------------------------------------------------------
 
     def refuse_append(self, partition) -> None:
-        self.fs.limit_space(self.rng.randint(0, 400))
-        self.append(partition, 5, 20)
+        if self.rng.random() < 0.7:
+            self.broker.logs[partition].sync()
+        self.fs.limit_space(self.rng.randint(0, 1000))
+        self.append(partition, 12, 20)
         self.fs.limit_space(None)
         self.append(partition, 1, 20)
 
@@ -220,6 +236,7 @@ class JournalSim:
             if self.rng.random() < 0.5:
                 self.expire()
         self.traffic()
+        self.fs.heal()
 
     def fail_flush(self, partition) -> None:
         """Fail a flush. The broker exits, and is restarted with the same page cache before the power fails (S3)."""

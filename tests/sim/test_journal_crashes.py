@@ -16,7 +16,7 @@ from tests.support.mutation import FunctionEdit, check_detection
 from tests.support.seed import SEED
 
 SEEDS = 40
-MUTANT_SEEDS = 1000
+MUTANT_SEEDS = 100
 _HAS_ENTRY = Log.has_journal_entry.fget
 MUTANTS = {
     "S9-group-not-flushed": (JournalFile.write, "self._file.sync()", "pass"),

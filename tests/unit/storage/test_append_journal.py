@@ -167,7 +167,7 @@ def test_entries_that_cannot_be_placed_are_reported_and_kept(broker, lost):
         fs.unlink(f"/data/t-0/{lost}")
     again = JournaledLogs(fs)
     assert again.lossy == {FIRST}
-    kept = again.report.notes[0].rpartition(" ")[2]
+    [kept] = [note.rpartition(" ")[2] for note in again.report.notes if "are kept in" in note]
     assert [found.header.base_offset for found in read_batches(fs, kept, 0)] == [2, 3]
 
 
