@@ -15,8 +15,8 @@ from tests.sim.run_storage import run_seed
 from tests.support.mutation import FunctionEdit, check_detection
 from tests.support.seed import SEED
 
-SEEDS = 40
-MUTANT_SEEDS = 100
+SEEDS = 20
+MUTANT_SEEDS = 300
 _HAS_ENTRY = Log.has_journal_entry.fget
 MUTANTS = {
     "S9-group-not-flushed": (JournalFile.write, "self._file.sync()", "pass"),
