@@ -210,10 +210,12 @@ def _sync_unless_closed(log: Log) -> None:
 
 
 def _create(journal: JournalFile, size: int) -> JournalSpace | None:
+    space = None
     with _optional("creating", journal):
-        return journal.create(size)
-    _remove(journal)
-    return None
+        space = journal.create(size)
+    if space is None:
+        _remove(journal)
+    return space
 
 
 def _remove(journal: JournalFile) -> None:
