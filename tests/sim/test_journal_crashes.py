@@ -6,7 +6,7 @@ import pytest
 
 from flyq.storage.journal import placement, replay
 from flyq.storage.journal.file import JournalFile
-from flyq.storage.journal.format import _groups, decode_journal
+from flyq.storage.journal.format import decode_journal
 from flyq.storage.journal.router import FlushRouter
 from flyq.storage.journal.space import JournalSpace
 from flyq.storage.log.log import Log
@@ -41,17 +41,20 @@ MUTANTS = {
     ),
     "S12-journal-kept": (replay.replay, "journal.remove()", "pass"),
     "S12-loss-stored-late": (replay.replay, "lossy.add({", "journal.remove(); lossy.add({"),
-    "S13-no-checksum": (_groups, " and _is_sealed(view[position:], _GROUP.size + length)", ""),
-    "S13-gap-ignored": (decode_journal, "if missing else", "if False else"),
     "S13-size-ignored": (decode_journal, "len(view) != size", "False"),
     "S13-missing-file-ignored": (JournalFile.read, "if missing else", "if False else"),
-    "S13-unplaced-entries-ignored": (replay.replay, "if unplaced:", "if False:"),
     "S14-not-announced": (JournalFile.create, "self.data_dir, True", "self.data_dir, False"),
     "S14-new-file-not-flushed": (JournalFile.create, "file.sync()", "pass"),
     "S14-name-not-flushed": (JournalFile._rename, "self._fs.sync_dir(self.data_dir)", "pass"),
     "S14-kept-at-a-clean-stop": (LogManager.close_all, "self.journal.remove()", "pass"),
 }
-FIRST_SEEDS = {}
+FIRST_SEEDS = {
+    "S11-truncated-without-a-sync": 39,
+    "S12-page-cache-trusted": 23,
+    "S12-loss-stored-late": 13,
+    "S13-missing-file-ignored": 40,
+    "S13-size-ignored": 71,
+}
 """The first seed to try for mutants that few seeds detect."""
 
 

@@ -15,7 +15,8 @@ from flyq.storage.datadir.directory import have_voters_changed, raise_directory_
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.log_types import JournalEntry
 from flyq.storage.journal import router
-from flyq.storage.journal.format import BLOCK, decode_journal, encode_group, encode_header
+from flyq.storage.journal.format import BLOCK, _groups, decode_journal, encode_group, encode_header
+from flyq.storage.journal.replay import replay
 from flyq.storage.journal.space import JournalSpace
 from flyq.storage.log.flushed_end import read_flushed_end
 from flyq.storage.log.log import Log
@@ -23,6 +24,7 @@ from flyq.storage.manager import LogManager
 from flyq.storage.tools.journal import incomplete_segments, replay_offline
 from flyq.storage.tools.offline import read_batches
 from tests.support.journaled_logs import JOURNAL, PARTITIONS, JournaledLogs
+from tests.support.mutation import FunctionEdit
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 from tests.unit.storage.log_helpers import batch, everything, marker, put, transactional
 
@@ -285,6 +287,28 @@ def test_a_voter_change_outlasts_the_journal(broker):
     assert have_voters_changed(broker.fs, "/data") and read_directory_meta(broker.fs, "/data").format_version == 4
     broker.manager.close_all(clean=True)
     assert read_directory_meta(broker.fs, "/data").format_version == 3
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        FunctionEdit(_groups, " and _is_sealed(view[position:], _GROUP.size + length)", ""),
+        FunctionEdit(decode_journal, "if missing else", "if False else"),
+        FunctionEdit(replay, "if unplaced:", "if False:"),
+    ],
+)
+def test_mutants_that_the_simulation_rarely_reaches_hide_a_loss(broker, edit):
+    broker.router.maintain()
+    broker.run_all()
+    fs = broker.fs
+    fs.crash("lose")
+    if edit.function is replay:
+        fs.open_append(SEGMENT).truncate(len(batch()))
+    else:
+        fs.flip_bit(JOURNAL, 3 * BLOCK + 150)
+    assert FIRST in JournaledLogs(fs.fork(1)).lossy
+    with edit.applied():
+        assert FIRST not in JournaledLogs(fs).lossy
 
 
 def journal_of(*groups):
