@@ -46,6 +46,13 @@ RESTORE_INCOMPLETE = "restore.incomplete"
 """Keys that a restore adds to a topic's configuration to record its progress (M11). Users cannot set them."""
 FROZEN = "frozen"
 """The value of `RESTORED_FROM` for a topic that is closed to clients until a restore replaces it (M14)."""
+IMPORT_MARKER_PREFIX = "cafca0"
+"""The start of `RESTORED_FROM` for a topic that is imported from Kafka."""
+
+
+def is_import_marker(marker: str) -> bool:
+    """Whether a value of `RESTORED_FROM` is an import's. Use it only for messages: a random backup id can match."""
+    return marker.startswith(IMPORT_MARKER_PREFIX)
 
 
 class TopicConfig(msgspec.Struct, frozen=True, dict=True):
