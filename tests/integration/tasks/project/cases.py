@@ -90,7 +90,9 @@ def finished(result, statuses=("SUCCESSFUL", "FAILED")):
 
 def signals(result):
     finished(tasks.add.enqueue(0, 0))  # the one child has then left the previous task
-    return Path(f"signals-{result.id}").read_text().split()
+    sent = Path(f"signals-{result.id}").read_text().split()
+    # This process sends READY once the task is stored, so the worker's signals can precede it.
+    return sorted(sent, key=lambda status: status != "READY")
 
 
 def send(client, topic, value, key, **options):
