@@ -35,7 +35,7 @@ class JournaledLogs:
         self.router = FlushRouter(self, self.manager.journal, MIN_JOURNAL_BYTES, self.clock, self._call, self._call)
 
     def create(self, partition: PartitionId) -> Log:
-        log = self.manager.create(PartitionIdentity("c1", partition.topic_id, "t", partition.partition), CONFIG)
+        log = self.manager.create(PartitionIdentity("c1", partition.topic_id, "t", partition.partition, 1_000), CONFIG)
         log.begin_epoch(1)
         return log
 

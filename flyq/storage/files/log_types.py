@@ -41,6 +41,8 @@ class JournalEntry(msgspec.Struct, frozen=True, gc=False):
     segment: int
     position: int
     data: bytearray
+    created_ms: int
+    """See `PartitionIdentity`."""
 
     def ends_at(self, generation: int, segment: int, position: int) -> bool:
         """Return whether an append at this place continues the entry."""

@@ -20,7 +20,7 @@ _KIND = b"FQAJ"
 _HEADER = struct.Struct(">4s16sQ")
 _CRC = struct.Struct(">I")
 _GROUP = struct.Struct(">16sQQI")
-_ENTRY = struct.Struct(">qiqqQI")
+_ENTRY = struct.Struct(">qiqqqQI")
 GROUP_OVERHEAD = _GROUP.size + _CRC.size
 ENTRY_OVERHEAD = _ENTRY.size
 
@@ -41,7 +41,9 @@ def encode_group(nonce: bytes, number: int, needed_from: int, entries: Iterable[
     """Return a group as whole blocks. `needed_from` is the number of the oldest group that a replay needs."""
     parts: list[Buffer] = []
     for entry in entries:
-        fields = _ENTRY.pack(*entry.partition, entry.generation, entry.segment, entry.position, len(entry.data))
+        fields = _ENTRY.pack(
+            *entry.partition, entry.created_ms, entry.generation, entry.segment, entry.position, len(entry.data)
+        )
         parts += fields, entry.data
     body = b"".join(parts)
     return _seal(_GROUP.pack(nonce, number, needed_from, len(body)) + body)
@@ -79,9 +81,9 @@ def _groups(view: memoryview, nonce: bytes) -> Iterator[tuple[int, int, memoryvi
 
 def _entries(body: memoryview) -> Iterator[JournalEntry]:
     while len(body) >= _ENTRY.size:
-        topic_id, partition, generation, segment, position, length = _ENTRY.unpack_from(body)
+        topic_id, partition, created_ms, generation, segment, position, length = _ENTRY.unpack_from(body)
         data, body = bytearray(body[_ENTRY.size :][:length]), body[_ENTRY.size + length :]
-        yield JournalEntry(PartitionId(topic_id, partition), generation, segment, position, data)
+        yield JournalEntry(PartitionId(topic_id, partition), generation, segment, position, data, created_ms)
 
 
 def _seal(data: bytes) -> bytes:

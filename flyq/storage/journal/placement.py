@@ -12,6 +12,7 @@ from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState
 from flyq.records.header import TRANSACTIONAL, BatchHeader, iter_headers
 from flyq.storage.files.file_cache import FileCache
+from flyq.storage.files.identity import read_identity
 from flyq.storage.files.log_types import JournalEntry
 from flyq.storage.log.flushed_end import FlushedEndWriter, read_flushed_end
 from flyq.storage.log.log_state import LogState, read_state
@@ -41,15 +42,31 @@ def absent_entries(fs: FileSystem, directory: str, entries: Sequence[JournalEntr
 
 
 def place(
-    fs: FileSystem, directory: str, entries: Sequence[JournalEntry], report: Callable[[Sequence[JournalEntry]], None]
+    fs: FileSystem,
+    directory: str,
+    entries: Sequence[JournalEntry],
+    report: Callable[[Sequence[JournalEntry]], None],
+    was_missing: bool,
 ) -> None:
-    """Make the entries durable in their segment. `report` gets those that may be needed, but may not be recovered."""
+    """Make the entries durable in their segment. `report` gets those that may be needed, but may not be recovered.
+
+    A directory that `was_missing` at an earlier start may have been replaced by another replica's.
+    """
     first, state = entries[0], _state(fs, directory)
-    if _is_outdated(fs, directory, first, state):
+    created_ms = read_identity(fs, directory).created_ms
+    is_other_topic = created_ms and first.created_ms not in (0, created_ms)
+    # The directory of an older topic with the same id does not show whether the entries are still needed.
+    if _is_outdated(fs, directory, first, state) and not (is_other_topic and created_ms < first.created_ms):
         return
     path, headers = segment_path(directory, first), [h for entry in entries for _, h in iter_headers(entry.data)]
     is_other_log = state is not None and (first.generation > state.generation or first.segment < state.active_base)
-    if is_other_log or not fs.exists(path) or _epochs_differ(fs, directory, headers):
+    if (
+        is_other_topic
+        or is_other_log
+        or not fs.exists(path)
+        or _epochs_differ(fs, directory, headers)
+        or (was_missing and not _overwrites_nothing(fs, path, entries))
+    ):
         report(entries)
     elif state is None:  # the entries may predate a truncation
         report(absent_entries(fs, directory, entries))

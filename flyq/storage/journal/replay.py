@@ -37,7 +37,9 @@ def replay(
     if contents.damage:
         lossy.add({*owned, *directories})
         notes.append(f"{journal.path} {contents.damage}: every partition may have lost acknowledged records")
-    entries = newest_entries(journal.read_pending() + contents.entries)
+    pending = journal.read_pending()
+    missing_logs = {(entry.partition, entry.generation) for entry in pending}
+    entries = newest_entries(pending + contents.entries)
 
     def report(unplaced: Sequence[JournalEntry]) -> None:
         if unplaced:
@@ -51,7 +53,8 @@ def replay(
     def restore(partition: PartitionId) -> None:
         if contents.damage:  # recovery truncates the entries that follow a lost one
             report(absent_entries(fs, directories[partition], entries[partition]))
-        place(fs, directories[partition], entries[partition], report)
+        was_missing = (partition, entries[partition][0].generation) in missing_logs
+        place(fs, directories[partition], entries[partition], report, was_missing)
 
     if parallel_map(restore, [partition for partition in entries if partition in directories], threads):
         notes.append(f"replayed {len(contents.entries)} entries of {journal.path}")

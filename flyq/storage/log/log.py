@@ -812,7 +812,9 @@ class Log:
     def _copy_for_journal(self, data: Buffer, segment: int, position: int, offset: int) -> None:
         entry, generation = self._entry, self._state.generation
         if entry is None or not entry.ends_at(generation, segment, position):
-            entry = self._entry = JournalEntry(self.identity.partition_id, generation, segment, position, bytearray())
+            entry = self._entry = JournalEntry(
+                self.identity.partition_id, generation, segment, position, bytearray(), self.identity.created_ms
+            )
             self._entry_offset = offset
         if len(entry.data) + len(data) <= MAX_JOURNAL_ENTRY_BYTES and self.config.flush_policy == "group":
             entry.data.extend(data)
@@ -827,6 +829,7 @@ class Log:
             and self._entry_offset <= self._flushed
             and self._entry.generation == self._state.generation
             and self._failed_writes == self._synced_failed_writes
+            and self._segments.active.eviction_error is None
             and self._status.failure is None
             and not self._status.closed
         )

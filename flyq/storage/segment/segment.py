@@ -61,7 +61,8 @@ class Segment:
         self._append_file: File | None = None
         self._synced_size = 0
         self._syncing = threading.Lock()
-        self._eviction_error: OSError | None = None
+        self.eviction_error: OSError | None = None
+        """The failure of a flush for the file cache, which the next `sync` raises (S3)."""
         self._rebuilding = threading.RLock()
         self.stem = stem_of(directory, base_offset)
         self.suffix = LOG_SUFFIX
@@ -219,12 +220,12 @@ class Segment:
         # The OS reports a write error only once, so `sync` must neither overlap this call nor miss its error.
         with self._syncing:
             size, file = self.size, self._append_file
-            if file is None or self._eviction_error is not None:
+            if file is None or self.eviction_error is not None:
                 return
             try:
                 file.sync()
             except OSError as error:
-                self._eviction_error = error
+                self.eviction_error = error
             else:
                 self._synced_size = max(size, self._synced_size)
 
@@ -304,8 +305,8 @@ class Segment:
                 return
             file = self._fs.open_append(self.path)
         with self._syncing:
-            if self._eviction_error is not None:
-                raise self._eviction_error
+            if self.eviction_error is not None:
+                raise self.eviction_error
             file.sync()
             self._synced_size = max(size, self._synced_size)
 

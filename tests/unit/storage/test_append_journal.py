@@ -7,6 +7,7 @@ import errno
 import itertools
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from flyq.model.errors import DataFolderLocked, StorageFailed, StorageFull, UsageError
@@ -238,15 +239,30 @@ def test_entries_wait_for_a_missing_directory(broker, recreated):
     assert not fs.exists(f"{JOURNAL}.pending")
 
 
-def test_a_directory_from_a_diverged_replica_is_not_overwritten(broker):
+@pytest.mark.parametrize(
+    ("epoch", "created_ms", "was_missing"), [(2, 1_000, False), (1, 999, False), (1, 1_001, False), (1, 1_000, True)]
+)
+def test_the_directory_of_another_replica_or_topic_is_not_overwritten(broker, epoch, created_ms, was_missing):
     fs = broker.fs
     fs.crash("lose")
     fs.remove_tree("/data/t-0")
-    other = Log.create(fs, "/data/t-0", broker.logs[FIRST].identity, TopicConfig(), broker.clock)
-    other.begin_epoch(2)
+    if was_missing:
+        JournaledLogs(fs).manager.close_all(clean=True)
+    identity = msgspec.structs.replace(broker.logs[FIRST].identity, created_ms=created_ms)
+    other = Log.create(fs, "/data/t-0", identity, TopicConfig(), broker.clock)
+    other.begin_epoch(epoch)
     put(other, *[batch(text=b"other")] * 5)
     records = everything(other)
-    assert everything(JournaledLogs(fs).logs[FIRST]) == records
+    again = JournaledLogs(fs)
+    assert everything(again.logs[FIRST]) == records
+    assert any("are kept in" in note for note in again.report.notes)
+
+
+def test_a_failed_flush_for_the_file_cache_fails_the_next_write(broker):
+    broker.fs.fail("sync", path=SEGMENT)
+    broker.logs[FIRST]._segments.active.sync_for_eviction()
+    with pytest.raises(StorageFailed):
+        write(broker)
 
 
 @pytest.mark.parametrize(
@@ -317,7 +333,7 @@ def journal_of(*groups):
 
 
 def test_the_format_is_stable_and_one_header_suffices():
-    entries = [JournalEntry(PARTITIONS[2], 3, 4, 5, bytearray(b"batches"))]
+    entries = [JournalEntry(PARTITIONS[2], 3, 4, 5, bytearray(b"batches"), 7)]
     golden = (Path(__file__).parents[2] / "formats" / "append_journal.bin").read_bytes()
     assert journal_of(encode_group(NONCE, 6, 6, entries)) == golden
     for data in (golden, bytes(BLOCK) + golden[BLOCK:], golden[:-BLOCK] + bytes(BLOCK)):
