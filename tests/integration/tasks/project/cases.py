@@ -123,6 +123,7 @@ def test_a_queue_without_a_worker_is_created_and_waits():
 
 def test_results_are_optional(client):
     result = tasks.unstorable.using(backend="plain").enqueue(0)
+    until(lambda: "SUCCESSFUL" in signals(result))
     assert signals(result) == ["READY", "RUNNING", "SUCCESSFUL"]
     assert not list(client.lookup("tasks-results", "key", result.id))
     with pytest.raises(NotImplementedError):
