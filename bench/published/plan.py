@@ -78,12 +78,15 @@ _FLYQ_CLIENT = (
     _python("Produce with fsync", "produce", "send", _ONE_FSYNC, "The same with fsync"),
     _python("Consume, `async for`", "consume", "async-for", _ONE, "Consume in one Python process"),
     _python("Consume, synchronous `for`", "consume", "sync-for", _ONE),
-    Line("Copy a topic exactly once", Row(_ONE, "pipeline", "flyq", "exactly-once"), KAFKA_PIPELINE),
     _python("Three brokers: produce", "produce", "send", _THREE),
     _python("Three brokers: produce with fsync", "produce", "send", _THREE_FSYNC),
     _python("Three brokers: consume", "consume", "async-for", _THREE_FSYNC),
     _on_both("Delivery time, median", _LATENCY, "p50"),
     _on_both("Delivery time, 99th percentile", _LATENCY, "p99"),
+)
+_COPIES = (
+    Line("Copy a topic at least once", TRACKED_COPY, KAFKA_COPY),
+    Line("Copy a topic exactly once", Row(_ONE, "pipeline", "flyq", "exactly-once"), KAFKA_PIPELINE),
 )
 _CONFLUENT = (
     _python("Produce", "produce", "confluent", _ONE),
@@ -126,15 +129,17 @@ _FOOTPRINT = (_on_both(_STARTUP, _START, "seconds", _STARTUP), _on_both(_MEMORY,
 _CLUSTER = (
     Line("Job start after its write is acknowledged, median", Row(Setup(3, "fsync", 3), "paced", "flyq"), None, "p50"),
     Line(_MEMORY, _START._replace(setup=Setup(3, partitions=1)), None, "memory"),
-    Line(_PRODUCERS, _fleet("produce-100", _THREE_FSYNC)),
-    Line("The same with TLS, logins and ACLs", _fleet("produce-100", _THREE_FSYNC._replace(shape=SECURE))),
     Line("Pause in writes when the leader is killed", _FAILOVER, None, "kill"),
     Line("Pause in writes when the leader hangs", _FAILOVER, None, "pause"),
     Line("Pause in writes when the leader restarts cleanly", _FAILOVER, None, "planned"),
 )
+_SECURITY = (
+    Line(_PRODUCERS, _fleet("produce-100", _THREE_FSYNC)),
+    Line("The same with TLS, logins and ACLs", _fleet("produce-100", _THREE_FSYNC._replace(shape=SECURE))),
+)
 SECTIONS = (
     Section("FlyQ's Python client", "Kafka", _FLYQ_CLIENT),
-    Section("Copying at least once", "Kafka", (Line("Copy a topic", TRACKED_COPY, KAFKA_COPY),)),
+    Section("Copying a topic", "Kafka", _COPIES),
     Section("confluent-kafka on both brokers", "Kafka", _CONFLUENT),
     Section("Many small clients", "Kafka", _SMALL_CLIENTS),
     Section("Three brokers with their defaults", "Kafka", _DEFAULTS),
@@ -143,6 +148,7 @@ SECTIONS = (
     Section("Django tasks", "Celery", _DJANGO),
     Section("Startup and memory", "Kafka", _FOOTPRINT),
     Section("A FlyQ cluster", "", _CLUSTER),
+    Section("The cost of security", "", _SECURITY),
 )
 LINES = tuple(line for section in SECTIONS for line in section.lines)
 ROWS = tuple(dict.fromkeys(row for line in LINES for row in line.rows))
