@@ -37,6 +37,7 @@ def matches(pattern: str, paths: Iterable[Path]) -> Iterator[tuple[str, str]]:
             yield match, str(path.relative_to(ROOT))
 
 
+@pytest.mark.slow
 def test_every_cited_rule_is_defined_exactly_once() -> None:
     definitions = Counter(rule for rule, _ in matches(DEFINITION, INTERNALS))
     cited = dict(matches(RULE, [*INTERNALS, *SOURCES]))
@@ -45,6 +46,7 @@ def test_every_cited_rule_is_defined_exactly_once() -> None:
     assert not wrong, "each rule needs one paragraph in docs/internals that starts like '**S5. Title.**'"
 
 
+@pytest.mark.slow
 def test_nothing_cites_design_documents_outside_the_repository() -> None:
     assert list(matches(EXTERNAL_DOCUMENT, [*SOURCES, *DOCUMENTS])) == []
 

@@ -8,6 +8,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 
 CLOCKS = {"time", "time_ns", "monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns", "clock_gettime"}
@@ -56,6 +58,7 @@ def touches(tree: ast.Module) -> set[str]:
     return found
 
 
+@pytest.mark.slow
 def test_only_host_accesses_files_and_clocks(modules) -> None:
     violations = {
         name: extra
@@ -78,17 +81,20 @@ def test_the_check_sees_what_it_is_for() -> None:
     assert touches(ast.parse("import os\nos.environ['x']\nos.path.join('a')")) == set()
 
 
+@pytest.mark.slow
 def test_the_exceptions_are_used(modules) -> None:
     for name, allowed in ALLOWED.items():
         assert name in modules, f"remove {name} from ALLOWED"
         assert touches(modules[name].tree) >= allowed, f"shorten the entry of {name}"
 
 
+@pytest.mark.slow
 def test_only_one_module_imports_pysyncobj(modules) -> None:
     users = [name for name, m in modules.items() if any(n.split(".")[0] == "pysyncobj" for n in imports_of(m.tree))]
     assert len(users) <= 1, users
 
 
+@pytest.mark.slow
 def test_broken_imports_are_found(modules, tmp_path: Path) -> None:
     """The contracts are not vacuous: a module that breaks one is reported."""
     package = tmp_path / "flyq"
@@ -104,6 +110,7 @@ def test_broken_imports_are_found(modules, tmp_path: Path) -> None:
     assert "flyq.model.bad -> flyq.storage" in run.stdout
 
 
+@pytest.mark.slow
 def test_a_single_broker_loads_no_certificates() -> None:
     """These libraries are imported on first use, to save memory: cryptography alone takes 8 MiB."""
     code = "import flyq.app.broker, sys; print({'cryptography', 'prometheus_client', 'pysyncobj'} & sys.modules.keys())"

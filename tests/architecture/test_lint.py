@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 DIRECTORIES = [name for name in ("flyq", "tests", "bench", "deploy", "examples", "tools") if (ROOT / name).is_dir()]
 
@@ -29,6 +31,7 @@ def test_ruff_format() -> None:
     assert code == 0, printed
 
 
+@pytest.mark.slow
 def test_mypy_strict() -> None:
     code, printed = run("mypy", "--strict")
     assert code == 0, printed
@@ -53,6 +56,7 @@ REJECTED = [
 ]
 
 
+@pytest.mark.slow
 def test_handlers_are_checked_against_their_operations(tmp_path: Path) -> None:
     """mypy rejects a handler for the wrong request or response type. This reuses the previous test's cache."""
     declarations = [

@@ -6,6 +6,8 @@ import ast
 import re
 from collections.abc import Iterator
 
+import pytest
+
 FUNCTION_LINES = 60
 
 
@@ -18,6 +20,7 @@ def functions(tree: ast.AST) -> Iterator[tuple[str, int]]:
             yield node.name, node.end_lineno - node.lineno + 1 - docstring
 
 
+@pytest.mark.slow
 def test_functions_are_short(modules) -> None:
     too_long = [
         f"{name}: {function} has {lines} lines"
@@ -28,6 +31,7 @@ def test_functions_are_short(modules) -> None:
     assert not too_long
 
 
+@pytest.mark.slow
 def test_every_module_has_a_docstring(modules) -> None:
     assert not [name for name, module in modules.items() if not ast.get_docstring(module.tree)]
 
@@ -35,6 +39,7 @@ def test_every_module_has_a_docstring(modules) -> None:
 LEFT_OVER = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b|NotImplementedError|#\s*type:\s*ignore(?!\[)|#\s*noqa(?!:)")
 
 
+@pytest.mark.slow
 def test_no_unfinished_work_is_marked(modules) -> None:
     assert not [(name, found[0]) for name, module in modules.items() if (found := LEFT_OVER.search(module.text))]
 

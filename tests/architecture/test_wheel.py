@@ -16,6 +16,8 @@ import pytest
 from flyq.version import __version__
 from tests.support.distributions import distributions
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 
 

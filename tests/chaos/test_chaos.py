@@ -19,6 +19,8 @@ from tests.chaos.tuning import Tuning
 from tests.chaos.workload import WORKLOADS, Workload
 from tests.support.seed import SEED
 
+pytestmark = pytest.mark.slow
+
 STEPS = int(os.environ.get("FLYQ_CHAOS_STEPS", "36"))
 KINDS = 14
 ACKNOWLEDGED_PER_STEP = 833

@@ -1,11 +1,15 @@
 """A cluster grows and shrinks under native and Kafka load while brokers are killed."""
 
+import pytest
+
 from tests.chaos import scaling
 from tests.chaos.context import RECOVERY_SECONDS, FaultContext
 from tests.chaos.environment import open_environment
 from tests.chaos.schedule import schedule
 from tests.chaos.workload import EXACT, MIXED, open_workload
 from tests.support.seed import SEED
+
+pytestmark = pytest.mark.slow
 
 
 async def test_three_to_six_to_four_brokers(tmp_path):

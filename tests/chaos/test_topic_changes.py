@@ -25,6 +25,7 @@ def test_checker(handled, expected):
     assert [text.partition(":")[0] for text in found] == expected
 
 
+@pytest.mark.slow
 async def test_without_faults_every_record_is_delivered_and_handled_in_key_order(tmp_path):
     async with ProcessCluster(tmp_path / "cluster") as cluster, TopicChanges(cluster.bootstrap) as changes:
         assert await changes.finish(120) == []

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from tests.compat.deployment import deploy, launch, start
 from tests.compat.versions import CURRENT, on_releases
 from tests.integration.broker.test_append_journal import PARTITIONS, write_until
+
+pytestmark = pytest.mark.slow
 
 
 @on_releases("0.4.0")

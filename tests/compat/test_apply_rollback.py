@@ -5,7 +5,11 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from tests.compat.versions import CURRENT, TIMEOUT, Version, on_releases
+
+pytestmark = pytest.mark.slow
 
 
 @on_releases("0.3.0")

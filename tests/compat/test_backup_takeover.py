@@ -2,8 +2,12 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.compat.versions import Version, on_releases
 from tests.support.backups import broker, contents, produce
+
+pytestmark = pytest.mark.slow
 
 
 @on_releases("0.4.0")

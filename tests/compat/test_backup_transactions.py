@@ -10,7 +10,7 @@ from tests.compat.versions import Version, on_releases
 from tests.support.backups import back_up, broker, contents, restore
 from tests.support.raw_transactions import transaction_writer
 
-pytestmark = on_releases("0.2.0")
+pytestmark = [pytest.mark.slow, on_releases("0.2.0")]
 
 
 async def test_released_client_never_takes_or_reads_half_a_transaction(

@@ -17,7 +17,7 @@ from flyq.app.kubernetes.run_files import user_settings
 from tests.compat.versions import CURRENT, TRANSACTION_RELEASES, VOTER_RELEASES, Version, on_releases
 from tests.containers.test_chart import render, template
 
-pytestmark = on_releases(*TRANSACTION_RELEASES)
+pytestmark = [pytest.mark.slow, on_releases(*TRANSACTION_RELEASES)]
 
 RESOURCES = {"requests": {"cpu": "2", "memory": "3Gi"}, "limits": {"memory": "4Gi"}}
 ZONE = {"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a"]}]}

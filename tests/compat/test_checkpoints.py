@@ -11,6 +11,8 @@ import pytest
 
 from tests.compat.versions import CURRENT, TIMEOUT, TRANSACTION_RELEASES, Version, on_releases
 
+pytestmark = pytest.mark.slow
+
 
 async def check_and_write(version: Version, directory: Path, epochs: list[int], *arguments: int) -> None:
     """Run the application, and check that it found one transaction of each leader epoch in `epochs`."""

@@ -3,10 +3,14 @@
 import json
 from pathlib import Path
 
+import pytest
+
 import flyq
 from tests.compat.versions import TRANSACTION_RELEASES, Version
 from tests.support.kafka import kafka_broker
 from tests.support.raw_transactions import COMMITTED, END, transaction_writer
+
+pytestmark = pytest.mark.slow
 
 
 async def test_released_clients_read_committed_records(release: Version, tmp_path: Path) -> None:

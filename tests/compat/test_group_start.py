@@ -3,9 +3,13 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from tests.compat.deployment import deploy, start
 from tests.compat.versions import CURRENT, TIMEOUT, Version, on_releases
 from tests.support.cluster import ProcessCluster
+
+pytestmark = pytest.mark.slow
 
 
 async def write_then_read(cluster: ProcessCluster, partitions: int, value: bytes) -> None:

@@ -14,6 +14,8 @@ from tests.compat.test_upgrade import assert_healthy, dump
 from tests.compat.versions import CURRENT, VOTER_RELEASES, Version, on_releases
 from tests.support.scaling import adopt, expect_voters, procedure, refusal, shell, with_free_ports
 
+pytestmark = pytest.mark.slow
+
 
 async def test_one_to_three(release: Version, tmp_path: Path) -> None:
     async with deploy(release, tmp_path / "new", "standalone") as cluster:

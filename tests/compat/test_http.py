@@ -6,12 +6,15 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.compat.deployment import deploy, replace
 from tests.compat.test_public_api import pinned
 from tests.compat.versions import CURRENT, TRANSACTION_RELEASES, Version
 from tests.support.cluster import ProcessCluster
+
+pytestmark = pytest.mark.slow
 
 ARGUMENTS = {
     "{name}": "orders",

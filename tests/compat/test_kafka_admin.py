@@ -16,6 +16,8 @@ from tests.compat.deployment import deploy, enable_kafka, replace
 from tests.compat.versions import CURRENT, Version, on_releases
 from tests.support.kafka import raw_client
 
+pytestmark = pytest.mark.slow
+
 TOPICS = [
     t.NewTopic("keyed", configs=[t.NewConfig("message.timestamp.type", "CreateTime")]),
     t.NewTopic("assigned", assignments=[t.ReplicaAssignment(0, [3, 1])]),

@@ -26,6 +26,8 @@ from tests.support.kafka_batches import (
     sample,
 )
 
+pytestmark = pytest.mark.slow
+
 
 async def forwarding(cluster: ProcessCluster, node: Node) -> ClientConnection:
     connection = await cluster.open(node, 30)

@@ -12,6 +12,8 @@ from tests.support.loop_disk import require_privileges
 from tests.support.netns import NetnsCluster, Network
 from tests.support.traffic import Traffic
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.privileged
 @on_releases("0.3.0")

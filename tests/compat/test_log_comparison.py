@@ -10,8 +10,9 @@ from tests.compat.deployment import deploy, replace, start
 from tests.compat.versions import CURRENT, on_releases
 from tests.integration.cluster.test_reverted_disk import revert, snapshot, write
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @on_releases("0.4.0")
 async def test_an_upgraded_cluster_survives_a_reverted_disk_and_can_roll_back(release, tmp_path):
     async with deploy(release, tmp_path, "cluster") as cluster:

@@ -12,6 +12,8 @@ from flyq.model.limits import MAX_TOPIC_NAME
 from tests.compat.deployment import deploy, start
 from tests.compat.versions import CURRENT, Version, on_releases
 
+pytestmark = pytest.mark.slow
+
 TOPIC = "x" * MAX_TOPIC_NAME
 
 

@@ -9,6 +9,8 @@ from flyq.host import ports
 from tests.support import newest_python
 from tests.support.commands import ROOT, environment
 
+pytestmark = pytest.mark.slow
+
 TESTS = [
     "tests/unit/client/consumer/test_iteration.py",
     "tests/integration/test_client_consumer.py",

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 
+import pytest
 import sqlalchemy as sa
 
 import flyq
@@ -10,6 +11,8 @@ from flyq.outbox.checkpoint import count_relays, last_checkpoint, outbox_name
 from flyq.outbox.sqlalchemy import SqlAlchemyStore
 from tests.compat.versions import CURRENT, RELEASES, TIMEOUT, on_releases
 from tests.support.outbox import execute, save, waiting
+
+pytestmark = pytest.mark.slow
 
 REFUSE_DELETES = "CREATE TRIGGER keep BEFORE DELETE ON flyq_outbox BEGIN SELECT RAISE(ABORT, 'kept'); END"
 

@@ -13,7 +13,7 @@ from tests.compat.versions import CURRENT, on_releases
 from tests.support.cluster import TIMEOUT
 from tests.support.share_members import ShareMember
 
-pytestmark = on_releases("0.4.0")
+pytestmark = [pytest.mark.slow, on_releases("0.4.0")]
 
 
 async def test_an_upgrade_frees_a_stalled_queue_and_older_backups_lose_nothing(release, tmp_path, capfd) -> None:

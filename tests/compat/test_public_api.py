@@ -18,6 +18,7 @@ def test_import_paths_resolve() -> None:
         assert pkgutil.resolve_name(path) is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", RELEASES)
 def test_released_calls_and_commands_still_fit(name: str) -> None:
     released, current = pinned(name), describe(name)
@@ -25,6 +26,7 @@ def test_released_calls_and_commands_still_fit(name: str) -> None:
     assert not {key: (old, current[key]) for key, old in released.items() if not is_compatible(old, current[key])}
 
 
+@pytest.mark.slow
 async def test_pinned_signatures_are_those_of_the_release(release: Version) -> None:
     assert json.loads(await release.run("signatures", release.name)) == pinned(release.name)
 

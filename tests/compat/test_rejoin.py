@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.compat.deployment import replace, start
 from tests.compat.versions import CURRENT, Version, on_releases
 from tests.support.cluster import ProcessCluster
+
+pytestmark = pytest.mark.slow
 
 
 @on_releases("0.3.0")

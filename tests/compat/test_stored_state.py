@@ -8,6 +8,8 @@ import shutil
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from flyq import TopicPartition
 from flyq.host.ports import free_ports
 from tests.compat.deployment import deploy, start
@@ -16,7 +18,7 @@ from tests.compat.versions import CURRENT, KAFKA_RELEASES, Version, on_releases
 from tests.support.cluster import ProcessCluster
 from tests.support.scaling import adopt
 
-pytestmark = on_releases(*KAFKA_RELEASES)
+pytestmark = [pytest.mark.slow, on_releases(*KAFKA_RELEASES)]
 
 
 async def run_both(version: Version, action: str, cluster: ProcessCluster) -> None:

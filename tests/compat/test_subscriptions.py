@@ -2,9 +2,13 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.compat.deployment import deploy
 from tests.compat.versions import Version, on_releases
 from tests.support.subscriptions import follow_topics
+
+pytestmark = pytest.mark.slow
 
 
 @on_releases("0.1.0")

@@ -5,12 +5,16 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
+
 from flyq.kafka.tables import configs as c
 from flyq.kafka.tables import topics as t
 from flyq.kafka.tables.handshake import SaslAuthenticateRequest, SaslHandshakeRequest
 from tests.compat.deployment import deploy, enable_kafka, replace
 from tests.compat.versions import CURRENT, Version, on_releases
 from tests.support.kafka import raw_client
+
+pytestmark = pytest.mark.slow
 
 SETTINGS = {"compression.type": "snappy", "message.timestamp.type": "LogAppendTime"}
 

@@ -20,7 +20,7 @@ from tests.compat.test_upgrade import assert_healthy, wait_for_progress
 from tests.compat.versions import CURRENT, TIMEOUT, TRANSACTION_RELEASES, Version, on_releases
 from tests.support.cluster import ProcessCluster
 
-pytestmark = on_releases(*TRANSACTION_RELEASES)
+pytestmark = [pytest.mark.slow, on_releases(*TRANSACTION_RELEASES)]
 
 APPLICATION = "transaction_application"
 OPEN = {"commit": [1, 3], "abort": [1, 3], "abandon": [1, 3]}

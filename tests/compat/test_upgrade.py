@@ -18,6 +18,8 @@ from tests.compat.versions import CURRENT, KAFKA_RELEASES, TIMEOUT, TRANSACTION_
 from tests.support.cluster import ProcessCluster
 from tests.support.raw_producer import RawProducer
 
+pytestmark = pytest.mark.slow
+
 
 async def dump(client: Version, cluster: ProcessCluster) -> dict[str, Any]:
     await cluster.in_sync()

@@ -8,6 +8,8 @@ from packaging.version import parse
 
 from tests.compat.versions import CURRENT, RELEASES, Version, extract_release, on_releases
 
+pytestmark = pytest.mark.slow
+
 
 def git(*arguments: str | Path) -> list[str]:
     return subprocess.check_output(["git", "-C", CURRENT.root, *arguments], text=True).splitlines()
@@ -25,7 +27,6 @@ def test_launcher_refuses_the_wrong_package(release: Version) -> None:
     assert f"expected flyq from {release.root}" in result.stderr
 
 
-@pytest.mark.slow
 @on_releases("0.4.0")
 async def test_a_forked_command_runs_its_release_and_can_fail(release: Version) -> None:
     assert await release.run("flyq", "-V") != await CURRENT.run("flyq", "-V") == f"flyq {CURRENT.name}\n"

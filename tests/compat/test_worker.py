@@ -8,6 +8,8 @@ from flyq.errors import UsageError
 from tests.compat.deployment import deploy
 from tests.compat.versions import Version, on_releases
 
+pytestmark = pytest.mark.slow
+
 
 @on_releases("0.1.0", "0.3.0")
 async def test_a_broker_without_share_groups(release: Version, tmp_path: Path) -> None:

@@ -175,6 +175,7 @@ async def test_the_largest_command_passes_and_a_larger_one_is_refused(factory: N
     assert machine.commands == [b"x" * MAX_COMMAND_BYTES]
 
 
+@pytest.mark.slow
 async def test_ten_thousand_proposals_are_bounded_and_all_completed(factory: NodeFactory) -> None:
     machine = ListMachine()
     node = await factory.started(machine, max_pending_bytes=1_000_000)
@@ -248,6 +249,7 @@ async def test_a_subscriber_added_before_start_receives_replayed_entries(factory
 # -- restart ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("snapshots", [0, 1, 3])
 async def test_a_restart_keeps_the_state(factory: NodeFactory, snapshots: int) -> None:
     machine = ListMachine()
@@ -267,6 +269,7 @@ async def test_a_restart_keeps_the_state(factory: NodeFactory, snapshots: int) -
     assert factory.failures == []
 
 
+@pytest.mark.slow
 async def test_an_automatic_snapshot_shortens_startup(factory: NodeFactory) -> None:
     machine = ListMachine()
     node = await factory.started(machine, snapshot_bytes=20_000)
@@ -329,6 +332,7 @@ async def test_a_stop_abandons_an_automatic_snapshot(factory: NodeFactory) -> No
     assert (restarted.applied, factory.failures) == (machine.applied, [])
 
 
+@pytest.mark.slow
 async def test_an_index_is_never_used_twice(factory: NodeFactory) -> None:
     seen: list[int] = []
     for round_ in range(4):
@@ -365,6 +369,7 @@ async def test_before_start_and_after_stop_nothing_is_accepted(factory: NodeFact
             await call
 
 
+@pytest.mark.slow
 async def test_stop_completes_all_pending_proposals(factory: NodeFactory) -> None:
     """Confirmed proposals survive a restart, and all others report an unknown outcome."""
     machine = ListMachine()
@@ -477,6 +482,7 @@ async def test_a_full_disk_refuses_proposals_until_space_is_freed(sim_factory: N
     assert sim_factory.failures == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 async def test_a_power_loss_during_proposals_loses_no_confirmed_entry(sim_factory: NodeFactory, seed: int) -> None:
     fs = sim_factory.fs

@@ -96,6 +96,7 @@ def test_after_a_restart(log: Log, clean: bool) -> None:
     assert entries(reopened) == [rebuilt(segment, reopened.config) for segment in reopened._segments.all]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("offset", [1, 2, 250, 599])
 def test_after_a_truncation(log: Log, offset: int) -> None:
     log.truncate_to(offset)
@@ -106,6 +107,7 @@ def test_after_a_truncation(log: Log, offset: int) -> None:
     check_dense(reopen(log))
 
 
+@pytest.mark.slow
 def test_another_strategy_and_back(log: Log, name: str) -> None:
     """Old segments are reindexed online in steps, and stay readable throughout."""
     before = entries(log)[:-1]

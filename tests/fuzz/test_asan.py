@@ -12,6 +12,8 @@ from tests.fuzz.asan import ROOT, runtime
 from tests.fuzz.targets.compiled import SANITIZED
 from tests.support.seed import SEED
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.skipif(not accelerator.ENABLED or runtime() is None, reason="needs the accelerator and GCC's libasan")
 def test_compiled_modules_are_memory_safe() -> None:

@@ -91,6 +91,7 @@ async def test_round_trip(source, target, path):
     assert {file.stat().st_mode & 0o077 for file in (path, *path.iterdir())} == {0}
 
 
+@pytest.mark.slow
 async def test_a_topic_is_available_when_its_restore_returns(source, target, path, monkeypatch):
     def slow_disk(*arguments, perform=step_runner.perform):
         time.sleep(0.2)
@@ -115,6 +116,7 @@ async def test_golden_backup(target):
         assert (await anext(aiter(consumer))).key == b"c"
 
 
+@pytest.mark.slow
 async def test_new_producer_is_not_deduplicated_against_restored_batches(source, target, path):
     await produce(source, "ab")
     await back_up(source, path)
@@ -123,6 +125,7 @@ async def test_new_producer_is_not_deduplicated_against_restored_batches(source,
     assert [record.key for record in (await contents(target))[2]] == [b"a", b"b", b"c", b"d"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", [5, 9, 12])
 async def test_incremental_backup_follows_the_log_start(source, target, path, start):
     await produce(source, "abcdef")
@@ -136,6 +139,7 @@ async def test_incremental_backup_follows_the_log_start(source, target, path, st
     assert await contents(target) == await contents(source)
 
 
+@pytest.mark.slow
 async def test_large_log_start_and_group_offset_past_the_end(target, path):
     shutil.copytree(GOLDEN, path)
     manifest, start = BackupDirectory(str(path)).read_manifest(), 2**33 + 5
@@ -151,6 +155,7 @@ async def test_large_log_start_and_group_offset_past_the_end(target, path):
     assert [record.offset async for record in target.lookup("orders", "key", b"new")] == [start]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("during", [False, True])
 async def test_expired_tombstone_does_not_resurrect_a_key(source, target, path, during):
     async def delete_key():
@@ -169,6 +174,7 @@ async def test_expired_tombstone_does_not_resurrect_a_key(source, target, path, 
     assert await contents(target) == await contents(source)
 
 
+@pytest.mark.slow
 async def test_key_that_is_replaced_during_the_backup_is_not_lost(source, target, path):
     async def replace_keys():
         await produce(source, "bcdefgh", b"new" * 1000)
@@ -182,6 +188,7 @@ async def test_key_that_is_replaced_during_the_backup_is_not_lost(source, target
     assert [values[key][:3] for key in (b"a", b"b", b"c", b"d")] == [bytes(3), b"new", b"new", b"new"]
 
 
+@pytest.mark.slow
 async def test_backup_continues_inside_a_hole_and_shrinks_with_the_log(source, target, path):
     await source.admin.alter_configs("orders", COMPACTED)
     await produce(source, "aa")
@@ -199,6 +206,7 @@ async def test_backup_continues_inside_a_hole_and_shrinks_with_the_log(source, t
     assert sum(map(len, files(path).values())) < 15_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("during", [False, True])
 async def test_deleted_topic_stays_restorable(source, target, path, during):
     async def recreate():
@@ -223,6 +231,7 @@ async def test_deleted_topic_stays_restorable(source, target, path, during):
     assert await contents(source) == original
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("rewritten", "full"), [("", False), ("wxyz", False), ("wxyz", True)])
 async def test_truncated_partition_is_copied_again(target, path, tmp_path, rewritten, full):
     data = tmp_path / "source"
@@ -241,6 +250,7 @@ async def test_truncated_partition_is_copied_again(target, path, tmp_path, rewri
         assert await contents(target) == await contents(source)
 
 
+@pytest.mark.slow
 async def test_failed_runs_leave_the_backup_unchanged(source, target, path, monkeypatch):
     def full_disk(file, data):
         file.append([data[:10]])
@@ -266,6 +276,7 @@ async def test_failed_runs_leave_the_backup_unchanged(source, target, path, monk
         assert files(path) == before
 
 
+@pytest.mark.slow
 async def test_killed_run_leaves_the_backup_valid(source, target, path):
     await produce(source, "ab")
     await back_up(source, path)
@@ -285,6 +296,7 @@ async def test_killed_run_leaves_the_backup_valid(source, target, path):
     assert not leftovers & files(path).keys()
 
 
+@pytest.mark.slow
 async def test_create_replaces_a_missing_file(source, path):
     await produce(source, "abc")
     size, _ = await back_up(source, path)
@@ -293,6 +305,7 @@ async def test_create_replaces_a_missing_file(source, path):
     assert await back_up(source, path) == (size, f"{lost} is missing; the partition was copied again")
 
 
+@pytest.mark.slow
 async def test_interrupted_restore(source, path, tmp_path):
     async def interrupt():
         raise errors.StorageFull
@@ -329,6 +342,7 @@ async def test_interrupted_restore(source, path, tmp_path):
             await connection.start_call(apis.RESTORE_RECORDS, request, [hole_batch(7, 8, 0)])
 
 
+@pytest.mark.slow
 async def test_restore_leaves_existing_topics_alone(source, target, path):
     await source.admin.create_topics(["other"])
     await source.admin.alter_cluster_configs({"retention.ms": "1h"})
@@ -344,6 +358,7 @@ async def test_restore_leaves_existing_topics_alone(source, target, path):
     assert await contents(target) == await contents(source)
 
 
+@pytest.mark.slow
 async def test_groups_are_exported_in_pages(source, monkeypatch):
     monkeypatch.setattr("flyq.broker.services.admin.export.MAX_OFFSETS_PARTITION_BYTES", 1)
     names = [b"\xff%d" % number for number in range(8)]
@@ -352,6 +367,7 @@ async def test_groups_are_exported_in_pages(source, monkeypatch):
     assert sorted(group.group for group in (await Remote(source).metadata()).groups) == names
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failing", ["request", "write", "sync"])
 async def test_a_failed_copy_closes_its_file(source, path, monkeypatch, failing):
     await produce(source, "ab", b"first")

@@ -63,6 +63,7 @@ def data_files(location) -> set[str]:
     return {name for name in BackupDirectory(str(location)).storage.listing() if name.endswith(".batches")}
 
 
+@pytest.mark.slow
 async def test_a_mistaken_delete_records_can_be_undone(client, location):
     admin, expected = client.admin, await contents(client)
     first = await admin.create_backup(location)
@@ -147,6 +148,7 @@ def stored_bytes(location) -> bytes:
     return b"".join(storage.read(name, 1 << 20) for name in data_files(location))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stored", [True, False], ids=["stored", "written by 0.3"])
 async def test_a_run_without_options_keeps_the_history_of_the_schedule(client, location, stored):
     directory, day = BackupDirectory(str(location)), 86_400_000
@@ -161,6 +163,7 @@ async def test_a_run_without_options_keeps_the_history_of_the_schedule(client, l
     assert any("no backup is removed" in warning for warning in second.warnings) != stored
 
 
+@pytest.mark.slow
 async def test_runs_and_dry_runs_name_what_they_remove(client, tmp_path):
     path = tmp_path / "backup"
     first, second = [await client.admin.create_backup(path) for _ in range(2)]
@@ -183,6 +186,7 @@ async def test_no_backup_is_removed_during_a_restore(client, url, monkeypatch):
         await client.admin.create_backup(url, erase_deleted=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("batch", "options"), [("kafka", {"keep": 1}), ("transaction", {"erase_deleted": True})])
 async def test_deleted_records_are_erased_even_inside_a_batch(client, location, batch, options):
     values = [b"<first>", b"<second>", b"<third>"]
@@ -244,6 +248,7 @@ def checkpoints(url) -> list[str]:
     return [name for name in BackupDirectory(url).storage.listing() if name.startswith("checkpoint-")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [None, "full", "file lost", "checkpoint damaged", "topic recreated"])
 async def test_a_failed_run_is_continued_if_its_files_are_still_valid(client, url, interrupt, change):
     await client.admin.create_backup(url)
@@ -271,6 +276,7 @@ async def test_a_run_that_loses_leaves_the_files_that_the_winner_took_from_it(cl
     await assert_restores(client, url)
 
 
+@pytest.mark.slow
 async def test_a_continued_run_does_not_resurrect_a_deleted_key(client, url, interrupt):
     await client.admin.alter_configs("orders", COMPACTED)
     with pytest.raises(errors.StorageFull):

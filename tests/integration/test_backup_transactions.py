@@ -22,6 +22,8 @@ from tests.support.backups import COMPACTED, ORDERS, back_up, broker, compact, c
 from tests.support.kafka_batches import changed
 from tests.support.raw_transactions import COMMITTED, END, transaction_writer
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def source(tmp_path):

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import time
 
+import pytest
+
 from bench.cluster.runner import read_counters
 from bench.flyq_cluster import produce_first_record, running_cluster
 from bench.options import Options
+
+pytestmark = pytest.mark.slow
 
 
 async def test_replication_passes_the_proxies_and_is_counted(tmp_path):

@@ -21,6 +21,8 @@ from bench.headline.report import Results, Session
 from bench.machine import describe_machine
 from flyq.testing import FlyqBroker
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 TARGETS = make_targets(full=False)
 

@@ -13,6 +13,8 @@ from bench.headline.__main__ import SUITE
 from bench.headline.plan import NATIVE, Row, Setup, Target, make_targets, schedule, select
 from bench.headline.report import Results, RowResult, Session, target_line
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 TARGETS = make_targets(full=False)
 OWN, KAFKA = Row(Setup(), "produce", "flyq", "send"), Row(Setup(), "produce", "kafka", "confluent")

@@ -16,6 +16,8 @@ from bench.queues.progress import Progress
 from tests.support.cluster import TIMEOUT
 from tests.support.kafka import kafka_broker
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("name", ["async", "sync", "confluent"])
 async def test_a_client_handles_every_job(name: str, tmp_path: Path) -> None:
@@ -31,7 +33,6 @@ async def test_a_client_handles_every_job(name: str, tmp_path: Path) -> None:
     assert sample["records"] == 149  # the first job starts the clock
 
 
-@pytest.mark.slow
 async def test_isolated_handlers_are_timed_from_outside(tmp_path: Path) -> None:
     async with kafka_broker(tmp_path / "broker") as broker, flyq.connect(broker.address) as client:
         await client.admin.create_topics({"t": {"num_partitions": 1}})

@@ -15,6 +15,8 @@ from bench.systems.nats import configuration
 from bench.systems.programs import Unavailable, cached, need_program, run
 from bench.systems.system import DeliveryCallback, Send
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def bare_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:

@@ -18,6 +18,8 @@ from bench.transactions.plan import KAFKA_SINGLE
 from flyq.testing import FlyqBroker
 from tests.support.timeouts import HANG_SECONDS
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_run_is_verified_and_reported(flyq_broker: FlyqBroker, tmp_path: Path) -> None:
     async with flyq.connect(flyq_broker.bootstrap_servers) as client:

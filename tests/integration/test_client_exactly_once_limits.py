@@ -16,6 +16,8 @@ from flyq.testing import FlyqBroker
 from tests.support.client_transactions import EndRequests, until, values, wait_for_slow_responses
 from tests.support.timeouts import HANG_SECONDS
 
+pytestmark = pytest.mark.slow
+
 COUNT = 200
 ALL = [b"%03d" % n for n in range(COUNT)]
 GROUP: dict[str, Any] = {"group_id": "g", "auto_offset_reset": "earliest"}

@@ -20,6 +20,8 @@ from flyq.protocol import apis
 from flyq.testing import FlyqBroker
 from tests.support.fake_broker import Events
 
+pytestmark = pytest.mark.long
+
 PARTITIONS = 40
 WAIT_MS = 60_000
 DEADLINE_SECONDS = 45

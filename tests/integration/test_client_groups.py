@@ -20,6 +20,8 @@ from tests.support.fake_broker import DROP, DROP_AFTER, HANG, Events, FakeBroker
 from tests.support.fake_groups import FakeGroups
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
+pytestmark = pytest.mark.slow
+
 PARTITIONS = 4
 PLACES = [TopicPartition("t", number) for number in range(PARTITIONS)]
 

@@ -20,6 +20,8 @@ from flyq.testing import FlyqBroker
 from tests.support.client_transactions import values, wait_for_slow_responses
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
+pytestmark = pytest.mark.slow
+
 IN = TopicPartition("in", 0)
 ALL = [b"%d" % n for n in range(10)]
 GROUP: dict[str, Any] = {"group_id": "g", "auto_offset_reset": "earliest"}

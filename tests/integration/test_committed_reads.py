@@ -105,6 +105,7 @@ async def test_an_unknown_isolation_level_is_refused(broker: Broker, writer: Tra
         assert "read_committed or" in str(await get(broker, f"/v1/topics/t/{path}isolation_level={level}", 400))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("formats", [(3,), (2,), (2, 3)])
 @pytest.mark.parametrize("from_disk", [False, True])
 async def test_fetches_of_any_start_and_size_are_contiguous(
@@ -129,6 +130,7 @@ async def test_fetches_of_any_start_and_size_are_contiguous(
         assert not len((await writer.fetch(END + 1, backwards=backwards))[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("commit", [False, True])
 async def test_a_waiting_fetch_wakes_when_the_transaction_ends(writer: TransactionWriter, commit: bool) -> None:
     waiting = asyncio.ensure_future(writer.fetch(END, max_wait_ms=60_000))
@@ -202,6 +204,7 @@ async def test_a_read_is_refused_if_compaction_removes_its_abort(
         assert set(pairs(read_records((await writer.fetch(3))[1]))) <= set(COMMITTED)
 
 
+@pytest.mark.slow
 @LEVELS
 async def test_lookups_count_only_visible_records(
     writer: TransactionWriter, client: Client, level: Any, expected: list[Any], end: int
@@ -213,6 +216,7 @@ async def test_lookups_count_only_visible_records(
             assert pairs([record async for record in found]) == expected[:: -1 if newest_first else 1][:limit]
 
 
+@pytest.mark.slow
 @LEVELS
 async def test_http_pages(broker: Broker, writer: TransactionWriter, level: str, expected: list[Any], end: int) -> None:
     await leave_open(writer)
@@ -236,6 +240,7 @@ async def test_a_group_commits_past_the_final_marker(writer: TransactionWriter, 
     assert (await client.admin.group_lag("g"))[TP].position == END
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", ["read_committed", "read_uncommitted"])
 async def test_a_new_group_starts_at_its_own_end(writer: TransactionWriter, client: Client, level: Any) -> None:
     await leave_open(writer)
@@ -245,6 +250,7 @@ async def test_a_new_group_starts_at_its_own_end(writer: TransactionWriter, clie
         assert (await consumer.getone()).value == (b"open" if level == "read_committed" else b"new")
 
 
+@pytest.mark.slow
 async def test_every_tool_shows_the_same_lag(broker: Broker, writer: TransactionWriter, client: Client) -> None:
     """The group commits its last record plus one, as released and many Kafka clients do."""
     poller, helpers = ClusterPoller(compile_name_filter(".*", "", ".*", "")), AsyncHelpers(lambda: [broker.address])
@@ -288,6 +294,7 @@ async def test_every_tool_shows_the_same_lag(broker: Broker, writer: Transaction
     assert pairs(await helpers.read_records("t")) == COMMITTED
 
 
+@pytest.mark.slow
 async def test_forwarded_reads_keep_their_isolation_level(tmp_path: Path) -> None:
     async with ProcessCluster(tmp_path) as cluster, transaction_writer(cluster.bootstrap, "t") as writer:
         await writer.write_sample()

@@ -76,6 +76,7 @@ async def read_all(client: Client) -> list[flyq.ConsumerRecord]:
     return found
 
 
+@pytest.mark.slow
 async def test_readers_get_the_newest_of_each_key(broker: Broker, client: Client, tmp_path: Path) -> None:
     await fill(client, 300)
     await compacted(broker)
@@ -96,6 +97,7 @@ async def test_readers_get_the_newest_of_each_key(broker: Broker, client: Client
     assert all(segment.min_timestamp > 10**12 for segment in stat.segments if segment.records)
 
 
+@pytest.mark.slow
 async def test_a_consumer_that_reads_while_it_is_compacted(broker: Broker, client: Client) -> None:
     seen: dict[bytes | None, int] = {}
 
@@ -115,6 +117,7 @@ async def test_a_consumer_that_reads_while_it_is_compacted(broker: Broker, clien
     assert seen == {b"k%d" % (n % 5): n for n in range(595, 600)}
 
 
+@pytest.mark.slow
 async def test_deleted_keys_are_removed(broker: Broker, client: Client) -> None:
     async with client.producer() as producer:
         await producer.send_and_wait("t", b"here", key=b"gone")
@@ -153,6 +156,7 @@ async def test_keyless_records_from_before_the_policy_are_kept(broker: Broker, c
     assert len(found) < 60
 
 
+@pytest.mark.slow
 async def test_compaction_progress_is_reported(tmp_path: Path) -> None:
     """One pass at a time, as fast as allowed; a waiting caller is notified when it ends."""
     slow = config(tmp_path)

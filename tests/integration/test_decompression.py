@@ -3,6 +3,7 @@
 import asyncio
 
 import aiohttp
+import pytest
 
 import flyq
 from flyq.model.limits import MIB
@@ -12,6 +13,8 @@ from flyq.records.message import StoredRecord
 from flyq.records.reader import read_records
 from tests.integration.broker.test_memory import attackable
 from tests.support.kafka_batches import fetch_batches, kafka_batch, produce_batch
+
+pytestmark = pytest.mark.slow
 
 BODY = 40 * MIB
 CONFIGS = {"cleanup.policy": "compact", "index.secondary": "key", "validators": "utf8-keys", "segment.bytes": "4096",

@@ -16,6 +16,8 @@ from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore import RestoreRun
 from tests.support.backups import ORDERS, admin_command, broker, contents, produce
 
+pytestmark = pytest.mark.slow
+
 FILE = """
 topics.orders = {partitions = 2}
 topics.audit = {configs = {"cleanup.policy" = "delete"}}
@@ -211,7 +213,6 @@ async def test_each_cluster_expires_only_its_own_backups_by_its_own_retention(ol
     assert "unconfirmed" not in str((await old.admin.create_backup(path, erase_deleted=True)).warnings)
 
 
-@pytest.mark.slow
 async def test_a_restore_skips_unconfirmed_backups(tmp_path, old, new, path, capsys):
     await old.admin.create_backup(path)
     await rehearse(new, path)

@@ -27,6 +27,8 @@ from tests.support.commands import read_line, start
 from tests.support.dropping_proxy import DroppingProxy
 from tests.support.fake_broker import DROP, DROP_AFTER, HANG, Events, FakeBroker, Watch
 
+pytestmark = pytest.mark.slow
+
 PARTITIONS = 3
 Sent: TypeAlias = dict[bytes, flyq.RecordMetadata]
 

@@ -35,6 +35,7 @@ async def dead_letters(
     return letters
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transactional", [False, True])
 async def test_a_second_failure_is_logged_and_replaces_the_headers(
     flyq_broker: FlyqBroker, caplog: pytest.LogCaptureFixture, transactional: bool
@@ -50,6 +51,7 @@ async def test_a_second_failure_is_logged_and_replaces_the_headers(
     ] * 2
 
 
+@pytest.mark.slow
 async def test_the_traceback_is_bounded_and_gives_way_to_the_record(flyq_broker: FlyqBroker) -> None:
     def fail(record: ConsumerRecord, depth: int = 20) -> None:
         try:
@@ -66,6 +68,7 @@ async def test_the_traceback_is_bounded_and_gives_way_to_the_record(flyq_broker:
     assert tuple(none) == HEADERS[:5]
 
 
+@pytest.mark.slow
 async def test_an_error_that_cannot_be_printed(flyq_broker: FlyqBroker) -> None:
     class Unprintable(Exception):
         def __str__(self) -> str:
@@ -78,6 +81,7 @@ async def test_an_error_that_cannot_be_printed(flyq_broker: FlyqBroker) -> None:
     assert dict(letter.headers)["flyq-error"] == b"Unprintable"
 
 
+@pytest.mark.slow
 async def test_the_traceback_from_a_process_pool(flyq_broker: FlyqBroker) -> None:
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
         [letter] = await dead_letters(flyq_broker, [b"v"], charge_the_card, executor=pool)

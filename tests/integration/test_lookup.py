@@ -33,6 +33,8 @@ from flyq.secondary.description import FieldDescription
 from flyq.secondary.offline import find_files
 from tests.support.kafka_batches import produce_batch
 
+pytestmark = pytest.mark.slow
+
 FIELDS = "key,header:trace-id,json:user.id,cbor:x"
 CONFIGS = {"index.secondary": FIELDS, "segment.bytes": "65536", "retention.ms": "-1"}
 TOPIC = {"t": {"num_partitions": 3, "configs": CONFIGS}}

@@ -15,6 +15,8 @@ from bench.compare_micro import compare_micro
 from bench.significance import MIN_RUNS, PairedRun, compare_runs, excluded_per_tail
 from bench.source_tree import SourceTree, make_tree
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 
 

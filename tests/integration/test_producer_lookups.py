@@ -33,6 +33,7 @@ async def client(broker: FakeBroker) -> AsyncIterator[Client]:
         yield connected
 
 
+@pytest.mark.long
 async def test_close_delivers_other_topics_during_a_lookup(broker: FakeBroker, client: Client) -> None:
     producer = client.producer(linger_ms=60_000)
     await producer.send_many("t", [b"v"])
@@ -43,6 +44,7 @@ async def test_close_delivers_other_topics_during_a_lookup(broker: FakeBroker, c
     assert isinstance(waiting.exception(), e.ClientClosed)
 
 
+@pytest.mark.long
 async def test_refused_records_do_not_stall_later_ones(broker: FakeBroker, client: Client) -> None:
     producer = client.producer()
     await producer.send_many("t", [b"v"])

@@ -147,6 +147,7 @@ async def test_the_sync_producer_refreshes_before_it_refuses(
     assert await asyncio.to_thread(run) == [0, 1]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_refresh")
 @pytest.mark.parametrize("settings", [{}, {"batch_size": 4000}, {"acks": 1}])
 async def test_batches_are_split_for_a_lowered_limit(client: Client, admin: Admin, settings: dict[str, Any]) -> None:
@@ -163,6 +164,7 @@ async def test_batches_are_split_for_a_lowered_limit(client: Client, admin: Admi
     assert producer.buffered_bytes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_refresh")
 @pytest.mark.parametrize(("count", "compression"), [(2, "none"), (3, "none"), (5, "zstd")])
 async def test_records_are_rerouted_to_a_recreated_topic(
@@ -210,6 +212,7 @@ async def test_a_deletion_is_not_remembered_after_recreation(client: Client, adm
     assert (await producer.send_and_wait("t", b"v")).offset == 0
 
 
+@pytest.mark.slow
 async def test_a_default_producer_sends_the_largest_record(client: Client, admin: Admin, producer: Producer) -> None:
     await admin.alter_configs("t", {"max.message.bytes": MAX_BATCH_BYTES})
     sizes = [2, MAX_BATCH_BYTES - 80, 3]

@@ -42,6 +42,7 @@ async def committed(client: flyq.Client) -> int:
     return sum(each.offset for each in (await client.admin.group_offsets("g")).values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", [({}, [READS]), ({READS: GIB}, [])], ids=["removed", "raised"])
 async def test_a_throttled_reader_commits_and_writes(client, end) -> None:
     await client.admin.alter_quota("default", {READS: KIB})
@@ -56,6 +57,7 @@ async def test_a_throttled_reader_commits_and_writes(client, end) -> None:
             await consumer.getone()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("acks", [0, "all"])
 async def test_a_throttled_writer_reads_and_commits(broker, client, acks) -> None:
     await client.admin.alter_quota("default", {WRITES: KIB})
@@ -83,6 +85,7 @@ async def test_a_throttled_writer_sends_its_oldest_batches_first(broker, client)
         await own.admin.alter_quota("default", remove=[WRITES])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("limit", "statuses"), [(READS, [429, 200, 200]), (WRITES, [200, 429, 200])])
 async def test_http_refuses_only_what_the_quota_measures(broker, client, limit, statuses) -> None:
     async with aiohttp.ClientSession(f"http://{broker.address}") as http:

@@ -79,6 +79,7 @@ def interrupt_after(monkeypatch, is_last) -> None:
     monkeypatch.setattr(Remote, "call", failing)
 
 
+@pytest.mark.slow
 async def test_a_renamed_topic_gets_the_offsets_and_resumes_only_from_its_source(client, path, monkeypatch) -> None:
     admin = client.admin
     interrupt_after(monkeypatch, lambda api, _: api is apis.RESTORE_TOPIC)
@@ -99,6 +100,7 @@ async def test_a_renamed_topic_gets_the_offsets_and_resumes_only_from_its_source
     assert await committed(client) == {"copy": 1, "orders": 2}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "is_last",
     [
@@ -124,6 +126,7 @@ async def test_an_interrupted_replacement_keeps_every_record(client, path, monke
     assert await committed(client) == {"orders": 1}
 
 
+@pytest.mark.slow
 async def test_a_topic_that_appears_after_the_preview_is_replaced(client, path, monkeypatch) -> None:
     await client.admin.delete_topics(["orders"])
 
@@ -135,6 +138,7 @@ async def test_a_topic_that_appears_after_the_preview_is_replaced(client, path, 
     assert (await kept_topics(client), await keys(client, "orders")) == ([], [(0, b"a"), (1, b"b")])
 
 
+@pytest.mark.slow
 async def test_a_partition_that_is_added_just_before_the_freeze_is_kept(client, path, monkeypatch) -> None:
     await recreate(client, "x")
     call = Remote.call
@@ -153,6 +157,7 @@ async def test_a_partition_that_is_added_just_before_the_freeze_is_kept(client, 
     assert [record.key for record in (await contents(client, kept, 1))[2]] == [b"late"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("previewed", [True, False])
 async def test_a_topic_that_cannot_be_copied_stays_open(client, path, monkeypatch, previewed) -> None:
     await recreate(client, "x")
@@ -170,6 +175,7 @@ async def test_a_topic_that_cannot_be_copied_stays_open(client, path, monkeypatc
     assert not any(topic.incomplete for topic in (await Remote(client).metadata()).topics)
 
 
+@pytest.mark.slow
 async def test_kept_records_do_not_expire_and_a_change_of_their_acls_is_reported(client, path) -> None:
     await recreate(client, "x")
     remote = Remote(client)
@@ -186,6 +192,7 @@ async def test_kept_records_do_not_expire_and_a_change_of_their_acls_is_reported
     assert "was already restored from this backup" in warning
 
 
+@pytest.mark.slow
 async def test_a_restore_waits_for_a_transaction_that_outlasts_its_requests(client, path, caplog, monkeypatch) -> None:
     call_leader = Remote.call_leader
 
@@ -208,6 +215,7 @@ async def test_a_restore_waits_for_a_transaction_that_outlasts_its_requests(clie
     await produce(client, "z")
 
 
+@pytest.mark.slow
 async def test_a_transaction_that_commits_after_the_freeze_is_kept(client, path, monkeypatch) -> None:
     await recreate(client, "")
     frozen, call_leader = asyncio.Event(), Remote.call_leader

@@ -82,6 +82,7 @@ os._exit(0)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", ["before", "after"])
 async def test_parent_and_child_do_not_reuse_the_same_id(broker: FlyqBroker, closed: str) -> None:
     command = [sys.executable, "-c", FORKING_PROGRAM, broker.bootstrap_servers, closed]
@@ -89,6 +90,7 @@ async def test_parent_and_child_do_not_reuse_the_same_id(broker: FlyqBroker, clo
     assert result.stdout.split() == ["0", "1", "2"], result.stderr
 
 
+@pytest.mark.slow
 async def test_an_open_producer_is_refused_in_a_child_that_runs_the_inherited_loop(broker: FlyqBroker) -> None:
     program = FORKING_PROGRAM.replace("run(finish())", "run(send(first))")
     command = [sys.executable, "-c", program, broker.bootstrap_servers, "never"]

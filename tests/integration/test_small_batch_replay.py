@@ -25,6 +25,8 @@ from flyq.records.header import ALL_FORMATS, iter_headers
 from tests.support.cluster import TIMEOUT
 from tests.support.kafka import kafka_broker
 
+pytestmark = pytest.mark.slow
+
 PARTITIONS, READERS = 3, 3
 MAX_BATCHES = 1536
 """The most that one iteration may filter: about 5 ms of work."""

@@ -20,6 +20,8 @@ from bench.soak.growth import GROWTH_LIMITS, Series, Trend, downsample, find_tre
 from bench.soak.results import RecordCounts, Results
 from bench.soak.sequence import SequenceChecker, numbered_values
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 
 

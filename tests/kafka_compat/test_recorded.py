@@ -11,8 +11,12 @@ from tests.kafka_compat.scenarios import RAW, SCENARIOS, run_scenario
 from tests.support.commands import ROOT
 from tests.support.kafka import kafka_broker
 
+RECORDED = [*(f"raw-{family}" for family in RAW), "confluent-kafka-share"]
 
-@pytest.mark.parametrize("scenario", [*(f"raw-{family}" for family in RAW), "confluent-kafka-share"])
+
+@pytest.mark.parametrize(
+    "scenario", [pytest.param(name, marks=[pytest.mark.slow] * (name != "raw-data")) for name in RECORDED]
+)
 async def test_responses_match_those_recorded_from_kafka(scenario: str, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("flyq.kafka.handlers.metadata._CREATE_TIMEOUT_MS", 60_000)  # for slow disks
     async with kafka_broker(tmp_path) as broker:

@@ -60,6 +60,7 @@ def test_a_defect_whose_source_has_changed_is_refused() -> None:
         patched_files(parse("gone", head + diff.format("")))  # an empty line matches many places
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))
 def test_a_planted_defect_is_found(name: str, tmp_path: Path) -> None:
     assert hunt.hunt(ALL[name], tmp_path, first=FIRST, seconds=3600, seeds=500).violation

@@ -31,12 +31,14 @@ def crashes(shard: int) -> int:
     return sum(run_seed(seed, RUN_STEPS, "compaction") for seed in range(FIRST + shard, FIRST + SEEDS, SHARDS))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shard", range(SHARDS))
 def test_compaction_removes_only_eligible_records(shard: int) -> None:
     """S8, S4, P2, I3, I14 over many seeds; a failure prints how to replay it."""
     assert crashes(shard) >= SEEDS // SHARDS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "bug"),
     [
@@ -48,6 +50,7 @@ def test_regression_seeds(seed: int, bug: str) -> None:
     assert run_seed(seed, simulation="compaction") > 0, bug
 
 
+@pytest.mark.slow
 def test_the_simulation_compacts() -> None:
     """The simulation completes passes and swaps segments, despite crashes."""
     swaps = passes = 0
@@ -128,6 +131,7 @@ def test_every_mutant_applies_to_the_current_source(monkeypatch: pytest.MonkeyPa
         apply_mutant(monkeypatch)  # raises AttributeError if the patched name no longer exists
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("apply_mutant", "known_seed"), MUTANTS.items())
 def test_a_mutant_is_detected(
     monkeypatch: pytest.MonkeyPatch, apply_mutant: Callable[[pytest.MonkeyPatch], None], known_seed: int

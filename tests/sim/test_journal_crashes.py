@@ -15,6 +15,8 @@ from tests.sim.run_storage import run_seed
 from tests.support.mutation import FunctionEdit, check_detection
 from tests.support.seed import SEED
 
+pytestmark = pytest.mark.slow
+
 SEEDS = 20
 MUTANT_SEEDS = 300
 _HAS_ENTRY = Log.has_journal_entry.fget

@@ -13,6 +13,8 @@ from tests.sim.raft import mutants as raft_mutants
 from tests.sim.replication import mutants as replication_mutants
 from tests.support.mutation import BrokenMutant, Edit
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_stale_edit_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     stale = Edit(Leader, "on_reply", "response.sent_at", "response.renamed")

@@ -43,6 +43,7 @@ def run_all(small: bool) -> tuple[int, int]:
     return sum(sim.hits for sim in runs), sum(sim.corruptions for sim in runs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("small", [False, True])
 def test_lookups_equal_a_full_scan(small: bool) -> None:
     hits, corruptions = run_all(small)
@@ -74,6 +75,7 @@ def test_every_mutant_applies_to_the_current_source(monkeypatch: pytest.MonkeyPa
     _drop_the_first_term(monkeypatch)
 
 
+@pytest.mark.slow
 def test_a_part_that_indexes_replaced_records_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without checking the leader epoch of a part's last offset, lookups miss records that replaced truncated ones."""
     _skip_the_epoch_check(monkeypatch)
@@ -86,6 +88,7 @@ def test_a_part_that_indexes_replaced_records_is_detected(monkeypatch: pytest.Mo
     raise AssertionError("no seed detected the mutant")
 
 
+@pytest.mark.slow
 def test_a_value_that_an_index_lacks_is_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
     """Verification compares with the log, so it rejects a well-formed index that lacks a value."""
     _drop_the_first_term(monkeypatch)

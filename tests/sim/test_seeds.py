@@ -11,6 +11,8 @@ from tests.sim.replication.run import run_seed as run_replication
 from tests.sim.run_storage import run_seed as run_storage
 from tests.support.seed import FIRST
 
+pytestmark = pytest.mark.slow
+
 SIMULATIONS = {
     "storage": (run_storage, 200),
     "compaction": (partial(run_storage, simulation="compaction"), 60),

@@ -24,12 +24,14 @@ def crashes(simulation: str, shard: int) -> int:
     return sum(run_seed(seed, RUN_STEPS, simulation) for seed in range(FIRST + shard, FIRST + SEEDS, SHARDS))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shard", range(SHARDS))
 def test_a_recovered_log_matches_the_written_records(shard: int) -> None:
     """I3, I14, I16 over many seeds; a failure prints how to replay it."""
     assert crashes("log", shard) >= SEEDS // SHARDS  # the faults took effect
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "bug"),
     [
@@ -48,12 +50,14 @@ def test_regression_seeds(seed: int, bug: str) -> None:
     assert run_seed(seed) > 0, bug
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shard", range(SHARDS))
 def test_a_broker_finds_its_partitions_and_reports_its_losses(shard: int) -> None:
     """B1, B3, B4 over many seeds."""
     assert crashes("manager", shard) >= SEEDS // SHARDS
 
 
+@pytest.mark.slow
 def test_a_run_is_repeatable() -> None:
     runs = []
     for _ in range(2):
@@ -92,6 +96,7 @@ def test_every_mutant_applies_to_the_current_source(monkeypatch: pytest.MonkeyPa
         monkeypatch.setattr(function, no_op)  # raises AttributeError if the function no longer exists
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("function", "simulation"), MUTANTS)
 def test_a_skipped_step_is_detected(monkeypatch: pytest.MonkeyPatch, function: str, simulation: str) -> None:
     """The simulation detects each disabled function."""

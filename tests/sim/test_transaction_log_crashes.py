@@ -25,11 +25,13 @@ SEEDS = int(os.environ.get("FLYQ_SIM_SEEDS", "16"))
 RUN_STEPS = int(os.environ.get("FLYQ_SIM_STEPS", str(STEPS)))
 
 
+@pytest.mark.slow
 def test_only_committed_records_are_visible() -> None:
     """T7, T8, T9 over many seeds; a failure prints how to replay it."""
     assert sum(run_seed(seed, RUN_STEPS, "transactions") for seed in range(SEED * SEEDS, (SEED + 1) * SEEDS)) >= SEEDS
 
 
+@pytest.mark.slow
 def test_the_simulation_hides_aborts_and_expires_markers() -> None:
     sim = TransactionLogSim(MUTANTS["markers do not raise the horizon"][2])
     sim.run(STEPS)
@@ -105,6 +107,7 @@ def test_every_mutant_applies_to_the_current_source(monkeypatch: pytest.MonkeyPa
         monkeypatch.setattr(target, replacement)  # raises AttributeError if the name no longer exists
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_mutant_is_detected(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     target, replacement, known_seed = MUTANTS[name]

@@ -1,55 +1,37 @@
-"""A pytest plugin that marks the tests in slow.txt and long.txt, and shortens collection, which each worker repeats."""
+"""A pytest plugin that adds implied `slow` markers, and shortens collection, which each worker repeats."""
 
 import contextlib
 import fcntl
 import gc
-from pathlib import Path
+import re
 
 import pytest
 
-TESTS = Path(__file__).parents[1]
+_IMPLY_SLOW = ("long", "privileged")
+_SLOW_MODULE = re.compile(rf"^pytestmark = \[?pytest\.mark\.(slow|{'|'.join(_IMPLY_SLOW)})(,|$)", re.MULTILINE)
 
 
-def _read_rules(name):
-    return tuple(line for line in (TESTS / name).read_text().splitlines() if line[:1] not in "#")
-
-
-SLOW, LONG = _read_rules("slow.txt"), _read_rules("long.txt")
-
-
-def is_listed(test_id, rules):
-    """Whether the last rule that is a prefix of `test_id` is not an exception."""
-    return test_id.startswith(rules) and next(r for r in reversed(rules) if test_id.startswith(r.lstrip("!")))[0] != "!"
-
-
-def is_wholly_listed(file, rules):
-    return is_listed(file, rules) and not any(rule.startswith(f"!{file}::") for rule in rules)
-
-
-def _repeats_on_uvloop(test_id):
+def _repeats_on_uvloop(item):
     """These tests start a broker on each event loop. `make test` runs them on asyncio's only."""
-    return test_id.startswith("integration/broker/") and "[uvloop" in test_id
+    return item.nodeid.startswith("tests/integration/broker/") and "[uvloop" in item.nodeid
+
+
+def _is_slow_module(path):
+    return path.match("test_*.py") and _SLOW_MODULE.search(path.read_text("utf-8"))
 
 
 def pytest_ignore_collect(collection_path, config):
     """Do not import a file if `make test` would deselect all of it."""
-    if config.option.markexpr == "not slow" and collection_path.match("test_*.py"):
-        file = str(collection_path).removeprefix(f"{TESTS}/")
-        if is_wholly_listed(file, SLOW) or is_wholly_listed(file, LONG):
-            return True
-    return None
+    return True if config.option.markexpr == "not slow" and _is_slow_module(collection_path) else None
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
-    """Add the markers before `-m` selects by them."""
+    """Add the marker before `-m` selects by it. No test of a file that `make test` ignores may lack it."""
+    ignored = set(filter(_is_slow_module, {item.path for item in items}))
     for item in items:
-        test_id = item.nodeid.removeprefix("tests/")
-        if item.get_closest_marker("privileged") or is_listed(test_id, SLOW):
+        if item.path in ignored or any(map(item.get_closest_marker, _IMPLY_SLOW)) or _repeats_on_uvloop(item):
             item.add_marker("slow")
-        elif is_listed(test_id, LONG) or _repeats_on_uvloop(test_id):
-            item.add_marker("slow")
-            item.add_marker("long")
 
 
 @pytest.hookimpl(wrapper=True)

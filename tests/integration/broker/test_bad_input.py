@@ -20,6 +20,8 @@ from flyq.records.builder import build_batch, hole_batch
 from flyq.records.header import CRC_FROM, HEADER_SIZE, computed_crc, parse_header
 from flyq.records.message import Message
 
+pytestmark = pytest.mark.slow
+
 HELLO = pack_frame(Kind.REQUEST, 0, 1, 1, encode_message(m.ApiVersionsRequest("stranger")))
 SECONDS = 15
 

@@ -71,6 +71,7 @@ async def test_a_log_that_is_shorter_than_it_was_keeps_its_partition_offline(rig
     assert (await rig.http("/healthz"))[0] == 200
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clean", [True, False])
 async def test_a_damaged_record_is_not_truncated_by_a_later_start_but_by_an_operator(rig: Any, clean: bool) -> None:
     """S4, M5: it was acknowledged. Recovered by hand, the partition serves what is whole."""

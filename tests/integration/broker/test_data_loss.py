@@ -82,6 +82,7 @@ async def read(consumer, count):
     return [(await consumer.getone()).value for _ in range(count)]
 
 
+@pytest.mark.slow
 async def test_a_loss_is_reported_until_it_is_acknowledged(site):
     admin = site.client.admin
 
@@ -114,6 +115,7 @@ async def test_a_loss_is_reported_until_it_is_acknowledged(site):
     assert await reported()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("with_epoch", [True, False])
 async def test_a_stopped_group_skips_nothing(site, with_epoch):
     await site.write("kept", 4)
@@ -131,6 +133,7 @@ async def test_a_stopped_group_skips_nothing(site, with_epoch):
     assert site.truncations() == [4, 19]
 
 
+@pytest.mark.slow
 async def test_a_group_skips_nothing_if_the_first_leader_has_a_later_epoch_than_the_recovery(site, monkeypatch):
     """That is always so after a forced recovery. Producers then fill the lost offsets before the first check ends."""
     written, rewind = asyncio.Event(), OffsetRewinder._rewind
@@ -152,6 +155,7 @@ async def test_a_group_skips_nothing_if_the_first_leader_has_a_later_epoch_than_
             assert await read(consumer, 15) == new
 
 
+@pytest.mark.slow
 async def test_offsets_outside_the_loss_stay(site):
     await site.write("kept", 4)
     await site.restart(lose=False)
@@ -179,6 +183,7 @@ async def test_offsets_outside_the_loss_stay(site):
     assert offsets() == [3, 4, 12]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("written", [3, 15])
 @pytest.mark.parametrize("how", ["member", "assigned", "idle"])
 async def test_a_running_consumer_resumes_at_the_divergence(site, how, written):
@@ -222,6 +227,7 @@ async def test_without_a_reset_policy_the_consumer_raises(site):
         assert await read(consumer, 15) == new
 
 
+@pytest.mark.slow
 async def test_run_handles_queued_records_that_survived_the_loss(site):
     kept = await site.write("kept", 4)
     await site.restart(lose=False)

@@ -22,6 +22,8 @@ from flyq.model.errors import CorruptState, PartitionOffline
 from flyq.model.index_fields import MAX_FIELD_TEXT
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name
 
+pytestmark = pytest.mark.slow
+
 LONGEST = "x" * limits.MAX_TOPIC_NAME
 
 

@@ -20,6 +20,7 @@ from tests.support.client_transactions import until
 from tests.support.sim_filesystem import SimFileSystem
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restart", [False, True])
 @pytest.mark.parametrize("free", [0, 100 * KIB])
 async def test_topics_can_be_read_and_deleted(restart: bool, free: int) -> None:

@@ -33,6 +33,8 @@ from tests.support.scripted_members import (
     wait_for_offset_logs,
 )
 
+pytestmark = pytest.mark.slow
+
 GROUP = b"workers"
 
 

@@ -49,6 +49,7 @@ async def join(connection: ClientConnection) -> ScriptedMember:
     return member
 
 
+@pytest.mark.slow
 async def test_commits_continue_while_the_offsets_log_has_no_space(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(offsets_logs, "RETRY_SECONDS", 0.02)
     fs = SimFileSystem(1)

@@ -6,6 +6,8 @@ import re
 import time
 from typing import Any
 
+import pytest
+
 import flyq
 from flyq.version import __version__
 
@@ -97,6 +99,7 @@ async def test_indexes(rig: Any) -> None:
     assert (await rig.http("/v1/topics/nothing/indexes"))[0] == 404
 
 
+@pytest.mark.slow
 async def test_lagging_groups_in_health_and_by_topic(rig: Any) -> None:
     async with flyq.connect(f"127.0.0.1:{rig.port}") as client:
         for name, age in (("recent", 0), ("stale", 600)):

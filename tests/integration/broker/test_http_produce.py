@@ -96,6 +96,7 @@ async def test_keys_go_where_the_producer_puts_them(rig: Any) -> None:
             assert b"native " + key in logs[row["partition"]]
 
 
+@pytest.mark.slow
 async def test_a_refused_request_writes_nothing(rig: Any) -> None:
     await rig.create("t", max_message_bytes="1024", validators="record-size:100")
     good = {"value": "v"}
@@ -150,6 +151,7 @@ async def test_curl_can_post_a_json_lines_file_as_a_form_but_a_browser_cannot(ri
     assert await rig.values("t") == [b"}{ a+b%20", b'{"n": 1.10}', b"c"]
 
 
+@pytest.mark.slow
 async def test_large_bodies_in_every_transfer_form(rig: Any) -> None:
     await rig.create("t")
     records = [{"value": "GET /v1/binary " * 4}] * MAX_RECORDS

@@ -30,6 +30,8 @@ from flyq.model.messages import core as m
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("clean", [True, False])
 async def test_records_and_topics_survive_a_restart(rig: Any, clean: bool) -> None:

@@ -19,6 +19,8 @@ from flyq.model import limits
 from flyq.model.errors import FlyqError
 from flyq.model.security import Acl, Operation, ResourceKind
 
+pytestmark = pytest.mark.slow
+
 WIDE = "\N{GRINNING FACE}"
 """Four bytes in UTF-8."""
 DAY_MS = 86_400_000

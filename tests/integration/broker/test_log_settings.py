@@ -69,6 +69,7 @@ async def test_kafka_clients_cannot_delete_records_under_a_default_of_compact(tm
     assert [topic.partitions[0].error_code for topic in response.topics] == [44, 0]  # POLICY_VIOLATION
 
 
+@pytest.mark.slow
 async def test_an_omitted_setting_does_not_shorten_retention(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def start(**log: str) -> list[str]:
         flags = {"broker.data_dir": str(tmp_path), "listen.port": 0} | {f"log.{key}": log[key] for key in log}

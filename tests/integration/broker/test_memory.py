@@ -28,6 +28,8 @@ from tests.integration.broker.conftest import FACTORIES
 from tests.support.timeouts import HANG_SECONDS
 from tests.support.warm_process import WarmProcess
 
+pytestmark = pytest.mark.slow
+
 ALLOWED = 64 * MIB
 UPGRADE = b"GET /v1/binary HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: flyq/1\r\n\r\n"
 HELLO = pack_frame(Kind.REQUEST, 0, 1, 1, encode_message(m.ApiVersionsRequest("stranger")))

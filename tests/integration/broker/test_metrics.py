@@ -72,6 +72,7 @@ async def work(rig: Any, make_batch: Callable[..., bytearray], group: bytes = b"
     await member.commit((clicks, 0, 1), (clicks, 1, 0))
 
 
+@pytest.mark.slow
 async def test_the_catalogue_and_the_broker_agree(rig: Any, make_batch: Any) -> None:
     await work(rig, make_batch)
     found = await families(rig)
@@ -118,6 +119,7 @@ async def test_index_metrics_match_the_protocol(rig: Any, monkeypatch: pytest.Mo
     }  # fmt: skip
 
 
+@pytest.mark.slow
 async def test_topics_instead_of_partitions(rig: Any, make_batch: Any) -> None:
     await rig.stop()
     rig.config = msgspec.structs.replace(rig.config, telemetry=TelemetrySection(metrics_per="topic"))
@@ -131,6 +133,7 @@ async def test_topics_instead_of_partitions(rig: Any, make_batch: Any) -> None:
     assert ("offset", "orders") in samples_of(found["flyq_index_density"])
 
 
+@pytest.mark.slow
 async def test_any_group_id_is_a_valid_label(rig: Any, make_batch: Any) -> None:
     await work(rig, make_batch, b'a"} 1\n\x1b[31m\\\xff')
     found = await families(rig)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import pytest
+
 import flyq
 from flyq.model.errors import CorruptLog
 from tests.integration.broker.test_damage import log_file
@@ -29,6 +31,7 @@ async def recover(rig: Any) -> None:
         assert (state.leader, state.leader_epoch, state.data_loss_possible) == (1, state.recovery_epoch, True)
 
 
+@pytest.mark.slow
 async def test_a_replica_that_lacks_a_reported_marker(rig: Any) -> None:
     async with transaction_writer(rig.broker.address, "t") as writer:
         await writer.write("one", b"committed")

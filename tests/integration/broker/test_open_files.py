@@ -24,6 +24,8 @@ from tests.support.client_transactions import until
 from tests.support.commands import environment, read_line, stop
 from tests.support.loops import FACTORIES
 
+pytestmark = pytest.mark.slow
+
 LIMIT = 256
 Running = tuple[subprocess.Popen[bytes], int]
 
@@ -72,7 +74,6 @@ async def test_more_unflushed_partitions_than_descriptors(broker: Running) -> No
             assert {(await anext(records)).partition for _ in range(LIMIT)} == set(range(LIMIT))
 
 
-@pytest.mark.slow
 async def test_mapped_index_files_stay_within_their_share(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.host.descriptors.open_files", lambda: (0, 64))
     budget = descriptor_budget()

@@ -33,6 +33,7 @@ from flyq.replica.partition import Partition
 from tests.support.timeouts import LONG_MS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["group", "interval", "os"])
 @pytest.mark.parametrize("acks", [1, -1])
 async def test_produced_records_are_fetched(rig: Any, policy: str, acks: int) -> None:
@@ -144,6 +145,7 @@ async def test_the_first_batch_comes_even_when_it_is_too_large(rig: Any) -> None
     assert [result.size > 0 for result in response.partitions] == [True, False]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("offset", "fails"), [(3, False), (4, True), (2**62, True)])
 async def test_offsets_out_of_range_are_reported_at_once(rig: Any, offset: int, fails: bool) -> None:
     await rig.create("orders")
@@ -196,6 +198,7 @@ async def test_sizes_that_do_not_match_the_payload(rig: Any) -> None:
             await rig.call(apis.PRODUCE, m.ProduceRequest([m.ProducePartition(topic_id, 0, size)]), [b"x" * 100])
 
 
+@pytest.mark.slow
 async def test_list_offsets(rig: Any, make_batch: Any) -> None:
     topic_id = await rig.create("orders")
     for at in (1000, 2000, 3000):
@@ -209,6 +212,7 @@ async def test_list_offsets(rig: Any, make_batch: Any) -> None:
     assert response.partitions[0].leader_epoch == 1
 
 
+@pytest.mark.slow
 async def test_a_new_leader_does_not_report_a_timestamp_as_absent(rig: Any, make_batch: Any, monkeypatch: Any) -> None:
     def not_available(_: Partition) -> int:
         raise NotAvailable
@@ -221,6 +225,7 @@ async def test_a_new_leader_does_not_report_a_timestamp_as_absent(rig: Any, make
     assert [result.error for result in response.partitions] == [0, NotAvailable.code, NotAvailable.code]
 
 
+@pytest.mark.slow
 async def test_delete_records(rig: Any) -> None:
     topic_id = await rig.create("orders")
     for n in range(5):
@@ -236,6 +241,7 @@ async def test_delete_records(rig: Any) -> None:
     assert response.partitions[0].log_start_offset == 5
 
 
+@pytest.mark.slow
 async def test_describe_logs(rig: Any) -> None:
     topic_id = await rig.create("orders", 2)
     await rig.create("other")
@@ -260,6 +266,7 @@ def reseal(data: bytearray) -> None:
     data[CRC_FROM - 4 : CRC_FROM] = computed_crc(data, 0, len(data)).to_bytes(4, "big")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sequence", [-1, 7])
 async def test_a_completed_produce_leaves_nothing_in_memory(rig: Any, sequence: int) -> None:
     """A waiter and its response formed a reference cycle that was never freed; so did an error and its own

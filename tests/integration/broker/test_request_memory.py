@@ -21,6 +21,8 @@ from flyq.records.message import Message
 from flyq.security.validation.validators import RULES
 from tests.support.sim_filesystem import SimFileSystem
 
+pytestmark = pytest.mark.slow
+
 BUDGET = 4 * MIB
 
 

@@ -89,6 +89,7 @@ async def test_workers_share_a_batch_and_retry_single_records(broker, writer, jo
     assert ((stored := await first.stored()).offset, stored.share.unfinished) == (300, 0)
 
 
+@pytest.mark.slow
 async def test_the_oldest_live_fetch_gets_the_next_record(broker, writer, join):
     members = [await join(broker) for _ in range(4)]
     fetches = []
@@ -105,6 +106,7 @@ async def test_the_oldest_live_fetch_gets_the_next_record(broker, writer, join):
         await fetches[3]
 
 
+@pytest.mark.slow
 async def test_topics_take_turns_whatever_their_partitions(broker, client, join, monkeypatch):
     monkeypatch.setattr("flyq.groups.share.turns.TURN_SECONDS", 0)
     await client.admin.create_topics({"bulk": {"num_partitions": 4}, "t": {"num_partitions": 1}})
@@ -118,6 +120,7 @@ async def test_topics_take_turns_whatever_their_partitions(broker, client, join,
     assert sorted([taken[::2], taken[1::2]]) == [[b"bulk0", b"bulk1", b"bulk2", b"bulk3"] * 2, [b"t0"] * 8]
 
 
+@pytest.mark.slow
 async def test_a_lost_connection_ends_its_locks(broker, client, writer, join, monkeypatch):
     monkeypatch.setattr("flyq.groups.share.partition.DISCONNECT_SECONDS", 0)
     await client.admin.alter_group("g", {"share.record.lock.duration.ms": "1h"})
@@ -128,6 +131,7 @@ async def test_a_lost_connection_ends_its_locks(broker, client, writer, join, mo
     assert attempts(await other.fetch(2)) == [(1, 2)]
 
 
+@pytest.mark.slow
 async def test_no_unstored_lock_is_delivered_before_a_planned_leader_change(broker, writer, join, monkeypatch):
     monkeypatch.setattr("flyq.broker.services.queues.fetch_pass.expects_new_leader", lambda *_: True)
     monkeypatch.setattr("flyq.broker.services.queues.fetches.STORE_SECONDS", TIMEOUT)
@@ -146,6 +150,7 @@ async def test_no_unstored_lock_is_delivered_before_a_planned_leader_change(brok
     assert attempts(await member.take(1)) == [(1, 1)]
 
 
+@pytest.mark.slow
 async def test_isolation_levels(broker, client, writer, join):
     await writer.write_sample()
     await writer.write("open", b"open")
@@ -156,6 +161,7 @@ async def test_isolation_levels(broker, client, writer, join):
         assert await member.fetch(1, 0) == []
 
 
+@pytest.mark.slow
 async def test_deleted_records_are_finished_and_reported(broker, client, writer, join):
     await writer.write(None, *values(6))
     member = await join(broker)
@@ -166,6 +172,7 @@ async def test_deleted_records_are_finished_and_reported(broker, client, writer,
     assert broker.core._services.queues.counts[b"g", "removed"] == 4
 
 
+@pytest.mark.slow
 async def test_deleted_retries_are_finished_without_workers(tmp_path, join):
     async def delete_up_to(offset):
         await client.admin.delete_records({TP: offset})
@@ -185,6 +192,7 @@ async def test_deleted_retries_are_finished_without_workers(tmp_path, join):
         assert broker.core._services.queues.counts[b"g", "removed"] == 2
 
 
+@pytest.mark.slow
 async def test_undelivered_jobs_that_are_removed_are_counted_without_workers(broker, client, writer, join):
     await writer.write(None, *values(6))
     await (await join(broker)).leave()
@@ -197,6 +205,7 @@ async def test_undelivered_jobs_that_are_removed_are_counted_without_workers(bro
         await until(lambda: not broker.core._services.queues._driver.leader.shares)
 
 
+@pytest.mark.slow
 async def test_a_limited_list_has_the_longest_running_jobs_of_all_partitions(broker, client, join):
     await client.admin.create_topics({"t": {"num_partitions": 3}})
     member = await join(broker)
@@ -214,6 +223,7 @@ async def test_a_limited_list_has_the_longest_running_jobs_of_all_partitions(bro
         await client.admin.queue_jobs("c")
 
 
+@pytest.mark.slow
 async def test_compacted_offsets_are_skipped(broker, client, join):
     await client.admin.create_topics({"orders": {"configs": {"cleanup.policy": "compact", "segment.bytes": 4096}}})
     await backups.produce(client, "abacde")
@@ -222,6 +232,7 @@ async def test_compacted_offsets_are_skipped(broker, client, join):
     assert [job.offset for job in await member.take(5)] == [1, 2, 3, 4, 5]
 
 
+@pytest.mark.slow
 async def test_consumers_and_workers_cannot_mix(broker, client, writer, join):
     member = await join(broker)
     with pytest.raises(errors.InvalidRequest, match="group g is a share group"):
@@ -235,6 +246,7 @@ async def test_consumers_and_workers_cannot_mix(broker, client, writer, join):
         await join(broker, group=b"c")
 
 
+@pytest.mark.slow
 async def test_resets_and_deletion_discard_the_state(broker, client, writer, join):
     await writer.write(None, *values(4))
     await client.admin.reset_group_offsets("g", {TP: 2})
@@ -252,6 +264,7 @@ async def test_resets_and_deletion_discard_the_state(broker, client, writer, joi
     assert (await waiting)[0].partitions[0].error
 
 
+@pytest.mark.slow
 async def test_a_restart_keeps_locks_and_a_restore_returns_them(tmp_path, join):
     async with backups.broker(tmp_path / "a") as client:
         await client.admin.create_topics(["t"])
@@ -339,6 +352,7 @@ async def test_parked_jobs_are_listed_and_removed_without_workers(broker, client
     assert (await client.admin.group_lag("g"))[TP].jobs.not_due == 500
 
 
+@pytest.mark.slow
 async def test_jobs_in_a_topics_delay_are_not_due(broker, client, join):
     configs = {"share.delay.ms": 3_600_000, "message.timestamp.type": "LogAppendTime"}
     await client.admin.create_topics({"t": {"configs": configs}})
@@ -348,6 +362,7 @@ async def test_jobs_in_a_topics_delay_are_not_due(broker, client, join):
     assert await gauges(broker.address, "due_jobs") == [0]
 
 
+@pytest.mark.slow
 async def test_records_that_reuse_lost_offsets_are_delivered(tmp_path, join):
     async with backups.broker(tmp_path) as client:
         await client.admin.create_topics(["orders"])
@@ -366,6 +381,7 @@ async def test_records_that_reuse_lost_offsets_are_delivered(tmp_path, join):
         assert await member.acknowledge(jobs) == [2, 3]
 
 
+@pytest.mark.slow
 async def test_a_delayed_topic(broker, client, join):
     with pytest.raises(errors.InvalidConfig, match="LogAppendTime"):
         await client.admin.create_topics({"t": {"configs": {"share.delay.ms": 300}}})
@@ -378,6 +394,7 @@ async def test_a_delayed_topic(broker, client, join):
     assert time.time() - before >= 0.299
 
 
+@pytest.mark.slow
 async def test_a_read_quota_shrinks_fetches_and_never_delays_acknowledgements(broker, client, writer, join):
     await writer.write(None, *values(3, 100_000))
     await client.admin.alter_quota("default", {"bytes_out_per_second": 1_024})
@@ -389,6 +406,7 @@ async def test_a_read_quota_shrinks_fetches_and_never_delays_acknowledgements(br
     held.cancel()
 
 
+@pytest.mark.slow
 async def test_a_damaged_batch_is_reported_and_not_skipped(tmp_path, broker, writer, join):
     for value in (b"before", b"damaged", b"after"):
         await writer.write(None, value)
@@ -403,6 +421,7 @@ async def test_a_damaged_batch_is_reported_and_not_skipped(tmp_path, broker, wri
     assert (await member.stored()).offset == 1
 
 
+@pytest.mark.slow
 async def test_a_kafka_session_starts_by_time_and_its_dead_letters_are_retried(broker, client, writer, monkeypatch):
     async def execute(message):
         result = broker.core.execute(ServiceRequest(Peer(), message))
@@ -433,6 +452,7 @@ async def test_a_kafka_session_starts_by_time_and_its_dead_letters_are_retried(b
     assert calls == [(2, 3, 1, True)] * 2
 
 
+@pytest.mark.slow
 async def test_a_move_completes_only_once_earlier_locks_are_stored(broker, writer, join, monkeypatch):
     monkeypatch.setattr("flyq.groups.share.leader.CHECKPOINT_SECONDS", 3600)
     monkeypatch.setattr("flyq.broker.services.queues.service._HAND_OVER_SECONDS", TIMEOUT)
@@ -449,6 +469,7 @@ async def test_a_move_completes_only_once_earlier_locks_are_stored(broker, write
     assert state is not None and state.running == 1
 
 
+@pytest.mark.slow
 async def test_removing_a_misspelled_setting_is_refused(client):
     with pytest.raises(errors.InvalidConfig, match=r"share\.delivery\.count\.limit"):
         await client.admin.alter_group("g", remove=["share.delivery.count.limt"])

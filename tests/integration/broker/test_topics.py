@@ -19,6 +19,8 @@ from flyq.model.errors import (
 from flyq.model.messages import core as m
 from flyq.protocol import apis
 
+pytestmark = pytest.mark.slow
+
 
 async def create(rig: Any, *topics: m.NewTopic, **fields: Any) -> list[m.TopicResult]:
     response, _ = await rig.call(apis.CREATE_TOPICS, m.CreateTopicsRequest(list(topics), **fields))

@@ -21,6 +21,8 @@ from flyq.records.reader import read_records
 from flyq.replica.core.markers import Markers
 from tests.integration.broker.conftest import Rig
 
+pytestmark = pytest.mark.slow
+
 
 class RebootedFileSystem(OsFileSystem):
     def boot_identity(self, path: str) -> str:

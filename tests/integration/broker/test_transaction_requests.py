@@ -147,6 +147,7 @@ async def test_a_timeout_releases_readers_and_is_reported(rig: TransactionRig) -
     await (await producer.init()).send(rig.topic, b"again")
 
 
+@pytest.mark.slow
 async def test_an_open_transaction_survives_a_crash_and_can_be_committed(rig: TransactionRig) -> None:
     rig.config = replace(rig.config, limits=LimitsSection(max_transaction_timeout_ms=3_600_000))
     with pytest.raises(errors.InvalidTransactionTimeout):

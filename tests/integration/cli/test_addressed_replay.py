@@ -10,10 +10,11 @@ from flyq import Retry, codecs, connect
 from tests.support.client_transactions import until
 from tests.support.commands import START_SECONDS
 
+pytestmark = pytest.mark.slow
+
 KINDS = [f"{reader}-{handler}" for reader in ("consumer", "worker", "once") for handler in ("async", "thread")]
 
 
-@pytest.mark.slow
 async def test_only_the_failed_groups_and_readers_of_their_outputs_run_again(spawn, address, topic):
     orders, dlq, outputs = (f"{topic}.{name}" for name in ("orders", "dlq", "outputs"))
     seen, runs, fixed = defaultdict(list), [], asyncio.Event()

@@ -16,6 +16,7 @@ def document(flyq: Flyq, *arguments: object) -> Any:
     return json.loads(done.out)
 
 
+@pytest.mark.slow
 def test_topic_lifecycle(flyq: Flyq, topic: str) -> None:
     name = topic + "-life"
     assert flyq("admin", "topics", "create", name, "-p", 2, "-c", "retention.ms=7d", "--dry-run").out == (
@@ -128,6 +129,7 @@ def test_partitions_and_offsets(flyq: Flyq, topic: str) -> None:
     assert len(table.splitlines()) == 4
 
 
+@pytest.mark.slow
 def test_deleting_records(flyq: Flyq, topic: str) -> None:
     flyq("produce", topic, "x", "-n", 10, "-p", 0)
     cut = ("admin", "partitions", "delete-records", topic, "-p", 0)

@@ -14,6 +14,8 @@ from flyq.metadata.commands.commands import SetFeatureLevel, UncleanRecover
 from tests.support.admin_brokers import AdminBrokers
 from tests.support.commands import Result
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def brokers() -> Iterator[AdminBrokers]:

@@ -15,6 +15,8 @@ from flyq import sync
 from flyq.cli.common.group_names import id_text
 from tests.support.commands import Flyq, Spawn, read_line, stop
 
+pytestmark = pytest.mark.slow
+
 WAIT_SECONDS = 30.0
 
 

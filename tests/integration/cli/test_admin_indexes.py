@@ -10,6 +10,8 @@ import pytest
 
 from tests.support.commands import Flyq
 
+pytestmark = pytest.mark.slow
+
 SECONDS = 30
 
 

@@ -11,6 +11,8 @@ import pytest
 from tests.integration.cli.test_json_documents import check
 from tests.support.commands import Flyq
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def user(flyq: Flyq, request: pytest.FixtureRequest) -> str:

@@ -17,6 +17,8 @@ from tests.integration.cli.test_json_documents import check
 from tests.support.commands import Flyq, read_line, start, stop
 from tests.support.raw_producer import RawProducer
 
+pytestmark = pytest.mark.slow
+
 Begin = Callable[..., None]
 COMMAND = ("admin", "transactions")
 

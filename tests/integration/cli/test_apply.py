@@ -15,6 +15,8 @@ from flyq.sync import connect
 from tests.integration.cli.test_json_documents import check
 from tests.support.commands import Flyq, read_line, start, stop
 
+pytestmark = pytest.mark.slow
+
 FILE = """
 defaults = {"retention.ms" = "14d"}
 topics."shop.orders" = {partitions = 2, configs = {"retention.ms" = "30d"}}

@@ -12,6 +12,8 @@ import pytest
 
 from tests.support.commands import Flyq, Spawn, environment, read_line, stop
 
+pytestmark = pytest.mark.slow
+
 
 def one(*arguments: str) -> subprocess.CompletedProcess[bytes]:
     command = [sys.executable, "-m", "flyq", *arguments]

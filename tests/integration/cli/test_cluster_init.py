@@ -10,6 +10,8 @@ import pytest
 
 from flyq.cli.root import run
 
+pytestmark = pytest.mark.slow
+
 BROKERS = "1@127.0.0.1:7171:7172:7173,2@127.0.0.1:7271:7272:7273,3@127.0.0.1:7371:7372:7373"
 
 

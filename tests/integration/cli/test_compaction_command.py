@@ -9,6 +9,8 @@ import pytest
 
 from tests.support.commands import Flyq
 
+pytestmark = pytest.mark.slow
+
 
 def rows_of(flyq: Flyq, *arguments: object, code: int = 0) -> Any:
     done = flyq("admin", "compaction", *arguments, "--format", "json")

@@ -10,6 +10,8 @@ import pytest
 from tests.support.commands import Flyq
 from tests.support.raw_transactions import COMMITTED, END, EVERYTHING, transaction_writer
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module", autouse=True)
 def sample(address: str) -> None:

@@ -24,6 +24,8 @@ from flyq.model.errors import FencedProducer
 from tests.integration.cli.test_queues import page
 from tests.support.commands import START_SECONDS, environment
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def dlq(flyq, topic):
@@ -286,7 +288,6 @@ def test_a_replay_to_another_topic_leaves_the_letters_of_other_groups(flyq, addr
     assert waiting(flyq, dlq) == waiting(flyq, dlq, "-g", "b") == [0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("timestamps", ["CreateTime", "LogAppendTime"])
 def test_the_preview_and_an_addressed_replay(flyq, address, topic, dlq, timestamps):
     a, b, c = groups = [f"{topic}-{name}" for name in "abc"]
@@ -316,7 +317,6 @@ def test_the_preview_and_an_addressed_replay(flyq, address, topic, dlq, timestam
     assert waiting(flyq, dlq) == [0]
 
 
-@pytest.mark.slow
 def test_retention_gives_notice(flyq, address, topic, dlq):
     async def start_queue():
         async with connect(address) as client, client.producer() as producer:

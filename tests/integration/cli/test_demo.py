@@ -20,6 +20,8 @@ from flyq.testing import LocalCluster
 from tests.support.commands import environment, read_line
 from tests.support.source_tree import source_tree
 
+pytestmark = pytest.mark.slow
+
 
 def test_round_trip(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     source_tree(tmp_path, 500, lines=200)

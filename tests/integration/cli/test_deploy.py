@@ -16,6 +16,8 @@ from flyq.host.ports import free_ports
 from tests.support.commands import ROOT, environment, read_line
 from tests.support.recipes import recipe
 
+pytestmark = pytest.mark.slow
+
 DEPLOY = ROOT / "deploy"
 
 

@@ -61,6 +61,7 @@ def something_else(response: bytes) -> Iterator[str]:
 MACHINE = "slow-fsync,event-loop-lag,disk-full,filesystem,open-files"
 
 
+@pytest.mark.slow
 def test_a_healthy_broker(flyq: Flyq, address: str, topic: str) -> None:
     rows = found_by(flyq, "--ignore", MACHINE, codes=(0,))
     seen = {row["what"]: row for row in rows}

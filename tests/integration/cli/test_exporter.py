@@ -15,6 +15,8 @@ from flyq.host.ports import free_ports
 from flyq.model.ids import TopicPartition
 from tests.support.commands import Flyq, Spawn, read_line, stop
 
+pytestmark = pytest.mark.slow
+
 WAIT_SECONDS = 180.0
 
 

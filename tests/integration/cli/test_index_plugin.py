@@ -14,6 +14,8 @@ import pytest
 
 from tests.support.commands import ROOT, Flyq, environment, read_line, start, stop
 
+pytestmark = pytest.mark.slow
+
 PACKAGE = ROOT / "tests" / "plugins" / "aligned_index"
 STRATEGY = "aligned-64k"
 

@@ -21,6 +21,7 @@ def stored(flyq: Flyq, topic: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in flyq("consume", topic, "-o", "start", "-e", "-f", "json").out.splitlines()]
 
 
+@pytest.mark.slow
 def test_line_forms(flyq: Flyq, topic: str) -> None:
     cases = [
         ("-f json", b'{"key":"a","payload":"x","ts":-1,"headers":["h","1"]}', ("a", "x")),
@@ -107,6 +108,7 @@ def test_rest_accepts_dates_and_durations(flyq: Flyq, address: str, topic: str) 
             assert len(json.load(response)["records"]) == count
 
 
+@pytest.mark.slow
 def test_output_is_utf8_in_an_ascii_locale(tmp_path: Path) -> None:
     path = tmp_path / "flyq.toml"
     path.write_text('broker.rack = "Zürich"', encoding="utf-8")

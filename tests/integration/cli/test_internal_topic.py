@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.commands import Flyq
 
+pytestmark = pytest.mark.slow
+
 OWN = "__consumer_offsets"
 
 

@@ -11,6 +11,8 @@ import pytest
 
 from tests.support.commands import Flyq
 
+pytestmark = pytest.mark.slow
+
 TABLE = (
     (Path(__file__).parents[3] / "docs" / "reference" / "cli.md")
     .read_text()

@@ -32,6 +32,8 @@ from tests.support.commands import environment
 from tests.support.kubernetes_api import MemoryApi
 from tests.support.warm_process import WarmProcess
 
+pytestmark = pytest.mark.slow
+
 SECONDS = 120
 
 

@@ -16,6 +16,7 @@ from tests.support.closed_port import CLOSED_ADDRESS, reserve_port
 from tests.support.commands import Flyq, Spawn, environment, on_terminal, read_line, stop
 
 
+@pytest.mark.slow
 def test_bytes_round_trip(flyq: Flyq, topic: str) -> None:
     random.seed(7)
     lines = [random.randbytes(random.randrange(200)).replace(b"\n", b" ") for _ in range(500)] + [
@@ -32,6 +33,7 @@ def test_bytes_round_trip(flyq: Flyq, topic: str) -> None:
     assert found.out == b"\n".join(lines) + b"\n"
 
 
+@pytest.mark.slow
 def test_a_record_cannot_act_on_the_terminal(flyq: Flyq, address: str) -> None:
     name, evil = "on-a-terminal", b"\x1b]0;owned\x07\tred"
     assert flyq("admin", "topics", "create", name, "-c", "index.secondary=key").code == 0
@@ -46,6 +48,7 @@ def test_a_record_cannot_act_on_the_terminal(flyq: Flyq, address: str) -> None:
         assert flyq(*command).out == b"\x1b[2J h=\x1b[31m " + evil + b"\n"  # a file or pipe has the bytes
 
 
+@pytest.mark.slow
 def test_order_is_kept_however_large_the_records_are(flyq: Flyq, topic: str) -> None:
     lines = [b"%06d" % number + b"." * (number * 37 % 30_000) for number in range(6000)]
     flyq("produce", topic, "-k", "one key", stdin=b"\n".join(lines))
@@ -100,6 +103,7 @@ def test_nulls(flyq: Flyq, topic: str) -> None:
     assert [(json.loads(line)["key"], json.loads(line)["value"]) for line in lines] == [("gone", None), (None, None)]
 
 
+@pytest.mark.slow
 def test_offsets(flyq: Flyq, topic: str) -> None:
     for number in range(10):
         record = {"value": str(number), "timestamp": 1_700_000_000_000 + number * 1000}
@@ -122,6 +126,7 @@ def test_offsets(flyq: Flyq, topic: str) -> None:
     assert (deleted.code, "begins at 4" in deleted.err) == (1, True)
 
 
+@pytest.mark.slow
 def test_data_deleted_during_consume_is_reported_in_cli_terms(
     flyq: Flyq, spawn: Spawn, topic: str, address: str
 ) -> None:
@@ -179,6 +184,7 @@ def test_usage_errors(
     assert "Traceback" not in done.err
 
 
+@pytest.mark.slow
 def test_lines_before_a_malformed_line_are_written_and_counted(flyq: Flyq, topic: str) -> None:
     good = 25_000
     lines = b"".join(b'{"value": "%d"}\n' % number for number in range(good))
@@ -210,6 +216,7 @@ def test_count_stops_before_a_malformed_line(flyq: Flyq, topic: str) -> None:
     assert flyq("produce", topic, "-f", "json", "-n", 1, stdin=b'{"value": "1"}\nbad\n') == (0, b"", "")
 
 
+@pytest.mark.slow
 def test_ctrl_c_prints_the_summary(spawn: Spawn, topic: str, address: str) -> None:
     process = spawn("produce", topic, "--format", "json", "-b", address)
     consumer = spawn("consume", topic, "-o", "start", "-n", "2", "-b", address)
@@ -233,6 +240,7 @@ def test_a_record_that_is_too_large_does_not_stop_the_others(flyq: Flyq, topic: 
     assert flyq("consume", topic, "-o", "start", "-e").out == b"a\nb\n"
 
 
+@pytest.mark.slow
 def test_a_consumer_sees_what_is_produced_later_and_ends_on_ctrl_c(
     spawn: Spawn, flyq: Flyq, topic: str, address: str
 ) -> None:
@@ -246,6 +254,7 @@ def test_a_consumer_sees_what_is_produced_later_and_ends_on_ctrl_c(
     assert b"Traceback" not in err
 
 
+@pytest.mark.slow
 def test_a_producer_waiting_for_input_has_sent_earlier_lines_and_ends_on_ctrl_c(
     spawn: Spawn, flyq: Flyq, topic: str, address: str
 ) -> None:
@@ -262,6 +271,7 @@ def test_a_producer_waiting_for_input_has_sent_earlier_lines_and_ends_on_ctrl_c(
     assert b"Traceback" not in process.stderr.read()
 
 
+@pytest.mark.slow
 def test_a_closed_output_pipe(flyq: Flyq, topic: str, address: str) -> None:
     flyq("produce", topic, "x" * 1000, "-n", 3000)
     end, start_of_pipe = os.pipe()
@@ -283,6 +293,7 @@ def test_rate_is_an_upper_bound(flyq: Flyq, topic: str) -> None:
     assert int(lines[-1]) - int(lines[0]) >= 250
 
 
+@pytest.mark.slow
 def test_no_address_responds() -> None:
     second = f"127.0.0.1:{reserve_port()}"
     done = subprocess.run(
@@ -295,6 +306,7 @@ def test_no_address_responds() -> None:
     assert second in line
 
 
+@pytest.mark.slow
 def test_records_by_index(flyq: Flyq) -> None:
     """`--where` with all that goes with it, and what does not."""
     name = "where-test"

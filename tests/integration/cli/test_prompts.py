@@ -13,9 +13,13 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from flyq.cli.common.exit_codes import INTERRUPTED
 from tests.support.commands import START_SECONDS, Flyq, environment
 from tests.support.timeouts import HANG_SECONDS
+
+pytestmark = pytest.mark.slow
 
 
 def wait_until_reading(pid: int) -> None:

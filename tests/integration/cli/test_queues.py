@@ -9,12 +9,16 @@ import urllib.request
 from contextlib import asynccontextmanager
 from functools import partial
 
+import pytest
+
 from flyq import Retry, TopicPartition, connect, sync
 from flyq.cli.exporter.metrics import snapshots
 from flyq.cli.exporter.snapshot import ClusterPoller, compile_name_filter
 from flyq.model.messages.history import JobCounts
 from flyq.telemetry.exposition import render
 from tests.support.commands import START_SECONDS
+
+pytestmark = pytest.mark.slow
 
 
 @asynccontextmanager

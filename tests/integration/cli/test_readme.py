@@ -15,6 +15,8 @@ from flyq.cli.common.exit_codes import UNHEALTHY
 from flyq.cli.consume.pipe_guard import _WARNING
 from tests.support.commands import environment
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[3]
 README = (ROOT / "README.md").read_text()
 TUTORIAL = (ROOT / "docs" / "guides" / "tutorial.md").read_text()

@@ -6,7 +6,11 @@ import json
 import time
 from typing import Any
 
+import pytest
+
 from tests.support.commands import Flyq
+
+pytestmark = pytest.mark.slow
 
 VALUE = b"x" * 300
 """Ten fit into a segment of 4 KiB. Housekeeping would roll an overfull one during the test."""

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from tests.support.commands import Flyq, Spawn, read_line, stop
+
+pytestmark = pytest.mark.slow
 
 
 def put(flyq: Flyq, topic: str, *numbers: int) -> None:

@@ -16,8 +16,12 @@ import sys
 import termios
 import time
 
+import pytest
+
 from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.commands import Flyq, Spawn, environment
+
+pytestmark = pytest.mark.slow
 
 WAIT_SECONDS = 60.0
 

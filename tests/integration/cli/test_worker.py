@@ -14,6 +14,8 @@ import pytest
 from flyq.host.ports import free_ports
 from tests.support.commands import START_SECONDS, environment, read_line, start, stop
 
+pytestmark = pytest.mark.slow
+
 HANDLERS = """
 import asyncio, dataclasses, os, time
 
@@ -257,7 +259,6 @@ def handle(record, producer):
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("option", ["--isolate", "--processes=1"])
 def test_a_plain_handler_continues_its_trace(flyq, worker, topic, tmp_path, option):
     (tmp_path / "traced.py").write_text(TRACED)
@@ -267,7 +268,6 @@ def test_a_plain_handler_continues_its_trace(flyq, worker, topic, tmp_path, opti
     assert first.startswith(b"process ")
 
 
-@pytest.mark.slow
 def test_isolated_handlers_use_the_connection_in_djangos_settings(flyq, address, topic, tmp_path):
     (tmp_path / "settings.py").write_text(f"FLYQ_CONNECTION = {{'BOOTSTRAP_SERVERS': {address!r}}}")
     (tmp_path / "shop.py").write_text("def handle(record): pass")

@@ -13,6 +13,8 @@ from flyq.cli.common.exit_codes import UNREACHABLE
 from flyq.host.ports import reserved_ports
 from tests.support.commands import START_SECONDS, environment, read_line, stop
 
+pytestmark = pytest.mark.slow
+
 SHOW = "def handle(record): print(record.value.decode())"
 SOURCES = pytest.mark.parametrize("source", ["--topic", "--drop-failed --queue"], ids=["group", "queue"])
 

@@ -13,6 +13,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from flyq.cli.common.exit_codes import FAILED, OK, PARTLY_FAILED, UNHEALTHY
 from flyq.cli.root import run
 from flyq.client.cluster.connection import Connection
@@ -21,6 +23,8 @@ from flyq.model.messages.cluster import PartitionDescription
 from flyq.protocol import apis
 from tests.support.cluster import ProcessCluster
 from tests.support.timeouts import LONG_SECONDS
+
+pytestmark = pytest.mark.slow
 
 
 async def admin(cluster: ProcessCluster, *arguments: object, code: int = OK) -> Any:

@@ -21,6 +21,8 @@ from tests.support.recipes import recipe
 from tests.support.scaling import shell
 from tests.support.timeouts import LONG_SECONDS
 
+pytestmark = pytest.mark.slow
+
 PASSWORD = "a long enough password"
 
 

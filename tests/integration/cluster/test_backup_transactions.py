@@ -6,10 +6,14 @@ import asyncio
 import contextlib
 import itertools
 
+import pytest
+
 from flyq.model.errors import TransactionAborted
 from flyq.model.ids import TopicPartition
 from tests.support.backups import back_up, broker, contents, restore
 from tests.support.cluster import ProcessCluster
+
+pytestmark = pytest.mark.slow
 
 WORKERS = 3
 OUTPUTS = [("orders", 0), ("orders", 1), ("totals", 0)]

@@ -9,6 +9,8 @@ import sys
 from asyncio.subprocess import PIPE
 from pathlib import Path
 
+import pytest
+
 import flyq
 from flyq.model.errors import DeliveryTimeout, FlyqError
 from flyq.security.tls.certificates import create_authority, issue_node
@@ -16,6 +18,8 @@ from flyq.security.tls.identity import Identity
 from tests.support.cluster import Node, ProcessCluster
 from tests.support.commands import environment
 from tests.support.traffic import Traffic
+
+pytestmark = pytest.mark.slow
 
 
 async def refused(node: Node, code: int = 1) -> str:

@@ -23,6 +23,8 @@ from flyq.host.ports import reserved_ports
 from tests.support.cluster import TIMEOUT
 from tests.support.raft_cluster import Proxy
 
+pytestmark = pytest.mark.slow
+
 IDS = (1, 2, 3)
 
 

@@ -17,6 +17,8 @@ import pytest
 from deploy.cluster_help import reasons
 from tests.support.commands import ROOT, environment
 
+pytestmark = pytest.mark.slow
+
 SCRIPT = ROOT / "deploy" / "cluster.sh"
 
 

@@ -15,6 +15,8 @@ from tests.support.loop_disk import LoopDisk, require_privileges
 from tests.support.replica_logs import directories
 from tests.support.traffic import Traffic
 
+pytestmark = pytest.mark.slow
+
 DISK_MIB = 96
 
 

@@ -12,6 +12,8 @@ import pytest
 
 from tests.support.commands import ROOT, environment
 
+pytestmark = pytest.mark.slow
+
 DEPLOY = ROOT / "deploy"
 NODES = (1, 2, 3)
 

@@ -12,6 +12,8 @@ import pytest
 from bench.failover import Result, document, longest_gap, measure, summarise, table
 from tests.support.timeouts import HANG_SECONDS
 
+pytestmark = pytest.mark.slow
+
 PARTITIONS = 30
 
 

@@ -22,6 +22,8 @@ from flyq.protocol import apis
 from tests.support.cluster import Node, ProcessCluster
 from tests.support.scripted_members import ScriptedMember, settle
 
+pytestmark = pytest.mark.slow
+
 MOST_MORE = 64 * MIB
 TYPED = {
     0, errors.GroupFull.code, errors.BrokerBusy.code, errors.NotReady.code, errors.LeaseExpired.code,

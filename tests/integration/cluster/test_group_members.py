@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import time
 
+import pytest
+
 import flyq
 from tests.support.cluster import ProcessCluster
 from tests.support.fake_broker import Events
 from tests.support.group_workload import GroupWorkload
+
+pytestmark = pytest.mark.slow
 
 RATE = 1200.0
 """Records a second: what is waited for comes soon."""

@@ -7,6 +7,8 @@ import json
 import zlib
 from collections.abc import Iterable
 
+import pytest
+
 from flyq.groups.offset_records import decode_offset_record
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.model import errors
@@ -19,6 +21,8 @@ from flyq.records.header import parse_header
 from flyq.records.reader import read_records
 from tests.support.cluster import Node, ProcessCluster
 from tests.support.scripted_members import POLL_SECONDS, ScriptedMember, fetch_offsets
+
+pytestmark = pytest.mark.slow
 
 TOPIC, PARTITIONS = "jobs", 6
 GROUP = b"workers"

@@ -8,6 +8,8 @@ from flyq import TopicPartition
 from flyq.model.errors import OutcomeUnknown
 from tests.support.cluster import ProcessCluster
 
+pytestmark = pytest.mark.slow
+
 PARTITIONS = 3
 
 

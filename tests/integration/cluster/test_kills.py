@@ -20,6 +20,7 @@ async def test_a_leader(cluster: ProcessCluster) -> None:
         await traffic.verify()
 
 
+@pytest.mark.slow
 async def test_one_leader_after_the_other(cluster: ProcessCluster) -> None:
     """Each is killed as soon as all replicas are in sync again: every replica must be complete."""
     async with Traffic(cluster) as traffic:
@@ -32,6 +33,7 @@ async def test_one_leader_after_the_other(cluster: ProcessCluster) -> None:
         await traffic.verify()
 
 
+@pytest.mark.slow
 async def test_a_follower(cluster: ProcessCluster) -> None:
     async with Traffic(cluster, partitions=1) as traffic:
         leader = await cluster.leader(traffic.topic)
@@ -43,6 +45,7 @@ async def test_a_follower(cluster: ProcessCluster) -> None:
         await traffic.verify()
 
 
+@pytest.mark.long
 async def test_the_raft_leader(cluster: ProcessCluster) -> None:
     async with Traffic(cluster) as traffic:
         controller = await cluster.raft_leader()
@@ -53,6 +56,7 @@ async def test_the_raft_leader(cluster: ProcessCluster) -> None:
         await traffic.verify()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["group", "os"])
 async def test_all_at_once(cluster: ProcessCluster, policy: str) -> None:
     """No broker survives; the page cache keeps what was written (S6: nothing is lost under any flush policy)."""

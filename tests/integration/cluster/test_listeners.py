@@ -11,6 +11,7 @@ from typing import Any
 
 import aiohttp
 import confluent_kafka
+import pytest
 from aiokafka import AIOKafkaConsumer
 
 import flyq
@@ -33,6 +34,8 @@ from flyq.protocol import apis
 from tests.support.cluster import TIMEOUT
 from tests.support.kafka import raw_client
 from tests.support.raft_cluster import Proxy
+
+pytestmark = pytest.mark.slow
 
 
 class Cluster:

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 import aiohttp
+import pytest
 
 from flyq import ConsumerRecord, TopicPartition
 from flyq.client.api import Client
@@ -21,6 +22,8 @@ from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from flyq.records.reader import read_records
 from tests.support.cluster import Node, ProcessCluster
+
+pytestmark = pytest.mark.slow
 
 PARTITIONS = 3
 CONFIGS = {"index.secondary": "key,json:n", "segment.bytes": "65536", "retention.ms": "-1"}

@@ -11,6 +11,8 @@ import flyq
 from flyq.errors import TransactionAborted
 from flyq.testing import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 
 def damage(root: Path, topic: str, how: str) -> None:
     """Damage the only batch of a topic on one broker."""

@@ -9,6 +9,8 @@ import pytest
 
 from tests.support.cluster import Node, ProcessCluster
 
+pytestmark = pytest.mark.slow
+
 
 async def fill(cluster: ProcessCluster, topic: str) -> None:
     client = await cluster.client()

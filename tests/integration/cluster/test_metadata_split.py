@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import shutil
 
+import pytest
+
 from flyq.broker.cluster.voter_check import stored_image
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.snapshot.snapshot import encode_image
 from flyq.raft.store.member_store import MemberStore
 from tests.support.cluster import ProcessCluster
+
+pytestmark = pytest.mark.slow
 
 
 async def test_a_broker_reinstalled_from_its_initial_directory_does_not_elect_a_stale_one(tmp_path):

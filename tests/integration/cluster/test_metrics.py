@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.support.cluster import Node, ProcessCluster
+
+pytestmark = pytest.mark.slow
 
 PARTITIONS = 3
 """Each broker leads one."""

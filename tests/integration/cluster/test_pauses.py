@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import PartitionInfo
 from tests.support.cluster import ProcessCluster
 from tests.support.traffic import Traffic
+
+pytestmark = pytest.mark.slow
 
 STALL = 2.5
 """Longer than a session (B5)."""

@@ -17,6 +17,8 @@ from tests.support.scaling import procedure, shell
 from tests.support.timeouts import LONG_SECONDS
 from tests.support.traffic import Traffic
 
+pytestmark = pytest.mark.slow
+
 
 async def move(cluster: ProcessCluster, tp: TopicPartition, replicas: list[int]) -> None:
     admin = (await cluster.client()).admin

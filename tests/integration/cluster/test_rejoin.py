@@ -9,6 +9,8 @@ from tests.support.cluster import ProcessCluster
 from tests.support.replica_logs import directories
 from tests.support.traffic import Traffic
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_rolling_restart_under_load(cluster: ProcessCluster) -> None:
     """B4: leaders move first; producers receive only acknowledgements."""

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.cluster import ProcessCluster
+
+pytestmark = pytest.mark.slow
 
 
 async def test_every_replica_deletes_an_expired_active_segment(tmp_path: Path) -> None:

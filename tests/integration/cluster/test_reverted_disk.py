@@ -13,6 +13,8 @@ from tests.chaos.reports import command
 from tests.integration.cluster.test_reassignment import move
 from tests.support.cluster import TIMEOUT, NodeExited
 
+pytestmark = pytest.mark.slow
+
 PARTITIONS = 3
 
 

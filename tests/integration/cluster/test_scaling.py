@@ -15,6 +15,8 @@ from flyq.testing import LocalCluster
 from tests.support.cluster import TIMEOUT, ProcessCluster
 from tests.support.scaling import adopt, procedure, refusal, shell
 
+pytestmark = pytest.mark.slow
+
 
 async def round_trip(client: Client, tag: bytes) -> None:
     """Produce to every partition, and read exactly those records in a group that committed the earlier ones."""
@@ -87,7 +89,6 @@ async def test_a_local_cluster_removes_a_killed_observer(tmp_path: Path) -> None
         await round_trip(client, b"after")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("voter", [False, True])
 async def test_a_broker_that_was_removed_while_down_stops(tmp_path: Path, voter: bool) -> None:
     async with ProcessCluster(tmp_path / "new", 3 if voter else 1, security=True) as cluster:

@@ -18,6 +18,8 @@ from tests.support import backups
 from tests.support.cluster import TIMEOUT, ProcessCluster
 from tests.support.share_members import ShareMember
 
+pytestmark = pytest.mark.slow
+
 
 async def lists_jobs(node, offsets):
     status, body = await node.get("/v1/groups/g/jobs", TIMEOUT)

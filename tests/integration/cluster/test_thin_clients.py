@@ -18,6 +18,8 @@ from flyq.records.builder import encode_batch
 from flyq.records.reader import read_records
 from tests.support.cluster import ProcessCluster
 
+pytestmark = pytest.mark.slow
+
 PARTITIONS = 6
 
 

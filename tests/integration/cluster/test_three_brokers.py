@@ -23,6 +23,8 @@ from flyq.model.errors import ConfigError, FlyqError, ForeignFolder, NotAvailabl
 from flyq.replica.core import isr
 from tests.support.timeouts import HANG_SECONDS, LONG_SECONDS
 
+pytestmark = pytest.mark.slow
+
 IDS = (1, 2, 3)
 SECONDS = 30.0
 

@@ -8,8 +8,12 @@ import io
 import json
 from typing import Any
 
+import pytest
+
 from flyq.cli.root import run
 from tests.support.cluster import ProcessCluster
+
+pytestmark = pytest.mark.slow
 
 
 async def flyq(cluster: ProcessCluster, *arguments: object, code: int = 0) -> Any:

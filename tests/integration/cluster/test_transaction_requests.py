@@ -18,6 +18,8 @@ from flyq.protocol import apis
 from tests.support.cluster import Node, ProcessCluster
 from tests.support.raw_producer import RawProducer, call, committed_values
 
+pytestmark = pytest.mark.slow
+
 USER = Login("billing", "password of billing")
 
 

@@ -16,6 +16,8 @@ from tests.integration.kafka.test_transactions import add, init, retried
 from tests.support.cluster import TIMEOUT
 from tests.support.kafka import raw_client
 
+pytestmark = pytest.mark.slow
+
 RETRY = 14
 
 

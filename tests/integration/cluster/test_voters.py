@@ -21,6 +21,8 @@ from tests.support.kafka import KafkaCluster, raw_client
 from tests.support.scaling import adopt, expect_voters, procedure, refusal, shell, with_free_ports
 from tests.support.traffic import Traffic
 
+pytestmark = pytest.mark.slow
+
 
 async def write_brokers(cluster: ProcessCluster, command: str, *ids: int) -> list[Node]:
     lines = [f"flyq admin brokers {command} {broker}@127.0.0.1 --dir new" for broker in ids]

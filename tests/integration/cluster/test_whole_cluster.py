@@ -5,7 +5,11 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import pytest
+
 from tests.support.cluster import Node, ProcessCluster
+
+pytestmark = pytest.mark.slow
 
 
 async def get(node: Node, path: str) -> Any:

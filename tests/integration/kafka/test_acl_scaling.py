@@ -21,6 +21,7 @@ def binding(name, principal="User:ann", operation=3):
     return a.AclBinding(2, name, 3, principal, "*", operation, 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pattern_type", [2, 3], ids=["match", "literal"])
 async def test_deleting_acls_is_linear(tmp_path, pattern_type):
     async def python_calls(count):

@@ -191,6 +191,7 @@ def extreme(kind: Any, version: int, rng: random.Random, nullable: bool = False)
     return rng.choice(_VALUES[kind])
 
 
+@pytest.mark.slow
 async def test_boundary_values_get_a_specific_response(raw: RawClient) -> None:
     rng = random.Random(1)
     for api in sorted(ADMIN_APIS, key=lambda api: api.title == "DeleteTopics"):

@@ -118,6 +118,7 @@ admin.close()
 """
 
 
+@pytest.mark.slow
 async def test_kafka_python(tmp_path: Path) -> None:
     """In a subprocess, because kafka-python can leak sockets."""
     async with kafka_broker(tmp_path) as broker:

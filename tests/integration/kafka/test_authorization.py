@@ -267,6 +267,7 @@ def test_every_api_has_a_row_here_and_in_the_guide() -> None:
         ), line
 
 
+@pytest.mark.slow
 async def test_nothing_is_served_before_authentication(secured: Secured) -> None:
     for api in APIS.values():
         if api.title not in HANDSHAKE:
@@ -276,6 +277,7 @@ async def test_nothing_is_served_before_authentication(secured: Secured) -> None
     assert len((await secured.raw.call(FOR_EVERY_USER)).brokers) == 1
 
 
+@pytest.mark.slow
 async def test_every_request_needs_exactly_its_acls_and_is_audited(secured: Secured) -> None:
     async with secured.granted(rules("write topic")):
         issued = await secured.raw.call(produce.InitProducerIdRequest())
@@ -291,6 +293,7 @@ async def test_every_request_needs_exactly_its_acls_and_is_audited(secured: Secu
             assert secured.audited() == ({CHANGE} if row.changes else set()), row
 
 
+@pytest.mark.slow
 async def test_no_version_of_a_denial_reveals_whether_a_name_exists(secured: Secured) -> None:
     described = [Row(users.DescribeCredentialsRequest([users.UserName(name)]), "") for name in (NAME, ABSENT)]
     malformed = [Row(produce_request(b"short", name), "") for name in (NAME, ABSENT)]
@@ -365,6 +368,7 @@ async def test_creation_and_connection_quotas(secured: Secured) -> None:
             await log_in(second)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["bytes_in_per_second", "bytes_out_per_second"])
 async def test_byte_quotas_throttle(secured: Secured, limit: str) -> None:
     raw = secured.raw

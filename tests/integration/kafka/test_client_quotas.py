@@ -79,6 +79,7 @@ async def test_both_ports_show_and_remove_the_same_quotas(clients):
     assert await describe(raw) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("subject", list(SUBJECTS)[:6])
 async def test_quotas_throttle_without_authentication(clients, subject):
     admin, raw, _ = clients

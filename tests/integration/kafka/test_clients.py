@@ -12,6 +12,7 @@ from subprocess import PIPE
 import aiokafka
 import confluent_kafka
 import kafka
+import pytest
 
 import flyq
 from flyq.testing import FlyqBroker
@@ -52,6 +53,7 @@ def python_read(address: str, count: int) -> list[tuple[object, ...]]:
         return [(record.key, record.value, record.headers) for _, record in zip(range(count), consumer, strict=False)]
 
 
+@pytest.mark.slow
 async def test_every_client_reads_what_the_others_wrote() -> None:
     values = [b"%d" % number * 500 for number in range(10)]
     expected = [(b"k", value, HEADERS) for value in values]
@@ -107,6 +109,7 @@ async def python_producer(address: str) -> AsyncIterator[asyncio.StreamWriter]:
     assert process.returncode == 0
 
 
+@pytest.mark.slow
 async def test_leader_changes_lose_duplicate_and_reorder_nothing(tmp_path: Path) -> None:
     rounds, each, errors = 3, 600, []
     async with KafkaCluster(tmp_path) as cluster:

@@ -161,6 +161,7 @@ async def test_an_evicted_producer_gets_its_result_on_the_retry(
     assert await write(raw, *batches) == ([(47, -1), (19, -1)] if may_be_retrying else [(0, 2), (0, 3)])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("topic", ["t", "compact"], ids=["at once", "after a worker"])
 @pytest.mark.parametrize("retried_from", [0, 1], ids=["retried", "abandoned"])
 async def test_a_batch_does_not_overtake_a_refused_one(
@@ -246,6 +247,7 @@ async def test_a_new_leader_does_not_overlook_committed_records(
     assert await offsets(raw, timestamp) == [(1, NOW + 1, 1)]
 
 
+@pytest.mark.long
 async def test_epochs_after_a_restart(broker: Broker, raw: RawClient) -> None:
     first = batch(b"a", b"b", producer=(7, 0, 5))
     assert await write(raw, first) == [(19, -1)]

@@ -12,6 +12,8 @@ import flyq
 from flyq.testing import FlyqBroker
 from tests.support.cluster import TIMEOUT
 
+pytestmark = pytest.mark.slow
+
 
 class Order(BaseModel):
     number: int

@@ -82,6 +82,7 @@ async def uuid_of(raw: RawClient, name: str) -> bytes:
     return bytes((await raw.call(MetadataRequest([MetadataRequestTopic(name=name)]))).topics[0].topic_id)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [7, 11, 12, 13, 16])
 async def test_responses_list_only_what_changed(broker: Broker, raw: RawClient, version: int) -> None:
     t, session = await uuid_of(raw, "t") if version >= 13 else "t", Session(raw, version)

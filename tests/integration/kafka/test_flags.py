@@ -20,6 +20,8 @@ from tests.support.cluster import TIMEOUT
 from tests.support.commands import environment
 from tests.support.kafka import raw_client
 
+pytestmark = pytest.mark.slow
+
 BROKERS = ["1@127.0.0.1", "2@127.0.0.1:7271:7272:7273", "3@127.0.0.2"]
 WITHOUT_KAFKA = """
 import asyncio, sys

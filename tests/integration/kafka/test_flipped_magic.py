@@ -49,6 +49,7 @@ async def read_native(writer: TransactionWriter) -> Outcome:
     return records, END
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("codec", ["producer", "gzip", "snappy", "lz4", "zstd"])
 async def test_readers_stop_with_an_error_only_at_a_committed_batch(tmp_path: Path, codec: str) -> None:
     async with (

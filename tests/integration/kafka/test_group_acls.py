@@ -16,6 +16,8 @@ from flyq.kafka.tables import groups as g
 from flyq.model.security import ANONYMOUS, Acl, Operation, ResourceKind
 from tests.support.kafka import RawClient, kafka_broker, raw_client
 
+pytestmark = pytest.mark.slow
+
 READ = Operation.READ
 JOIN = g.JoinGroupRequest("g", 60_000, 60_000, "", None, "consumer", [g.JoinProtocol("range")])
 CONSUMER_JOIN = g.ConsumerGroupHeartbeatRequest("g", "m", 0, None, None, 60_000, ["t"], topic_partitions=[])

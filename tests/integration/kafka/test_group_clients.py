@@ -111,6 +111,7 @@ def describe(bootstrap: str) -> Any:
     return admin.describe_consumer_groups(["g"])["g"].result()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_confluent_kafka_rebalances(flyq_broker: FlyqBroker, client: flyq.Client, protocol: str) -> None:
     async with Member(flyq_broker.kafka_bootstrap_servers, "g", PROTOCOLS[protocol]) as first:
@@ -130,6 +131,7 @@ async def test_confluent_kafka_rebalances(flyq_broker: FlyqBroker, client: flyq.
     assert await committed(client) == rounds(2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["eager", "consumer"])
 async def test_static_member_restarts_without_a_rebalance(
     flyq_broker: FlyqBroker, client: flyq.Client, protocol: str
@@ -147,6 +149,7 @@ async def test_static_member_restarts_without_a_rebalance(
             assert (after.owned, other.revoked) == (PARTITIONS - other.owned, [])
 
 
+@pytest.mark.slow
 async def test_native_member_joins_a_pattern_subscriber(flyq_broker: FlyqBroker, client: flyq.Client) -> None:
     async with Member(flyq_broker.kafka_bootstrap_servers, "g", PROTOCOLS["consumer"], "^t.*") as member:
         await until(lambda: len(member.records) == 4)
@@ -185,6 +188,7 @@ async def test_each_client_continues_where_another_stopped(flyq_broker: FlyqBrok
     assert sorted((record.partition, record.offset) for record in records) == rounds(0, 1, 2, 3)
 
 
+@pytest.mark.slow
 async def test_coordinator_failover(tmp_path: Path) -> None:
     groups = {"eager": "g0", "consumer": "g13"}  # in the same offsets partition
     async with KafkaCluster(tmp_path, 3) as cluster, contextlib.AsyncExitStack() as stack:

@@ -171,6 +171,7 @@ async def test_commits_without_membership(client: flyq.Client, raw: RawClient) -
     assert await offsets(raw) == {}
 
 
+@pytest.mark.slow
 async def test_pattern_subscription_follows_topics(client: flyq.Client, raw: RawClient) -> None:
     join = replace(CONSUMER_JOIN, instance_id="i", subscribed_topic_regex="log[[:digit:]]")
     while (response := await raw.call(join)).error_code == Code.COORDINATOR_LOAD_IN_PROGRESS:
@@ -246,6 +247,7 @@ async def test_handover_is_reported_on_both_ports(client: flyq.Client, raw: RawC
     assert counts == [[0, 0], [2, 1], [0, 1]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["classic", "KIP-848", "topic is deleted"])
 async def test_emptied_group_is_listed_described_and_deleted(client: flyq.Client, raw: RawClient, how: str) -> None:
     if how == "classic":

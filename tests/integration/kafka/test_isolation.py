@@ -50,6 +50,7 @@ async def fetch(raw: RawClient, isolation_level: int, offset: int, size: int = 1
     return (await raw.call(request, version)).responses[0].partitions[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [4, 12])
 async def test_fetch_and_list_offsets_follow_the_isolation_level(
     broker: Broker, writer: TransactionWriter, version: int
@@ -79,6 +80,7 @@ def assert_abort_markers_are_listed(result: Any) -> int:
     return len(markers)
 
 
+@pytest.mark.slow
 async def test_every_version_lists_abort_markers_for_committed_reads(broker: Broker, writer: TransactionWriter) -> None:
     async with raw_client(broker.kafka_address) as raw:
         topic_uuid = (await raw.call(MetadataRequest([MetadataRequestTopic(name="t")]), 12)).topics[0].topic_id
@@ -124,6 +126,7 @@ async def test_every_fetch_moves_a_client_that_ignores_empty_batches(broker: Bro
     await assert_every_fetch_ends_with_a_record(broker, END)
 
 
+@pytest.mark.slow
 async def test_a_compacted_log_whose_markers_have_expired(broker: Broker) -> None:
     configs = {"cleanup_policy": "compact", "delete_retention_ms": 0, "segment_ms": 1}
     async with transaction_writer(broker.address, "t", **configs) as writer, flyq.connect(broker.address) as client:
@@ -138,6 +141,7 @@ async def test_a_compacted_log_whose_markers_have_expired(broker: Broker) -> Non
             assert await asyncio.to_thread(read, broker.kafka_address, "read_committed", END) == COMMITTED[-1:]
 
 
+@pytest.mark.slow
 async def test_a_restored_log_that_ends_in_holes(broker: Broker, tmp_path: Path) -> None:
     async with transaction_writer(broker.address, "t") as writer, flyq.connect(broker.address) as client:
         await writer.write_sample()
@@ -193,6 +197,7 @@ async def aiokafka_read(address: str, level: str, end: int, size: int) -> Record
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 1 << 20])
 async def test_clients_read_to_their_end(broker: Broker, writer: TransactionWriter, size: int) -> None:
     everything = [*EVERYTHING, (END, b"open")]

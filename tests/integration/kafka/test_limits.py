@@ -78,6 +78,7 @@ def write(value: bytes, acks: int = -1):
     return replace(produce_request(batch(value)), acks=acks)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("acks", [0, -1])
 async def test_writes_under_a_quota_are_complete_and_in_order(rig, monkeypatch, acks) -> None:
     monkeypatch.setattr("flyq.kafka.throttle.MAX_HOLD_SECONDS", 0.0)
@@ -93,6 +94,7 @@ async def test_writes_under_a_quota_are_complete_and_in_order(rig, monkeypatch, 
     assert rig.registry.wait_seconds_by_limit["bytes_in_per_second"] > 0
 
 
+@pytest.mark.slow
 async def test_a_byte_quota_mutes_only_the_connection_that_writes(rig) -> None:
     await rig.client.admin.alter_quota("User:app", {"bytes_in_per_second": KIB})
     async with raw_client(rig.broker.kafka_address) as raw, raw_client(rig.broker.kafka_address) as other:
@@ -107,6 +109,7 @@ async def test_a_byte_quota_mutes_only_the_connection_that_writes(rig) -> None:
         assert produced(await raw.receive()) == (0, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["expiry", "new password", "stalled frame"])
 async def test_writes_in_flight_get_their_responses_before_the_connection_closes(rig, monkeypatch, end) -> None:
     rig.delay_responses(monkeypatch)
@@ -132,6 +135,7 @@ async def test_writes_in_flight_get_their_responses_before_the_connection_closes
         assert await raw.is_closed() and rig.delayed == 2
 
 
+@pytest.mark.slow
 async def test_a_native_write_in_flight_is_not_repeated_after_expiry(rig, monkeypatch) -> None:
     rig.delay_responses(monkeypatch)
     login = {"user": "app", "password": PASSWORD}
@@ -143,6 +147,7 @@ async def test_a_native_write_in_flight_is_not_repeated_after_expiry(rig, monkey
         assert (await sent).offset == 0 and rig.delayed == 1
 
 
+@pytest.mark.slow
 async def test_an_expired_session_can_reauthenticate_and_keeps_unacknowledged_writes(rig) -> None:
     async with raw_client(rig.broker.kafka_address) as raw:
         await log_in(raw)
@@ -156,6 +161,7 @@ async def test_an_expired_session_can_reauthenticate_and_keeps_unacknowledged_wr
         assert await rig.stored(3) == [b"a", b"b", b"c"]
 
 
+@pytest.mark.slow
 async def test_a_stop_waits_for_an_http_write(rig, monkeypatch) -> None:
     rig.delay_responses(monkeypatch)
     url = f"http://{rig.broker.address}/v1/topics/t/records"
@@ -171,6 +177,7 @@ async def test_a_stop_waits_for_an_http_write(rig, monkeypatch) -> None:
         await closing
 
 
+@pytest.mark.slow
 async def test_an_instance_with_an_old_password_does_not_keep_out_the_right_one(rig, monkeypatch) -> None:
     monkeypatch.setattr("flyq.security.authn.attempts.INTERVAL", 600.0)
     monkeypatch.setattr("flyq.security.authn.attempts.PENALTY", 600.0)
@@ -188,6 +195,7 @@ async def test_an_instance_with_an_old_password_does_not_keep_out_the_right_one(
             await attempt
 
 
+@pytest.mark.slow
 async def test_flush_waits_until_a_throttled_write_without_acknowledgement_is_read(rig) -> None:
     await rig.client.admin.alter_quota("User:app", {"bytes_in_per_second": KIB})
     login = {"user": "app", "password": PASSWORD}
@@ -201,6 +209,7 @@ async def test_flush_waits_until_a_throttled_write_without_acknowledgement_is_re
     assert await rig.stored(2) == [bytes(MIB), b"a"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("metadata_at", [None, 1])
 async def test_a_stop_appends_the_unacknowledged_writes_that_a_quota_delayed(rig, monkeypatch, metadata_at) -> None:
     await rig.client.admin.alter_quota("User:app", {"bytes_in_per_second": KIB})

@@ -7,12 +7,16 @@ import contextlib
 import time
 from pathlib import Path
 
+import pytest
+
 from flyq.broker.lifecycle import KAFKA_REDIRECT_SECONDS
 from flyq.kafka.tables.handshake import ApiVersionsRequest
 from flyq.kafka.tables.metadata import MetadataRequest, MetadataRequestTopic
 from flyq.kafka.tables.produce import InitProducerIdRequest
 from tests.support.cluster import PAUSE
 from tests.support.kafka import KafkaCluster, raw_client
+
+pytestmark = pytest.mark.slow
 
 
 async def test_a_killed_broker_stays_listed_only_for_librdkafka_transactions(tmp_path: Path) -> None:

@@ -16,6 +16,8 @@ from flyq.model.errors import NotAvailable
 from tests.support.cluster import TIMEOUT
 from tests.support.kafka import kafka_broker
 
+pytestmark = pytest.mark.slow
+
 
 def read_with_confluent(address: str) -> bytes:
     consumer = confluent_kafka.Consumer({"bootstrap.servers": address, "group.id": "g"})

@@ -2,11 +2,14 @@
 
 import asyncio
 
+import pytest
 from kafka import KafkaAdminClient, TopicPartition
 
 from flyq.kafka.tables import reassignments as t
 from tests.support.kafka import KafkaCluster, raw_client
 from tests.support.timeouts import LONG_SECONDS
+
+pytestmark = pytest.mark.slow
 
 
 async def test_alter_list_and_cancel(tmp_path):

@@ -65,6 +65,7 @@ async def post(broker, records):
         return response.status, await response.json()
 
 
+@pytest.mark.slow
 async def test_all_clients_see_the_append_time_and_the_codec(broker, raw, client):
     await create(raw, APPEND_TIME | {"compression.type": "lz4"})
     start = now_ms()
@@ -88,6 +89,7 @@ async def test_all_clients_see_the_append_time_and_the_codec(broker, raw, client
     assert (found.offset, found.timestamp) == (times.index(times[-1]), times[-1])
 
 
+@pytest.mark.slow
 async def test_a_retry_gets_the_first_append_time(raw):
     await create(raw, APPEND_TIME)
     issued = await raw.call(InitProducerIdRequest())
@@ -133,6 +135,7 @@ async def test_timestamp_limits_as_cluster_defaults(broker, raw, client):
     assert (await write(raw, kafka_batch(sample(2)))).base_offset == 1
 
 
+@pytest.mark.slow
 async def test_compaction_and_a_restore_keep_append_times_and_settings(raw, client, tmp_path):
     configs = APPEND_TIME | {"compression.type": "zstd", "cleanup.policy": "compact", "preallocate": "true"}
     configs |= {"segment.ms": "1"}

@@ -1,5 +1,7 @@
 """The log start offset in Produce responses, and the current leader in errors (KIP-951)."""
 
+import pytest
+
 from flyq.kafka.errors import Code
 from flyq.kafka.tables import fetch as f
 from flyq.kafka.tables import topics as t
@@ -27,6 +29,7 @@ async def test_produce_returns_the_log_start_offset(tmp_path):
         assert await starts(12, batch(b"a", timestamp=-5)) == [2]
 
 
+@pytest.mark.slow
 async def test_errors_name_the_leader(tmp_path):
     def hint(response, result):
         nodes = {node.node_id: f"{node.host}:{node.port}" for node in response.node_endpoints}

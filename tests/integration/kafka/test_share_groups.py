@@ -60,6 +60,7 @@ async def dead_letters(raw: RawClient) -> list[Any]:
     return kafka_records(partitions(await raw.call(fetch_request("dlq"), 12))[0].records)
 
 
+@pytest.mark.slow
 async def test_native_records_are_delivered_and_copied(queue: Queue) -> None:
     client, member = queue
     await client.admin.create_topics({"dlq": {"num_partitions": 1, "configs": ACCEPTS_DEAD_LETTERS}})
@@ -75,6 +76,7 @@ async def test_native_records_are_delivered_and_copied(queue: Queue) -> None:
     assert [(letter.key, letter.value) for letter in await dead_letters(member.client)] == [(b"k1", b"v1")]
 
 
+@pytest.mark.slow
 async def test_dead_records_wait_until_their_topic_accepts_them(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
     async def reported(text: str) -> None:
         async with asyncio.timeout(TIMEOUT):
@@ -109,6 +111,7 @@ async def test_a_compacted_dead_letter_topic_is_reported_once(queue: Queue, capl
     assert caplog.text.count("'dlq' is compacted") == 1
 
 
+@pytest.mark.slow
 async def test_an_offset_beyond_the_log_is_kept_and_reported(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
     raw = queue[1].client
     await raw.call(queue[1].heartbeat(-1))
@@ -131,6 +134,7 @@ async def test_a_throttled_fetch_still_acknowledges(queue: Queue, monkeypatch: p
     assert await member.offsets() == (1, 1)
 
 
+@pytest.mark.slow
 async def test_a_removed_member_gets_no_records_and_a_reset_voids_its_acknowledgements(queue: Queue) -> None:
     client, member = queue
     await member.client.call(produce_request(batch(b"a", b"b")))
@@ -172,6 +176,7 @@ def work(address: str, stop: threading.Event, events: list[tuple[str, int]]) -> 
             events += [("confirmed", job) for job, record in jobs.items() if record.partition() in stored]
 
 
+@pytest.mark.slow
 async def test_a_killed_leader_loses_no_job_and_repeats_no_confirmed_one(tmp_path: Path) -> None:
     async def is_drained() -> bool:
         [group] = (await raw.call(DescribeShareGroupOffsetsRequest([GroupQuery("g")]))).groups

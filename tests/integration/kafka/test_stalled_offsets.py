@@ -19,6 +19,8 @@ from tests.support.cluster import TIMEOUT
 from tests.support.kafka import KafkaCluster, RawClient, kafka_broker, raw_client
 from tests.support.kafka_transactions import create_topic
 
+pytestmark = pytest.mark.slow
+
 # A stalled producer cannot be interrupted or closed, so it runs in its own process.
 WORKER = """
 import contextlib, json, sys, time

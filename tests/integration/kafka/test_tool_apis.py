@@ -64,6 +64,7 @@ async def test_throttles_are_set_read_and_cleared(raw):
     assert await values(raw, TOPIC, "t", 1) == {LEADER_REPLICAS: "*", FOLLOWER_REPLICAS: "0:1"}
 
 
+@pytest.mark.slow
 async def test_config_resources(raw):
     commit = o.OffsetCommitRequest("plain", topics=[o.CommitTopic("t", [o.CommitPartition(0, 0)])])
     while codes((await raw.call(commit)).topics[0].partitions)[0] in (14, 15, 16):
@@ -95,6 +96,7 @@ async def test_producers_directories_and_a_quorum_of_one(raw):
     assert codes((await raw.call(other)).topics[0].partitions) == [3]
 
 
+@pytest.mark.slow
 async def test_a_throttled_move_and_the_quorum_of_a_cluster(tmp_path):
     async with (
         KafkaCluster(tmp_path, 3, security=False) as cluster,

@@ -92,6 +92,7 @@ async def committed_values(address: str, end: int) -> list[bytes]:
         return (await Confluent(address, "t").read("read_committed", end))[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("client", CLIENTS)
 async def test_commit_abort_offsets_and_fencing_match_kafka(broker: Broker, client: str) -> None:
     """In another process, because kafka-python leaks sockets."""
@@ -113,6 +114,7 @@ async def test_a_timeout_releases_readers_and_fails_the_commit(broker: Broker, m
         await client.end(True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [3, 5], ids=["original", "KIP-890"])
 async def test_another_process_commits_after_a_restart(broker: Broker, raw: RawClient, version: int) -> None:
     """Flink saves the producer id and epoch in a checkpoint, and repeats the commit after each recovery."""
@@ -128,6 +130,7 @@ async def test_another_process_commits_after_a_restart(broker: Broker, raw: RawC
     assert await committed_values(broker.kafka_address, 3) == [b"0", b"1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("applied", [False, True])
 async def test_the_broker_repeats_an_unconfirmed_commit_for_clients_that_do_not(
     broker: Broker, raw: RawClient, monkeypatch: pytest.MonkeyPatch, applied: bool
@@ -148,6 +151,7 @@ async def test_the_broker_repeats_an_unconfirmed_commit_for_clients_that_do_not(
     assert await committed_values(broker.kafka_address, 2) == [b"0"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [1, 3])
 async def test_a_delayed_request_does_not_end_the_next_transaction(
     broker: Broker, raw: RawClient, version: int
@@ -217,6 +221,7 @@ async def test_kip_890_is_finalized_once_every_broker_has_transactions(
     assert "transaction.version" not in await finalized()
 
 
+@pytest.mark.slow
 async def test_a_client_needs_an_acl_on_its_transactional_id(broker: Broker) -> None:
     async with flyq.connect(broker.address) as client:
         for user in ("admin", "ann"):
@@ -243,6 +248,7 @@ async def test_a_client_needs_an_acl_on_its_transactional_id(broker: Broker) -> 
         await asyncio.to_thread(commit, "bob-1")
 
 
+@pytest.mark.slow
 async def test_an_open_transaction_survives_the_loss_of_its_leader(tmp_path: Path) -> None:
     async with KafkaCluster(tmp_path) as cluster:
         await (await cluster.client()).admin.create_topics(["t"])

@@ -87,6 +87,7 @@ async def test_native_and_http_errors_name_the_records_without_a_key(broker: Bro
     assert [row["error"]["details"] for row in rows] == [{}, {"record": 1}, {}, {"record": 3}]
 
 
+@pytest.mark.slow
 async def test_the_runbook_gets_a_group_past_a_stored_batch(broker: Broker, raw: RawClient, tmp_path: Path) -> None:
     async def command(*arguments: str) -> tuple[int, str, str]:
         with start(*arguments) as process:

@@ -3,7 +3,11 @@
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.commands import START_SECONDS, environment
+
+pytestmark = pytest.mark.slow
 
 PROGRAM = """
 import sys, django, django.conf, django.core.management, django.db.transaction, flyq.outbox

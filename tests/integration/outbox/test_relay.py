@@ -27,6 +27,7 @@ def values(broker, topic="orders"):
     return [record.value[:3].decode() for record in broker.read_records(topic)]
 
 
+@pytest.mark.slow
 def test_only_committed_rows_are_published(engine, client, flyq_broker):
     with Session(engine) as session:
         publish(session, "orders", "rolled back")
@@ -41,6 +42,7 @@ def test_only_committed_rows_are_published(engine, client, flyq_broker):
     ]
 
 
+@pytest.mark.slow
 def test_a_crash_before_the_deletion_repeats_nothing_and_a_reused_id_loses_nothing(engine, client, flyq_broker):
     class Crashing(SqlAlchemyStore):
         def delete(self, ids, tokens):
@@ -69,6 +71,7 @@ def test_a_paused_relay_cannot_publish_what_it_read_before(engine, client, flyq_
     assert values(flyq_broker) == ["a", "b"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "other_key"), [("k", None), ("", "k"), ("k" * 2000, "k" * 2001)], ids=["text", "empty", "long"]
 )

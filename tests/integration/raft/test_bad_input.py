@@ -21,6 +21,8 @@ from flyq.security.tls.peer_tls import load_peer_tls
 from tests.support.raft_cluster import CLUSTER, Load, NodeProcess, RaftCluster
 from tests.support.raft_pki import TestAuthority
 
+pytestmark = pytest.mark.slow
+
 MIB = 2**20
 ALLOWED = 64 * MIB
 

@@ -13,6 +13,8 @@ import pytest
 
 from tests.support.raft_cluster import Load, NodeProcess, NodeUnavailable, Proxy, RaftCluster
 
+pytestmark = pytest.mark.slow
+
 ClusterOf = Callable[..., Awaitable[RaftCluster]]
 FAST = {"election_min_ms": 500, "election_max_ms": 800, "lease_ms": 450, "fallback_ms": 600, "heartbeat_ms": 30}
 """Twice as fast as what is shipped, so that tests are."""

@@ -23,6 +23,8 @@ from flyq.security.tls.peer_tls import PeerTls
 from tests.support.closed_port import CLOSED_PORT
 from tests.support.raft_pki import TestAuthority
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT = 20
 CLUSTER = "cluster-1"
 

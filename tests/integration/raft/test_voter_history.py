@@ -21,6 +21,8 @@ from tests.support.raft_group import CountingMachine, FastForwardClock
 from tests.support.raft_pki import TestAuthority
 from tests.support.sim_filesystem import SimFileSystem
 
+pytestmark = pytest.mark.slow
+
 RAFT = "/data/raft"
 
 

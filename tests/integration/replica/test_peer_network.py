@@ -31,6 +31,8 @@ from tests.support.closed_port import CLOSED_PORT
 from tests.support.raft_pki import TestAuthority
 from tests.support.timeouts import LONG_SECONDS
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT = 20.0
 CLUSTER = "cluster-1"
 MIB = 2**20

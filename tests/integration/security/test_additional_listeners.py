@@ -16,6 +16,8 @@ from flyq.app import tls as app_tls
 from flyq.security.tls.certificates import KeyPair, create_authority, issue_node
 from flyq.security.tls.identity import Identity
 
+pytestmark = pytest.mark.slow
+
 NOW = datetime.datetime.now(datetime.UTC)
 
 

@@ -17,6 +17,8 @@ from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.security.audit.files import contents
 from flyq.security.audit.log import CHANGE, DENIED, LOGIN, STARTED, STOPPED, read_line, verify
 
+pytestmark = pytest.mark.slow
+
 PAYLOAD, KEY, HEADER = b"payload-4111-1111", b"key-of-a-customer", b"value-of-a-header"
 WRONG = "not-the-password"
 

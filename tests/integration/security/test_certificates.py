@@ -20,6 +20,8 @@ from flyq.security.tls.certificates import NODE_DAYS, KeyPair, create_authority,
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.port_tls import client_tls
 
+pytestmark = pytest.mark.slow
+
 NOW = datetime.datetime.now(datetime.UTC)
 LONG_AGO = NOW - datetime.timedelta(days=NODE_DAYS + 2)
 HOSTS = ("127.0.0.1", "localhost")

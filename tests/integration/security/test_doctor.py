@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from flyq.cli.common.runtime import make_target
 from flyq.cli.doctor.facts import collect
+
+pytestmark = pytest.mark.slow
 
 
 async def test_a_bundle_has_metrics_with_every_kind_of_credential(secure: Any) -> None:

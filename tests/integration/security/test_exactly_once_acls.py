@@ -13,6 +13,8 @@ from flyq.model.security import Acl, Operation, ResourceKind
 from tests.support.client_transactions import until
 from tests.support.timeouts import HANG_SECONDS
 
+pytestmark = pytest.mark.slow
+
 
 def acl(operation: Operation, name: str, kind: ResourceKind = ResourceKind.TOPIC) -> Acl:
     return Acl("User:worker", operation, kind, name)

@@ -15,6 +15,8 @@ import pytest
 from flyq.model.limits import MAX_HANDSHAKES
 from flyq.net.tls_acceptor import TlsAcceptor
 
+pytestmark = pytest.mark.slow
+
 MANY = 2 * MAX_HANDSHAKES
 
 

@@ -13,6 +13,8 @@ from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatRespo
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_member_that_loses_read_permission_loses_its_partitions(secure: Any) -> None:
     """He kept them until his session was over, or for ever, and his consumer said nothing."""

@@ -17,6 +17,8 @@ from flyq.model.errors import BrokerUnreachable, UsageError
 from flyq.net.client import ClientConnection
 from flyq.security.tls.port_tls import client_tls
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("secured", [True, False])
 async def test_names_from_init(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, secured: bool) -> None:

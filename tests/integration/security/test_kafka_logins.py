@@ -29,6 +29,8 @@ from tests.support.commands import environment
 from tests.support.kafka import RawClient, raw_client, sized
 from tests.support.kafka_requests import batch, fetch_request, produce_request, produced
 
+pytestmark = pytest.mark.slow
+
 PASSWORD = "password of shop"
 
 

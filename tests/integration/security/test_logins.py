@@ -20,6 +20,8 @@ from flyq.protocol import apis
 from flyq.security.authn.scram import ChannelBinding, ScramClient
 from flyq.security.tls.port_tls import endpoint_binding
 
+pytestmark = pytest.mark.slow
+
 NONCE = "a-nonce-that-is-long-enough"
 WITHIN = 60
 """Seconds after which no connection with a revoked credential may remain."""

@@ -73,6 +73,7 @@ async def outcome_of(send: Callable[[], Awaitable[Message]]) -> str:
     return str(response)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("entry_point", ["password", "token"])
 async def test_every_api(secure: Any, entry_point: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.model.limits.HELLO_TIMEOUT_MS", 600_000)  # one connection never logs in
@@ -106,6 +107,7 @@ async def test_every_api(secure: Any, entry_point: str, monkeypatch: pytest.Monk
     print(f"{entry_point}: {dict(counted)}")
 
 
+@pytest.mark.slow
 async def test_every_api_from_another_broker(secure: Any) -> None:
     """A forwarding broker is trusted to name the principal, but not to authorize it."""
     async with secure.connect() as client:
@@ -141,6 +143,7 @@ PAGES = [
 ]
 
 
+@pytest.mark.slow
 async def test_every_page(secure: Any) -> None:
     async with secure.connect() as client:
         await client.admin.create_topics(["orders"])
@@ -165,6 +168,7 @@ async def test_every_page(secure: Any) -> None:
         assert (await secure.http(page, "Cookie: flyq_login=password:admin:99999999999999:00"))[0] == 401
 
 
+@pytest.mark.slow
 async def test_health_pages_name_no_files_to_unauthenticated_clients(secure: Any) -> None:
     """Why a broker fails is about a file most times, and its path names a topic."""
     async with secure.connect() as client:
@@ -176,6 +180,7 @@ async def test_health_pages_name_no_files_to_unauthenticated_clients(secure: Any
         assert "secrets" in str((await secure.http(page, shown))[2]), page
 
 
+@pytest.mark.slow
 async def test_the_login_page(secure: Any) -> None:
     status, head, page = await secure.http("/login")
     assert status == 200 and "<form" in page and "frame-ancestors 'none'" in head
@@ -209,6 +214,7 @@ async def test_the_login_page_lets_browsers_name_its_origin(secure: Any) -> None
     assert "Referrer-Policy: same-origin" in head
 
 
+@pytest.mark.slow
 async def test_an_open_dashboard_ends_with_its_login(secure: Any) -> None:
     """The page stays open, its stream of events too; what comes there is for who may see it now."""
     async with secure.connect() as client:

@@ -27,6 +27,8 @@ from flyq.security.tls.port_tls import client_tls
 from tests.support.commands import environment, start
 from tests.support.recipes import recipe
 
+pytestmark = pytest.mark.slow
+
 NOW = datetime.datetime.now(datetime.UTC)
 
 

@@ -14,6 +14,8 @@ from flyq.security.authn.logins import Logins
 from tests.integration.security.test_scram_mechanisms import accepted, secure  # noqa: F401
 from tests.integration.security.test_user_input import admin as command
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811
 BOTH = [256, 512]
 
@@ -107,7 +109,6 @@ def test_an_unclear_overlap_is_refused(text):
         parse_state(f"users:\n  ann:\n    password_overlap: {text}\n".encode(), "users.yaml")
 
 
-@pytest.mark.slow
 async def test_the_commands_and_apply(secure):
     directory, file = secure.directory, secure.directory / "users.toml"
     file.write_text('[users.ann]\npassword_env = "ANN"\npassword_overlap = "1d"\n')

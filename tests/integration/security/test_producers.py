@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import pytest
+
 from flyq.model.errors import FencedProducer
 from flyq.model.messages import core as m
 from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
@@ -14,6 +16,8 @@ from flyq.protocol import apis
 from flyq.records.builder import build_batch
 from flyq.records.header import stamp_producer
 from flyq.records.message import Message
+
+pytestmark = pytest.mark.slow
 
 
 def may_write(user: str) -> Acl:

@@ -16,6 +16,8 @@ from flyq.model.token_bucket import TokenBucket
 from flyq.protocol import apis
 from flyq.security import quotas
 
+pytestmark = pytest.mark.slow
+
 ALL = (Operation.WRITE, Operation.READ, Operation.CREATE)
 
 

@@ -23,7 +23,7 @@ from tests.support.recipes import recipe
 NOW = datetime.datetime.now(datetime.UTC)
 URI = "URI:flyq://$cluster/node/$node,"
 
-pytestmark = pytest.mark.skipif(shutil.which("openssl") is None, reason="needs the openssl command")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(shutil.which("openssl") is None, reason="needs the openssl command")]
 
 
 def renew(directory: Path, old: str = "", new: str = "") -> None:

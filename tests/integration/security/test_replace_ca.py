@@ -18,6 +18,8 @@ from flyq.model.errors import BrokerUnreachable
 from flyq.security.tls.port_tls import client_tls
 from tests.support.cluster import Node, ProcessCluster, free_ports
 
+pytestmark = pytest.mark.slow
+
 
 async def test_the_ca_is_replaced_under_a_connected_client(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     hosts, office = tmp_path / "hosts", tmp_path / "office"
@@ -84,7 +86,6 @@ async def test_the_ca_is_replaced_under_a_connected_client(tmp_path: Path, capsy
             writer.transport.abort()
 
 
-@pytest.mark.slow
 async def test_kafka_clients_client_certificates_and_running_commands(tmp_path: Path) -> None:
     authority = str(tmp_path / "authority.pem")
     settings = {"FLYQ_LISTEN__CLIENT_AUTHORITY": str(tmp_path / "1/authority.pem")}
@@ -142,7 +143,6 @@ async def responds(port: int, context: ssl.SSLContext, request: bytes) -> bool:
     return False
 
 
-@pytest.mark.slow
 async def test_a_broker_that_has_never_started_can_join_afterwards(tmp_path: Path, capsys) -> None:
     async def admin(*arguments: str) -> str:
         options = [f"--dir={tmp_path}", f"--config={tmp_path}/client.toml"]

@@ -9,6 +9,8 @@ import pytest
 from flyq.model.errors import FlyqError, NotAuthorized
 from flyq.model.security import Acl, Operation, ResourceKind
 
+pytestmark = pytest.mark.slow
+
 READ, WRITE, DESCRIBE = (
     Acl("User:ann", operation, ResourceKind.TOPIC, "t")
     for operation in (Operation.READ, Operation.WRITE, Operation.DESCRIBE)

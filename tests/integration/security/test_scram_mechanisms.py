@@ -14,6 +14,8 @@ from flyq.kafka.tables.handshake import SaslAuthenticateRequest, SaslHandshakeRe
 from flyq.metadata.snapshot.security_snapshot import SecurityRow, security_fields, security_from
 from tests.support.kafka import raw_client
 
+pytestmark = pytest.mark.slow
+
 BITS = {1: 256, 2: 512}
 
 

@@ -18,6 +18,8 @@ from flyq.outbox.sqlalchemy import SqlAlchemyStore, add_tables, publish
 from tests.support.client_transactions import until
 from tests.support.commands import START_SECONDS, environment
 
+pytestmark = pytest.mark.slow
+
 WRITE_ORDERS = Acl("User:app", Operation.WRITE, ResourceKind.TOPIC, "orders")
 REPLAY_ACLS = [
     Acl("User:app", Operation.READ, ResourceKind.TOPIC, "dead"),
@@ -164,7 +166,6 @@ async def test_tls_and_scram_under_gevent(secure, operator, python, steps):
     assert await keys(operator) == [1] * steps.count("send")
 
 
-@pytest.mark.slow
 async def test_schedules_need_only_the_documented_permissions(secure, operator):
     reads = [Acl("User:app", Operation.READ, kind, "orders") for kind in (ResourceKind.TOPIC, ResourceKind.GROUP)]
     needed = {"TOPIC": "CREATE READ WRITE", "GROUP": "READ ALTER", "TRANSACTIONAL_ID": "WRITE"}

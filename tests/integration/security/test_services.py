@@ -70,6 +70,7 @@ async def test_acls_creation_quotas_and_audit(secure: Any, topics: list[int]) ->
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["bytes_in_per_second", "bytes_out_per_second"])
 async def test_rate_quotas(secure: Any, topics: list[int], limit: str) -> None:
     await call(secure, ADMIN, s.AlterQuotaRequest(ANN, {limit: 1024}))

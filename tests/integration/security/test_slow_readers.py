@@ -8,9 +8,13 @@ import os
 import weakref
 from typing import Any
 
+import pytest
+
 from flyq.model.limits import MIB
 from flyq.model.messages.core import FetchPartition, FetchRequest
 from flyq.protocol import apis
+
+pytestmark = pytest.mark.slow
 
 
 async def test_unsent_bytes_are_counted_and_freed_on_disconnect(secure: Any) -> None:

@@ -18,6 +18,8 @@ from flyq.net.client import ClientConnection
 from flyq.protocol.apis import AUTHENTICATE
 from tests.support.timeouts import HANG_SECONDS
 
+pytestmark = pytest.mark.slow
+
 LOGIN = Login("ann", "a long password")
 
 

@@ -7,6 +7,8 @@ import codecs
 import datetime
 from pathlib import Path
 
+import pytest
+
 from flyq.app.broker import Broker
 from flyq.app.config import load_config
 from flyq.app.new_cluster import make_plan, write_cluster
@@ -15,6 +17,8 @@ from flyq.host.ports import free_ports
 from flyq.model.security import Acl, Operation, ResourceKind
 from tests.integration.security.conftest import Secure
 from tests.support.commands import environment, start
+
+pytestmark = pytest.mark.slow
 
 
 async def admin(directory: Path, command: str, **variables: str) -> str:

@@ -18,6 +18,8 @@ from tests.integration.sync.test_producing import read
 from tests.support.commands import environment
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
+pytestmark = pytest.mark.slow
+
 # The order of gunicorn's --preload, which leaves the most objects unpatched.
 PATCHED = f"""
 import asyncio, os, signal, warnings

@@ -13,6 +13,8 @@ from flyq.client.cluster import leaders
 from flyq.model.errors import HandlerFailed, NotLeader
 from tests.integration.sync.conftest import Program
 
+pytestmark = pytest.mark.slow
+
 
 def write(address: str, topic: str, partitions: int, value: bytes) -> None:
     """Write one record to each partition."""

@@ -22,6 +22,8 @@ from tests.integration.sync.conftest import Program
 from tests.integration.sync.test_producing import read
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
+pytestmark = pytest.mark.slow
+
 
 def end_of(client: sync.Client, topic: str) -> int:
     tp = TopicPartition(topic, 0)

@@ -31,6 +31,7 @@ def test_read_records(flyq_broker):
         flyq_broker.read_records("typo", 1, timeout=0)
 
 
+@pytest.mark.slow
 async def test_read_records_with_gaps(flyq_broker):
     await flyq_broker.aio.create_topic("t", configs={"cleanup.policy": "compact", "segment.bytes": "1MiB"})
     for key in (b"a", b"b", b"c", b"c", b"d", b"e"):
@@ -40,6 +41,7 @@ async def test_read_records_with_gaps(flyq_broker):
     assert [record.offset for record in await flyq_broker.aio.read_records("t")] == [0, 1, 3, 4, 5]
 
 
+@pytest.mark.slow
 async def test_wait_for_a_native_group():
     async with FlyqBroker() as broker, flyq.connect(broker.bootstrap_servers) as client:
         broker.create_topic("t", 2)
@@ -56,6 +58,7 @@ async def test_wait_for_a_native_group():
             await broker.aio.wait_for_group("g", timeout=0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
 def test_wait_for_a_kafka_group(flyq_broker, protocol):
     flyq_broker.create_topic("t", 2)
@@ -97,6 +100,7 @@ def test_usage_errors():
         broker.create_topic("t")
 
 
+@pytest.mark.slow
 async def test_a_failed_or_cancelled_start_leaves_nothing(tmp_path, monkeypatch):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     threads = set(threading.enumerate())

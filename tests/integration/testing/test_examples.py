@@ -14,6 +14,8 @@ import pytest
 from tests.support.commands import ROOT
 from tests.support.distributions import distributions
 
+pytestmark = pytest.mark.slow
+
 _BUILT = shutil.ignore_patterns("__pycache__", ".pytest_cache", "*.so")
 _PYTEST = """
 import flyq, importlib, pytest, sys

@@ -14,6 +14,8 @@ import pytest
 from flyq.errors import UnknownPartition, UsageError
 from tests.support.commands import environment
 
+pytestmark = pytest.mark.slow
+
 linux_only = pytest.mark.skipif(sys.platform != "linux", reason="inspects /proc")
 PYTEST = ("-m", "pytest", "-p", "flyq.testing.pytest_plugin")
 

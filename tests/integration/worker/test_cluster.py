@@ -17,6 +17,8 @@ from tests.support.cluster import ProcessCluster
 from tests.support.queue_workers import working
 from tests.support.timeouts import HANG_SECONDS
 
+pytestmark = pytest.mark.slow
+
 JOBS = TopicPartition("jobs", 0)
 PASSWORD = "a long password"
 

@@ -15,6 +15,8 @@ from tests.support import backups
 from tests.support.client_transactions import until
 from tests.support.queue_workers import working
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_partition_without_a_leader_is_reported_until_it_is_recovered(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch

@@ -29,6 +29,8 @@ from tests.support.dropping_proxy import DroppingProxy
 from tests.support.queue_workers import working
 from tests.support.timeouts import HANG_SECONDS
 
+pytestmark = pytest.mark.slow
+
 LOCK_SECONDS = 3
 SHORT_LOCKS: Any = {"share.record.lock.duration.ms": LOCK_SECONDS * 1000}
 

@@ -16,6 +16,8 @@ from tests.support.client_transactions import until
 from tests.support.queue_workers import working
 from tests.support.timeouts import HANG_SECONDS
 
+pytestmark = pytest.mark.slow
+
 JOBS = TopicPartition("jobs", 0)
 
 

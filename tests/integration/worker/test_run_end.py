@@ -16,6 +16,8 @@ from flyq.testing import FlyqBroker
 from tests.support.client_transactions import until
 from tests.support.timeouts import HANG_SECONDS
 
+pytestmark = pytest.mark.slow
+
 JOBS = TopicPartition("jobs", 0)
 GROUP: dict[str, Any] = {"group_id": "g", "auto_offset_reset": "earliest"}
 DEAD: dict[str, Any] = {"dead_letter_topic": "dead", "retry": Retry(1)}

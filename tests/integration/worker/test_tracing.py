@@ -93,6 +93,7 @@ async def test_one_trace(
     }
 
 
+@pytest.mark.slow
 async def test_exactly_once_output_continues_the_trace(
     spans: InMemorySpanExporter, client: Client, flyq_broker: FlyqBroker
 ) -> None:
@@ -106,6 +107,7 @@ async def test_exactly_once_output_continues_the_trace(
     assert [name for name, _ in output.headers] == ["traceparent"]
 
 
+@pytest.mark.slow
 async def test_records_of_kafka_clients(spans: InMemorySpanExporter, client: Client, flyq_broker: FlyqBroker) -> None:
     async with AIOKafkaProducer(bootstrap_servers=flyq_broker.kafka_bootstrap_servers) as producer:
         for value in (b"00-%032x-%016x-01" % (7, 8), b"\xff", None):
@@ -136,6 +138,7 @@ def test_it_can_be_disabled(spans: InMemorySpanExporter, monkeypatch: pytest.Mon
     assert tracing.active() is None
 
 
+@pytest.mark.slow
 def test_it_is_off_without_a_provider() -> None:
     assert tracing.active() is None
     code = "import sys, flyq.sync; flyq.client.tracing.active(); sys.exit('opentelemetry' in sys.modules)"

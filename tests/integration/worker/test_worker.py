@@ -40,6 +40,7 @@ async def test_workers_share_a_partition(client: Client, flyq_broker: FlyqBroker
     assert one.stats()["accepted"] + other.stats()["accepted"] == len(records)
 
 
+@pytest.mark.slow
 async def test_a_retry_frees_the_handler(client: Client, flyq_broker: FlyqBroker) -> None:
     await client.producer().send_many("jobs", [b"0", b"1", b"not json"])
     calls = []
@@ -55,6 +56,7 @@ async def test_a_retry_frees_the_handler(client: Client, flyq_broker: FlyqBroker
     assert {each.value: dict(each.headers)["flyq-attempts"] for each in letters} == {b"not json": b"1", b"0": b"2"}
 
 
+@pytest.mark.slow
 async def test_each_outcome_in_a_thread_belongs_to_its_job(client: Client, flyq_broker: FlyqBroker) -> None:
     await client.producer().send_many("jobs", [*(b"%d" % n for n in range(1_000)), b"not json"])
     seen = []
@@ -74,6 +76,7 @@ async def test_each_outcome_in_a_thread_belongs_to_its_job(client: Client, flyq_
     assert sorted(letter.value for letter in letters) == [*(b"%d" % n for n in failing), b"not json"]
 
 
+@pytest.mark.slow
 async def test_dropping_is_reported(client: Client, flyq_broker: FlyqBroker) -> None:
     await flyq_broker.aio.send("jobs", b"v")
     async with working(client, charge_the_card, retry=Retry(1), dead_letter_topic=None):
@@ -90,6 +93,7 @@ async def test_a_job_stays_if_its_dead_letter_is_refused(client: Client, flyq_br
         assert (await next_job(worker)).attempt == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_thread", [False, True])
 async def test_the_job_timeout(client: Client, flyq_broker: FlyqBroker, in_thread: bool) -> None:
     await flyq_broker.aio.send("jobs", b"v")
@@ -108,6 +112,7 @@ async def test_the_job_timeout(client: Client, flyq_broker: FlyqBroker, in_threa
     assert dict(letter.headers)["flyq-attempts"] == b"2"
 
 
+@pytest.mark.slow
 async def test_a_cancelled_handler_is_not_accepted(client: Client, flyq_broker: FlyqBroker) -> None:
     await flyq_broker.aio.send("jobs", b"v")
 
@@ -122,6 +127,7 @@ async def test_a_cancelled_handler_is_not_accepted(client: Client, flyq_broker: 
         assert (await next_job(worker)).attempt == 1
 
 
+@pytest.mark.slow
 async def test_iteration(client: Client, flyq_broker: FlyqBroker) -> None:
     async with client.worker("jobs", group_id="g", value_deserializer=codecs.json(int)) as worker:
         jobs = aiter(worker)
@@ -147,6 +153,7 @@ async def test_iteration(client: Client, flyq_broker: FlyqBroker) -> None:
     assert await waiting is None
 
 
+@pytest.mark.slow
 async def test_a_forgotten_job_is_delivered_again(client: Client, flyq_broker: FlyqBroker) -> None:
     await flyq_broker.aio.send("jobs", b"v")
     async with client.worker("jobs", group_id="g", job_timeout_ms=50) as worker:
@@ -169,6 +176,7 @@ def test_synchronous_iteration(flyq_broker: FlyqBroker) -> None:
         assert (job.record.value, job.attempt, worker.stats()["accepted"]) == (b"v", 2, 1)
 
 
+@pytest.mark.slow
 async def test_misuse(client: Client) -> None:
     def generator(record: ConsumerRecord) -> Any:
         yield

@@ -22,36 +22,43 @@ QUICK = [
 """Mutants that a few seeds detect; `tests.sim.groups.mutants` runs them all."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 30))
 def test_no_invariant_is_violated(seed: int) -> None:
     run_seed(seed, steps=2000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 6))
 def test_no_invariant_is_violated_with_kafka_clients(seed: int) -> None:
     run_seed(seed, steps=2000, kafka=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["o6_responses_are_not_held", "o7_join_does_not_wait", "o8_null_means_nothing_owned"])
 def test_kafka_mutant_is_detected(name: str) -> None:
     assert hunt(name, FIRST, 40, 2000) is not None
 
 
+@pytest.mark.slow
 def test_regression_seeds() -> None:
     """A bug in the simulation: a second, shorter pause made a paused consumer count as running."""
     run_seed(279_000_808, 2000)
 
 
+@pytest.mark.slow
 def test_a_group_recovers_from_a_delayed_subscription_change() -> None:
     run_seed(91_271_972, 1500)
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_trace() -> None:
     first, second = run_seed(4711, 800), run_seed(4711, 800)
     assert (first.digest, first.steps, first.counts) == (second.digest, second.steps, second.counts)
     assert first.digest != run_seed(4712, 800).digest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))
 def test_a_mutant_is_detected(name: str) -> None:
     assert hunt(name, FIRST, 40, 2000) is not None, f"{name} is not detected in 40 seeds"

@@ -21,11 +21,13 @@ QUICK = [
 """Mutants that a few seeds detect; `tests.sim.queues.mutants` runs them all."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 40))
 def test_no_rule_is_violated(seed: int) -> None:
     assert run_seed(seed).steps >= STEPS  # a violation raises
 
 
+@pytest.mark.slow
 def test_no_dead_letter_is_written_for_an_offset_that_was_reused_and_removed() -> None:
     assert run_seed(921150224).steps >= STEPS
 
@@ -35,6 +37,7 @@ def test_the_same_seed_gives_the_same_trace() -> None:
     assert first == second != other
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", QUICK)
 def test_a_mutant_is_detected(name: str) -> None:
     assert hunt(name, FIRST, 100) is not None

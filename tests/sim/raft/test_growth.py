@@ -14,6 +14,8 @@ from tests.sim.raft.faults import FaultyCluster
 from tests.sim.raft.node import DIRECTORY
 from tests.support.seed import FIRST
 
+pytestmark = pytest.mark.slow
+
 
 def grow(cluster: FaultyCluster, *, rejoin: bool = True) -> None:
     for node in cluster.nodes:

@@ -43,6 +43,7 @@ QUICK = (
 """Mutants that a few seeds catch; `tests.sim.raft.mutants` runs them all."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [5, 99])
 def test_the_same_seed_gives_the_same_trace(seed: int) -> None:
     first, second = run_seed(seed, 1500), run_seed(seed, 1500)
@@ -50,6 +51,7 @@ def test_the_same_seed_gives_the_same_trace(seed: int) -> None:
     assert first.digest != run_seed(seed + 1, 1500).digest
 
 
+@pytest.mark.slow
 def test_the_checker_allows_acknowledging_a_replaced_entry_only_to_its_old_leader() -> None:
     checker, disk = Checker(3), Disk(terms=[1])
     checker.committed.append((2, KIND_NOOP, b""))
@@ -78,12 +80,14 @@ def test_every_store_mutant_overrides_existing_methods(name: str) -> None:
     assert methods and methods <= set(dir(MemberStore))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", random.Random(FIRST).sample(QUICK, 3))
 def test_a_mutant_is_detected(name: str) -> None:
     assert name in MUTANTS
     assert hunt(name, FIRST, 400) is not None, f"{name} was not caught: python -m tests.sim.raft.mutants --only {name}"
 
 
+@pytest.mark.slow
 def test_the_service_check_finds_a_leader_that_waits_for_its_hung_disk() -> None:
     def check() -> None:
         cluster = FaultyCluster(3, world=quiet())  # this seed blocks the leader
@@ -97,5 +101,6 @@ def test_the_service_check_finds_a_leader_that_waits_for_its_hung_disk() -> None
         check()
 
 
+@pytest.mark.slow
 def test_a_sole_voter_may_reuse_a_term_that_was_never_stored() -> None:
     assert run_seed(8390197564735, 1500).checker.acknowledged

@@ -16,6 +16,8 @@ from tests.sim.raft.mutants import EDITS
 from tests.sim.raft.node import DIRECTORY
 from tests.support.mutation import Edit
 
+pytestmark = pytest.mark.slow
+
 
 def isolate(cluster, node, seconds):
     for other in cluster.nodes:

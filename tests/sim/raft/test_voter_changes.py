@@ -7,6 +7,8 @@ import pytest
 from tests.sim.raft.mutants import hunt
 from tests.sim.raft.voter_mutants import BY_SCHEDULE, SCHEDULED
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("schedule", BY_SCHEDULE)
 def test_a_schedule_violates_nothing(schedule):

@@ -8,6 +8,8 @@ from flyq.storage.log import compaction as log_compaction
 from tests.sim.replication.run import run_seed
 from tests.support.seed import FIRST
 
+pytestmark = pytest.mark.slow
+
 
 def test_no_invariant_is_violated() -> None:
     for seed in range(FIRST, FIRST + 4):

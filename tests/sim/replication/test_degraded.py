@@ -8,6 +8,8 @@ from tests.sim.replication.mutants import hunt
 from tests.sim.replication.run import run_seed
 from tests.support.seed import FIRST
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("mode", [{"raft": False}, {"raft": True}, {"compact": True}], ids=["ideal", "raft", "compact"])
 def test_the_cluster_serves_during_an_outage_and_then_goes_idle(mode):

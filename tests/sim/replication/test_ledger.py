@@ -9,6 +9,8 @@ import pytest
 from tests.scenarios.driver import Scenario
 from tests.sim.replication.ledger import Batch
 
+pytestmark = pytest.mark.slow
+
 
 def play(*lines: str) -> Scenario:
     scenario = Scenario()

@@ -10,6 +10,8 @@ from tests.sim.replication.link_faults import FAULTS, run_fault
 from tests.sim.replication.link_mutants import MUTANTS, hunt
 from tests.support.seed import FIRST, SEED
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     "name", ["controller: raft slow out", "all: full, then a power cut", *Random(SEED).sample(list(FAULTS), 4)]

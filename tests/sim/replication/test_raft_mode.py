@@ -7,6 +7,8 @@ import pytest
 from tests.sim.replication.raft_world import RaftWorld
 from tests.sim.replication.run import run_seed
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("seed", [6, 11])
 def test_the_same_seed_gives_the_same_trace(seed: int) -> None:

@@ -16,6 +16,8 @@ from tests.sim.replication.faults import Faults
 from tests.sim.replication.run import run_seed
 from tests.sim.replication.world import World
 
+pytestmark = pytest.mark.slow
+
 without_late_acks = partial(run_seed, late_acks=False)
 """These seeds were found without the `late_acks` trap, which changes the random draws."""
 

@@ -44,23 +44,27 @@ def test_the_same_seed_gives_the_same_trace() -> None:
     assert first.digest != run_seed(4712, 800, raft=False).digest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))
 def test_a_mutant_is_detected(name: str) -> None:
     assert hunt(name, FIRST, 100) is not None, f"{name} is not noticed in 100 seeds"
 
 
+@pytest.mark.slow
 def test_every_mutant_is_documented() -> None:
     assert len(MUTANTS) >= 25
     assert all(make.__doc__ for make in MUTANTS.values())
     assert set(QUICK) <= set(MUTANTS)
 
 
+@pytest.mark.slow
 def test_every_mutant_has_its_targets() -> None:
     for name, make in MUTANTS.items():
         for target, attribute, _ in make():
             assert isinstance(target, dict) or hasattr(target, attribute), f"{name} no longer applies"
 
 
+@pytest.mark.slow
 def test_every_mutant_uses_existing_attributes() -> None:
     """After a rename, a replacement method would otherwise set an unused attribute or raise AttributeError."""
     for module in {inspect.getmodule(make) for make in MUTANTS.values()}:
@@ -77,20 +81,24 @@ def test_every_mutant_uses_existing_attributes() -> None:
             assert not missing, f"{module.__name__}: {function.name} uses {missing}, which {owner} does not have"
 
 
+@pytest.mark.slow
 def test_evicting_producers_duplicates_nothing() -> None:
     assert sum(run_seed(seed, evict=True).counts["producer evicted"] for seed in range(8)) > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["p2_snapshots_omit_evicted_ids", "p3_evicted_producers_are_accepted"])
 def test_an_unsafe_eviction_is_detected(name: str) -> None:
     assert hunt(name, 100_000, 30) is not None
 
 
+@pytest.mark.slow
 def test_reassignments_violate_nothing() -> None:
     worlds = [run_seed(seed, moves=True) for seed in range(8)]
     assert all(sum(world.counts[kind] for world in worlds) for kind in ("move completed", "replica deleted"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", Random(SEED).sample([name for name in MUTANTS if name.startswith("a")], 2))
 def test_an_unsafe_reassignment_is_detected(name: str) -> None:
     assert hunt(name, 100_000, 200) is not None

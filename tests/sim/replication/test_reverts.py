@@ -21,6 +21,8 @@ from tests.sim.replication.run import run_reverts
 from tests.support.mutation import Edit, FunctionEdit, check_detection
 from tests.support.seed import FIRST
 
+pytestmark = pytest.mark.slow
+
 ORDERS = list(permutations((1, 2, 3)))
 LATE = comparison.COMPARISON_SECONDS + 3
 every_order = pytest.mark.parametrize("order", ORDERS, ids=str)
@@ -219,7 +221,6 @@ def test_random_reverts_erase_nothing():
     assert sum(run_reverts(seed).counts["disk reverted"] for seed in range(FIRST, FIRST + 6))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1712280172, 1812280422])
 def test_a_report_covers_all_that_the_leader_lacks(seed):
     assert run_reverts(seed).counts["kept and reported"]

@@ -29,6 +29,7 @@ QUICK = [
 """Mutants that a few seeds detect; `tests.sim.transactions.mutants` runs them all."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_no_invariant_is_violated(protocol: str) -> None:
     counts: Counter[str] = Counter()
@@ -37,12 +38,14 @@ def test_no_invariant_is_violated(protocol: str) -> None:
     assert all(counts[kind] for kind in ("transaction committed", "attempt aborted", "record hidden", "record read"))
 
 
+@pytest.mark.slow
 def test_a_sole_replica_that_proves_corrupt_after_a_failed_flush_is_recovered() -> None:
     """Any change to the disk operations changes which seeds reach this, so search for one."""
     runs = (run_seed(seed, 600, compact=False, trap="failed_flush", backups=False) for seed in range(200))
     assert any(world.counts["corrupt sole replica restarted"] for world in runs)
 
 
+@pytest.mark.slow
 def test_no_commit_is_expected_after_the_last_topic_was_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
     heal = Faults.heal
 
@@ -55,17 +58,20 @@ def test_no_commit_is_expected_after_the_last_topic_was_deleted(monkeypatch: pyt
     assert not run_seed(FIRST, 300).partitions()
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_trace() -> None:
     first, second = run_seed(4711, 600), run_seed(4711, 600)
     assert (first.digest, first.steps, first.counts) == (second.digest, second.steps, second.counts)
     assert first.digest != run_seed(4712, 600).digest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 3))
 def test_a_mutant_is_detected(name: str) -> None:
     assert hunt(name, FIRST, 60) is not None, f"{name} is not detected in 60 seeds"
 
 
+@pytest.mark.slow
 def test_a_crash_is_not_a_detection(monkeypatch: pytest.MonkeyPatch) -> None:
     crash = FunctionEdit(visibility.with_holes, "copied = 0", "assert False, 'T10: a crash'")
     monkeypatch.setitem(MUTANTS, "crash", Mutant([crash]))

@@ -173,6 +173,7 @@ _values = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(key=st.sampled_from(sorted(KEYS)), value=_values)
 @settings(deadline=None, max_examples=300)
 def test_any_value_gives_a_value_or_a_config_error(key: str, value: object) -> None:

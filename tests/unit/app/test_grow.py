@@ -133,6 +133,7 @@ def grow_until(step: int, root: Path, ids: list[int]) -> bool:
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("voters", "options"), [(1, {"standalone": True}), (1, {}), (3, {"observer": True})])
 def test_an_interruption_at_any_step_is_safe_and_can_be_resumed(tmp_path: Path, voters: int, options: dict) -> None:
     stopped_cluster(tmp_path / "original", voters, **options)

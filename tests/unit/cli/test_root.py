@@ -16,6 +16,8 @@ from flyq.model.errors import BrokerUnreachable, FlyqError, UnknownTopic
 from flyq.version import __version__
 from tests.support.closed_port import CLOSED_ADDRESS
 
+pytestmark = pytest.mark.slow
+
 HEAVY = (
     "aiohttp",
     "rich",

@@ -11,6 +11,7 @@ import gc
 from random import Random
 from types import SimpleNamespace
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -193,6 +194,7 @@ ERRORS = {
 ACTIONS = [*["finish"] * 4, *ERRORS, "stop", "close now", "cancel", "revoke", "expire", "lose", "seek"]
 
 
+@pytest.mark.long
 @settings(max_examples=400, deadline=None)
 @given(
     keys=st.text("ABC", min_size=3, max_size=10) | st.text("ABCabc", min_size=3, max_size=10),

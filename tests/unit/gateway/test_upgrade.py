@@ -117,6 +117,7 @@ async def test_refused_upgrade_is_not_kept_alive(server: Any) -> None:
     assert b"\r\nConnection: close\r\n" in received
 
 
+@pytest.mark.slow
 async def test_many_early_bytes_are_served_too(server: Any) -> None:
     """More than is kept while aiohttp still parses: the rest waits in the socket."""
     reader, writer = await server.connect()
@@ -153,6 +154,7 @@ async def test_a_bad_frame_gets_an_error_frame_then_the_end(server: Any) -> None
     writer.close()
 
 
+@pytest.mark.slow
 async def test_no_connection_state_is_left_behind(server: Any) -> None:
     """No tasks, aiohttp protocol objects or counts remain, whichever side closes the connection."""
     tasks = len(asyncio.all_tasks())

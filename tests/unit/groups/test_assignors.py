@@ -46,6 +46,7 @@ def check_complete(found: Assignment, members: list[Candidate], topics: dict[int
         assert {t for t, _ in found[candidate.member]} <= candidate.topics
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 @settings(deadline=None, max_examples=80)
 @given(situations(), st.randoms())
@@ -60,6 +61,7 @@ def test_every_partition_goes_to_a_subscriber_in_any_order(
     assert ASSIGNORS.get(name)(shuffled, dict(sorted(topics.items(), reverse=True))) == found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["sticky", "uniform"])
 @settings(deadline=None, max_examples=80)
 @given(situations())
@@ -73,6 +75,7 @@ def test_no_single_move_makes_it_more_even(name: str, situation: tuple[list[Cand
                     assert len(found[taker.member]) + 1 >= len(found[giver.member])
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=80)
 @given(situations(alike=True))
 def test_equal_subscriptions_differ_by_one_at_most_and_keep_what_they_can(
@@ -90,6 +93,7 @@ def test_equal_subscriptions_differ_by_one_at_most_and_keep_what_they_can(
     assert kept == sum(min(has, each + (place < more)) for place, has in enumerate(valid))
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=100)
 @given(situations())
 def test_sticky_is_stable(situation: tuple[list[Candidate], dict[int, int]]) -> None:

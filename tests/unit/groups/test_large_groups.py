@@ -21,6 +21,8 @@ from flyq.model.messages import kafka_group as k
 from flyq.model.messages.group import JOIN, LEAVE, GroupHeartbeatRequest, kafka_member_epoch
 from tests.support.metadata_cluster import MetadataCluster
 
+pytestmark = pytest.mark.slow
+
 
 class Rig:
     """Every proposal is applied before the next request, which is the worst case."""

@@ -18,6 +18,8 @@ from flyq.kafka.codec import Message, decode, encode, fields
 from flyq.model.errors import MalformedFrame
 from tests.support.kafka_samples import sample, served_versions
 
+pytestmark = pytest.mark.slow
+
 KINDS = {
     "int8": "b", "int16": "h", "uint16": "H", "error_code": "h", "int32": "i", "timedelta_i32": "i",
     "int64": "q", "timedelta_i64": "q", "datetime_i64": "q", "uuid": "16s", "bool": "?", "float64": "d",

@@ -84,6 +84,7 @@ def assert_total(made: MetadataMachine, data: bytes) -> None:
     assert len(outcome.reply.message) < 2000
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=300)
 @given(st.binary(max_size=200))
 def test_any_bytes_change_nothing_and_raise_nothing(data: bytes) -> None:
@@ -111,6 +112,7 @@ FIELDS = [
 TYPES = ["create-topic", "delete-topic", "alter-topic-configs", "add-partitions", "register-broker", "other"]
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=250)
 @given(
     st.fixed_dictionaries({"type": st.sampled_from(TYPES)}),
@@ -236,6 +238,7 @@ def patched(image: MetadataImage, delta: Delta) -> dict[tuple[int, int], Any]:
     return found
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=150)
 @given(HISTORY)
 def test_histories_are_deterministic_and_deltas_lead_from_image_to_image(history: list[Command]) -> None:
@@ -304,6 +307,7 @@ def test_a_wrong_snapshot_changes_nothing() -> None:
     assert made.image is before
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=150)
 @given(st.integers(0, 10_000), st.integers(0, 7))
 def test_a_damaged_snapshot_is_refused_or_reads(at: int, bit: int) -> None:

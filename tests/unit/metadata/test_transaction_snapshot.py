@@ -47,6 +47,7 @@ def indexes(image: TransactionsImage) -> list[object]:
     return [getattr(image, name) for name in TransactionsImage.__slots__ if name != "oldest"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("level", [7, 9])
 def test_replay_and_snapshot_agree(seed: int, level: int, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -20,12 +20,14 @@ plain = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(plain)
 @settings(deadline=None)
 def test_plain_values_survive(value: Any) -> None:
     assert decode(encode(value), max_depth=100) == value
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=200))
 @settings(deadline=None, max_examples=500)
 def test_any_bytes_decode_or_raise_the_typed_error(data: bytes) -> None:

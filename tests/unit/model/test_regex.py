@@ -31,6 +31,7 @@ def random_pattern(rng: random.Random, depth: int = 0) -> str:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_results_are_those_of_re2(seed: int) -> None:
     rng, options = random.Random(seed), re2.Options()

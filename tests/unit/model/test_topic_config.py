@@ -94,6 +94,7 @@ def test_every_key_has_a_description() -> None:
     assert len(msgspec.structs.fields(TopicConfig)) == len(TOPIC_CONFIG_KEYS)
 
 
+@pytest.mark.slow
 @given(key=st.sampled_from(sorted(TOPIC_CONFIG_KEYS)), value=st.text(max_size=40))
 @settings(deadline=None, max_examples=300)
 def test_any_text_is_canonical_after_one_pass_or_refused(key: str, value: str) -> None:

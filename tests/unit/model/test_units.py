@@ -59,6 +59,7 @@ def test_endless_numbers_are_refused(text: str) -> None:
             parse(text)
 
 
+@pytest.mark.slow
 @given(st.text(max_size=30) | st.from_regex(r"[0-9]{1,400}(\.[0-9]{1,400})?[a-z]{0,3}", fullmatch=True))
 @settings(deadline=None)
 def test_any_text_parses_or_raises_the_typed_error(text: str) -> None:

@@ -291,6 +291,7 @@ async def greeted(port: int, data: bytes) -> tuple[asyncio.StreamReader, asyncio
     return reader, writer
 
 
+@pytest.mark.slow
 async def test_many_large_requests_are_all_served() -> None:
     """What the waiting connections hold of their frames must never be what they wait for."""
     async with served() as (broker, _, port):
@@ -308,6 +309,7 @@ async def test_many_large_requests_are_all_served() -> None:
             await client.aclose()
 
 
+@pytest.mark.slow
 async def test_starts_of_waiting_frames_are_small() -> None:
     """I18: many connections that begin a frame and wait for memory hold a little each, whatever they sent."""
     async with served() as (broker, _, port):
@@ -321,6 +323,7 @@ async def test_starts_of_waiting_frames_are_small() -> None:
         await until(lambda: budget.used == 0)
 
 
+@pytest.mark.slow
 async def test_requests_are_served_beside_large_frames_that_stall() -> None:
     """Large frames never take the share of the small ones, whole or in pieces."""
     async with served() as (broker, client, port):
@@ -353,6 +356,7 @@ async def test_a_long_wait_for_memory_gives_a_busy_error() -> None:
         writer.close()
 
 
+@pytest.mark.slow
 async def test_a_frame_may_stall_only_shortly_once_others_have_waited_long() -> None:
     """Those who stall one behind the other cost who waits one stall timeout and a second each."""
     stall, short = limits.STALL_TIMEOUT_MS / 1000, limits.CONTENDED_STALL_TIMEOUT_MS / 1000

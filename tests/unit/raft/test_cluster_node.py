@@ -147,6 +147,7 @@ async def test_a_follower_refuses_and_names_the_leader(group: Group) -> None:
     assert group.machines[leader.node_id].applied == []
 
 
+@pytest.mark.slow
 async def test_ten_thousand_proposals_without_a_leader_fail_at_once(group: Group) -> None:
     await group.start(0)
     calls = [asyncio.ensure_future(group.nodes[0].propose(b"x")) for _ in range(10_000)]
@@ -201,6 +202,7 @@ async def test_too_much_at_once_is_busy(group: Group) -> None:
 # -- catching up ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_lagging_node_gets_a_snapshot_and_notifies_subscribers(group: Group) -> None:
     await group.start(0, 1, times={"tail_bytes": 1000}, snapshot_bytes=20_000)
     leader = await group.leader()
@@ -523,6 +525,7 @@ async def test_a_stop_does_not_wait_for_room(group: Group) -> None:
     assert group.failures[leader.node_id] == []
 
 
+@pytest.mark.slow
 async def test_a_disk_that_cannot_say_how_full_it_is_takes_no_snapshot_and_stops_nothing(
     group: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:

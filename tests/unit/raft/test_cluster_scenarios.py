@@ -18,6 +18,8 @@ from tests.sim.raft.config import MS, quiet
 from tests.sim.raft.mutants import EDITS, OLD_REPLIES_COUNT
 from tests.sim.raft.node import DIRECTORY, Node
 
+pytestmark = pytest.mark.slow
+
 
 def cluster(nodes: int = 3, **changes: int) -> Cluster:
     world = quiet(nodes)

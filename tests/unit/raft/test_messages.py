@@ -69,6 +69,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=300)
 @given(st.integers(0, 13), st.lists(VALUES, max_size=9))
 def test_any_fields_are_a_message_or_a_typed_error(number: int, fields: list[Any]) -> None:
@@ -80,6 +81,7 @@ def test_any_fields_are_a_message_or_a_typed_error(number: int, fields: list[Any
     assert decode(encode(message)) == message
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=300)
 @given(st.sampled_from(EXAMPLES), st.data())
 def test_a_damaged_message_is_a_message_or_a_typed_error(message: Message, data: st.DataObject) -> None:

@@ -68,6 +68,7 @@ def test_another_version_is_refused(monkeypatch: pytest.MonkeyPatch, version: st
         guard.check_library()
 
 
+@pytest.mark.slow
 def test_the_check_imports_nothing_of_the_library() -> None:
     code = (
         "import sys; from flyq.raft.pysyncobj_guard import check_library; check_library(); "
@@ -76,6 +77,7 @@ def test_the_check_imports_nothing_of_the_library() -> None:
     assert subprocess.run([sys.executable, "-c", code], timeout=60, check=False).returncode == 0
 
 
+@pytest.mark.slow
 def test_cryptography_is_imported_only_when_another_user_of_the_library_needs_it() -> None:
     code = (
         "import sys; from flyq.raft.pysyncobj_guard import defer_encryption; defer_encryption(); "

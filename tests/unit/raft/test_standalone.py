@@ -91,6 +91,7 @@ async def test_restarts_keep_term_1_and_write_no_term_file(fs: SimFileSystem) ->
     assert {entry.term for entry in scan(fs.read_bytes(f"{DIRECTORY}/journal"), "journal").entries} == {1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("snapshot", [False, True])
 @pytest.mark.parametrize("clean", [False, True])
 @pytest.mark.parametrize("power_cut", [False, True])
@@ -132,6 +133,7 @@ async def test_it_starts_leads_and_passes_barriers_on_a_full_disk(fs: SimFileSys
     assert await stored(fs) == [b"a", b"b", b"c"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 async def test_commands_refused_during_a_write_never_take_effect(
     fs: SimFileSystem, monkeypatch: pytest.MonkeyPatch, seed: int

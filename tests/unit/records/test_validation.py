@@ -108,6 +108,7 @@ def test_bodies_are_only_decoded_when_requested() -> None:
         checked_records(bad)
 
 
+@pytest.mark.long
 @given(st.binary(max_size=400))
 @settings(deadline=None, max_examples=300)
 def test_any_bytes_raise_only_typed_errors(data: bytes) -> None:
@@ -115,6 +116,7 @@ def test_any_bytes_raise_only_typed_errors(data: bytes) -> None:
         check_produced(data)
 
 
+@pytest.mark.long
 @given(st.data())
 @settings(deadline=None, max_examples=300)
 def test_a_resealed_change_is_found_or_harmless(data: st.DataObject) -> None:

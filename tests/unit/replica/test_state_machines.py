@@ -264,6 +264,7 @@ def test_leadership_goes_back_when_things_have_settled() -> None:
 # -- L5, L7 -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(
     st.integers(0, 20),

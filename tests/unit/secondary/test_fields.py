@@ -132,6 +132,7 @@ _scalars = st.none() | st.booleans() | st.integers(-(2**63), 2**63 - 1) | st.flo
 _documents = st.recursive(_scalars, lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner), max_leaves=10)
 
 
+@pytest.mark.slow
 @given(_documents)
 @settings(max_examples=150, deadline=None)
 def test_json_and_cbor_agree(document: Any) -> None:

@@ -39,6 +39,7 @@ _batches = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(_batches, st.binary(max_size=3), st.booleans(), st.integers(100, 5_000), st.integers(0, 5_000))
 @settings(max_examples=120, deadline=None)
 def test_file_and_memory_indexes_find_added_terms(
@@ -58,6 +59,7 @@ def test_file_and_memory_indexes_find_added_terms(
     del file, fs
 
 
+@pytest.mark.slow
 @given(st.integers(0, 10**9), st.integers(1, 255))
 @settings(max_examples=60, deadline=None)
 def test_every_flipped_byte_is_detected(at: int, flip: int) -> None:
@@ -119,6 +121,7 @@ def test_a_term_with_many_positions_spans_blocks() -> None:
     assert file.find(b"bb", prefix=False, low=0, high=5_000) == []
 
 
+@pytest.mark.slow
 def test_an_unselective_lookup_is_abandoned() -> None:
     part = MemoryPart(0)
     for i in range(120_000):

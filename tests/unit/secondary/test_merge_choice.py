@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -46,6 +47,7 @@ def test_a_chosen_run_is_worth_merging(sizes: list[int]) -> None:
         assert 2 * max(run) <= sum(run)
 
 
+@pytest.mark.slow
 @given(st.integers(1, 20_000))
 @settings(max_examples=20, deadline=None)
 def test_a_growing_index_keeps_few_files_and_writes_little(size: int) -> None:

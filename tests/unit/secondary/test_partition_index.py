@@ -56,6 +56,7 @@ def find(index: PartitionIndex, value: bytes, *, prefix: bool = False, limit: in
     return search(index, Query(KEY[0], value, prefix=prefix, limit=limit), no_pace, lambda: False)
 
 
+@pytest.mark.slow
 def test_a_million_distinct_values_are_indexed_in_bounded_memory(log: Log) -> None:
     budget, most = 4 * MIB, 0
     for start in range(0, 1_000_000, 10_000):

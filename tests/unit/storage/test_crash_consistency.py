@@ -128,6 +128,7 @@ def test_a_high_watermark_beyond_a_lost_tail_does_not_come_back(fs: SimFileSyste
     assert (log.log_end_offset, log.high_watermark) == (4, 1)
 
 
+@pytest.mark.slow
 def test_unsynced_names_are_made_durable_before_use(fs: SimFileSystem) -> None:
     """A kill between making a segment and syncing the directory, then a power cut after more was flushed."""
     for step in range(1, 20):

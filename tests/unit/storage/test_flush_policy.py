@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -102,6 +103,7 @@ def test_only_group_needs_no_marker() -> None:
     assert [needs_unflushed_marker(name) for name in ("group", "interval", "os")] == [False, True, True]
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=200)
 @given(st.lists(st.tuples(st.integers(1, 1000), st.booleans(), st.floats(0, 1)), max_size=2 * MAX_MARKS))
 def test_unflushed_bytes_are_never_counted_too_low(steps: list[tuple[int, bool, float]]) -> None:

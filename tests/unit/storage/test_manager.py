@@ -175,6 +175,7 @@ def test_a_stop_that_cannot_flush_is_no_clean_stop() -> None:
     assert not started(fs)[0].incarnation_tracker.was_clean  # and the lock is free
 
 
+@pytest.mark.slow
 def test_a_crash_at_any_step_of_start_and_stop_keeps_flushed_records() -> None:
     base = SimFileSystem()
     with_two_logs(base)
@@ -219,6 +220,7 @@ def test_a_partition_is_created_once() -> None:
     assert records(logs.logs[ORDERS]) == 3
 
 
+@pytest.mark.slow
 def test_a_crash_at_any_step_of_creating_leaves_a_log_or_none() -> None:
     empty = SimFileSystem()
     started(empty)
@@ -253,6 +255,7 @@ def test_a_crash_at_any_step_of_creating_leaves_a_log_or_none() -> None:
     assert outcomes == {True, False}
 
 
+@pytest.mark.slow
 def test_a_crash_at_any_step_of_removing_leaves_all_or_nothing_that_is_wanted() -> None:
     base = SimFileSystem()
     with_two_logs(base)
@@ -620,6 +623,7 @@ def make_a_thousand(logs: LogManager) -> None:
     logs.close_all(clean=True)
 
 
+@pytest.mark.slow
 def test_a_thousand_partitions_open_with_few_operations() -> None:
     """What the disk does is counted: after a clean end no log is scanned. `python -m bench` has the time."""
     fs = SimFileSystem()
@@ -637,6 +641,7 @@ def test_a_thousand_partitions_open_with_few_operations() -> None:
     again.close_all(clean=True)
 
 
+@pytest.mark.slow
 def test_a_thousand_partitions_need_few_descriptors(tmp_path: Path) -> None:
     def on_disk() -> LogManager:
         return LogManager(OsFileSystem(), str(tmp_path), "c1", SystemClock(), FileCache(64))

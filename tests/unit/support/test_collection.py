@@ -1,27 +1,35 @@
-"""The lists that divide the tests between `make test` and `make test-slow`."""
+"""The markers that divide the tests between `make test`, `make test-slow` and `make test-pure`."""
+
+import re
+import subprocess
+import sys
 
 import pytest
 
-from tests.support.collection import is_listed, is_wholly_listed
+from tests.support.commands import environment
 
-RULES = ("a/", "!a/fast.py", "!a/mixed.py::test_x", "a/mixed.py::test_x[1", "b.py::test_y")
+pytestmark = pytest.mark.slow
+
+FILES = {
+    "quick": "",
+    "slow": "@pytest.mark.slow",
+    "long": "@pytest.mark.long",
+    "privileged": "@pytest.mark.privileged",
+    "module": "pytestmark = pytest.mark.long\nprint('imported')",
+    "quoted": "'''\npytestmark = pytest.mark.slow\n'''",
+}
 
 
 @pytest.mark.parametrize(
-    ("test_id", "listed"),
-    [
-        ("a/other.py::test_x", True),
-        ("a/fast.py::test_x", False),
-        ("a/mixed.py::test_x[0]", False),
-        ("a/mixed.py::test_x[1]", True),
-        ("b.py::test_x", False),
-        ("b.py::test_y", True),
-    ],
+    ("markers", "selected"),
+    [("not slow", {"quick"}), ("slow", FILES.keys() - {"quick"}), ("long or not slow", {"quick", "long", "module"})],
 )
-def test_the_last_matching_rule_applies(test_id, listed):
-    assert is_listed(test_id, RULES) == listed
-
-
-def test_a_file_with_any_fast_test_is_collected():
-    files = ["a/other.py", "a/fast.py", "a/mixed.py", "b.py", "c.py"]
-    assert [file for file in files if is_wholly_listed(file, RULES)] == ["a/other.py"]
+def test_each_test_is_either_quick_or_slow(tmp_path, markers, selected):
+    for name, text in FILES.items():
+        (tmp_path / f"test_{name}.py").write_text(f"import pytest\n{text}\ndef test_{name}(): ...")
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.collection", "--collect-only", "-qsm", markers]
+    output = subprocess.check_output(
+        command, cwd=tmp_path, env=environment(PYTEST_DISABLE_PLUGIN_AUTOLOAD="1"), text=True
+    )
+    assert set(re.findall(r"::test_(\w+)", output)) == selected
+    assert ("imported" in output) == ("module" in selected)

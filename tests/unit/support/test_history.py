@@ -398,6 +398,7 @@ def test_a_truncated_line_ends_the_history_and_a_damaged_one_is_reported(tmp_pat
         list(read_history(path))
 
 
+@pytest.mark.slow
 def test_checking_is_not_quadratic() -> None:
     def events(count: int) -> Iterator[AnyEvent]:
         for number in range(count):

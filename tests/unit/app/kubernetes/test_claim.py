@@ -76,6 +76,7 @@ async def test_a_restored_voter_waits_until_the_loss_is_accepted_and_then_rejoin
     assert await restored.report() == VoterReport(full_member=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("voters", [1, 3, 5])
 def test_a_bare_majority_with_the_newest_log_remains_despite_lost_and_outdated_reports(voters: int) -> None:
     release = Release("q", "n", voters, "host")

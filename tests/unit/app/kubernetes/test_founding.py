@@ -137,6 +137,7 @@ async def test_racing_pods_with_a_failing_api_found_one_cluster(tmp_path: Path, 
     assert site.api.secrets["q-authority"].data == {"ca.crt": volumes[0].cluster.authority.certificate}
 
 
+@pytest.mark.slow
 async def test_a_crash_at_any_file_operation_keeps_the_first_disk_the_first(tmp_path: Path) -> None:
     for steps in range(100):
         site = Site(tmp_path / str(steps), voters=1)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
 from flyq.broker.services.admin.compaction import describe_compaction, run_compaction
 from flyq.model.errors import InternalTopic, NotReady, UnknownTopic, UnknownTopicId
 from flyq.model.messages import compaction as k
@@ -26,6 +28,7 @@ async def test_internal_topics_compact_themselves(
     assert unknown.error == UnknownTopicId.code
 
 
+@pytest.mark.slow
 async def test_pages_and_names(world: Any, make_request: Callable[..., Request]) -> None:
     world.add_topic("big", 5, partitions=1200)
     seen: list[int] = []

@@ -133,6 +133,7 @@ async def test_a_batch_that_conversion_enlarges_obeys_the_limits(handler, make_p
     assert (first > len(native), second) == (True, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("magic", [2, 3])
 @pytest.mark.parametrize("partitions", [1, 2])
 @pytest.mark.parametrize(("empty", "records"), [(1, True), (3000, True), (30, False)])
@@ -166,6 +167,7 @@ async def test_large_batches_wait_without_delaying_other_conversions(handler, ma
     assert [offsets(reply) for reply in await asyncio.gather(*large)] == [[0]] * 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("descending", [False, True])
 async def test_a_batch_is_converted_in_bounded_runs(handler, monkeypatch, descending):
     monkeypatch.setattr(conversion, "RUN_BYTES", 1)

@@ -17,6 +17,8 @@ from flyq.records.header import ALL_FORMATS, MAGIC_KAFKA, iter_headers
 from tests.support.timeouts import HANG_SECONDS
 from tests.unit.broker.conftest import FakePartition
 
+pytestmark = pytest.mark.slow
+
 RECORDS = 12
 
 

@@ -358,6 +358,7 @@ class Comparison:
                     self.wanted[key] = self.wanted.pop(key)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 async def test_a_session_is_equivalent_to_full_fetches(world: Any, seed: int) -> None:
     comparison = Comparison(world, seed)

@@ -10,6 +10,7 @@ from flyq.cli.common.group_names import group_bytes, id_bytes, id_text, member_b
 from flyq.model.errors import UsageError
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=300)
 @given(st.binary(max_size=40) | st.text(max_size=20).map(lambda text: text.encode("utf-8", "replace")))
 def test_displayed_names_can_be_parsed(data: bytes) -> None:

@@ -81,6 +81,7 @@ def test_json_has_a_fixed_schema() -> None:
     }
 
 
+@pytest.mark.slow
 @given(
     key=st.none() | st.binary(max_size=20),
     value=st.none() | st.binary(max_size=20) | st.text(max_size=10).map(lambda t: t.encode("utf-8", "ignore")),

@@ -74,6 +74,7 @@ def test_where_reading_starts() -> None:
     assert start_offset(OffsetSpec(From.TIME, 1), 5, 20, None) == 20
 
 
+@pytest.mark.slow
 @given(st.text(max_size=25) | st.from_regex(r"@[0-9T:dhZ+.-]{0,30}", fullmatch=True))
 @settings(deadline=None, max_examples=300)
 def test_any_text_is_a_position_or_a_usage_error(text: str) -> None:

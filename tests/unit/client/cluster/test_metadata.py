@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -104,6 +105,7 @@ steps = st.lists(
 )
 
 
+@pytest.mark.long
 @given(steps)
 @settings(deadline=None)
 def test_neither_index_nor_epoch_ever_fall(history: list[tuple[str, int, int, int]]) -> None:

@@ -446,6 +446,7 @@ def check(image: MetadataImage, epochs: dict[PartitionId, tuple[int, int, int | 
             epochs[p.id] = (p.leader_epoch, p.partition_epoch, keep)
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=200)
 @given(HISTORY)
 def test_any_history_keeps_the_invariants_and_the_snapshot_is_the_state(history: list[Command]) -> None:

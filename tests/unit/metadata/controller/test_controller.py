@@ -185,6 +185,7 @@ def test_without_brokers_no_topic() -> None:
     Cluster(0).refused(CreateTopic("a", 1, 1), InvalidReplicationFactor, "0")
 
 
+@pytest.mark.slow
 def test_the_clusters_partitions_are_bounded() -> None:
     cluster = Cluster()
     for n in range(MAX_PARTITIONS_PER_CLUSTER // MAX_PARTITIONS_PER_TOPIC):

@@ -530,6 +530,7 @@ def check_groups(image: MetadataImage, folded: dict[int, Folded]) -> None:
             assert names == dict(group.instances.items())
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=80)
 @given(HISTORY)
 def test_histories(history: list[Command]) -> None:
@@ -573,6 +574,7 @@ FIELDS = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=150)
 @given(st.sampled_from(TAGS), st.dictionaries(st.sampled_from(FIELDS), JUNK, max_size=7))
 def test_any_fields_raise_nothing(tag: str, fields: dict[str, Any]) -> None:

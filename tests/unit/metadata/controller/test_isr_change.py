@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -47,6 +48,7 @@ def oracle(
     return isr, elr, None
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=400)
 @given(
     st.integers(1, 5),

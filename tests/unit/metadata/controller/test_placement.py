@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -15,6 +16,7 @@ def brokers(racks: list[str | None]) -> list[BrokerState]:
     return [BrokerState(10 + n, 1, b"n" * 8, {}, rack) for n, rack in enumerate(racks)]
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=200)
 @given(
     st.lists(st.none() | st.sampled_from(["a", "b", "c"]), min_size=1, max_size=5),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -31,6 +32,7 @@ def folded(found: list[Delta]) -> list[tuple[str, str]]:
     ]
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=200)
 @given(st.lists(deltas, max_size=12), st.integers(1, 6))
 def test_joined_deltas_do_the_same_in_the_same_order(found: list[Delta], most: int) -> None:

@@ -13,6 +13,7 @@ from flyq.metadata.image.tombstones import Tombstone, Tombstones
 CHANGES = st.lists(st.dictionaries(st.integers(0, 400), st.one_of(st.none(), st.integers()), max_size=150), max_size=12)
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=150)
 @given(CHANGES)
 def test_a_map_acts_like_a_dict_and_old_versions_persist(changes: list[dict[int, int | None]]) -> None:

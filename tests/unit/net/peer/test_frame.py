@@ -102,6 +102,7 @@ def test_any_bytes_are_a_hello_or_a_typed_error(data: bytes) -> None:
         decode_hello(data)
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(st.sampled_from(KINDS), st.integers(0, 5000)), max_size=8),
     st.lists(st.integers(1, 3000), min_size=1, max_size=20),

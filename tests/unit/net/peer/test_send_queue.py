@@ -74,6 +74,7 @@ PARTS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(PARTS, st.integers(0, 10**6), st.lists(st.integers(50_000, 400_000), min_size=1, max_size=5))
 @settings(deadline=None, max_examples=100)
 def test_everything_leaves_in_order_however_slow_the_system_is(sizes: list[int], room: int, takes: list[int]) -> None:

@@ -267,6 +267,7 @@ GUARDS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("defect", GUARDS)
 def test_removing_a_guard_fails_a_test(defect: str) -> None:
     assert_breaks(*GUARDS[defect])
@@ -307,6 +308,7 @@ def test_a_command_in_the_librarys_own_format_is_opaque(command_type: int) -> No
     assert bench.machine._library._raft.otherNodes == {1, 2}
 
 
+@pytest.mark.slow
 def test_a_simulation_calls_no_pickle_file_or_network_code_of_the_library() -> None:
     called = set()
 

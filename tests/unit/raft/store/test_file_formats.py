@@ -91,6 +91,7 @@ def test_damaged_hints_never_count_for_more() -> None:
         assert highest_hinted_commit(bytes(bad), "c") in (3, 9)
 
 
+@pytest.mark.slow
 def test_hints_start_over_when_the_file_is_long() -> None:
     fs = SimFileSystem()
     fs.make_dirs("/data")

@@ -180,6 +180,7 @@ def test_a_journal_that_does_not_match_the_snapshot_is_replaced_by_it() -> None:
     assert state(opened(fs)[1]) == commands(10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clean", [True, False])
 def test_a_flip_of_any_byte_is_refused_or_harmless(clean: bool) -> None:
     """After a clean stop every flip is refused; after a kill the last group counts as a torn tail, and the hint that
@@ -368,6 +369,7 @@ def _run(scenario: Scenario, failure: type[BaseException]) -> bool:
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fate", ["lose", "keep", "random", "kill"])
 def test_a_crash_in_every_operation_loses_nothing_that_was_confirmed(fate: str) -> None:
     whole = Scenario(SimFileSystem())

@@ -60,6 +60,7 @@ acks = st.builds(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=100)
 @given(st.lists(pushes, max_size=4), st.lists(acks, max_size=4), st.integers(1, 2**62), st.integers(0, 2**62))
 def test_round_trip(sent: list[PartitionPush], sent_acks: list[PartitionAck], seq: int, echo: int) -> None:
@@ -78,6 +79,7 @@ def test_any_bytes_give_a_typed_error_or_a_frame(metadata: bytes, payload: bytes
     assert isinstance(frame, PeerFrame)
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=300)
 @given(st.data())
 def test_mutated_frames(data: st.DataObject) -> None:

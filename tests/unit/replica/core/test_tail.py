@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -18,6 +19,7 @@ def filled(tails: Tails, sizes: list[int]) -> tuple[Tail, bytes]:
     return tail, everything
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=100)
 @given(st.lists(st.integers(1, 50), min_size=1, max_size=20), st.integers(1, 200), st.data())
 def test_appended_batches_are_returned(sizes: list[int], most: int, data: st.DataObject) -> None:

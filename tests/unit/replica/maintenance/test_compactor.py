@@ -175,6 +175,7 @@ async def test_a_tombstone_goes_when_its_time_is_over(broker: Broker) -> None:
         assert partition.replica.leader.pusher.generation == 1
 
 
+@pytest.mark.slow
 async def test_more_keys_than_memory_take_several_passes(broker: Broker) -> None:
     async with broker.running(CompactionSettings(memory=16 * 32)) as manager:  # 24 keys
         partition = await broker.create("t", min_cleanable_dirty_ratio="0")

@@ -13,6 +13,7 @@ SALT = bytes(range(16))
 keys = st.one_of(st.binary(max_size=13), st.sampled_from([b"", b"\0", b"\0\0", b"a" * 11, b"a" * 12, b"a" * 500]))
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.lists(st.lists(keys, min_size=1, max_size=20), max_size=20), st.integers(0, 2**40), keys)
 def test_the_map_acts_like_a_dict(batches: list[list[bytes]], base: int, other: bytes) -> None:

@@ -48,6 +48,7 @@ def test_a_missing_or_damaged_identity_is_rejected(tmp_path: Any) -> None:
             read_identity(FS, str(tmp_path))
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(st.dictionaries(st.text(max_size=5), st.integers(-(2**63), 2**63 - 1), max_size=4), st.data())
 def test_a_checked_file_is_whole_or_refused(content: dict[str, int], data: st.DataObject) -> None:

@@ -227,6 +227,7 @@ OUTCOMES: dict[Callable[[Log], None], set[tuple[int, int]]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("power", [True, False])
 @pytest.mark.parametrize("change", list(OUTCOMES), ids=lambda change: change.__name__)
 def test_a_crash_at_any_step_leaves_before_or_after(change: Callable[[Log], None], power: bool) -> None:

@@ -172,6 +172,7 @@ def test_a_segment_that_was_deleted_meanwhile_does_not_return():
     assert everything(log) == [] and not swap_files(fs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("power", [False, True], ids=["kill", "power failure"])
 def test_a_crash_at_any_file_operation_loses_nothing(power):
     for operation in count(1):

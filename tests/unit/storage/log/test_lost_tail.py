@@ -61,6 +61,7 @@ def is_lossy(fs: SimFileSystem) -> bool:
     return ORDERS in start(fs).incarnation_tracker.lossy.partitions
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("batches", [PLAIN, TRANSACTIONS], ids=["plain", "transactions"])
 @pytest.mark.parametrize("power_cut", [False, True])
 def test_verify_fails_exactly_if_recovery_reports_a_loss(batches: list[bytearray], power_cut: bool) -> None:
@@ -80,6 +81,7 @@ def test_verify_fails_exactly_if_recovery_reports_a_loss(batches: list[bytearray
     assert results == {False, True}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("batches", [PLAIN, TRANSACTIONS], ids=["plain", "transactions"])
 @pytest.mark.parametrize("mask", [0x01, 0x80])
 def test_every_damaged_byte_is_a_loss(batches: list[bytearray], mask: int) -> None:
@@ -92,6 +94,7 @@ def test_every_damaged_byte_is_a_loss(batches: list[bytearray], mask: int) -> No
         assert is_lossy(killed(fs, flipped(data, position, mask))), position
 
 
+@pytest.mark.slow
 def test_a_write_that_is_cut_at_any_byte_is_no_loss() -> None:
     fs, log = written(TRANSACTIONS)
     flushed = log.size_bytes
@@ -108,6 +111,7 @@ def test_a_damaged_length_is_found_before_a_torn_write() -> None:
         assert is_lossy(killed(fs, flipped(data, len(PLAIN[0]) + 9)[:size])), size
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("power_cut", [False, True])
 def test_a_flushed_tail_with_transactions_cannot_vanish(power_cut: bool) -> None:
     fs, _ = written(TRANSACTIONS)
@@ -149,6 +153,7 @@ def test_a_power_failure_does_not_explain_a_changed_byte_between_intact_batches(
     assert is_lossy(damaged)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["flipped", "cut", "torn by a power failure"])
 @pytest.mark.parametrize("power_cut", [False, True])
 def test_a_crash_during_recovery_does_not_change_the_result(damage: str, power_cut: bool) -> None:

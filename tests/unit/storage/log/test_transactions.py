@@ -340,6 +340,7 @@ def test_compaction_resolves_batches_and_later_expires_their_markers(tmp_path: P
     assert committed(reopen(log)) == [b"kept"]
 
 
+@pytest.mark.slow
 def test_a_compacted_log_of_one_key_stays_small(tmp_path: Path) -> None:
     log = new_log(tmp_path, COMPACTED)
     for number in range(600):

@@ -83,6 +83,7 @@ def test_the_limit_is_reported_only_while_it_can_fail_a_send() -> None:
     assert "until all brokers are upgraded" in limit_problem(table, 120_000, may_evict=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["kill", "stop", "truncation", "new replica"])
 def test_an_eviction_survives(tmp_path: Path, event: str) -> None:
     log = new_log(tmp_path)

@@ -76,6 +76,7 @@ BATCHES = st.lists(
 )  # fmt: skip
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=200)
 @given(BATCHES, st.integers(0, 10**6))
 def test_a_snapshot_gives_the_same_state(batches: list[tuple[int, int, int, int, int, int]], later: int) -> None:

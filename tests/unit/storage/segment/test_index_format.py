@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -43,6 +44,7 @@ def test_a_sealed_file_round_trips(kind: IndexKind, entries: list[tuple[int, int
     assert decode_sealed(TIMES if kind is OFFSETS else OFFSETS, data) is None
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(kinds, rows, st.data())
 def test_a_changed_sealed_file_is_refused(kind: IndexKind, entries: list[tuple[int, int]], data: st.DataObject) -> None:
@@ -55,6 +57,7 @@ def test_a_changed_sealed_file_is_refused(kind: IndexKind, entries: list[tuple[i
     assert decode_sealed(kind, valid_bytes + valid_bytes[at:]) is None or at == len(valid_bytes)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(kinds, st.lists(rows.filter(bool), max_size=5), st.data())
 def test_a_torn_journal_gives_whole_blocks(

@@ -124,6 +124,7 @@ def test_a_greedy_plug_in_deletes_only_eligible_segments(monkeypatch: pytest.Mon
     assert segments_to_delete(log, NOW) == (2, 20, False)
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=200)
 @given(
     sizes=st.lists(st.integers(1, 1000), min_size=1, max_size=12),
@@ -190,6 +191,7 @@ def within(segments: Sequence[SegmentInfo], high_watermark: int = 10**9, low: bo
     return limits_within_segment(log, NOW, disk_low=low)
 
 
+@pytest.mark.slow
 @given(st.integers(MIB, 64 * MIB), st.integers(2, 4), st.integers(0, 300 * MIB))
 def test_within_a_segment_retention_bytes_always_remain(size: int, count: int, promised: int) -> None:
     limits = within(log_of(*[0] * count, size=size), retention_bytes=promised)

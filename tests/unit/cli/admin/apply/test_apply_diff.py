@@ -154,6 +154,7 @@ def test_an_omitted_setting_that_keeps_records_is_reset_only_by_pruning(setting:
     assert make_plan(desired, cluster, {}, "User:admin", (), managed, Mistakes()) == result
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("room", "document"),
     [

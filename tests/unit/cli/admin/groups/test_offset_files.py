@@ -23,6 +23,7 @@ OFFSETS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(OFFSETS)
 def test_round_trip(offsets: list[FileOffset]) -> None:

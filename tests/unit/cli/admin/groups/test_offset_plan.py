@@ -48,6 +48,7 @@ def test_a_shift_needs_a_committed_offset() -> None:
         plan(ResetTarget(ResetKind.SHIFT, 1), bounds, {})
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.sampled_from(ResetKind), st.integers(-100, 100), st.integers(0, 50), st.integers(0, 50), st.integers(0, 90))
 def test_no_move_leaves_the_log(kind: ResetKind, value: int, start: int, size: int, before: int) -> None:
