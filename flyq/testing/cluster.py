@@ -237,7 +237,7 @@ class LocalCluster:
 
     async def restart(self, broker_id: int) -> None:
         """Start a killed broker and wait until it has registered again."""
-        old_incarnation = (await self._incarnations()).get(broker_id, 0)
+        old_incarnation = (await self._incarnations()).get(broker_id, 0) if self._running else 0
         await self.launch(broker_id)
 
         async def registered() -> bool:

@@ -64,6 +64,9 @@ async def test_kafka_port_enables_the_listener(command: str, tmp_path: Path) -> 
 async def test_local_cluster(tmp_path: Path) -> None:
     async with LocalCluster(str(tmp_path), 1, kafka=True) as cluster:
         assert await advertised(cluster.kafka_bootstrap) == cluster.kafka_bootstrap
+        await cluster.kill(1)
+        await cluster.restart(1)
+        assert await advertised(cluster.kafka_bootstrap) == cluster.kafka_bootstrap
 
 
 def test_brokers_on_one_host_get_different_ports(tmp_path: Path) -> None:
