@@ -83,6 +83,7 @@ async def test_a_hung_flush_is_a_stall_and_a_failed_one_stops_the_broker(monkeyp
         await gate.reached.wait()
         await until(lambda: core.facts().disk_stalled)
         logs = [partition.log for partition in manager_of(broker).partitions]
+        await until(lambda: any(log.high_watermark < log.log_end_offset for log in logs))
         gate.open()
         await until(lambda: isinstance(core.failure, StorageFailed))
         assert any(log.high_watermark < log.log_end_offset for log in logs)
