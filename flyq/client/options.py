@@ -82,7 +82,7 @@ TopicConfigs = TypedDict(
         "message.timestamp.type": Literal["CreateTime", "LogAppendTime"],
         "message.timestamp.before.max.ms": _Duration,
         "message.timestamp.after.max.ms": _Duration,
-        # Kafka's keys, which a topic accepts for compatibility. They cannot be cluster-wide defaults.
+        # Kafka's keys, which a topic accepts at their defaults. They cannot be cluster-wide defaults.
         "compression.gzip.level": int | str,
         "compression.lz4.level": int | str,
         "compression.zstd.level": int | str,
@@ -90,9 +90,14 @@ TopicConfigs = TypedDict(
         "leader.replication.throttled.replicas": str,
         "local.retention.bytes": int | str,
         "local.retention.ms": int | str,
+        "max.decompressed.message.bytes": int | str,
         "message.downconversion.enable": bool | str,
         "message.timestamp.difference.max.ms": int | str,
         "preallocate": bool | str,
+        "remote.copy.lag.bytes": int | str,
+        "remote.copy.lag.ms": int | str,
+        "remote.log.copy.disable": bool | str,
+        "remote.log.delete.on.disable": bool | str,
         "remote.storage.enable": bool | str,
         "segment.index.bytes": int | str,
         "segment.jitter.ms": int | str,

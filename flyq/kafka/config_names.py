@@ -8,7 +8,7 @@ from flyq.kafka.tables.configs import ConfigEntry, Synonym
 from flyq.metadata.image.group_configs import HEARTBEAT_MS, SESSION_MS
 from flyq.metadata.image.share_configs import DEAD_LETTER_TOPIC, SHARE_DEFAULTS, SHARE_NUMBERS
 from flyq.model.broker_config import BROKER_CONFIG_KEYS
-from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS, LONG_MAX
+from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, LONG_MAX
 from flyq.model.messages.core import ConfigValue
 from flyq.model.topic_config import FOREVER, MAX_DURATION_MS, MAX_FLUSH_MESSAGES, TOPIC_CONFIG_KEYS
 
@@ -38,14 +38,14 @@ _BROKER_NAMES = {
 }
 """For each topic setting, Kafka's name for its broker-wide default."""
 KAFKA_NAMES = {
-    TOPIC: {key: key for key in (*_BROKER_NAMES, *KAFKA_ONLY_KEYS)},
+    TOPIC: {key: key for key in (*_BROKER_NAMES, *ACCEPTED_KAFKA_KEYS)},
     BROKER: _BROKER_NAMES,
     GROUP: {key: f"consumer.{key}" for key in (SESSION_MS, HEARTBEAT_MS)} | {key: key for key in SHARE_DEFAULTS},
 }
 """Kafka's config names, by resource type and FlyQ key. A setting that is not listed is reported under its FlyQ key."""
 FLYQ_KEYS = {kind: {name: key for key, name in names.items()} for kind, names in KAFKA_NAMES.items()}
 LIST_KEYS = {"cleanup.policy", "index.secondary", "index.strategy.partitions", "validators"} | {
-    key for key in KAFKA_ONLY_KEYS if key.endswith(".replicas")
+    key for key in ACCEPTED_KAFKA_KEYS if key.endswith(".replicas")
 }
 
 _SOURCES = {"topic": 1, "dynamic": 2, "cluster": 3, "broker": 4, "default": 5, "group": 8}
@@ -54,10 +54,10 @@ _BOOLEAN, _STRING, _INT, _LONG, _DOUBLE, _LIST = 1, 2, 3, 5, 6, 7
 _TYPES = {"min.cleanable.dirty.ratio": _DOUBLE, SESSION_MS: _INT, HEARTBEAT_MS: _INT} | dict.fromkeys(LIST_KEYS, _LIST)
 _TYPES |= {"group.min.session.timeout.ms": _INT, "group.max.session.timeout.ms": _INT}
 _TYPES |= dict.fromkeys(SHARE_NUMBERS, _INT) | {DEAD_LETTER_TOPIC: _STRING}
-_LONG_SUFFIXES = (*BROKER_CONFIG_KEYS, ".ms", ".messages", "retention.bytes", "unflushed.bytes")
+_LONG_SUFFIXES = (*BROKER_CONFIG_KEYS, ".ms", ".messages", "lag.bytes", "retention.bytes", "unflushed.bytes")
 _UNLIMITED_VALUES = {"max.compaction.lag.ms": FOREVER, "flush.messages": MAX_FLUSH_MESSAGES}
 """FlyQ's values for "no limit", which Kafka writes as `LONG_MAX`."""
-_KAFKA_DEFAULTS = {key: ConfigValue(kafka_key.default, "default") for key, kafka_key in KAFKA_ONLY_KEYS.items()}
+_KAFKA_DEFAULTS = {key: ConfigValue(kafka_key.default, "default") for key, kafka_key in ACCEPTED_KAFKA_KEYS.items()}
 """The defaults of Kafka's topic settings that FlyQ accepts but that have no effect."""
 
 

@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Mapping
 
 from flyq.model.errors import ConfigError, InvalidConfig
-from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS, LONG_MAX
+from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, LONG_MAX
 from flyq.model.limits import MAX_CONFIG_VALUE
 from flyq.model.topic_config import FOREVER, MAX_DURATION_MS, MAX_FLUSH_MESSAGES, TOPIC_CONFIG_KEYS, canonical_config
 from flyq.model.units import parse_duration_ms, parse_size, parse_stored_size
@@ -42,7 +42,7 @@ def normalize_config(configs: Mapping[str, str]) -> dict[str, str]:
     rewritten = {}
     for key, text in configs.items():
         # A Kafka-only key without a `pattern` of accepted values supports only its default; `error_text` says why.
-        if (kafka_key := KAFKA_ONLY_KEYS.get(key)) and not kafka_key.pattern:
+        if (kafka_key := ACCEPTED_KAFKA_KEYS.get(key)) and not kafka_key.pattern:
             raise InvalidConfig(f"there is no topic configuration {key!r}; {kafka_key.error_text}")
         try:
             rewritten[key] = rewrite_value(key, text)

@@ -53,6 +53,16 @@ KAFKA_ONLY_KEYS = {
     ),
 }
 
+UNSTORED_KEYS = {
+    "max.decompressed.message.bytes": KafkaOnlyKey("2147483639", "use validators=record-size:SIZE"),
+    "remote.copy.lag.bytes": KafkaOnlyKey("-1", _NO_TIERED_STORAGE),
+    "remote.copy.lag.ms": KafkaOnlyKey("0", _NO_TIERED_STORAGE),
+    "remote.log.copy.disable": KafkaOnlyKey("false", _NO_TIERED_STORAGE),
+    "remote.log.delete.on.disable": KafkaOnlyKey("false", _NO_TIERED_STORAGE),
+}
+"""Keys that accept only their default and are removed before a proposal, so that adding one needs no feature level."""
+ACCEPTED_KAFKA_KEYS = KAFKA_ONLY_KEYS | UNSTORED_KEYS
+
 RECORD_SETTINGS = {
     "compression.type": "producer",
     "message.timestamp.after.max.ms": LONG_MAX,
@@ -83,11 +93,13 @@ def is_storable(key: str, level: int, *, for_topic: bool = True) -> bool:
     return required_feature_level({key: RECORD_SETTINGS.get(key, "")}, for_topic=for_topic) <= level
 
 
-def split_kafka_only(configs: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:
-    """Return FlyQ's own settings unchanged, and the Kafka-only ones in canonical form. Raises `InvalidConfig`."""
+def split_kafka_only(
+    configs: Mapping[str, str], keys: Mapping[str, KafkaOnlyKey] = KAFKA_ONLY_KEYS
+) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the settings outside `keys` unchanged, and those in `keys` in canonical form. Raises `InvalidConfig`."""
     flyq_configs, kafka_configs = {}, {}
     for key, text in configs.items():
-        kafka_key = KAFKA_ONLY_KEYS.get(key)
+        kafka_key = keys.get(key)
         if kafka_key is None:
             flyq_configs[key] = text
             continue

@@ -24,6 +24,7 @@ UNDER_MIN_ISR = "under-min-isr"
 UNDER_REPLICATED = "under-replicated"
 FOLLOWER_LAG = "follower-lag"
 REASSIGNMENT_STUCK = "reassignment-stuck"
+IMPORTING = "importing"  # closed until an import from Kafka is finished; the cluster is still healthy
 DAMAGED_DATA = "damaged-data"
 DATA_LOSS = "data-loss"
 RECORDS_SET_ASIDE = "records-set-aside"  # a follower has kept records that its leader lacks

@@ -48,11 +48,17 @@ FROZEN = "frozen"
 """The value of `RESTORED_FROM` for a topic that is closed to clients until a restore replaces it (M14)."""
 IMPORT_MARKER_PREFIX = "cafca0"
 """The start of `RESTORED_FROM` for a topic that is imported from Kafka."""
+IMPORT_TEXT = "being imported from Kafka, and closed to clients until `flyq admin import-kafka --finish`"
 
 
 def is_import_marker(marker: str) -> bool:
     """Whether a value of `RESTORED_FROM` is an import's. Use it only for messages: a random backup id can match."""
     return marker.startswith(IMPORT_MARKER_PREFIX)
+
+
+def is_importing(configs: Mapping[str, str]) -> bool:
+    """Return whether a topic's stored configuration marks an unfinished import from Kafka."""
+    return RESTORE_INCOMPLETE in configs and is_import_marker(configs.get(RESTORED_FROM, ""))
 
 
 class TopicConfig(msgspec.Struct, frozen=True, dict=True):

@@ -24,7 +24,7 @@ from flyq.model.errors import (
     StorageFull,
 )
 from flyq.model.ids import PartitionId
-from flyq.model.topic_config import TopicConfig
+from flyq.model.topic_config import IMPORT_TEXT, RESTORED_FROM, TopicConfig, is_import_marker
 from flyq.records.header import BatchHeader
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.leader import Leader
@@ -459,8 +459,11 @@ class Partition:
             raise LogClosed(self._close_reason)
 
     def check_restored(self) -> None:
-        """Raise `PartitionOffline` while the topic is being restored from a backup (M11)."""
+        """Raise `PartitionOffline` while the topic is being restored from a backup or imported (M11)."""
         if self.config.restoring:
+            topic = self._driver.shared.image.topic(self.topic)
+            if topic is not None and is_import_marker(topic.configs.get(RESTORED_FROM, "")):
+                raise PartitionOffline(f"topic {self.topic} is {IMPORT_TEXT}")
             raise PartitionOffline(
                 f"the restore of topic {self.topic} is incomplete; if `flyq admin backup restore` is no longer "
                 "running, run it again"

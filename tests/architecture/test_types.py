@@ -23,7 +23,7 @@ from flyq.client.settings import OFFSET_RESET_POLICIES
 from flyq.metadata.image.group_configs import GROUP_CONFIG_KEYS
 from flyq.model.config_input import normalize_config
 from flyq.model.errors import InvalidConfig, UsageError
-from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS
+from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS
 from flyq.model.messages.core import ISOLATION_LEVELS
 from flyq.model.security import QUOTA_LIMITS
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS
@@ -101,7 +101,7 @@ def test_literals_list_the_accepted_values(alias: Any, values: Any) -> None:
 @pytest.mark.parametrize(
     ("typed_dict", "keys"),
     [
-        (flyq.TopicConfigs, [*TOPIC_CONFIG_KEYS, *KAFKA_ONLY_KEYS]),
+        (flyq.TopicConfigs, [*TOPIC_CONFIG_KEYS, *ACCEPTED_KAFKA_KEYS]),
         (flyq.GroupConfigs, GROUP_CONFIG_KEYS),
         (flyq.QuotaLimits, QUOTA_LIMITS),
         (flyq.NewTopic, NEW_TOPIC_KEYS),

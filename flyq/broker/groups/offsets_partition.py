@@ -80,6 +80,9 @@ class OffsetsPartition:
         """The high watermark, because offsets logs hold no transactional batches."""
         return self.high_watermark
 
+    def check_restored(self) -> None:
+        """An offsets log is never closed for a restore."""
+
     def latest_offset(self, committed: bool = True) -> int:
         """Return the high watermark. Raises `NotReady` or `LogClosed`."""
         self._check_available()

@@ -140,6 +140,9 @@ class ServedPartition(Protocol):
     @property
     def lease_held(self) -> bool: ...
 
+    def check_restored(self) -> None:
+        """Raise `PartitionOffline` while the topic is closed to clients (M11)."""
+
     def latest_offset(self, committed: bool = True) -> int: ...
 
 

@@ -2,7 +2,7 @@
 
 In decreasing severity: `offline` (the leader cannot serve it), `leaderless`, `under-min-isr` (acks=all fails),
 `data-loss` (until an operator acknowledges it), `under-replicated`, `follower-lag` (an in-sync replica is falling
-behind), `reassignment-stuck`.
+behind), `importing` (not a fault), `reassignment-stuck`.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from flyq.model import topic_config
 from flyq.model.reasons import (
     DATA_LOSS,
     FOLLOWER_LAG,
+    IMPORTING,
     LEADERLESS,
     OFFLINE,
     REASSIGNMENT_STUCK,
@@ -68,12 +69,14 @@ def partition_problems(
     """
     progress_by_broker = {broker: FollowerProgress(*progress) for broker, progress in (lags or {}).items()}
     topic = image.topic_by_id(state.topic_id)
-    if topic is not None and topic_config.RESTORE_INCOMPLETE in topic.configs:
+    configs = {} if topic is None else topic.configs
+    importing = [Problem(IMPORTING, f"it is {topic_config.IMPORT_TEXT}")] if topic_config.is_importing(configs) else []
+    if topic_config.RESTORE_INCOMPLETE in configs and not importing:
         offline = offline or "its restore is incomplete; if `flyq admin backup restore` has stopped, run it again"
     problems = [Problem(OFFLINE, f"its leader, broker {state.leader}, cannot serve it: {offline}")] if offline else []
     loss = [_data_loss(state)] if state.data_loss_possible else []
     if state.leader is None:
-        return [*problems, Problem(LEADERLESS, why_leaderless(image, state)), *loss]
+        return [*problems, Problem(LEADERLESS, why_leaderless(image, state)), *loss, *importing]
     # `original` lists the partition's replicas, except those that a reassignment is adding.
     missing = [replica for replica in state.original if replica not in state.isr]
     reasons = "; ".join(_why_not_in_sync(image, replica, progress_by_broker.get(replica)) for replica in missing)
@@ -89,7 +92,7 @@ def partition_problems(
         if progress is not None and progress.lag_records > 0 and progress.caught_up_seconds > lag_seconds:
             behind = f"{_records(progress.lag_records)} behind, for {progress.caught_up_seconds:.1f} s"
             problems.append(Problem(FOLLOWER_LAG, f"broker {replica} is in the ISR but {behind}"))
-    return problems
+    return problems + importing
 
 
 def reassignment_problems(

@@ -23,6 +23,7 @@ from flyq.model.disk_health import disk_reasons
 from flyq.model.errors import FlyqError, UnknownApi, UsageError
 from flyq.model.group_lag import QUEUE_LIMIT_TEXT
 from flyq.model.reasons import runbook
+from flyq.model.topic_config import IMPORT_TEXT
 
 if TYPE_CHECKING:
     from flyq.app.new_cluster import Plan
@@ -122,7 +123,10 @@ async def _health_problems(client: Client) -> list[tuple[str, str, str]]:
         problems.append(("cluster", codes.EVEN_VOTERS, warning))
     for state in states:
         problems += [(f"{state.topic}-{state.partition}", problem.kind, problem.reason) for problem in state.problems]
-    return problems
+    # An import can last for days, and must not hold up a rolling restart.
+    for topic in sorted({state.topic for state in states for p in state.problems if p.kind == codes.IMPORTING}):
+        note(f"topic {topic} is {IMPORT_TEXT}")
+    return [(subject, code, reason) for subject, code, reason in problems if code != codes.IMPORTING]
 
 
 async def broker_reasons(client: Client) -> dict[int, list[tuple[str, str]]]:

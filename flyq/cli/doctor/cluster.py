@@ -22,6 +22,7 @@ _SEVERITY: Mapping[str, str] = {
     codes.UNDER_REPLICATED: WARNING,
     codes.FOLLOWER_LAG: WARNING,
     codes.REASSIGNMENT_STUCK: WARNING,
+    codes.IMPORTING: WARNING,
 }
 _ADVICE: Mapping[str, str] = {
     codes.OFFLINE: "check the broker's log for corruption or a full disk",
@@ -31,6 +32,7 @@ _ADVICE: Mapping[str, str] = {
     codes.UNDER_REPLICATED: "start the brokers that are missing, or wait until they have caught up",
     codes.FOLLOWER_LAG: "check the follower's disk and network: the follower is about to leave the ISR",
     codes.REASSIGNMENT_STUCK: "start the broker, or run flyq admin partitions reassign with --throttle or --cancel",
+    codes.IMPORTING: "finish the import, or delete the topics to abandon it",
 }
 
 

@@ -117,7 +117,7 @@ class BackupRun:
         if self._erase_deleted and self._is_shared():
             raise UsageError(f"{self._directory.path} has another cluster's backups; pass --take-over to erase them")
         if self._erase_deleted and (name := _restoring(metadata)):
-            raise UsageError(f"topic {name} is being restored; finish that before erasing the earlier backups")
+            raise UsageError(f"topic {name} is being restored or imported; finish that before erasing earlier backups")
         return metadata
 
     def _is_shared(self) -> bool:
@@ -268,7 +268,7 @@ class BackupRun:
         if after is None:
             self.warnings.append("no backup is removed until --keep or --keep-for sets this location's retention")
         if self.previous is not None and (name := _restoring(metadata)):
-            self.warnings.append(f"no backup is removed while topic {name} is being restored")
+            self.warnings.append(f"no backup is removed while topic {name} is being restored or imported")
             return KEEP_ALL
         return self._retention
 
@@ -322,7 +322,7 @@ class BackupRun:
         """
         for _ in range(_MAX_CUTS):
             self._cut = self._remote.index
-            self._skipped = {topic.name: "its restore is incomplete" for topic in metadata.topics if topic.incomplete}
+            self._skipped = {t.name: "its import or restore is incomplete" for t in metadata.topics if t.incomplete}
             for topics in _compacted_and_other_topics(metadata):
                 partitions = ((topic, number) for topic in topics for number in range(topic.partitions))
                 await for_each(partitions, lambda item: self._copy(*item, workers))

@@ -256,7 +256,7 @@ def topic_in_the_way(topic: ExportedTopic) -> TopicExists:
     """Build the error for an existing topic that has the name of one to restore."""
     if topic.restored_from == FROZEN:
         return TopicExists(f"topic {topic.name!r} is being replaced; run the restore with --replace to continue")
-    state = "is partly restored from another backup" if topic.incomplete else "already exists"
+    state = "is partly restored from another backup or from Kafka" if topic.incomplete else "already exists"
     return TopicExists(
         f"topic {topic.name!r} {state}, and a restore never overwrites data. Name only other topics, use --rename, or "
         "use --replace, which keeps its records and also works while Kafka producers create the topic automatically"

@@ -85,7 +85,9 @@ class RestCluster:
         problems += _broker_problems(cluster, responses)
         states = {(state.topic, state.partition): state for described in unhealthy for state in described}
         for (topic, partition), state in sorted(states.items()):
-            problems += [(f"{topic}-{partition}", problem.kind, problem.reason) for problem in state.problems]
+            problems += [
+                (f"{topic}-{partition}", p.kind, p.reason) for p in state.problems if p.kind != codes.IMPORTING
+            ]
         explanation = f"more than {GROUP_LATE_SECONDS // 60} minutes behind"
         problems += [(f"group {row['group']}", codes.CONSUMER_LAG, explanation) for row in groups if row["late"]]
         full = [row["group"] for row in groups if "jobs" in row and row["jobs"]["at_limit"]]

@@ -123,7 +123,7 @@ class FollowerInfo(Message):
 
 class Problem(Message):
     """What is wrong with a partition. `kind`: `offline`, `leaderless`, `under-min-isr`, `under-replicated`,
-    `follower-lag` or `reassignment-stuck`."""
+    `follower-lag`, `importing` or `reassignment-stuck`."""
 
     kind: str
     reason: str

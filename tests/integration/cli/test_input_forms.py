@@ -88,7 +88,7 @@ def test_the_broker_normalizes_configuration(address: str, topic: str) -> None:
         with pytest.raises(InvalidConfig, match="ambiguous"):
             client.admin.create_topics({topic + "-new": {"configs": ambiguous}})
         with pytest.raises(InvalidConfig, match="no tiered storage"):
-            client.admin.alter_configs(topic, {"remote.storage.enable": "false"})
+            client.admin.alter_configs(topic, {"remote.storage.enable": "true"})
 
 
 def test_group_configuration_accepts_durations(flyq: Flyq, address: str, topic: str) -> None:

@@ -19,6 +19,7 @@ from flyq.kafka.tables import configs as c
 from flyq.kafka.tables import topics as t
 from flyq.kafka.tables import users as u
 from flyq.kafka.tables.handshake import ApiVersionsRequest
+from flyq.model.kafka_topic_config import UNSTORED_KEYS
 from tests.support.kafka import RawClient, kafka_broker, raw_client
 from tests.support.kafka_requests import batch, produce_request
 from tests.support.kafka_samples import ADMIN_APIS, served_versions
@@ -115,7 +116,8 @@ async def test_topic_configs(raw: RawClient) -> None:
     for given, expected in (({}, {"validators": "key-required"}), (shown, shown)):
         resource = c.ResourceValues(TOPIC, "t", [c.ConfigValue(*item) for item in given.items()])
         assert codes((await raw.call(c.AlterConfigsRequest([resource]))).responses) == [0]
-        assert await values(raw, TOPIC, "t", 1) == expected
+        assert await values(raw, TOPIC, "t", 1) == {key: expected[key] for key in expected.keys() - UNSTORED_KEYS}
+    assert await values(raw, TOPIC, "t") == shown
 
 
 async def test_broker_and_group_configs(raw: RawClient) -> None:

@@ -64,6 +64,9 @@ class FakePartition:
     def last_stable_offset(self) -> int:
         return self.high_watermark
 
+    def check_restored(self) -> None:
+        pass
+
     def latest_offset(self, committed: bool = True) -> int:
         return self.high_watermark
 

@@ -193,6 +193,7 @@ async def _delete(context: LogContext, deletion: DeleteRecordsPartition, deadlin
         partition: ServedPartition = context.partitions.get(PartitionId(deletion.topic_id, deletion.partition))
         if is_internal(partition.topic):
             raise InternalTopic(f"topic {partition.topic} is internal; its records cannot be deleted")
+        partition.check_restored()
         before = partition.high_watermark if deletion.before_offset < 0 else deletion.before_offset
         try:
             async with asyncio.timeout_at(deadline):

@@ -38,7 +38,13 @@ from flyq.model.errors import (
     UnknownTopicId,
 )
 from flyq.model.feature_levels import KAFKA_LEVEL
-from flyq.model.kafka_topic_config import is_storable, required_feature_level, split_kafka_only
+from flyq.model.kafka_topic_config import (
+    KAFKA_ONLY_KEYS,
+    UNSTORED_KEYS,
+    is_storable,
+    required_feature_level,
+    split_kafka_only,
+)
 from flyq.model.limits import DEFAULT_REPLICATION_FACTOR, MAX_PARTITIONS_PER_TOPIC
 from flyq.model.messages.backup import ReplacedTopic
 from flyq.model.messages.core import (
@@ -243,7 +249,8 @@ class TopicController:
         commands: list[Command] = []
         if spec.set_configs or spec.remove_configs:
             # Skip keys that need a higher feature level: no topic has them yet, and naming them would fail the command.
-            removed = [key for key in spec.remove_configs if is_storable(key, self._context.image().feature_level)]
+            active_level = self._context.image().feature_level
+            removed = [k for k in spec.remove_configs if k not in UNSTORED_KEYS and is_storable(k, active_level)]
             commands.append(AlterTopicConfigs(topic.topic_id, configs, removed))
         if not commands and not spec.partitions:
             raise InvalidRequest(f"nothing to change for topic {spec.name!r}")
@@ -299,10 +306,14 @@ def _configs_and_assignment(
     spec: NewTopic | TopicAlteration, configs: Mapping[str, str]
 ) -> tuple[dict[str, str], list[list[int]]]:
     """Return the canonical configuration and the replica assignment, if any."""
-    if not isinstance(spec, KafkaNewTopic | KafkaAlteration):
-        return normalize_config(configs), []
+    configs, _ = split_kafka_only(configs, UNSTORED_KEYS)
     native, kafka_only = split_kafka_only(configs)
-    return normalize_config(native) | kafka_only, spec.replicas
+    if isinstance(spec, KafkaNewTopic | KafkaAlteration):
+        return normalize_config(native) | kafka_only, spec.replicas
+    for key, value in kafka_only.items():
+        if value != (default := KAFKA_ONLY_KEYS[key].default):
+            raise InvalidConfig(f"{key} is a Kafka-only setting; only its default {default!r} is accepted here")
+    return normalize_config(native) | kafka_only, []
 
 
 def _remaining_seconds(deadline: float) -> float:

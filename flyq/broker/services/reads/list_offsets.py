@@ -71,6 +71,7 @@ async def _find(context: LogContext, query: OffsetQuery, committed: bool) -> Off
 async def _look_up(partition: ServedPartition, target: int, committed: bool) -> tuple[int, int]:
     """Return (offset, timestamp), with -1 for a value that does not exist."""
     if target == AT_EARLIEST:
+        partition.check_restored()  # the start still moves, so a consumer that sought it would fall out of range
         return partition.log_start_offset, -1
     if target == AT_LATEST:
         return partition.latest_offset(committed), -1

@@ -184,7 +184,7 @@ def export(target: Target, path: str, form: str | None) -> None:
         text = yaml_text(document) if form == "yaml" else toml_text(document)
     for topic in cluster.topics:
         if topic.incomplete:
-            note(f"flyq: warning: topic {topic.name} is not included, because its restore is incomplete")
+            note(f"flyq: warning: topic {topic.name} is not included, because its import or restore is incomplete")
         elif skipped := sorted(topic.configs.keys() - managed_configs(topic.configs).keys()):
             note(f"flyq: warning: topic {topic.name}: Kafka-only settings are not included: {', '.join(skipped)}")
     if path == "-":

@@ -209,7 +209,7 @@ class _Planner:
         if not (partitions or factor or configs):
             return
         if topic.incomplete:
-            self._mistakes.add(entry_name("topics", name), "the topic is being restored; finish the restore first")
+            self._mistakes.add(entry_name("topics", name), "the topic is being restored or imported; finish that first")
             return
         if 0 < partitions < topic.partitions:
             problem = f"the topic has {topic.partitions} partitions, which cannot be reduced to {partitions}"

@@ -19,7 +19,7 @@ from flyq.cli.common.yaml_documents import YAML_SUFFIXES, parse_yaml, require_ya
 from flyq.kafka.config_names import BROKER, FLYQ_KEYS
 from flyq.model.config_input import normalize_config
 from flyq.model.errors import ConfigError, FlyqError, UsageError
-from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS, split_kafka_only
+from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, split_kafka_only
 from flyq.model.limits import MAX_ACLS, MAX_BROKERS, MAX_PARTITIONS_PER_TOPIC
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.names import check_changeable, check_topic_name
@@ -185,7 +185,7 @@ def _entry(name: str, value: object, keys: tuple[str, ...]) -> dict[str, Any]:
 def _read_topic(state: DesiredState, name: str, value: object) -> None:
     check_changeable(check_topic_name(name))
     for key, _, _ in _flatten(table(value, "the entry"), ()):
-        if key in TOPIC_CONFIG_KEYS or key in KAFKA_ONLY_KEYS:
+        if key in TOPIC_CONFIG_KEYS or key in ACCEPTED_KAFKA_KEYS:
             raise UsageError(f"the setting {key} belongs in the topic's configs table")
     entry = _entry(name, value, _TOPIC_KEYS)
     partitions, factor = (
@@ -240,13 +240,13 @@ def _configs(state: DesiredState, value: object, synonyms: Mapping[str, str]) ->
             if _starts_any(key, RETENTION_KEYS):  # the default may delete records
                 require_yaml_value(parent, last_part, name)
             # An unknown key may be a misplaced topic, which pruning would delete.
-            if not _starts_any(key, (*TOPIC_CONFIG_KEYS, *KAFKA_ONLY_KEYS)):
+            if not _starts_any(key, (*TOPIC_CONFIG_KEYS, *ACCEPTED_KAFKA_KEYS)):
                 raise UsageError(f"unknown setting {key[:100]!r} without a value; check its indentation")
             continue
         if key in configs:
             raise UsageError(f"{key[:100]} is set twice")
         configs[key] = ",".join(_text(part, key) for part in item) if isinstance(item, list) else _text(item, key)
-    configs, kafka_only = split_kafka_only(configs)
+    configs, kafka_only = split_kafka_only(configs, ACCEPTED_KAFKA_KEYS)
     for key in kafka_only:
         if (warning := f"{key} is a Kafka-only setting, which apply checks but does not store") not in state.warnings:
             state.warnings.append(warning)
