@@ -6,7 +6,6 @@ Each part is between `<!-- begin: NAME -->` and `<!-- end: NAME -->`; a test che
 from __future__ import annotations
 
 import json
-import posixpath
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -146,16 +145,6 @@ def metrics(sections: Mapping[str, Iterable[Metric]] = SECTIONS) -> str:
     return "\n".join(parts).replace("|  |", "| |").replace("|  |", "| |")
 
 
-def documents() -> str:
-    """Return the README's table of pages, with a row for each section of docs/index.md."""
-    rows = []
-    for section in (ROOT / "docs" / "index.md").read_text().split("\n## ")[1:]:
-        title, _, text = section.partition("\n")
-        pages = [(name, posixpath.normpath(f"docs/{path}")) for name, path in re.findall(r"- \[(.+?)\]\((.+?)\)", text)]
-        rows.append(f"| {title} | {' · '.join(f'[{name}]({path})' for name, path in pages if path != 'README.md')} |")
-    return "\n".join(["| Section | Pages |", "|---|---|", *rows]) + "\n"
-
-
 def runbook() -> str:
     """Return the runbook as JSON for the dashboard. An entry is a list of paragraphs and bullet lists."""
     found: dict[str, list[str | list[str]]] = {}
@@ -182,7 +171,6 @@ FILES: dict[str, Callable[[], str]] = {"flyq/gateway/ui/runbook.json": runbook, 
 """Files that are generated whole."""
 
 PARTS: dict[str, tuple[str, Callable[[], str]]] = {
-    "documents": ("README.md", documents),
     "exit codes": ("docs/reference/cli.md", exit_codes),
     "commands": ("docs/reference/cli.md", command_index),
     **{page: (f"docs/reference/{command_file(page)}", partial(command_help, page)) for page in COMMAND_PAGES},

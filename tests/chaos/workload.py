@@ -32,7 +32,7 @@ _MAX_TOPICS = 5
 
 
 class ProducerProfile(NamedTuple):
-    """A kind of producer, its topic and its delivery guarantees (docs/guides/producers.md).
+    """A kind of producer, its topic and its delivery guarantees (docs/reference/guarantees.md).
 
     `allowed` lists the anomalies that do not violate these guarantees. With `keeps_acknowledged`, every acknowledged
     record must survive; otherwise only records that were read must.

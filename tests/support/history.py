@@ -139,7 +139,7 @@ class History:
         """Record the outcome that the client reported for a send.
 
         An error counts as `fail` only if the client guarantees that the record was not written
-        (docs/guides/producers.md). Other errors, and an acknowledgement without an offset, count as `info`.
+        (docs/reference/guarantees.md). Other errors, and an acknowledgement without an offset, count as `info`.
         """
         if isinstance(outcome, RecordMetadata):
             if outcome.offset >= 0:

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from flyq.app.kubernetes.pod import Pod
-from flyq.app.kubernetes.state import MANUAL
+from flyq.app.kubernetes.state import RECOVERY_MANUAL
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.model.errors import NotReady
 
@@ -65,7 +65,7 @@ def choose_quorum(pod: Pod, own: VoterReport, others: Mapping[int, VoterReport |
             ". If their original volumes are gone for good, accept the loss of what only those had with "
             f"`{survivor.exec_command} flyq kubernetes recover`"
         )
-    raise NotReady(f"{message}; see {MANUAL}#volume-snapshots")
+    raise NotReady(f"{message}; see {RECOVERY_MANUAL}#volume-snapshots")
 
 
 def unelectable(image: MetadataImage) -> Iterator[PartitionState]:

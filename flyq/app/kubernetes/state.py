@@ -25,6 +25,7 @@ from flyq.security.tls.replacement import Authority
 CLUSTER_KEY = "cluster.json"
 AUTHORITY_KEY = "ca.key"
 MANUAL = "docs/operations/kubernetes.md"
+RECOVERY_MANUAL = "docs/operations/kubernetes-recovery.md"
 
 
 class Cluster(msgspec.Struct, frozen=True):

@@ -104,7 +104,7 @@ class BrokerPod:
                     partial(self._delay_stop, broker, volume.broker_id, stay),
                 )
             except RaftBroken:
-                _log.error("if volumes were restored from snapshots, see %s#volume-snapshots", state.MANUAL)
+                _log.error("if volumes were restored from snapshots, see %s#volume-snapshots", state.RECOVERY_MANUAL)
                 raise
             except FlyqError as error:
                 if not error.details.get("decommissioned"):
@@ -248,7 +248,7 @@ class BrokerPod:
         if self._volume is not None and self._volume.replacement and "metadata is missing" in reason:
             reason = (
                 "this broker has lost its volume, and recovers by itself once a majority of the voters run. If "
-                f"most have lost theirs, see {state.MANUAL}#lost-volumes. Only if every volume is gone, "
+                f"most have lost theirs, see {state.RECOVERY_MANUAL}#lost-volumes. Only if every volume is gone, "
                 f"{state.start_over(self._release)}"
             )
         self._report("ready", logging.INFO, f"not ready: {reason}")

@@ -56,7 +56,7 @@ def console_steps(text: str) -> list[tuple[str, str]]:
 
 def test_the_commands(shell: dict[str, str], tmp_path: Path) -> None:
     text = "".join(part for part in TUTORIAL.split("\n## ") if not part.startswith(CLUSTER))
-    steps = console_steps(README + text)
+    steps = console_steps(text)
     assert len(steps) >= 8
     for command, output in steps:
         done = subprocess.run(
@@ -64,9 +64,6 @@ def test_the_commands(shell: dict[str, str], tmp_path: Path) -> None:
         )
         warning = f"{_WARNING}\n" if re.match(r"flyq consume .* -g ", command) else ""  # the output is a pipe here
         assert (done.returncode, done.stdout, done.stderr) == (0, output, warning), command
-    program = PROGRAMS[2].replace("localhost:7171", shell["FLYQ_BOOTSTRAP_SERVERS"])
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
-    assert (done.returncode, done.stdout, done.stderr) == (0, "b'customer-7' b'third'\n", "")
 
 
 def outline(text: str) -> list[str]:
@@ -76,10 +73,11 @@ def outline(text: str) -> list[str]:
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="deploy/cluster.sh needs Linux")
-def test_the_cluster(path: str, tmp_path: Path) -> None:
-    [text] = [part for part in re.split(r"\n##+ ", TUTORIAL) if part.startswith(CLUSTER)]
+@pytest.mark.parametrize(("page", "killed"), [(TUTORIAL, 2), (README, 1)], ids=["tutorial", "readme"])
+def test_the_cluster(path: str, tmp_path: Path, page: str, killed: int) -> None:
+    [text] = [part for part in re.split(r"\n##+ ", page) if part.startswith(CLUSTER)]
     steps = console_steps(text)
-    assert {"deploy/cluster.sh up", "deploy/cluster.sh kill 2", "deploy/cluster.sh down"} <= {step[0] for step in steps}
+    assert {f"deploy/cluster.sh {action}" for action in ("up", f"kill {killed}", "down")} <= {step[0] for step in steps}
     (tmp_path / "deploy").symlink_to(ROOT / "deploy")
     script = "".join(f"{{ {command}\n}}\ncode=$?; echo; echo {MARK} $code\n" for command, _ in steps)
     options: dict[str, Any] = {"cwd": tmp_path, "env": environment(PATH=path), "timeout": 180, "check": False}
@@ -128,18 +126,41 @@ def test_the_program(shell: dict[str, str], tmp_path: Path) -> None:
     )
 
 
-def test_the_table_of_documents_is_prose() -> None:
-    table = README.partition("<!-- begin: documents -->")[2].partition("<!-- end: documents -->")[0]
-    assert "docs/guides/client.md" in table
-    assert "```" not in table
+def test_the_readme_programs(flyq_broker, spawn, tmp_path, monkeypatch):
+    first, handler, kafka, test = PROGRAMS[2:]
+    monkeypatch.chdir(tmp_path)
+
+    def python(*arguments):
+        done = subprocess.run(
+            [sys.executable, *arguments], capture_output=True, text=True, env=environment(), timeout=60, check=False
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    assert "localhost:7171" in first and "127.0.0.1:9092" in kafka
+    for _ in range(2):  # it can be run again
+        assert python("-c", first.replace("localhost:7171", flyq_broker.bootstrap_servers)) == "b'customer-7' b'book'\n"
+    python("-c", kafka.replace("127.0.0.1:9092", flyq_broker.kafka_bootstrap_servers))
+
+    Path("billing.py").write_text(handler)
+    [command] = re.findall(r"(?m)^flyq (worker .*)", README)
+    worker = spawn(*command.split(), "-b", flyq_broker.bootstrap_servers)
+    flyq_broker.wait_for_group("billing", "orders", timeout=60)
+    worker.terminate()
+    out, err = worker.communicate(timeout=60)
+    assert (worker.returncode, out.count(b"book"), out.count(b"lamp")) == (0, 2, 1), err
+    assert b"the payment service is down" in err
+    assert flyq_broker.read_records("orders.dlq") == []
+
+    Path("test_orders.py").write_text(test)
+    assert "1 passed" in python("-m", "pytest", "test_orders.py")
 
 
-@pytest.mark.parametrize("program", PROGRAMS, ids=["asyncio", "threads", "readme"])
-def test_the_program_is_typed(tmp_path: Path, program: str) -> None:
-    script = tmp_path / "program.py"
-    script.write_text(program)
+def test_the_programs_are_typed(tmp_path: Path) -> None:
+    for number, program in enumerate(PROGRAMS):
+        (tmp_path / f"program_{number}.py").write_text(program)
     done = subprocess.run(
-        [sys.executable, "-m", "mypy", "--strict", "--config-file", ROOT / "pyproject.toml", script],
+        [sys.executable, "-m", "mypy", "--strict", "--config-file", ROOT / "pyproject.toml", tmp_path],
         capture_output=True, text=True, cwd=ROOT, timeout=300, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stdout
