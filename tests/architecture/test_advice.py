@@ -86,3 +86,12 @@ def test_commands_in_the_manual_exist():
 def test_a_wrong_command_in_a_page_is_noticed(page):
     [text] = named_commands(page)
     assert problem(text)
+
+
+def test_nothing_advises_installing_flyq_by_name():
+    """FlyQ is not published, so a registry would supply somebody else's package."""
+    by_name = re.compile(r"flyq\[|(?:pipx? install|uv add) +(?:-\S+ +)*['\"]?flyq(?![\w/-])", re.IGNORECASE)
+    paths = [
+        path for pattern in ("*.md", "docs/**/*.md", "examples/*.md", "flyq/**/*.py") for path in ROOT.glob(pattern)
+    ]
+    assert [str(path.relative_to(ROOT)) for path in paths if by_name.search(path.read_text())] == []

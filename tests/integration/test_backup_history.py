@@ -325,7 +325,7 @@ async def test_missing_obstore_names_the_extra(client, monkeypatch):
     monkeypatch.delattr(backup, "object_storage")
     monkeypatch.delitem(sys.modules, object_storage.__name__)
     monkeypatch.setitem(sys.modules, "obstore", None)
-    with pytest.raises(errors.UsageError, match=r"flyq\[cloud\]"):
+    with pytest.raises(errors.UsageError, match="pip install obstore"):
         await client.admin.create_backup("s3://bucket/flyq")
 
 

@@ -93,7 +93,7 @@ def backup() -> None:
     """Create, list, verify and restore backups.
 
     LOCATION is a directory, or a URL: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. URLs require
-    flyq[cloud], and take their credentials from the provider's environment variables.
+    the cloud extra, and take their credentials from the provider's environment variables.
     """
 
 

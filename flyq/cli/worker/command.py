@@ -116,7 +116,7 @@ def worker(
         _duration_ms("--backoff", delay)
     address = None if listen is None else listen_address(listen)
     if reload and find_spec("watchfiles") is None:
-        raise UsageError("--reload needs the watchfiles package; install flyq[reload]")
+        raise UsageError("--reload needs the watchfiles package; run pip install watchfiles")
     if processes == 1 and not reload:
         process = WorkerProcess(options, restart_in_place(), measured=address is not None)
         return process.run_loop(_serve(options, address, process.run, lambda: [process.status()]))

@@ -1351,7 +1351,7 @@ class Admin:
         partition is kept as well.
 
         Args:
-            location: A directory, or an `s3://`, `gs://` or `az://` URL, which requires `flyq[cloud]`.
+            location: A directory, or an `s3://`, `gs://` or `az://` URL, which requires the `cloud` extra.
             keep: Keep this many backups, including the new one.
             keep_for_ms: Keep each backup for this long after the next one replaced it.
             full: Copy all records again, instead of sharing them with the previous backup.

@@ -40,5 +40,5 @@ def open_storage(location: str, on_retry: Callable[[str], None] | None = None) -
     try:
         from flyq.client.backup import object_storage
     except ImportError as error:
-        raise UsageError(f"backups in object storage require obstore: pip install 'flyq[cloud]' ({error})") from None
+        raise UsageError(f"backups in object storage require obstore: pip install obstore ({error})") from None
     return object_storage.ObjectStorage(url, object_storage.connect(url), on_retry)
