@@ -321,7 +321,7 @@ async def test_an_endpoint_without_a_scheme_is_reported(client):
         await client.admin.list_backups("s3://bucket/flyq")
 
 
-async def test_missing_obstore_names_the_extra(client, monkeypatch):
+async def test_missing_obstore_names_the_package(client, monkeypatch):
     monkeypatch.delattr(backup, "object_storage")
     monkeypatch.delitem(sys.modules, object_storage.__name__)
     monkeypatch.setitem(sys.modules, "obstore", None)
