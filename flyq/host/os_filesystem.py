@@ -150,10 +150,10 @@ class OsMappedFile:
 
 
 class OsDirectoryLock:
-    """An flock on `<directory>/.lock`, which the kernel releases when the process exits."""
+    """An flock on `<directory>/<name>`, which the kernel releases when the process exits."""
 
-    def __init__(self, directory: str) -> None:
-        path = f"{directory}/.lock"
+    def __init__(self, directory: str, name: str = ".lock") -> None:
+        path = f"{directory}/{name}"
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o640)
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -17,6 +17,7 @@ import msgspec
 from flyq.host.filesystem import Buffer
 from flyq.kafka.wire import Reader, pack_length, pack_string, pack_varint
 from flyq.model.errors import MalformedFrame
+from flyq.model.limits import MAX_KAFKA_ITEMS
 
 Int8 = Annotated[int, "b"]
 Int16 = Annotated[int, "h"]
@@ -62,14 +63,16 @@ class _Codec(NamedTuple):
     write: Callable[[Any], bytes]
 
 
-def decode(kind: type[M], version: int, flexible: bool, data: Buffer) -> M:
+def decode(kind: type[M], version: int, flexible: bool, data: Buffer, max_items: int = MAX_KAFKA_ITEMS) -> M:
     """Decode a message, ignoring unknown tags and trailing bytes.
 
     Raises:
         MalformedFrame: The data is not such a message.
-        FrameTooLarge: The message has too many array items.
+        FrameTooLarge: The message has more than `max_items` array items.
     """
-    return cast(M, _structure(kind, version, flexible).read(Reader(memoryview(data), flexible)))
+    reader = Reader(memoryview(data), flexible)
+    reader.items = MAX_KAFKA_ITEMS - max_items
+    return cast(M, _structure(kind, version, flexible).read(reader))
 
 
 def encode(message: Message, version: int, flexible: bool) -> bytes:

@@ -21,6 +21,7 @@ SUBCOMMANDS = {
     "configs": ("flyq.cli.admin.configs:configs", "Manage topic configuration and cluster-wide defaults."),
     "cluster": ("flyq.cli.admin.cluster:cluster", "Create, describe and check a cluster."),
     "backup": ("flyq.cli.admin.backup:backup", "Create, list, verify and restore backups."),
+    "import-kafka": ("flyq.cli.admin.import_kafka:import_kafka", "Copy topics and group offsets from Kafka."),
     "audit": ("flyq.cli.admin.audit:audit", "List and verify the audit log."),
     "users": ("flyq.cli.admin.users:users", "Manage users."),
     "certificates": ("flyq.cli.admin.certificates:certificates", "Issue and renew TLS certificates."),

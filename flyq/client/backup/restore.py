@@ -219,7 +219,7 @@ class RestoreRun:
     async def _restore_group(self, group: b.ExportedGroup) -> None:
         call = self._remote.call
         has_runs = any(entry.share and entry.share.runs for entry in group.offsets)
-        for entries in _pages(group.offsets, _SHARE_STATES_PER_REQUEST if has_runs else _ITEMS_PER_REQUEST):
+        for entries in pages(group.offsets, _SHARE_STATES_PER_REQUEST if has_runs else _ITEMS_PER_REQUEST):
             resets, starts = [], []
             for entry in entries:
                 key = self._topic_ids[entry.topic_id], entry.partition
@@ -239,20 +239,20 @@ class RestoreRun:
                 request = o.OffsetCommitRequest(group.group, START_MEMBER, 0, 1, starts)
                 response, _ = await call(apis.OFFSET_COMMIT, request)
                 # A group of Kafka clients rejects starting positions, so ignore `OffsetConflict` and `GroupHasMembers`.
-                _raise_first_error(response.partitions, OffsetConflict, GroupHasMembers)
+                raise_first_error(response.partitions, OffsetConflict, GroupHasMembers)
         if group.configs:
             with suppress(UnknownGroup):  # brokers before 0.3.0 cannot store the configs of a group without offsets
                 await call(apis.ALTER_GROUP, o.AlterGroupRequest(group.group, group.configs))
 
     async def _restore_access(self, additions: b.ClusterMetadata) -> None:
         call = self._remote.call
-        for users in _pages(additions.users):
+        for users in pages(additions.users):
             created, _ = await call(apis.ALTER_USERS, s.AlterUsersRequest(users))
-            _raise_first_error(created.users, UserExists)
-        for tokens in _pages(additions.tokens):
+            raise_first_error(created.users, UserExists)
+        for tokens in pages(additions.tokens):
             issued, _ = await call(apis.ALTER_TOKENS, s.AlterTokensRequest(tokens))
-            _raise_first_error(issued.tokens, MetadataConflict)
-        for acls in _pages(additions.acls):
+            raise_first_error(issued.tokens, MetadataConflict)
+        for acls in pages(additions.acls):
             await call(apis.ALTER_ACLS, s.AlterAclsRequest(acls))
 
 
@@ -266,11 +266,11 @@ def _resolved(chunks: Iterable[Chunk], cut: PartitionCut | None) -> Iterator[tup
         yield chunk if cut is None else chunk._replace(data=memoryview(cut.resolve(chunk.data))), len(chunk.data)
 
 
-def _pages(items: list[T], size: int = _ITEMS_PER_REQUEST) -> Iterator[list[T]]:
+def pages(items: list[T], size: int = _ITEMS_PER_REQUEST) -> Iterator[list[T]]:
     return (items[start : start + size] for start in range(0, len(items), size))
 
 
-def _raise_first_error(results: Iterable[Result], *ignored: type[FlyqError]) -> None:
+def raise_first_error(results: Iterable[Result], *ignored: type[FlyqError]) -> None:
     """Raise the first error in `results` that is not of an `ignored` type."""
     for result in results:
         if result.error and not isinstance(error := error_from_code(result.error, result.message), ignored):

@@ -19,7 +19,7 @@ class Address(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
-def parse_bootstrap(bootstrap: str | Sequence[str]) -> tuple[Address, ...]:
+def parse_bootstrap(bootstrap: str | Sequence[str], default_port: int = DEFAULT_PORT) -> tuple[Address, ...]:
     """Parse `"h1:p1,h2:p2"`, or a list of such strings, dropping duplicates. Raises `UsageError`.
 
     The port is optional. An IPv6 address goes in brackets.
@@ -27,12 +27,12 @@ def parse_bootstrap(bootstrap: str | Sequence[str]) -> tuple[Address, ...]:
     if not isinstance(bootstrap, str) and not all(isinstance(part, str) for part in bootstrap):
         raise UsageError("bootstrap addresses must be strings such as 'localhost:7171'")
     texts = bootstrap.split(",") if isinstance(bootstrap, str) else [p for text in bootstrap for p in text.split(",")]
-    addresses = dict.fromkeys(_parse(text.strip()) for text in texts if text.strip())
+    addresses = dict.fromkeys(_parse(text.strip(), default_port) for text in texts if text.strip())
     if not addresses:
-        raise UsageError("no bootstrap address was given; pass one such as 'localhost:7171'")
+        raise UsageError(f"no bootstrap address was given; pass one such as 'localhost:{default_port}'")
     return tuple(addresses)
 
 
-def _parse(text: str) -> Address:
+def _parse(text: str, default_port: int) -> Address:
     host, port = parse_address(text)
-    return Address(host, port or DEFAULT_PORT)
+    return Address(host, port or default_port)

@@ -1,4 +1,4 @@
-"""SCRAM (RFC 5802, RFC 7677) with SASLprep (RFC 4013); SHA-512 is server-side only. No I/O, clock or randomness.
+"""SCRAM (RFC 5802, RFC 7677) with SASLprep (RFC 4013). No I/O, clock or randomness.
 
 Use each `ScramClient` or `ScramServer` for one login, call its methods in order, and pass a fresh random nonce. The
 password never leaves the client. A login as an unknown user gets the same response, and takes as long, as one with a
@@ -94,8 +94,18 @@ def verify_password(
 class ScramClient:
     """The client side of a login. Raises `AuthenticationFailed` on an invalid server message or signature."""
 
-    def __init__(self, user: str, password: str, nonce: str, binding: ChannelBinding | None = None) -> None:
-        """With a `binding`, log in with SCRAM-SHA-256-PLUS."""
+    def __init__(
+        self,
+        user: str,
+        password: str,
+        nonce: str,
+        binding: ChannelBinding | None = None,
+        *,
+        algorithm: ScramHash = ScramHash.SHA_256,
+        normalize: bool = True,
+    ) -> None:
+        """With a `binding`, log in with SCRAM-SHA-256-PLUS. `normalize` applies SASLprep, which Kafka does not."""
+        self._algorithm, self._normalize = algorithm, normalize
         self._password = password
         self._nonce = _checked_nonce(nonce)
         self._binding = binding
@@ -121,14 +131,15 @@ class ScramClient:
                 f"the server requested {count[:20]} iterations, expected {MIN_SCRAM_ITERATIONS} to "
                 f"{MAX_SCRAM_ITERATIONS}"
             )
-        salted = _salted(self._password, salt, iterations)
+        algorithm, password = self._algorithm, saslprep(self._password) if self._normalize else self._password
+        salted = hashlib.pbkdf2_hmac(algorithm, password.encode(), salt, iterations)
         encoded_binding = _encoded(self._header.encode() + (self._binding.data if self._binding else b""))
         without_proof = f"c={encoded_binding},r={nonce}"
         auth_message = f"{self._client_first_bare},{text},{without_proof}".encode()
-        key = _mac(salted, b"Client Key")
-        stored_key = hashlib.sha256(key).digest()
-        proof, self.fingerprint = _xor(key, _mac(stored_key, auth_message)), _fingerprint(stored_key)
-        self._server_signature = _mac(_mac(salted, b"Server Key"), auth_message)
+        key = _mac(salted, b"Client Key", algorithm)
+        stored_key = hashlib.new(algorithm, key).digest()
+        proof, self.fingerprint = _xor(key, _mac(stored_key, auth_message, algorithm)), _fingerprint(stored_key)
+        self._server_signature = _mac(_mac(salted, b"Server Key", algorithm), auth_message, algorithm)
         return f"{without_proof},p={_encoded(proof)}".encode()
 
     def check(self, server_final: bytes) -> None:

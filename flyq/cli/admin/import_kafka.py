@@ -1,0 +1,258 @@
+"""`flyq admin import-kafka`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from flyq.cli.common.documents import read_file
+from flyq.cli.common.exit_codes import EXIT_CODES, FAILED, OK, PARTLY_FAILED, UNREACHABLE, exit_code_of
+from flyq.cli.common.options import (
+    change_options,
+    confirm,
+    matching,
+    parse_topic_configs,
+    progress_option,
+    regex_option,
+    target_options,
+    topics_argument,
+)
+from flyq.cli.common.output import JSON, Column, emit_json, emit_table, note, yes_no
+from flyq.cli.common.results import error_document
+from flyq.cli.common.runtime import Target
+from flyq.client.cluster.bootstrap import parse_bootstrap
+from flyq.host.allocator import use_one_heap
+from flyq.host.clock import SystemClock
+from flyq.kafka_import.destination import Destination
+from flyq.kafka_import.plan import TopicCopy
+from flyq.kafka_import.report import Report
+from flyq.kafka_import.run import ImportRun, Options
+from flyq.kafka_import.source.cluster import KAFKA_PORT, Source
+from flyq.kafka_import.source.properties import parse_properties
+from flyq.kafka_import.source.security import Security, load_security
+from flyq.kafka_import.state import StateFile
+from flyq.model.config_input import normalize_config
+from flyq.model.errors import ConfigError, FlyqError, StorageFull, UnknownGroup, UnknownTopic
+from flyq.model.limits import MAX_BROKERS
+from flyq.model.nearest import did_you_mean
+from flyq.model.units import format_size
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+
+_WHOLE_RUN = "the import stopped"
+
+
+def _offset_count(side: str, partitions: list[dict[str, Any]]) -> str:
+    return f"{sum(p[f'{side}_end'] - p[f'{side}_start'] for p in partitions if p[f'{side}_end'] is not None):,}"
+
+
+_TOPIC_COLUMNS = (
+    Column("TOPIC", "name"),
+    Column("PARTITIONS", "partitions", lambda partitions: str(len(partitions)), number=True),
+    Column("ACTION", "action"),
+    Column("OFFSETS IN KAFKA", "partitions", partial(_offset_count, "kafka"), number=True),
+    Column("IN FLYQ", "partitions", partial(_offset_count, "flyq"), number=True),
+    Column("BEHIND", "behind", "{:,}".format, number=True),
+    Column("OPEN", "open", yes_no),
+)
+_GROUP_COLUMNS = (
+    Column("GROUP", "name"),
+    Column("TYPE", "share", lambda share: "share" if share else "consumer"),
+    Column("OFFSETS", "offsets", number=True),
+    Column("MEMBERS IN KAFKA", "active", yes_no),
+)
+_OMISSION_COLUMNS = (Column("NOT CARRIED OVER", "kind"), Column("NAME", "name"), Column("REASON", "reason"))
+
+
+@click.command("import-kafka", epilog=EXIT_CODES)
+@click.argument("source")
+@topics_argument
+@click.option("--exclude-topic", multiple=True, metavar="NAME", help="Leave out this topic.")
+@click.option("--group", multiple=True, metavar="NAME", help="Copy only these groups' offsets.")
+@click.option("--exclude-group", multiple=True, metavar="NAME", help="Leave out this group.")
+@regex_option
+@click.option("--command-config", metavar="FILE", help="Kafka's client.properties, for TLS and SASL.")
+@click.option("--state", default="flyq-import.json", show_default=True, metavar="FILE", help="State for later runs.")
+@click.option("--replication-factor", type=click.IntRange(1, MAX_BROKERS), metavar="N", help="Replicas of new topics.")
+@click.option("-c", "configs", multiple=True, metavar="KEY=VALUE", help="Override a setting of the selected topics.")
+@click.option("--finish", is_flag=True, help="Also copy group offsets, and open the topics.")
+@click.option("--allow-unfinished-jobs", is_flag=True, help="Finish although share groups would repeat jobs.")
+@click.option("--check-records", is_flag=True, help="Decode every record, besides verifying checksums.")
+@change_options
+@progress_option
+@target_options
+def import_kafka(source: str, dry_run: bool, yes: bool, form: str, target: Target, **flags: Any) -> int:
+    """Copy topics and group offsets from the Kafka brokers SOURCE, at the same offsets.
+
+    Requires a superuser, and never writes to Kafka. Repeat it while Kafka is in use. Then stop Kafka's clients, and
+    run it with --finish.
+
+    \b
+    Examples:
+      flyq admin import-kafka kafka:9092 --dry-run
+      flyq admin import-kafka kafka:9093 --command-config client.properties --finish
+    """
+    options, state = _options(flags), StateFile(flags["state"])
+    addresses, security = parse_bootstrap(source, KAFKA_PORT), _security(flags["command_config"])
+    kafka = Source(addresses, security, target.settings.timeout_ms / 1000)
+    use_one_heap()  # otherwise each thread keeps its freed buffers
+
+    async def run(client: Client) -> int:
+        job = ImportRun(kafka, Destination(client), state, options, SystemClock())
+        with closing(kafka):
+            try:
+                await job.plan()
+            except FlyqError as error:
+                note(f"flyq: error: {error.message}")
+                return _exit_code_of(error)
+            if not (dry_run or yes) and job.closed_topics():
+                _ask(job, form, options.finish)
+            try:
+                with _progress(job.report, flags["no_progress"] or dry_run) as on_progress:
+                    await (job.preview() if dry_run else job.execute(on_progress))
+            except FlyqError as error:
+                job.report.fail(_WHOLE_RUN, error)
+        return _conclude(job, kafka.cluster_id, form, dry_run=dry_run, finish=options.finish)
+
+    with state.opened(write=not dry_run):
+        return target.run(run)
+
+
+def _options(flags: dict[str, Any]) -> Options:
+    def select(kind: str, wanted: Sequence[str], known: list[str]) -> list[str]:
+        chosen = set() if wanted else set(known)
+        for name in wanted:
+            if not (found := set(matching([name], known, regex=flags["regex"])).intersection(known)):
+                error = UnknownTopic if kind == "topic" else UnknownGroup
+                raise error(f"Kafka lists no {kind} to import that matches {name!r}{did_you_mean(name, known)}")
+            chosen |= found
+        return sorted(chosen.difference(matching(flags[f"exclude_{kind}"], known, regex=flags["regex"])))
+
+    return Options(
+        partial(select, "topic", flags["names"]),
+        partial(select, "group", flags["group"]),
+        flags["replication_factor"] or 0,
+        normalize_config(parse_topic_configs(flags["configs"])),
+        finish=flags["finish"],
+        allow_unfinished_jobs=flags["allow_unfinished_jobs"],
+        check_records=flags["check_records"],
+    )
+
+
+def _security(path: str | None) -> Security:
+    if path is None:
+        return Security()
+    data = read_file(path)
+    try:
+        return load_security(parse_properties(data))
+    except FlyqError as error:
+        raise ConfigError(f"{path}: {error.message}") from None
+
+
+def _ask(job: ImportRun, form: str, finish: bool) -> None:
+    if sys.stdin.isatty():
+        if form != JSON:
+            _print_tables(_document(job))
+        _print_messages(job.report)
+    then = ", and open them? Nothing more can be imported into them afterwards." if finish else "?"
+    confirm(f"Copy {len(job.closed_topics())} topic(s) from Kafka{then}", yes=False)
+
+
+def _conclude(job: ImportRun, cluster_id: str, form: str, *, dry_run: bool, finish: bool) -> int:
+    """Print the outcome, and return the exit code."""
+    report, document, closed = job.report, _document(job), sum(not topic.is_open for topic in job.topics)
+    result = ("would finish" if finish else "would copy") if dry_run else "copied" if closed else "finished"
+    result = "failed" if report.problems else result
+    if form == JSON:
+        emit_json({"result": result, "source_cluster_id": cluster_id, **document})
+    else:
+        _print_tables(document)
+        copied = f"{report.copied_records:,} new record(s), {format_size(report.copied_bytes)}"
+        rest = f"; {closed} topic(s) stay closed until a run with --finish succeeds" if closed else ""
+        print(f"{result}: nothing was changed" if dry_run else f"{result}: {copied}{rest}", flush=True)
+    _print_messages(report)
+    if _WHOLE_RUN in report.problems:
+        return _exit_code_of(report.problems[_WHOLE_RUN])
+    if not report.problems:
+        return OK
+    return PARTLY_FAILED if job.closed_topics() and not finish else FAILED
+
+
+def _exit_code_of(error: FlyqError) -> int:
+    return UNREACHABLE if error.retriable and not isinstance(error, StorageFull) else exit_code_of(error)
+
+
+def _document(job: ImportRun) -> dict[str, Any]:
+    report = job.report
+    return {
+        "copied_records": report.copied_records,
+        "copied_bytes": report.copied_bytes,
+        "topics": list(map(_topic_row, job.topics)),
+        "groups": [
+            {"name": group.name, "share": group.share, "active": group.active, "offsets": len(group.offsets)}
+            for group in job.groups
+        ],
+        "not_carried_over": [omission._asdict() for omission in report.omissions],
+        "problems": [{"name": name, "error": error_document(error)} for name, error in report.problems.items()],
+        "warnings": report.warnings,
+    }
+
+
+def _topic_row(topic: TopicCopy) -> dict[str, Any]:
+    return {
+        "name": topic.name,
+        "action": topic.action.value,
+        "open": topic.is_open,
+        "settings": topic.new.configs,
+        "behind": sum(copy.behind for copy in topic.partitions),
+        "partitions": [
+            {
+                "partition": copy.tp.partition,
+                "kafka_start": copy.kafka.start if copy.kafka else None,
+                "kafka_end": copy.kafka.end if copy.kafka else None,
+                "flyq_start": copy.start,
+                "flyq_end": copy.end,
+            }
+            for copy in topic.partitions
+        ],
+    }
+
+
+def _print_tables(document: dict[str, Any]) -> None:
+    for key, columns in ("topics", _TOPIC_COLUMNS), ("groups", _GROUP_COLUMNS), ("not_carried_over", _OMISSION_COLUMNS):
+        if document[key]:
+            emit_table(document[key], columns)
+            print()
+
+
+def _print_messages(report: Report) -> None:
+    for warning in report.warnings:
+        note(f"flyq: warning: {warning}")
+    for name, error in report.problems.items():
+        note(f"flyq: error: {error.message}" if name == _WHOLE_RUN else f"flyq: error: {name}: {error.message}")
+
+
+@contextmanager
+def _progress(report: Report, hidden: bool) -> Iterator[Callable[[int, int], None]]:
+    """Show a progress bar on a terminal, and yield a function that takes the offsets done and their total."""
+    if hidden or not sys.stderr.isatty():
+        yield lambda done, total: None
+        return
+    from rich import progress
+    from rich.console import Console
+
+    columns = progress.BarColumn(), progress.TaskProgressColumn(), "{task.description}", progress.TimeRemainingColumn()
+    with progress.Progress("copying", *columns, console=Console(stderr=True), transient=True) as bar:
+        task = bar.add_task("", total=None)
+
+        def show(done: int, total: int) -> None:
+            copied = f"{report.copied_records:,} records, {format_size(report.copied_bytes)}"
+            bar.update(task, completed=done, total=total, description=copied)
+
+        yield show

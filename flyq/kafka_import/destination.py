@@ -1,0 +1,100 @@
+"""The requests of an import to FlyQ."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from flyq.client.api import Client
+from flyq.client.backup.remote import Remote
+from flyq.client.backup.restore import pages, raise_first_error
+from flyq.kafka_import.batches import Chunk
+from flyq.kafka_import.plan import Action, PartitionCopy, TopicCopy
+from flyq.kafka_import.settings import effective
+from flyq.kafka_import.source.groups import SourceGroup
+from flyq.model.errors import OffsetConflict, UnknownTopic
+from flyq.model.messages import backup as b
+from flyq.model.messages.core import AlterTopicsRequest, DeleteTopicsRequest, TopicAlteration
+from flyq.model.messages.offset import ResetOffsetsRequest, ResetPartition
+from flyq.protocol import apis
+
+_AFTER_ALL_OFFSETS = 2**63 - 1
+
+
+class Destination:
+    """The FlyQ cluster. Methods retry across leader changes, and raise `FlyqError`."""
+
+    def __init__(self, client: Client) -> None:
+        self._admin = client.admin
+        self._remote = Remote(client)
+
+    async def metadata(self) -> b.ClusterMetadata:
+        return await self._remote.metadata("imports")
+
+    async def validate(self, topic: TopicCopy) -> None:
+        """Check that FlyQ would accept the topic, without changing anything."""
+        if topic.action is Action.CONTINUE:
+            await self._alter(topic, validate_only=True)
+        elif not topic.is_open:
+            # With its own name, a topic that is to be copied again would pass unchecked, because it exists.
+            new = replace(topic.new, name=f"import-{topic.marker}") if topic.existing else topic.new
+            await self._remote.call(apis.RESTORE_TOPIC, b.RestoreTopicRequest(new, topic.marker, validate_only=True))
+
+    async def prepare(self, topic: TopicCopy) -> None:
+        """Create the closed topic, or update its settings and partition count."""
+        if topic.action is Action.CONTINUE:
+            await self._alter(topic, validate_only=False)
+        else:
+            response, _ = await self._remote.call(apis.RESTORE_TOPIC, b.RestoreTopicRequest(topic.new, topic.marker))
+            topic.topic_id = response.topic_id
+
+    async def delete(self, topic: TopicCopy) -> None:
+        request = DeleteTopicsRequest([topic.name], ids={topic.name: topic.topic_id})
+        response, _ = await self._remote.call(apis.DELETE_TOPICS, request)
+        raise_first_error(response.topics, UnknownTopic)
+
+    async def open(self, topic: TopicCopy) -> None:
+        await self._remote.call(apis.RESTORE_TOPIC, b.RestoreTopicRequest(topic.new, topic.marker, topic.topic_id))
+        topic.is_open = True
+
+    async def read_bounds(self, copy: PartitionCopy) -> None:
+        """Set the copy's `start` and `end` from its leader."""
+        tp = copy.tp
+        if copy.topic.is_open:
+            copy.start = (await self._admin.list_offsets({tp: "earliest"}))[tp].offset
+            copy.end = (await self._admin.list_offsets({tp: "latest"}, isolation_level="read_uncommitted"))[tp].offset
+        else:
+            request = b.ExportRecordsRequest(copy.topic.topic_id, tp.partition, _AFTER_ALL_OFFSETS, frozen=True)
+            log, _ = await self._remote.call_leader(tp.topic, apis.EXPORT_RECORDS, request)
+            copy.start, copy.end = log.log_start_offset, log.log_end_offset
+
+    async def append(self, copy: PartitionCopy, chunk: Chunk) -> None:
+        """Append a chunk, which may be empty, and delete the records below Kafka's log start."""
+        start = min(copy.kafka.start if copy.kafka else 0, chunk.end)
+        request = b.RestoreRecordsRequest(copy.topic.topic_id, copy.tp.partition, start if start > copy.start else 0)
+        payload = [chunk.data] if chunk.data else []
+        response, _ = await self._remote.call_leader(copy.tp.topic, apis.RESTORE_RECORDS, request, payload)
+        # A new leader may have only the first batches of the chunk. The caller then continues from there.
+        if response.next_offset != chunk.end and not chunk.start < response.next_offset < chunk.end:
+            raise OffsetConflict(
+                f"the copy ends at offset {response.next_offset} instead of {chunk.end}; "
+                "check that no other import is running, and run this one again"
+            )
+        copy.end = response.next_offset
+        if start <= copy.end:
+            copy.start = max(copy.start, start)
+
+    async def write_offsets(self, group: SourceGroup, resets: Sequence[ResetPartition]) -> None:
+        for page in pages(list(resets)):
+            request = ResetOffsetsRequest(group.name.encode(), page, share=group.share)
+            await self._remote.call(apis.RESET_OFFSETS, request)
+
+    async def _alter(self, topic: TopicCopy, *, validate_only: bool) -> None:
+        assert topic.existing is not None
+        current, wanted = effective(topic.existing.configs), effective(topic.new.configs)
+        partitions = topic.new.partitions if topic.new.partitions > topic.existing.partitions else 0
+        if partitions or current != wanted:
+            change = TopicAlteration(topic.name, wanted, sorted(current.keys() - wanted.keys()), partitions)
+            request = AlterTopicsRequest([change], validate_only=validate_only)
+            raise_first_error((await self._remote.call(apis.ALTER_TOPICS, request))[0].topics)

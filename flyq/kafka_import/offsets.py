@@ -1,0 +1,72 @@
+"""Decides which offsets a group gets in FlyQ, and whether the group prevents finishing. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from flyq.kafka_import.plan import PartitionCopy
+from flyq.kafka_import.report import Omission
+from flyq.kafka_import.source.groups import SourceGroup
+from flyq.model.errors import GroupHasMembers, InvalidName, InvalidRecordState, InvalidTransactionState, WrongGroupType
+from flyq.model.ids import TopicPartition
+from flyq.model.limits import MAX_GROUP_ID, MAX_OFFSET_METADATA
+from flyq.model.messages.backup import ExportedGroup
+from flyq.model.messages.core import NO_EPOCH
+from flyq.model.messages.offset import ResetPartition
+
+_EXCLUDE = "or pass --exclude-group"
+
+
+class GroupPlan(NamedTuple):
+    """`resets` are the offsets that FlyQ does not have yet."""
+
+    resets: list[ResetPartition]
+    omissions: list[Omission]
+
+
+def plan_group(
+    group: SourceGroup,
+    partitions: Mapping[TopicPartition, PartitionCopy],
+    existing: ExportedGroup | None,
+    *,
+    allow_unfinished_jobs: bool,
+) -> GroupPlan:
+    """Plan a group's offsets in `partitions`, which are closed. Raises `FlyqError` if the import cannot finish."""
+    if group.error is not None:
+        raise type(group.error)(f"{group.error.message}; correct that, {_EXCLUDE}")
+    if group.active:
+        raise GroupHasMembers(f"it still has members in Kafka; stop them, {_EXCLUDE}")
+    if not 0 < len(group.name.encode()) <= MAX_GROUP_ID:
+        raise InvalidName(f"a group id in FlyQ has 1 to {MAX_GROUP_ID} bytes; pass --exclude-group")
+    plan = GroupPlan([], [])
+    entries = existing.offsets if existing and existing.share == group.share else []
+    stored = {(e.topic_id, e.partition): (e.offset, e.metadata) for e in entries if not e.initial}
+    for tp, entry in group.offsets.items():
+        if (copy := partitions.get(tp)) is None or copy.kafka is None:
+            continue
+        if entry.pending:
+            raise InvalidTransactionState(f"an open transaction in Kafka is committing its offset for {tp}")
+        offset, metadata, name = entry.offset, entry.metadata.encode(), f"{group.name}: {tp}"
+        if group.share and (entry.lag == 0 or max(offset, copy.kafka.start) >= copy.kafka.end):
+            offset = copy.kafka.end  # the start offset that Kafka reports can trail the finished records
+        elif group.share:
+            # Kafka reveals the first unfinished record, but not which later ones are finished.
+            repeat = f"all jobs from offset {offset} to {copy.kafka.end - 1} run again, including finished ones"
+            if not allow_unfinished_jobs:
+                raise InvalidRecordState(
+                    f"the share group has unfinished jobs in {tp}; drain it, or pass --allow-unfinished-jobs: {repeat}"
+                )
+            plan.omissions.append(Omission("offset", name, repeat))
+        if len(metadata) > MAX_OFFSET_METADATA:
+            metadata, reason = b"", f"copied without its metadata, which exceeds {MAX_OFFSET_METADATA} bytes"
+            plan.omissions.append(Omission("offset", name, reason))
+        if stored.get((copy.topic.topic_id, tp.partition)) != (offset, metadata):
+            # Kafka's leader epochs mean nothing in FlyQ's logs.
+            plan.resets.append(ResetPartition(copy.topic.topic_id, tp.partition, offset, NO_EPOCH, metadata))
+    if plan.resets and existing is not None:
+        if existing.members:
+            raise GroupHasMembers("it already has members in FlyQ; stop them until the import has finished")
+        if existing.share != group.share and (existing.share or existing.offsets):
+            raise WrongGroupType(f"FlyQ has another type of group with this name; delete that group, {_EXCLUDE}")
+    return plan

@@ -1,0 +1,288 @@
+"""One run of an import. It can be interrupted at any point, and the next run continues."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, field
+
+from flyq.client.backup.remote import for_each
+from flyq.host.clock import Clock
+from flyq.kafka.codec import NO_UUID
+from flyq.kafka_import.copier import Copier
+from flyq.kafka_import.destination import Destination
+from flyq.kafka_import.inventory import list_omissions
+from flyq.kafka_import.offsets import GroupPlan, plan_group
+from flyq.kafka_import.plan import Action, PartitionCopy, TopicCopy, import_marker, plan_topic
+from flyq.kafka_import.report import Report
+from flyq.kafka_import.settings import ALWAYS_COPIED, effective
+from flyq.kafka_import.source.apis import named
+from flyq.kafka_import.source.cluster import Source
+from flyq.kafka_import.source.configs import TOPIC, read_settings
+from flyq.kafka_import.source.groups import SourceGroup, read_groups
+from flyq.kafka_import.state import StateFile, TopicState
+from flyq.model.errors import FlyqError, InvalidConfig, MetadataConflict, OffsetConflict, UnknownTopic
+from flyq.model.messages.backup import ClusterMetadata
+from flyq.model.messages.core import NewTopic
+from flyq.model.names import is_internal
+from flyq.model.topic_config import is_import_marker
+
+_RUN_AGAIN = "during this run; run the import again"
+
+
+@dataclass
+class Options:
+    """`select_topics` and `select_groups` choose from Kafka's names. `configs` are canonical."""
+
+    select_topics: Callable[[list[str]], list[str]] = list
+    select_groups: Callable[[list[str]], list[str]] = list
+    replication_factor: int = 0
+    configs: dict[str, str] = field(default_factory=dict)
+    finish: bool = False
+    allow_unfinished_jobs: bool = False
+    check_records: bool = False
+
+
+class ImportRun:
+    """Call `plan`, and then `preview` or `execute`.
+
+    The problems of single topics and groups go to `report`. Methods raise `FlyqError` if the run cannot continue.
+    """
+
+    def __init__(self, source: Source, flyq: Destination, state: StateFile, options: Options, clock: Clock) -> None:
+        self._source, self._flyq, self._state, self._options, self._clock = source, flyq, state, options, clock
+        self.report = Report()
+        self.topics: list[TopicCopy] = []
+        self.groups: list[SourceGroup] = []
+        self._copier = Copier(source, flyq, state, self.report, clock, check_records=options.check_records)
+        self._states: dict[str, TopicState] = {}
+        self._names: list[str] = []
+
+    async def plan(self) -> None:
+        """Compare both sides, without changing either."""
+        cluster = await self._flyq.metadata()
+        await self._source.connect()
+        self._states, self._names = self._state.topics(cluster.cluster_id), self._select_topics()
+        if not self._names:
+            raise UnknownTopic("there is no topic to import; Kafka lists only those that its user may describe")
+        await self._plan_topics(cluster)
+        self.groups = await self._read_groups(self.topics)
+        await self._for_topics(self.topics, self._flyq.validate)
+        kept = [(t, t.existing.partitions) for t in self.topics if t.existing and t.action is not Action.RECOPY]
+        await for_each((copy for topic, count in kept for copy in topic.partitions[:count]), self._flyq.read_bounds)
+        await self._copier.describe([copy for topic in self.topics for copy in topic.partitions])
+        await list_omissions(self._source, [group.name for group in self.groups], self.report)
+        self._add_warnings(cluster)
+
+    async def preview(self) -> None:
+        """With `finish`, report what prevents it now."""
+        if self._options.finish and self.closed_topics():
+            self._check_partitions(PartitionCopy.open_transaction)
+            plans = await self._plan_groups(await self._read_groups(self.closed_topics()))
+            self.report.omissions += [omission for _, plan in plans for omission in plan.omissions]
+
+    async def execute(self, on_progress: Callable[[int, int], None]) -> None:
+        """Copy, compare, and with `finish` open the topics. `on_progress` receives the offsets done and their total."""
+        if not self.closed_topics():
+            return
+        await self._prepare()
+        as_of_ms = self._clock.wall_ms()
+        await self._copier.describe(self._closed_partitions())
+        await self._copier.copy_all(self._closed_partitions(), on_progress)
+        self._check_tombstones(as_of_ms)
+        await self._state.save()
+        await self._compare()
+        if self._options.finish:
+            await self._finish()
+
+    def closed_topics(self) -> list[TopicCopy]:
+        """The topics that this run still works on."""
+        return [topic for topic in self.topics if not (topic.is_open or topic.failed)]
+
+    def _closed_partitions(self) -> list[PartitionCopy]:
+        return [copy for topic in self.closed_topics() for copy in topic.partitions]
+
+    def _kafka_topics(self) -> list[str]:
+        return sorted(name for name, topic in self._source.topics.items() if not (topic.internal or is_internal(name)))
+
+    def _select_topics(self) -> list[str]:
+        return self._options.select_topics(self._kafka_topics())
+
+    async def _plan_topics(self, cluster: ClusterMetadata) -> None:
+        options, kafka_topics = self._options, self._source.topics
+        existing = {topic.name: topic for topic in cluster.topics}
+        all_settings = await read_settings(self._source, TOPIC, self._names, ALWAYS_COPIED)
+        for name in self._names:
+            marker = import_marker(self._source.cluster_id, name, kafka_topics[name].topic_id)
+            requested = NewTopic(name, len(kafka_topics[name].leaders), options.replication_factor, options.configs)
+            try:
+                if isinstance(settings := all_settings[name], FlyqError):
+                    raise settings
+                state, now_ms = self._states.get(marker), self._clock.wall_ms()
+                self.topics.append(topic := plan_topic(requested, marker, settings, existing.get(name), state, now_ms))
+                self.report.omissions += topic.omissions
+            except FlyqError as error:
+                self.report.fail(name, error)
+
+    async def _read_groups(self, topics: Iterable[TopicCopy]) -> list[SourceGroup]:
+        """Read the selected groups that use `topics`, with only their offsets in those."""
+        names, found = {topic.name for topic in topics}, []
+        is_everything = names >= set(self._kafka_topics())
+        for group in await read_groups(self._source, self._options.select_groups):
+            group.offsets = {tp: entry for tp, entry in group.offsets.items() if tp.topic in names}
+            if group.offsets or group.error or (group.active and is_everything):
+                found.append(group)
+        return found
+
+    def _add_warnings(self, cluster: ClusterMetadata) -> None:
+        warn, opened = self.report.warnings.append, {topic.name for topic in self.topics if topic.is_open}
+        if not self._source.lists_all_groups:
+            warn("Kafka's user lacks Describe on the cluster, so groups that it may not describe are left out")
+        if any(topic.topic_id == NO_UUID for topic in self._source.topics.values()):
+            warn("Kafka reports no topic ids, so a topic that is recreated during the import can go unnoticed")
+        for other in cluster.topics:
+            if other.incomplete and is_import_marker(other.restored_from) and other.name not in self._names:
+                warn(f"{other.name} stays closed: an import created it, but it is not selected or no longer in Kafka")
+        for topic in self.topics:
+            factor = topic.existing.replication_factor if topic.existing else 0
+            if topic.action is Action.RECOPY:
+                warn(f"{topic.name} is copied again, because its copy is older than Kafka's delete.retention.ms")
+            elif topic.is_open and topic.state.final_ends is None:
+                warn(f"the state file lacks {topic.name}, so records written to Kafka since --finish can go unnoticed")
+            elif topic.action is Action.CONTINUE and factor != topic.new.replication_factor:
+                warn(f"{topic.name} was created by an earlier run, and keeps its replication factor of {factor}")
+        for group in self.groups:
+            if group.error and not self._options.finish:
+                warn(f"group {group.name} will prevent --finish: {group.error.message}")
+            elif group.active and any(tp.topic in opened for tp in group.offsets):
+                warn(f"group {group.name} still has members in Kafka, although its topics have moved")
+
+    async def _prepare(self) -> None:
+        """Create or update the closed topics. A new state is saved after the old copy is gone, before the new one."""
+        await self._save_states()
+        if outdated := [topic for topic in self.closed_topics() if topic.action is Action.RECOPY]:
+            closed = {topic.topic_id for topic in (await self._flyq.metadata()).topics if topic.incomplete}
+            for topic in outdated:
+                if topic.topic_id not in closed:  # the plan is as old as the prompt
+                    self._fail(topic, MetadataConflict(f"the copy was opened or deleted {_RUN_AGAIN}"))
+            await self._for_topics(outdated, self._flyq.delete)
+        for topic in self.closed_topics():
+            if topic.action is not Action.CONTINUE:
+                topic.begin(self._clock.wall_ms())
+        await self._save_states()
+        await self._for_topics(self.closed_topics(), self._flyq.prepare)
+        for topic in self.closed_topics():
+            topic.state.settings = effective(topic.new.configs)
+        await self._save_states()
+        await self._flyq.metadata()  # so that the client knows the new partitions
+
+    async def _save_states(self) -> None:
+        self._states.update({topic.marker: topic.state for topic in self.closed_topics()})
+        await self._state.save()
+
+    def _check_tombstones(self, as_of_ms: int) -> None:
+        for topic in self.closed_topics():
+            if not topic.caught_up(as_of_ms, self._clock.wall_ms()):
+                message = (
+                    f"copying outlasted delete.retention.ms={topic.state.tombstone_ms}, so deleted keys could come "
+                    "back; the next run copies the topic again; if this repeats, raise that setting in Kafka"
+                )
+                if self._options.finish:
+                    self._fail(topic, InvalidConfig(message))
+                else:
+                    self.report.warnings.append(f"{topic.name}: {message}")
+
+    async def _compare(self) -> None:
+        """Read the bounds of both sides again."""
+        await self._copier.describe(self._closed_partitions())
+        await self._copier.follow_starts(self._closed_partitions())
+        copied = {copy: copy.end for copy in self._closed_partitions()}
+        await for_each(copied, self._flyq.read_bounds)
+        for copy, end in copied.items():
+            if copy.end != end:
+                self._copier.fail(copy, OffsetConflict(f"the copy's end moved from {end} to {copy.end} {_RUN_AGAIN}"))
+            elif copy.kafka and copy.kafka.start < copy.start:
+                self.report.warnings.append(
+                    f"{copy.tp}: Kafka had deleted offsets {copy.kafka.start} to {copy.start - 1} and has them again; "
+                    "they are not in the copy"
+                )
+
+    async def _finish(self) -> None:
+        """Write the offsets, check that nothing has changed on either side, and only then open the topics."""
+        self._check_partitions(PartitionCopy.blocker)
+        groups = await self._read_groups(self.closed_topics())
+        plans = await self._plan_groups(groups)
+        if self.report.problems:
+            return
+        self.groups = groups
+        self.report.omissions += [omission for _, plan in plans for omission in plan.omissions]
+        await for_each(plans, lambda item: self._write_offsets(*item))
+        for group, plan in await self._plan_groups(await self._read_groups(self.closed_topics())):
+            if plan.resets:
+                error = OffsetConflict("its offsets changed during this run; stop its consumers")
+                self.report.fail(f"group {group.name}", error)
+        await self._compare_topics()
+        await self._copier.describe(self._closed_partitions())
+        self._check_partitions(PartitionCopy.blocker)
+        if self.report.problems:
+            return
+        for topic in self.closed_topics():
+            topic.state.final_ends = [copy.end for copy in topic.partitions]
+        await self._state.save()
+        await self._for_topics(self.closed_topics(), self._flyq.open)
+
+    def _check_partitions(self, check: Callable[[PartitionCopy], FlyqError | None]) -> None:
+        for copy in self._closed_partitions():
+            if error := check(copy):
+                self.report.fail(copy.tp, error)
+
+    async def _plan_groups(self, groups: list[SourceGroup]) -> list[tuple[SourceGroup, GroupPlan]]:
+        existing = {group.group: group for group in (await self._flyq.metadata()).groups}
+        partitions, plans = {copy.tp: copy for copy in self._closed_partitions()}, []
+        allow = self._options.allow_unfinished_jobs
+        for group in groups:
+            try:
+                plan = plan_group(group, partitions, existing.get(group.name.encode()), allow_unfinished_jobs=allow)
+                plans.append((group, plan))
+            except FlyqError as error:
+                self.report.fail(f"group {group.name}", error)
+        return plans
+
+    async def _write_offsets(self, group: SourceGroup, plan: GroupPlan) -> None:
+        try:
+            await self._flyq.write_offsets(group, plan.resets)
+        except FlyqError as error:
+            if error.retriable:
+                raise named(f"group {group.name}", error) from None
+            self.report.fail(f"group {group.name}", error)
+
+    async def _compare_topics(self) -> None:
+        """Check that both sides have the planned topics, partition counts and settings."""
+        await self._source.retrying(self._source.refresh)
+        for name in sorted(set(self._select_topics()) - set(self._names)):
+            self.report.fail(name, MetadataConflict(f"the topic was created in Kafka {_RUN_AGAIN}"))
+        in_kafka, in_flyq = self._source.topics, {t.topic_id: t for t in (await self._flyq.metadata()).topics}
+        names = [topic.name for topic in self.closed_topics() if topic.name in in_kafka]
+        settings = await read_settings(self._source, TOPIC, names, ALWAYS_COPIED)
+        for topic in self.closed_topics():
+            kafka, copy, count = in_kafka.get(topic.name), in_flyq.get(topic.topic_id), len(topic.partitions)
+            if not kafka or import_marker(self._source.cluster_id, topic.name, kafka.topic_id) != topic.marker:
+                self._fail(topic, MetadataConflict(f"the topic was deleted in Kafka {_RUN_AGAIN}"))
+            elif len(kafka.leaders) != count or settings[topic.name] != topic.kafka_settings:
+                self._fail(topic, MetadataConflict(f"its partitions or settings changed in Kafka {_RUN_AGAIN}"))
+            elif not copy or copy.partitions != count or effective(copy.configs) != effective(topic.new.configs):
+                self._fail(topic, MetadataConflict(f"its partitions or settings changed in FlyQ {_RUN_AGAIN}"))
+
+    async def _for_topics(self, topics: Iterable[TopicCopy], step: Callable[[TopicCopy], Awaitable[None]]) -> None:
+        async def attempt(topic: TopicCopy) -> None:
+            try:
+                await step(topic)
+            except FlyqError as error:
+                if error.retriable:
+                    raise named(topic.name, error) from None
+                self._fail(topic, error)
+
+        await for_each([topic for topic in topics if not topic.failed], attempt)
+
+    def _fail(self, topic: TopicCopy, error: FlyqError) -> None:
+        topic.failed = True
+        self.report.fail(topic.name, error)

@@ -1,0 +1,76 @@
+"""Parses Java properties files and JAAS entries. Errors never quote values, which may be secrets. No I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from flyq.model.errors import ConfigError, UsageError
+from flyq.model.text import BYTE_ORDER_MARKS, decode_text
+
+_ENTRY = re.compile(r"((?:[^\\=:\s]|\\.)*+)\s*[=:]?(.*)", re.DOTALL)
+_ESCAPE = re.compile(r"\\(u[0-9A-Fa-f]{4}|.)", re.DOTALL)
+_CONTROL_CHARACTERS = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
+_LITERAL_KEYS = ("sasl.username", "sasl.password")
+"""Only librdkafka has these keys, and its files have no escapes."""
+_JAAS_START = re.compile(r"\s*[\w.$]++\s+(?:required|requisite|sufficient|optional)\b", re.IGNORECASE)
+_JAAS_OPTION = re.compile(r"""\s*+([\w.-]++)\s*=\s*(?:"((?:[^"\\]|\\.)*+)"|'((?:[^'\\]|\\.)*+)'|([^\s;"'“‘]++))""")
+
+
+def parse_properties(data: bytes) -> dict[str, str]:
+    """Return the entries, trimmed as Kafka trims them. The last one of a key wins. Raises `FlyqError`."""
+    try:
+        text = decode_text(data, "the file")
+    except UsageError:
+        if data.startswith(BYTE_ORDER_MARKS) or b"\0" in data:
+            raise
+        text = data.decode("latin-1")  # the format's original encoding
+    properties = {}
+    for number, line in _logical_lines(text):
+        entry = _ENTRY.match(line)
+        assert entry is not None
+        key = _unescaped(entry[1], number)
+        properties[key] = (entry[2] if key in _LITERAL_KEYS else _unescaped(entry[2], number)).strip()
+    return properties
+
+
+def parse_jaas(text: str) -> dict[str, str]:
+    """Return the options of the login module in `sasl.jaas.config`. Raises `ConfigError`."""
+    options, position = {}, 0
+    if start := _JAAS_START.match(text):
+        position = start.end()
+        while option := _JAAS_OPTION.match(text, position):
+            quoted = re.sub(r"\\(.)", lambda m: _CONTROL_CHARACTERS.get(m[1], m[1]), option[2] or option[3] or "")
+            options[option[1]], position = option[4] or quoted, option.end()
+    if not start or text[position:].strip() not in ("", ";"):
+        raise ConfigError(
+            f"sasl.jaas.config is invalid at character {position + 1}; "
+            'write MODULE required username="NAME" password="PASSWORD";'
+        )
+    return options
+
+
+def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
+    """Skip comments, and join each line that ends in an unescaped backslash with the next one."""
+    parts: list[str] = []
+    for number, physical in enumerate([*re.split(r"\r\n?|\n", text), ""], 1):
+        line = physical.lstrip()
+        if not parts and line[:1] in ("", "#", "!"):
+            continue
+        # Unlike Java, allow spaces after the backslash: they are invisible, and Kafka trims values anyway.
+        line = line.rstrip()
+        if (len(line) - len(line.rstrip("\\"))) % 2 and not line.startswith(_LITERAL_KEYS):
+            parts.append(line[:-1])
+        else:
+            yield number, "".join([*parts, line])
+            parts = []
+
+
+def _unescaped(text: str, line: int) -> str:
+    def replace(escape: re.Match[str]) -> str:
+        return chr(int(escape[1][1:], 16)) if escape[1][0] == "u" else _CONTROL_CHARACTERS.get(escape[1], escape[1])
+
+    try:
+        return _ESCAPE.sub(replace, text).encode("utf-16", "surrogatepass").decode("utf-16")  # joins surrogate pairs
+    except ValueError:
+        raise ConfigError(f"line {line} has an invalid \\u escape; write a backslash as \\\\") from None

@@ -1,0 +1,116 @@
+"""The state file: what later runs must know about Kafka's side of a copy. Progress itself is FlyQ's log end."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from typing import Literal
+
+import msgspec
+
+from flyq.host.filesystem import write_durably
+from flyq.host.os_filesystem import OsDirectoryLock, OsFileSystem
+from flyq.model.errors import CorruptState, DataFolderLocked, StorageFailed
+
+_OLD_EPOCHS = 4
+"""Epochs kept below a copy's end, in case FlyQ's log becomes shorter."""
+
+
+class TopicState(msgspec.Struct, omit_defaults=True):
+    """One topic's copy.
+
+    Attributes:
+        current_at_ms: When the copy was begun, or last had all of Kafka's stable records.
+        tombstone_ms: Kafka's lowest `delete.retention.ms` since then, if it compacted the topic.
+        settings: The settings that the import last applied.
+        overrides: The settings that the user chose, with -c or directly in FlyQ.
+        epochs: For each partition, Kafka's latest leader epochs with their first offsets. They are saved before their
+            records are appended, so that they always cover the copy's end.
+        final_ends: Kafka's end offsets when the topic was opened.
+    """
+
+    name: str
+    current_at_ms: int
+    tombstone_ms: int | None = None
+    settings: dict[str, str] = msgspec.field(default_factory=dict)
+    overrides: dict[str, str] = msgspec.field(default_factory=dict)
+    epochs: dict[int, list[tuple[int, int]]] = msgspec.field(default_factory=dict)
+    final_ends: list[int] | None = None
+
+    def may_miss_tombstones(self, now_ms: int) -> bool:
+        """Whether Kafka may have dropped a tombstone before it was copied, so that a deleted key would come back."""
+        return self.tombstone_ms is not None and abs(now_ms - self.current_at_ms) >= self.tombstone_ms
+
+    def last_epoch(self, partition: int, end: int) -> int:
+        """Return Kafka's leader epoch for the last offset of a copy that ends at `end`, or -1."""
+        return next((epoch for epoch, start in reversed(self.epochs.get(partition, [])) if start < end), -1)
+
+    def add_epochs(self, partition: int, end: int, epochs: Iterable[tuple[int, int]]) -> bool:
+        """Record the epochs of the batches that will be appended at `end`. Return whether the state must be saved."""
+        before = self.epochs.get(partition, [])
+        kept = [entry for entry in before if entry[1] < end][-_OLD_EPOCHS:]
+        for epoch, start in epochs:
+            if not kept or kept[-1][0] != epoch:
+                kept.append((epoch, start))
+        self.epochs[partition] = kept
+        return kept != before
+
+
+class State(msgspec.Struct):
+    """`clusters` holds the topics by FlyQ's cluster id and by marker, so that a rehearsal can use the same file."""
+
+    flyq_import: Literal[1]
+    clusters: dict[str, dict[str, TopicState]]
+
+
+def decode_state(data: bytes, path: str) -> State:
+    """Raises `CorruptState`."""
+    try:
+        return msgspec.json.decode(data, type=State)
+    except (ValueError, RecursionError, msgspec.DecodeError) as error:
+        raise CorruptState(f"{path} is not the state file of an import: {error}") from None
+
+
+class StateFile:
+    """Methods raise `FlyqError`."""
+
+    def __init__(self, path: str) -> None:
+        self.path = os.path.abspath(path)
+        self._files = OsFileSystem()
+        self._state = State(1, {})
+        self._saving = asyncio.Lock()
+
+    @contextmanager
+    def opened(self, *, write: bool) -> Iterator[None]:
+        """Read the file if it exists. With `write`, lock it against other runs."""
+        directory, name = os.path.split(self.path)
+        with self._errors():
+            lock = OsDirectoryLock(directory, f"{name}.lock") if write else None
+        try:
+            with self._errors():
+                if self._files.exists(self.path):
+                    self._state = decode_state(self._files.read_bytes(self.path), self.path)
+            yield
+        finally:
+            if lock is not None:
+                lock.release()
+
+    def topics(self, cluster_id: str) -> dict[str, TopicState]:
+        """Return the topics of one FlyQ cluster by marker. `save` stores changes to them."""
+        return self._state.clusters.setdefault(cluster_id, {})
+
+    async def save(self) -> None:
+        async with self._saving:
+            with self._errors():
+                await asyncio.to_thread(write_durably, self._files, self.path, msgspec.json.encode(self._state))
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
+        except DataFolderLocked:
+            raise DataFolderLocked(f"another import is using the state file {self.path}") from None
+        except OSError as error:
+            raise StorageFailed(f"the state file {self.path} (--state) cannot be used: {error.strerror}") from None
