@@ -32,6 +32,8 @@ from flyq.records.rewriting.stored_form import rewrite
 CHUNK_BYTES = 5 * MIB
 _CHUNK_BATCHES = 8192
 """Bounds the time for which one append occupies the broker's event loop."""
+_MAX_GAP = 2**44
+"""The checksum does not cover a batch's offset, and the holes up to a damaged one could exhaust the memory."""
 _MAGIC_AT = 16
 _DELETE_HORIZON = 1 << 6
 """Kafka's cleaner sets this attribute when it stores the expiry of tombstones as the base timestamp."""
@@ -62,13 +64,21 @@ class Translation:
         self._end = offset
 
     def add_fetched(
-        self, data: Buffer, aborted: Iterable[AbortedTransaction], now_ms: int, *, check_records: bool = False
+        self,
+        data: Buffer,
+        aborted: Iterable[AbortedTransaction],
+        now_ms: int,
+        *,
+        log_end: int = 2**63 - 1,
+        check_records: bool = False,
     ) -> None:
         """Add one partition of a fetch response. Raises a `FlyqError` that names the offset."""
         upcoming = sorted(aborted, key=lambda entry: entry.first_offset, reverse=True)
         aborting: set[int] = set()
         first = seen = self._end
         for batch, header in _whole_batches(memoryview(data)):
+            if header.base_offset - first > _MAX_GAP or header.next_offset > log_end:
+                raise CorruptBatch(f"the batch after offset {seen} has the impossible offset {header.base_offset}")
             while upcoming and upcoming[-1].first_offset <= header.last_offset:
                 aborting.add(upcoming.pop().producer_id)
             if header.attributes & CONTROL:

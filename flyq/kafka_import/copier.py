@@ -143,7 +143,13 @@ class Copier:
             translation, aborted = Translation(copy.end), result.aborted_transactions or ()
             data, result.records = result.records or b"", None
             try:
-                translation.add_fetched(data, aborted, self._clock.wall_ms(), check_records=self._check_records)
+                translation.add_fetched(
+                    data,
+                    aborted,
+                    self._clock.wall_ms(),
+                    log_end=result.high_watermark,
+                    check_records=self._check_records,
+                )
             except FlyqError as error:
                 results[copy] = type(error)(error.message)  # the traceback would keep the records in memory
             else:

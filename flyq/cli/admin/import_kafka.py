@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -125,14 +125,23 @@ def import_kafka(source: str, dry_run: bool, yes: bool, form: str, target: Targe
 
 
 def _options(flags: dict[str, Any]) -> Options:
+    warn_once = cache(note)
+
+    def matches(name: str, known: list[str]) -> set[str]:
+        return set(matching([name], known, regex=flags["regex"])).intersection(known)
+
     def select(kind: str, wanted: Sequence[str], known: list[str]) -> list[str]:
         chosen = set() if wanted else set(known)
         for name in wanted:
-            if not (found := set(matching([name], known, regex=flags["regex"])).intersection(known)):
+            if not (found := matches(name, known)):
                 error = UnknownTopic if kind == "topic" else UnknownGroup
                 raise error(f"Kafka lists no {kind} to import that matches {name!r}{did_you_mean(name, known)}")
             chosen |= found
-        return sorted(chosen.difference(matching(flags[f"exclude_{kind}"], known, regex=flags["regex"])))
+        for name in flags[f"exclude_{kind}"]:
+            if not (found := matches(name, known)):
+                warn_once(f"flyq: warning: --exclude-{kind} {name!r} matches nothing{did_you_mean(name, known)}")
+            chosen -= found
+        return sorted(chosen)
 
     return Options(
         partial(select, "topic", flags["names"]),

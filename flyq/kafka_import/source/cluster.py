@@ -115,13 +115,15 @@ class Source:
 
     async def _call(self, address: Address, api: Api[R], request: Message, reserve: Reserve | None = None) -> R:
         idle = self._idle.get(address)
+        while idle and not idle[-1].is_usable():
+            idle.pop().close()
         connection = idle.pop() if idle else await Connection.open(address, self._security, self._timeout)
         self.versions = connection.versions
         try:
             response = await connection.call(api, request, reserve)
         except BaseException:
             connection.close()
-            self._close_idle(address)  # a restart or an expired SASL session has ended those too
+            self._close_idle(address)  # they have probably failed too
             raise
         self._idle.setdefault(address, []).append(connection)
         return response

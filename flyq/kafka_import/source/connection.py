@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import secrets
 import ssl
 import struct
@@ -47,6 +48,7 @@ class Connection:
     ) -> None:
         self._address, self._reader, self._writer, self._timeout = address, reader, writer, timeout
         self._correlation_id = 0
+        self._expires_at = math.inf
         self.versions = {apis.API_VERSIONS.key: range(1)}
         """The broker's versions of each API."""
 
@@ -66,6 +68,10 @@ class Connection:
             connection.close()
             raise
         return connection
+
+    def is_usable(self) -> bool:
+        """Kafka closes idle connections, and those that send a request after their SASL session has expired."""
+        return not self._reader.at_eof() and asyncio.get_running_loop().time() < self._expires_at
 
     def close(self) -> None:
         self._writer.transport.abort()
@@ -137,6 +143,8 @@ class Connection:
             response = await self.call(apis.SASL_AUTHENTICATE, handshake.SaslAuthenticateRequest(token))
             if response.error_code:
                 raise AuthenticationFailed(f"Kafka at {self._address} refused the login: {response.error_message}")
+            if response.session_lifetime_ms > 0:  # use half of it, as a margin
+                self._expires_at = asyncio.get_running_loop().time() + response.session_lifetime_ms / 2000
             return response.auth_bytes
 
         if algorithm := SCRAM.get(security.mechanism):

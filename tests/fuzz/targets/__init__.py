@@ -7,6 +7,7 @@ from tests.fuzz.targets import (
     applications,
     backup,
     compiled,
+    kafka_import,
     kafka_records,
     kafka_requests,
     metadata,
@@ -35,6 +36,7 @@ TARGETS: tuple[Target, ...] = (
     *secondary.TARGETS,
     *security.TARGETS,
     *rest.TARGETS,
+    *kafka_import.TARGETS,
     *backup.TARGETS,
     *applications.TARGETS,
 )

@@ -1,0 +1,343 @@
+"""`flyq admin import-kafka`, with another FlyQ broker's Kafka listener as the source."""
+
+import asyncio
+import json
+from contextlib import closing
+from datetime import UTC, datetime
+
+import pytest
+
+import flyq
+from flyq import OffsetAndMetadata, TopicPartition, errors
+from flyq.app.config import ListenSection
+from flyq.client.backup.remote import Remote
+from flyq.client.cluster.bootstrap import parse_bootstrap
+from flyq.kafka_import.destination import Destination
+from flyq.kafka_import.run import ImportRun, Options
+from flyq.kafka_import.source import logs
+from flyq.kafka_import.source.cluster import Source
+from flyq.kafka_import.source.security import Security, load_security
+from flyq.kafka_import.state import StateFile
+from flyq.model.messages.offset import ResetOffsetsRequest, ResetPartition
+from flyq.model.security import Acl, Operation, ResourceKind
+from flyq.protocol import apis
+from flyq.security.tls.certificates import issue_node
+from flyq.security.tls.identity import Identity
+from flyq.security.tls.port_tls import client_tls
+from tests.support import commands, key_stores
+from tests.support.backups import ORDERS, contents, produce
+from tests.support.clock import ManualClock
+from tests.support.cluster import TIMEOUT, ProcessCluster
+from tests.support.kafka import kafka_broker
+
+pytestmark = pytest.mark.slow
+
+
+class Interrupted(Exception):
+    pass
+
+
+class Migration:
+    """`old` and `new` are native clients of the source and the destination."""
+
+    def __init__(self, directory, source, old, new, destination=""):
+        self.source, self.old, self.new, self.destination = source, old, new, destination
+        self.state, self.clock = directory / "state.json", ManualClock()
+
+    async def run(self, *problems, **options):
+        """Run an import, and assert that it has exactly these problems, each given by its start."""
+        self.kafka, state = Source(parse_bootstrap(self.source), Security(), TIMEOUT), StateFile(str(self.state))
+        job = ImportRun(self.kafka, Destination(self.new), state, Options(**options), self.clock)
+        with closing(self.kafka), state.opened(write=True):
+            await job.plan()
+            await job.execute(lambda done, total: None)
+        found = [f"{name}: {error.message}" for name, error in job.report.problems.items()]
+        assert len(found) == len(problems), found
+        assert all(map(str.startswith, found, problems)), found
+        return job
+
+    def arguments(self, *more):
+        return "admin", "import-kafka", self.source, "-b", self.destination, "--state", str(self.state), *more
+
+    async def command(self, code, *arguments):
+        with commands.start(*self.arguments(*arguments)) as process:
+            out, err = await asyncio.to_thread(process.communicate)
+        assert process.returncode == code, err
+        return json.loads(out) if "json" in arguments else (out + err).decode()
+
+    async def closed(self):
+        return {topic.name for topic in (await Remote(self.new).metadata()).topics if topic.incomplete}
+
+    async def assert_equal(self):
+        sides = []
+        for client in self.old, self.new:
+            metadata = await Remote(client).metadata()
+            names = {topic.topic_id: topic.name for topic in metadata.topics}
+            tps = [(topic.name, number) for topic in metadata.topics for number in range(topic.partitions)]
+            offsets = {
+                (group.group, group.share, names[entry.topic_id], entry.partition, entry.offset, entry.metadata)
+                for group in metadata.groups
+                for entry in group.offsets
+                if not entry.initial
+            }
+            sides.append(({tp: await contents(client, *tp) for tp in tps}, offsets))
+        assert sides[0] == sides[1]
+
+
+@pytest.fixture
+async def m(tmp_path, monkeypatch):
+    """`orders` has three records, and each takes a fetch of its own."""
+    monkeypatch.setattr(logs, "FETCH_BYTES", 1)
+    async with (
+        kafka_broker(tmp_path / "old") as source,
+        kafka_broker(tmp_path / "new") as destination,
+        flyq.connect(source.address) as old,
+        flyq.connect(destination.address) as new,
+    ):
+        await old.admin.create_topics({"orders": {"num_partitions": 1}})
+        await produce(old, "abc")
+        await old.admin.reset_group_offsets("billing", {ORDERS: OffsetAndMetadata(2, "note")})
+        yield Migration(tmp_path, source.kafka_address, old, new, destination.address)
+
+
+def after(monkeypatch, step, *events):
+    """Await one event after each of the next calls of a method of `Destination`."""
+    method, remaining = getattr(Destination, step), list(events)
+
+    async def hooked(*arguments):
+        await method(*arguments)
+        if remaining:
+            await remaining.pop(0)()
+
+    monkeypatch.setattr(Destination, step, hooked)
+
+
+async def transactions_ended(client):
+    async with asyncio.timeout(TIMEOUT):
+        while (await contents(client))[1] != (await client.admin.list_offsets({ORDERS: "log_end"}))[ORDERS].offset:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+
+async def test_the_command(m):
+    await m.old.admin.create_topics(["taken", "other"])
+    await m.old.admin.alter_configs("orders", {"flush.ms": 5})
+    await m.old.admin.create_user("ann", "a long password")
+    await m.old.admin.alter_acls([Acl("User:ann", Operation.READ, ResourceKind.TOPIC, "ord", prefix=True)])
+    await m.old.admin.alter_quota("User:ann", {"bytes_in_per_second": 10**6})
+    await m.old.admin.alter_group("billing", {"session.timeout.ms": 50_000})
+    await m.old.admin.reset_group_offsets("skipped", {ORDERS: 1})
+    await m.new.admin.create_topics(["taken"])
+    before = await Remote(m.old).metadata()
+
+    report = await m.command(3, "--dry-run", "--format", "json")
+    assert [(t["name"], t["behind"]) for t in report["topics"]] == [("orders", 3), ("other", 0)]
+    assert [problem["name"] for problem in report["problems"]] == ["taken"]
+    assert {item["kind"]: item["name"] for item in report["not_carried_over"]} == {
+        "setting": "orders: flush.ms=5",
+        "acl": "allow User:ann Read on topic ord*",
+        "quota": "user ann: producer_byte_rate=1000000",
+        "user": "ann",
+        "group setting": "billing: consumer.session.timeout.ms=50000",
+    }
+    assert "did you mean 'orders'" in await m.command(4, "order")
+    assert "--yes" in await m.command(2, "orders")
+    assert not (await m.closed() or m.state.exists())
+
+    assert b"100%" in await asyncio.to_thread(commands.on_terminal, *m.arguments("orders", "--yes"))
+    assert "error: taken: FlyQ has a topic" in await m.command(1, "--finish", "--yes")
+    assert await m.closed() == {"orders", "other"}
+    selection = "-r", "o.*", "--exclude-topic", "oth.*", "--exclude-group", "sk.*"
+    report = await m.command(0, *selection, "--finish", "--yes", "--format", "json")
+    assert (report["result"], await m.closed()) == ("finished", {"other"})
+    assert [group.group for group in (await Remote(m.new).metadata()).groups] == [b"billing"]
+    assert await Remote(m.old).metadata() == before
+
+    await produce(m.new, "xy")
+    await produce(m.old, "z")
+    assert "orders-0: offsets 3 to 3 were written to Kafka" in await m.command(1, "orders")
+
+
+async def test_runs_follow_the_source_and_change_nothing_after_the_finish(m):
+    admin = m.old.admin
+    await admin.alter_cluster_configs({"retention.ms": "90d"})
+    await admin.create_topics({"emptied": {"num_partitions": 1}, "wide": {"num_partitions": 9}})
+    await produce(m.old, "ab", topic="emptied")
+    await admin.delete_records({TopicPartition("emptied", 0): 2})
+    assert (await m.run()).report.copied_records == 3
+    await admin.alter_topics({"orders": {"num_partitions": 2, "set": {"retention.bytes": 10**9}}})
+    await Remote(m.old).metadata()
+    async with m.old.producer(linger_ms=1000) as producer:
+        for number in range(9):
+            await producer.send("orders", b"in one batch", partition=number % 2)
+            await producer.send("wide", bytes(6_000_000 if number < 2 else 1), partition=number)
+    await admin.delete_records({ORDERS: 5})
+    await m.run()
+    await admin.delete_records({ORDERS: 6})
+    assert await m.closed() == {"orders", "emptied", "wide"}
+    assert (await m.run(finish=True)).report.copied_bytes == 0
+    await m.assert_equal()
+    configs = (await m.new.admin.describe_topics(["orders"]))["orders"].configs
+    assert (configs["retention.ms"].value, configs["retention.bytes"].value) == ("7776000000", "1000000000")
+
+    await m.new.admin.reset_group_offsets("billing", {ORDERS: 7})
+    await admin.alter_configs("orders", {"retention.ms": "1d"})
+    before = await Remote(m.new).metadata()
+    await m.run(finish=True)
+    assert await Remote(m.new).metadata() == before
+
+
+async def test_finishing_waits_for_transactions_members_and_jobs(m):
+    async with m.old.producer(transactional_id="t") as producer:
+        async with producer.transaction():
+            await producer.send("orders", b"committed")
+        async with producer.transaction() as transaction:
+            await producer.send_and_wait("orders", b"aborted")
+            await m.run("orders-0: Kafka has an open transaction", finish=True)
+            await transaction.abort()
+    await transactions_ended(m.old)
+    async with m.old.consumer("orders", group_id="billing") as consumer:
+        await consumer.getone()
+        await m.run("group billing: it still has members", finish=True)
+    [topic] = (await Remote(m.old).metadata()).topics
+    request = ResetOffsetsRequest(b"jobs", [ResetPartition(topic.topic_id, 0, 1)], share=True)
+    await Remote(m.old).call(apis.RESET_OFFSETS, request)
+    await m.run("group jobs: the share group has unfinished jobs in orders-0", finish=True)
+    assert await m.closed() == {"orders"}
+    await m.run(finish=True, allow_unfinished_jobs=True)
+    await m.assert_equal()
+    assert [record.value for record in (await contents(m.new))[2][3:]] == [b"committed"]
+
+
+async def test_a_change_at_the_last_moment_keeps_the_topics_closed(m, monkeypatch):
+    old, new = m.old.admin, m.new.admin
+    for problem, change in (
+        ("orders-0: Kafka has new records", lambda: produce(m.old, "d")),
+        ("group billing: its offsets changed", lambda: old.reset_group_offsets("billing", {ORDERS: 3})),
+        ("orders: its partitions or", lambda: old.alter_topics({"orders": {"num_partitions": 2}})),
+        ("orders: its partitions or", lambda: old.alter_configs("orders", {"retention.ms": -1})),
+        ("orders: its partitions or", lambda: new.alter_configs("orders", {"retention.ms": "30d"})),
+        ("late: the topic was created", lambda: old.create_topics(["late"])),
+    ):
+        after(monkeypatch, "write_offsets", change)
+        await m.run(problem, finish=True)
+        assert await m.closed() == {"orders"}
+    await m.run(finish=True)
+    await m.assert_equal()
+
+
+async def test_a_run_can_be_interrupted_after_any_step(m, monkeypatch):
+    async def interrupt():
+        raise Interrupted
+
+    await m.old.admin.alter_configs("orders", {"cleanup.policy": "compact"})
+    for step in "prepare", "append", "delete", "append", "append", "write_offsets", "open":
+        m.clock.advance(86_400 if step == "delete" else 1)
+        after(monkeypatch, step, interrupt)
+        with pytest.raises(Interrupted):
+            await m.run(finish=True)
+    await m.run(finish=True)
+    await m.assert_equal()
+
+
+async def test_a_copy_that_outlasts_the_tombstones_is_repeated(m, monkeypatch):
+    async def take_a_day():
+        m.clock.advance(86_400)
+
+    await m.old.admin.alter_configs("orders", {"cleanup.policy": "compact"})
+    after(monkeypatch, "append", take_a_day)
+    await m.run("orders: copying outlasted delete.retention.ms", finish=True)
+    assert (await m.run(finish=True)).report.copied_records == 3
+    await m.assert_equal()
+
+
+@pytest.mark.parametrize("start", [2, 3])
+async def test_the_log_start_overtakes_a_running_copy(m, monkeypatch, start):
+    after(monkeypatch, "append", lambda: m.old.admin.delete_records({ORDERS: start}))
+    await m.run(finish=True)
+    await m.assert_equal()
+
+
+async def test_a_copy_that_may_differ_is_refused(m, monkeypatch):
+    await m.run()
+    state = json.loads(m.state.read_text())
+    [[topic]] = map(dict.values, state["clusters"].values())
+    topic["epochs"]["0"].append([7, 2])  # as if the last record had come from a leader whose log is lost
+    m.state.write_text(json.dumps(state))
+    await m.run("orders-0: Kafka has truncated its log", finish=True)
+    m.state.unlink()
+    await m.run("orders: the state file lacks this topic", finish=True)
+
+    async def disappear():
+        await m.old.admin.delete_topics(["orders"])
+        m.kafka._timeout = 0.1
+
+    await m.new.admin.delete_topics(["orders"])
+    after(monkeypatch, "append", disappear)
+    with pytest.raises(errors.FlyqError, match="orders-0") as raised:
+        await m.run()
+    assert raised.value.retriable
+    await m.old.admin.create_topics(["orders"])
+    await m.run("orders: FlyQ has a topic of this name that was imported", finish=True)
+    assert await m.closed() == {"orders"}
+
+
+@pytest.mark.parametrize("side", ["source", "destination"])
+async def test_a_leader_is_killed_midway(m, tmp_path, monkeypatch, side):
+    async def fail_over():
+        await cluster.in_sync()
+        await (await cluster.leader("orders")).kill()
+
+    async with (
+        ProcessCluster(tmp_path / "cluster", shim=False, kafka=True) as cluster,
+        flyq.connect(cluster.bootstrap, request_timeout_ms=60_000) as client,
+    ):
+        if side == "source":
+            m.source, m.old = cluster.kafka_bootstrap, client
+            await client.admin.create_topics({"orders": {"num_partitions": 3}})
+            await produce(client, "abc")
+            await client.admin.reset_group_offsets("billing", {ORDERS: 1})
+        else:
+            m.new = client
+        after(monkeypatch, "append", fail_over)
+        await m.run(finish=True)
+        await m.assert_equal()
+
+
+async def test_logins(tmp_path):
+    server = issue_node(key_stores.AUTHORITY, Identity("stores", 1), datetime.now(UTC), ["127.0.0.1"])
+    for name, data in (key_stores.stores() | {"server.pem": b"".join(server)}).items():
+        (tmp_path / name).write_bytes(data)
+    pair, ca, password = str(tmp_path / "server.pem"), str(tmp_path / "trust.pem"), "a long pässword"
+    tls = {"security.protocol": "SSL", "ssl.truststore.location": ca}
+    sasl = tls | {"security.protocol": "SASL_SSL", "sasl.username": "ann", "sasl.password": password}
+
+    async def topics(properties, host="127.0.0.1"):
+        address = broker.kafka_address.replace("127.0.0.1", host)
+        with closing(Source(parse_bootstrap(address), load_security(properties), TIMEOUT)) as source:
+            await source.connect()
+            return source.topics
+
+    listen = ListenSection(port=0, certificate=pair, key=pair, client_authority=ca)
+    async with kafka_broker(tmp_path, listen=listen) as broker:
+        async with flyq.connect(broker.address, ssl=client_tls(ca)) as client:
+            await client.admin.create_topics(["orders"])
+            await client.admin.create_user("ann", password)
+            await client.admin.alter_acls([Acl("User:ann", Operation.ALL, ResourceKind.ALL, "*")])
+        async with flyq.connect(broker.address, ssl=client_tls(ca), user="ann", password=password) as client:
+            await client.admin.enforce_acls(True)
+        for kind in "pem", "p12", "jks":
+            stores = {f"ssl.{use}store.location": f"{tmp_path}/{use}.{kind}" for use in ("trust", "key")}
+            passwords = {f"ssl.{use}store.password": key_stores.PASSWORD for use in ("trust", "key")}
+            assert "orders" in await topics(tls | stores | passwords)
+        for mechanism in "PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512":
+            sasl["sasl.mechanism"] = mechanism
+            assert "orders" in await topics(sasl)
+        assert "orders" in await topics(sasl | {"ssl.endpoint.identification.algorithm": ""}, "localhost")
+        for arguments, message in (
+            ((sasl, "localhost"), "Hostname mismatch"),
+            (({"security.protocol": "SSL"},), "not trusted"),
+            (({},), "security.protocol"),
+            ((sasl | {"sasl.password": "wrong"},), "refused the login"),
+        ):
+            with pytest.raises(errors.FlyqError, match=message):
+                await topics(*arguments)
