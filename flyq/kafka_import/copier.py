@@ -1,7 +1,7 @@
 """Copies records from Kafka's leaders to FlyQ's.
 
-Memory does not depend on the data: `CONCURRENCY` workers each hold one fetch response, and only one of those may be
-larger than requested, which happens for a single large batch.
+Memory does not depend on the data's size: `CONCURRENCY` workers each hold one fetch response, and only one of those
+may be larger than requested, which happens for a single large batch. At most one batch is decompressed at a time.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ class Copier:
         self._source, self._flyq, self._state, self._report = source, flyq, state, report
         self._clock, self._check_records = clock, check_records
         self._large_response = asyncio.Lock()
+        self._translating = asyncio.Lock()
         self._goals: dict[PartitionCopy, int] = {}
         self._outdated: set[PartitionCopy] = set()
         """Partitions to describe before their next fetch. A new leader's log may differ from the copy."""
@@ -102,7 +103,8 @@ class Copier:
         chosen = [copy for copy, broker in brokers.items() if broker == next(iter(brokers.values()))]
         try:
             fetched = await self._fetch(chosen, memory) if chosen else {}
-            translations = await asyncio.to_thread(self._translate, fetched)
+            async with self._translating:
+                translations = await asyncio.to_thread(self._translate, fetched)
             if fetched and not translations:
                 raise NotAvailable(f"{chosen[0].tp}: Kafka returned no whole batch at offset {chosen[0].position}")
         except FlyqError:

@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from flyq.kafka_import.plan import PartitionCopy
-from flyq.kafka_import.report import Omission
+from flyq.kafka_import.plan import PartitionCopy, TopicCopy
+from flyq.kafka_import.report import Omission, Report
 from flyq.kafka_import.source.groups import SourceGroup
-from flyq.model.errors import GroupHasMembers, InvalidName, InvalidRecordState, InvalidTransactionState, WrongGroupType
+from flyq.model.errors import (
+    GroupHasMembers,
+    InvalidName,
+    InvalidRecordState,
+    InvalidTransactionState,
+    OffsetConflict,
+    WrongGroupType,
+)
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_GROUP_ID, MAX_OFFSET_METADATA
 from flyq.model.messages.backup import ExportedGroup
 from flyq.model.messages.core import NO_EPOCH
 from flyq.model.messages.offset import ResetPartition
+from flyq.model.names import group_text
 
-_EXCLUDE = "or pass --exclude-group"
+_EXCLUDE = "or pass --exclude-group, after which its offsets cannot be imported"
 
 
 class GroupPlan(NamedTuple):
@@ -70,3 +78,42 @@ def plan_group(
         if existing.share != group.share and (existing.share or existing.offsets):
             raise WrongGroupType(f"FlyQ has another type of group with this name; delete that group, {_EXCLUDE}")
     return plan
+
+
+def compare_offsets(
+    groups: Sequence[SourceGroup],
+    existing: Sequence[ExportedGroup],
+    topics: Sequence[TopicCopy],
+    report: Report,
+    *,
+    finish: bool,
+) -> None:
+    """Report the differences that no run corrects: in open topics, and offsets that only FlyQ has."""
+    opened = {topic.name for topic in topics if topic.is_open}
+    stored = dict(_stored_offsets(existing, topics))
+    for group in groups:
+        for tp, entry in group.offsets.items():
+            offset = stored.pop((group.name.encode(), tp), None)
+            if tp.topic not in opened or entry.pending:
+                continue
+            if offset is None:
+                reason = "the topic is open already; set the offset with `flyq admin groups`"
+                report.omissions.append(Omission("offset", f"{group.name}: {tp} at {entry.offset}", reason))
+                if finish:
+                    error = OffsetConflict(f"FlyQ has no offset for {tp}, and {reason}, or pass --exclude-group")
+                    report.fail(f"group {group.name}", error)
+            elif group.active or entry.offset > offset:
+                report.warn(f"group {group.name} has members in Kafka or is ahead there, although its topics moved")
+    for name, tp in stored:
+        if tp.topic not in opened:  # from a refused --finish, or set by the user
+            report.warn(f"group {group_text(name)} keeps offsets for {tp.topic} in FlyQ that this run does not import")
+
+
+def _stored_offsets(
+    groups: Sequence[ExportedGroup], topics: Sequence[TopicCopy]
+) -> Iterator[tuple[tuple[bytes, TopicPartition], int]]:
+    names = {topic.topic_id: topic.name for topic in topics}
+    for group in groups:
+        for entry in group.offsets:
+            if entry.topic_id in names and not entry.initial:
+                yield (group.group, TopicPartition(names[entry.topic_id], entry.partition)), entry.offset

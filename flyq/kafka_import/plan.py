@@ -114,7 +114,8 @@ class PartitionCopy:
         diverged = self.last_epoch >= 0 and log.start < self.end and log.epoch_end < self.end
         if diverged or log.end < self.end:
             return LogTruncated(
-                f"Kafka has truncated its log below offset {self.end}, where the copy ends; {_START_AGAIN}"
+                f"Kafka has truncated its log below offset {self.end}, where the copy ends, or compacted away "
+                f"the last leader epoch; {_START_AGAIN}"
             )
         return None
 

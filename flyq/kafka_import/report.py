@@ -26,5 +26,9 @@ class Report:
     copied_records: int = 0
     copied_bytes: int = 0
 
+    def warn(self, message: str) -> None:
+        if message not in self.warnings:
+            self.warnings.append(message)
+
     def fail(self, name: object, error: FlyqError) -> None:
         self.problems.setdefault(str(name), type(error)(error.message.removeprefix(f"{name}: ")))

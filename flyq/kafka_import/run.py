@@ -11,7 +11,7 @@ from flyq.kafka.codec import NO_UUID
 from flyq.kafka_import.copier import Copier
 from flyq.kafka_import.destination import Destination
 from flyq.kafka_import.inventory import list_omissions
-from flyq.kafka_import.offsets import GroupPlan, plan_group
+from flyq.kafka_import.offsets import GroupPlan, compare_offsets, plan_group
 from flyq.kafka_import.plan import Action, PartitionCopy, TopicCopy, import_marker, plan_topic
 from flyq.kafka_import.report import Report
 from flyq.kafka_import.settings import ALWAYS_COPIED, effective
@@ -20,23 +20,29 @@ from flyq.kafka_import.source.cluster import Source
 from flyq.kafka_import.source.configs import TOPIC, read_settings
 from flyq.kafka_import.source.groups import SourceGroup, read_groups
 from flyq.kafka_import.state import StateFile, TopicState
-from flyq.model.errors import FlyqError, InvalidConfig, MetadataConflict, OffsetConflict, UnknownTopic
+from flyq.model.errors import FlyqError, InvalidConfig, MetadataConflict, NotAuthorized, OffsetConflict, UnknownTopic
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.messages.core import NewTopic
 from flyq.model.names import is_internal
 from flyq.model.topic_config import is_import_marker
 
+_HIDDEN_GROUPS = "Kafka may hide groups, because its user lacks Describe on the cluster"
 _RUN_AGAIN = "during this run; run the import again"
 
 
 @dataclass
 class Options:
-    """`select_topics` and `select_groups` choose from Kafka's names. `configs` are canonical."""
+    """`select_topics` and `select_groups` choose from Kafka's names. `configs` are canonical.
+
+    `named_topics` were given by their exact names. `named_groups` says whether the user chose the groups.
+    """
 
     select_topics: Callable[[list[str]], list[str]] = list
     select_groups: Callable[[list[str]], list[str]] = list
     replication_factor: int = 0
     configs: dict[str, str] = field(default_factory=dict)
+    named_topics: tuple[str, ...] = ()
+    named_groups: bool = False
     finish: bool = False
     allow_unfinished_jobs: bool = False
     check_records: bool = False
@@ -72,6 +78,12 @@ class ImportRun:
         await self._copier.describe([copy for topic in self.topics for copy in topic.partitions])
         await list_omissions(self._source, [group.name for group in self.groups], self.report)
         self._add_warnings(cluster)
+        compare_offsets(self.groups, cluster.groups, self.topics, self.report, finish=self._options.finish)
+        if self.closed_topics() and not self._source.lists_all_groups:
+            if self._options.finish and not self._options.named_groups:
+                self.report.fail("groups", NotAuthorized(f"{_HIDDEN_GROUPS}; grant it, or select groups with --group"))
+            else:
+                self.report.warn(_HIDDEN_GROUPS)
 
     async def preview(self) -> None:
         """With `finish`, report what prevents it now."""
@@ -118,6 +130,11 @@ class ImportRun:
                 if isinstance(settings := all_settings[name], FlyqError):
                     raise settings
                 state, now_ms = self._states.get(marker), self._clock.wall_ms()
+                if state and state.final_ends and name not in existing and name not in options.named_topics:
+                    raise UnknownTopic(
+                        "the topic was imported, and then deleted in FlyQ; pass --exclude-topic, or import it again by "
+                        "naming it or using a new --state file"
+                    )
                 self.topics.append(topic := plan_topic(requested, marker, settings, existing.get(name), state, now_ms))
                 self.report.omissions += topic.omissions
             except FlyqError as error:
@@ -126,17 +143,18 @@ class ImportRun:
     async def _read_groups(self, topics: Iterable[TopicCopy]) -> list[SourceGroup]:
         """Read the selected groups that use `topics`, with only their offsets in those."""
         names, found = {topic.name for topic in topics}, []
-        is_everything = names >= set(self._kafka_topics())
+        # Without an offset, nothing shows which topics an active group reads.
+        include_active = self._options.named_groups or names >= set(self._kafka_topics())
         for group in await read_groups(self._source, self._options.select_groups):
+            if group.active and not (group.offsets or include_active):
+                self.report.warn(f"group {group.name} has members but no offsets; check which topics it reads")
             group.offsets = {tp: entry for tp, entry in group.offsets.items() if tp.topic in names}
-            if group.offsets or group.error or (group.active and is_everything):
+            if group.offsets or group.error or (group.active and include_active):
                 found.append(group)
         return found
 
     def _add_warnings(self, cluster: ClusterMetadata) -> None:
-        warn, opened = self.report.warnings.append, {topic.name for topic in self.topics if topic.is_open}
-        if not self._source.lists_all_groups:
-            warn("Kafka's user lacks Describe on the cluster, so groups that it may not describe are left out")
+        warn = self.report.warn
         if any(topic.topic_id == NO_UUID for topic in self._source.topics.values()):
             warn("Kafka reports no topic ids, so a topic that is recreated during the import can go unnoticed")
         for other in cluster.topics:
@@ -153,8 +171,6 @@ class ImportRun:
         for group in self.groups:
             if group.error and not self._options.finish:
                 warn(f"group {group.name} will prevent --finish: {group.error.message}")
-            elif group.active and any(tp.topic in opened for tp in group.offsets):
-                warn(f"group {group.name} still has members in Kafka, although its topics have moved")
 
     async def _prepare(self) -> None:
         """Create or update the closed topics. A new state is saved after the old copy is gone, before the new one."""
@@ -189,7 +205,7 @@ class ImportRun:
                 if self._options.finish:
                     self._fail(topic, InvalidConfig(message))
                 else:
-                    self.report.warnings.append(f"{topic.name}: {message}")
+                    self.report.warn(f"{topic.name}: {message}")
 
     async def _compare(self) -> None:
         """Read the bounds of both sides again."""
@@ -201,7 +217,7 @@ class ImportRun:
             if copy.end != end:
                 self._copier.fail(copy, OffsetConflict(f"the copy's end moved from {end} to {copy.end} {_RUN_AGAIN}"))
             elif copy.kafka and copy.kafka.start < copy.start:
-                self.report.warnings.append(
+                self.report.warn(
                     f"{copy.tp}: Kafka had deleted offsets {copy.kafka.start} to {copy.start - 1} and has them again; "
                     "they are not in the copy"
                 )

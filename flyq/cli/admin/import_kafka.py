@@ -148,6 +148,8 @@ def _options(flags: dict[str, Any]) -> Options:
         partial(select, "group", flags["group"]),
         flags["replication_factor"] or 0,
         normalize_config(parse_topic_configs(flags["configs"])),
+        named_topics=flags["names"],
+        named_groups=bool(flags["group"]),
         finish=flags["finish"],
         allow_unfinished_jobs=flags["allow_unfinished_jobs"],
         check_records=flags["check_records"],

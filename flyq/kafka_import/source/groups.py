@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from flyq.client.backup.remote import for_each
 from flyq.kafka.errors import Code
-from flyq.kafka.tables.group_admin import ListGroupsRequest
+from flyq.kafka.tables.group_admin import ListedGroup, ListGroupsRequest
 from flyq.kafka.tables.group_offsets import OffsetFetchRequest
 from flyq.kafka.tables.share_groups import DescribeShareGroupOffsetsRequest, GroupQuery
 from flyq.kafka_import.source import apis
@@ -45,7 +45,8 @@ async def read_groups(source: Source, select: Callable[[list[str]], list[str]]) 
     """Read the groups whose names `select` returns, with retries. Raises `FlyqError`."""
 
     async def attempt() -> list[SourceGroup]:
-        coordinators, listed = await _coordinators(source), {}
+        coordinators = await _coordinators(source)
+        listed: dict[str, tuple[int, ListedGroup]] = {}
         for broker in source.brokers:
             response = await source.call(broker, apis.LIST_GROUPS, ListGroupsRequest())
             apis.check(response.error_code, "list groups")

@@ -78,7 +78,6 @@ class Migration:
                 (group.group, group.share, names[entry.topic_id], entry.partition, entry.offset, entry.metadata)
                 for group in metadata.groups
                 for entry in group.offsets
-                if not entry.initial
             }
             sides.append(({tp: await contents(client, *tp) for tp in tps}, offsets))
         assert sides[0] == sides[1]
@@ -184,6 +183,22 @@ async def test_runs_follow_the_source_and_change_nothing_after_the_finish(m):
     before = await Remote(m.new).metadata()
     await m.run(finish=True)
     assert await Remote(m.new).metadata() == before
+
+
+async def test_groups_and_topics_that_a_run_cannot_carry_over_are_reported(m, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("flyq.kafka_import.source.cluster._DESCRIBE_OPERATION", 0)
+        await m.run("groups: Kafka may hide groups", finish=True)
+        await m.new.admin.reset_group_offsets("stale", {ORDERS: 3})
+        job = await m.run(finish=True, named_groups=True, select_groups=lambda names: [])
+    assert "group stale keeps offsets for orders" in job.report.warnings[0]
+    job = await m.run("group billing: FlyQ has no offset for orders-0", finish=True)
+    assert [omission.name for omission in job.report.omissions] == ["billing: orders-0 at 2"]
+    await m.new.admin.reset_group_offsets("billing", {ORDERS: 1})
+    assert "is ahead there" in (await m.run()).report.warnings[0]
+    await m.new.admin.delete_topics(["orders"])
+    await m.run("orders: the topic was imported, and then deleted")
+    assert (await m.run(named_topics=("orders",))).report.copied_records == 3
 
 
 async def test_finishing_waits_for_transactions_members_and_jobs(m):
