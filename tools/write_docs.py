@@ -24,6 +24,7 @@ from bench.published import page as benchmarks  # noqa: E402
 from flyq import plugins  # noqa: E402
 from flyq.app.config import KEYS, BrokerConfig, ClientSection  # noqa: E402
 from flyq.app.config_listeners import LISTENER_KEYS  # noqa: E402
+from flyq.cli.common import options  # noqa: E402
 from flyq.cli.common.exit_codes import MEANINGS  # noqa: E402
 from flyq.cli.exporter import metrics as exporter  # noqa: E402
 from flyq.cli.outbox import metrics as outbox  # noqa: E402
@@ -38,24 +39,57 @@ WIDTH = 88  # of command help; wider text would scroll on the site
 
 
 class Help(NamedTuple):
-    """A command's full name, one-line summary, and help text without the exit codes."""
+    """A command's full name, one-line summary, and help text."""
 
     name: str
     summary: str
     text: str
 
 
+@click.command()
+@options.target_options
+@options.change_options
+@options.regex_option
+@options.partitions_option
+@options.progress_option
+def common() -> None:
+    """Holds the options that the reference describes once, instead of under every command."""
+
+
+def option_rows(command: click.Command) -> dict[str, tuple[str, str]]:
+    """Return the syntax and description of each option except --help, by its first flag."""
+    ctx = click.Context(command, **command.context_settings)
+    listed = [param for param in command.params if isinstance(param, click.Option)]
+    return {option.opts[0]: row for option in listed if (row := option.get_help_record(ctx))}
+
+
+def common_options() -> str:
+    """Return the help of the common options."""
+    formatter = click.HelpFormatter(width=WIDTH)
+    formatter.write_dl(list(option_rows(common).values()))
+    return f"```text\n{formatter.getvalue()}```"
+
+
+def help_text(ctx: click.Context) -> str:
+    """Return a command's help without its subcommands and exit codes. Common options are only named."""
+    formatter = click.HelpFormatter(width=WIDTH)
+    ctx.command.format_usage(ctx, formatter)
+    ctx.command.format_help_text(ctx, formatter)
+    rows = option_rows(ctx.command)
+    shared = [flag for flag, row in option_rows(common).items() if rows.get(flag) == row]
+    if own := [row for flag, row in rows.items() if flag not in shared]:
+        with formatter.section("Options"):
+            formatter.write_dl(own)
+    if shared:
+        formatter.write_paragraph()
+        formatter.write_text(f"Common options: {', '.join(shared)}")
+    return "\n".join(line.rstrip() for line in formatter.getvalue().splitlines())
+
+
 def commands(command: click.Command = root, parents: tuple[str, ...] = ("flyq",)) -> Iterator[Help]:
     """Yield the help of a command and of all its subcommands."""
-    ctx: click.Context | None = None
-    for name in parents:
-        ctx = click.Context(command if name == parents[-1] else click.Group(name), info_name=name, parent=ctx)
-    assert ctx is not None
-    ctx.terminal_width = ctx.max_content_width = WIDTH
-    ctx.help_option_names = ["-h", "--help"]
-    text = command.get_help(ctx).partition("\n  Exit codes:")[0].rstrip()
-    lines = "\n".join(line.rstrip() for line in text.splitlines())
-    yield Help(" ".join(parents), command.get_short_help_str(limit=2 * WIDTH), lines)
+    ctx = click.Context(command, info_name=" ".join(parents))
+    yield Help(ctx.command_path, command.get_short_help_str(limit=2 * WIDTH), help_text(ctx))
     if isinstance(command, click.Group):
         for name in command.list_commands(ctx):
             child = command.get_command(ctx, name)
@@ -94,6 +128,8 @@ def command_help(page: str) -> str:
         if page != "flyq":
             blocks.append(f"## {'Usage' if command.name == page else command.name}")
         blocks.append(f"```text\n{command.text}\n```")
+    if any("Common options:" in block for block in blocks):
+        blocks.insert(1, "See also the [common options](../cli.md#common-options).")
     return "\n\n".join(blocks)
 
 
@@ -134,15 +170,13 @@ def topic_configuration() -> str:
 
 
 def metrics(sections: Mapping[str, Iterable[Metric]] = SECTIONS) -> str:
-    """Return a table of metrics for each subject."""
+    """Return a table of metrics for each subject. A metric's name includes its unit."""
     parts = []
     for title, listed in sections.items():
-        rows = [
-            f"| `{m.name}` | {m.kind} | {', '.join(m.labels)} | {m.unit} | {m.meaning} | {m.watch} |" for m in listed
-        ]
-        head = ["| metric | type | labels | unit | meaning | investigate if |", "|---|---|---|---|---|---|"]
+        rows = [f"| `{m.name}` | {m.kind} | {', '.join(m.labels)} | {m.meaning} | {m.watch} |" for m in listed]
+        head = ["| metric | type | labels | meaning | investigate if |", "|---|---|---|---|---|"]
         parts.append("\n".join([f"### {title}\n", *head, *rows]) + "\n")
-    return "\n".join(parts).replace("|  |", "| |").replace("|  |", "| |")
+    return "\n".join(parts).replace("|  |", "| |")
 
 
 def runbook() -> str:
@@ -171,6 +205,7 @@ FILES: dict[str, Callable[[], str]] = {"flyq/gateway/ui/runbook.json": runbook, 
 """Files that are generated whole."""
 
 PARTS: dict[str, tuple[str, Callable[[], str]]] = {
+    "common options": ("docs/reference/cli.md", common_options),
     "exit codes": ("docs/reference/cli.md", exit_codes),
     "commands": ("docs/reference/cli.md", command_index),
     **{page: (f"docs/reference/{command_file(page)}", partial(command_help, page)) for page in COMMAND_PAGES},

@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import click
 import pytest
 
+from flyq.cli.common.options import dry_run_option
 from flyq.groups.assignors import ASSIGNORS
 from flyq.metadata.image.group_configs import GROUP_CONFIG_KEYS
 from flyq.storage.compaction.strategy import COMPACTION_STRATEGIES
@@ -41,6 +43,16 @@ def test_every_command_is_documented() -> None:
     pages = [ROOT / "docs/reference/cli.md", *(ROOT / "docs/reference/cli").glob("*.md")]
     text = "".join(page.read_text() for page in pages)
     assert sorted(re.findall(r"^Usage: (flyq[a-z0-9 -]*) ", text, re.MULTILINE)) == sorted(names)
+
+
+def test_an_option_counts_as_common_only_with_the_same_meaning() -> None:
+    @click.command()
+    @dry_run_option
+    @click.option("--timeout", metavar="DURATION", help="Time to wait for the move.")
+    def move() -> None: ...
+
+    [documented] = commands(move)
+    assert documented.text.endswith("--timeout DURATION  Time to wait for the move.\n\nCommon options: --dry-run")
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)
