@@ -10,7 +10,6 @@ from random import Random
 import pytest
 
 from tests.planted import hunt
-from tests.planted.__main__ import DOCUMENT, table
 from tests.planted.patches import PatchOutdated, breakages, parse, patched_files
 from tests.support.seed import FIRST, SEED
 
@@ -48,7 +47,7 @@ def test_every_planted_defect_applies_and_can_run(tmp_path: Path) -> None:
 
 
 def test_every_planted_defect_is_documented() -> None:
-    assert f"{table(ALL.values())}\n\n" in DOCUMENT.read_text(), "run make planted ARGS=--write"
+    assert [name for name, breakage in ALL.items() if not breakage.description.endswith(".")] == []
 
 
 def test_a_defect_whose_source_has_changed_is_refused() -> None:

@@ -246,7 +246,8 @@ def test_every_api_declares_its_permissions() -> None:
 
 @pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.name)
 def test_required_permissions_are_documented(api: Api) -> None:
-    assert f"| {api.name} | {needs_text(api)} |\n" in PERMISSIONS_PAGE
+    rows = [line.strip("| ").split(" | ") for line in PERMISSIONS_PAGE.splitlines() if line.startswith("| ")]
+    assert [needs for names, needs in rows if api.name in names.split(", ")] == [needs_text(api)]
 
 
 def test_acls_cover_exactly_the_required_permissions() -> None:
