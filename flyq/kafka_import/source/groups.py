@@ -10,6 +10,7 @@ from flyq.client.backup.remote import for_each
 from flyq.kafka.errors import Code
 from flyq.kafka.tables.group_admin import ListedGroup, ListGroupsRequest
 from flyq.kafka.tables.group_offsets import OffsetFetchRequest
+from flyq.kafka.tables.metadata import MetadataRequest, MetadataRequestTopic
 from flyq.kafka.tables.share_groups import DescribeShareGroupOffsetsRequest, GroupQuery
 from flyq.kafka_import.source import apis
 from flyq.kafka_import.source.cluster import Leader, Source
@@ -48,6 +49,7 @@ async def read_groups(source: Source, select: Callable[[list[str]], list[str]]) 
         coordinators = await _coordinators(source)
         listed: dict[str, tuple[int, ListedGroup]] = {}
         for broker in source.brokers:
+            await _check_informed(source, broker, coordinators[1])
             response = await source.call(broker, apis.LIST_GROUPS, ListGroupsRequest())
             apis.check(response.error_code, "list groups")
             listed |= {entry.group_id: (broker, entry) for entry in response.groups}
@@ -68,6 +70,15 @@ async def _coordinators(source: Source) -> tuple[set[int], dict[int, Leader]]:
     await source.refresh()
     numbers = topic.leaders if (topic := source.topics.get(_OFFSETS_TOPIC)) else {}
     return set(source.brokers), {number: source.leader(TopicPartition(_OFFSETS_TOPIC, number)) for number in numbers}
+
+
+async def _check_informed(source: Source, broker: int, leaders: dict[int, Leader]) -> None:
+    """Raises `NotAvailable` if a broker's metadata lags, because it would omit the groups that have moved to it."""
+    if leaders:
+        request = MetadataRequest([MetadataRequestTopic(name=_OFFSETS_TOPIC)], allow_auto_topic_creation=False)
+        topics = (await source.call(broker, apis.METADATA, request)).topics
+        if leaders != {p.partition_index: Leader(p.leader_id, p.leader_epoch) for t in topics for p in t.partitions}:
+            raise NotAvailable("Kafka's brokers disagree about the group coordinators")
 
 
 async def _read_offsets(source: Source, broker: int, group: SourceGroup) -> None:

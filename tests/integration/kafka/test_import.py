@@ -12,6 +12,8 @@ from flyq import OffsetAndMetadata, TopicPartition, errors
 from flyq.app.config import ListenSection
 from flyq.client.backup.remote import Remote
 from flyq.client.cluster.bootstrap import parse_bootstrap
+from flyq.kafka.tables.group_admin import ListGroupsResponse
+from flyq.kafka.tables.metadata import MetadataResponse
 from flyq.kafka_import.destination import Destination
 from flyq.kafka_import.run import ImportRun, Options
 from flyq.kafka_import.source import logs
@@ -199,6 +201,22 @@ async def test_groups_and_topics_that_a_run_cannot_carry_over_are_reported(m, mo
     await m.new.admin.delete_topics(["orders"])
     await m.run("orders: the topic was imported, and then deleted")
     assert (await m.run(named_topics=("orders",))).report.copied_records == 3
+
+
+async def test_a_coordinator_with_old_metadata_does_not_hide_its_groups(m, monkeypatch):
+    call, lagging = Source.call, True
+
+    async def respond(*arguments):
+        nonlocal lagging
+        response = await call(*arguments)
+        if lagging and isinstance(response, ListGroupsResponse):
+            response.groups = []
+        elif lagging and isinstance(response, MetadataResponse):
+            response.topics[0].partitions[0].leader_id, lagging = 99, False
+        return response
+
+    monkeypatch.setattr(Source, "call", respond)
+    assert [group.name for group in (await m.run()).groups] == ["billing"]
 
 
 async def test_finishing_waits_for_transactions_members_and_jobs(m):
