@@ -14,7 +14,7 @@ from bench.headline.records import CHUNK, Record
 from bench.stats import latency_ms
 from bench.transactions.job import CopyJob, input_records, verify_copy
 from bench.transactions.plan import BULK_ACTIONS, COMMIT_SECONDS
-from flyq import Client, ConsumerRecord, connect
+from flyq import Client, ConsumerRecord, Producer, connect
 from flyq.errors import TransactionAborted
 
 _WAITING_HANDLERS = 1000
@@ -107,11 +107,20 @@ async def _pipeline(client: Client, job: CopyJob, meter: Meter) -> int:
             tasks.create_task(consumer.aclose())
         await send(output, record.value, key=record.key, headers=record.headers)
 
+    async def tracked(record: ConsumerRecord, producer: Producer) -> None:
+        nonlocal count
+        count += 1
+        if count == 1:
+            meter.start()
+        elif count == job.records:
+            tasks.create_task(consumer.aclose())
+        await producer.send(output, record.value, key=record.key, headers=record.headers)
+
     async with producer, consumer, asyncio.TaskGroup() as tasks:
         if waits:
             await consumer.run(handler, concurrency=_WAITING_HANDLERS)
         elif job.client == "tracked":
-            await consumer.run(handler, producer=producer)
+            await consumer.run(tracked, producer=producer)
         else:
             await consumer.run(handler, exactly_once=producer if exactly_once else None)
         await producer.flush()
