@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 
 from flyq.client.consumer.fetch_state import PartitionState
 from flyq.client.group.member import PartitionKey
-from flyq.client.records import OffsetAndMetadata
+from flyq.client.records import ConsumerRecord, OffsetAndMetadata
 from flyq.model.ids import TopicPartition
 
 
@@ -57,6 +57,16 @@ class CommitTracker:
         while self._finished and self._order[0] in self._finished:
             done = self._order.popleft()
             self.committable, self.leader_epoch = done + 1, self._finished.pop(done)
+
+    def finished_all(self, records: list[ConsumerRecord]) -> None:
+        """Like `finished`, for one or more records in log order."""
+        order, earlier = self._order, len(records) - 1
+        if order[earlier] == records[-1].offset:  # so they are the oldest records, and none is left out
+            for _ in range(earlier):
+                order.popleft()
+            records = records[-1:]
+        for record in records:
+            self.finished(record.offset, record.leader_epoch)
 
 
 class AssignedPartition:

@@ -8,9 +8,10 @@ dropped and every partition is rewound to its first uncommitted record.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from math import inf
 from typing import Any
@@ -22,11 +23,11 @@ from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.outputs import Limits, Output, Outputs, OutputTracker, RecordOutput
 from flyq.client.group.pacing import Pacing
 from flyq.client.group.rejections import TOPIC_ERRORS, Rejections, suspect
-from flyq.client.group.runner import Runner
+from flyq.client.group.runner import MakeAttempts, Runner
 from flyq.client.group.session import GroupSession
 from flyq.client.group.transaction_offsets import OffsetCommit, TransactionOffsets
 from flyq.client.handlers.attempts import Abandoned
-from flyq.client.handlers.call import Call
+from flyq.client.handlers.call import Call, Series
 from flyq.client.handlers.failure import Failed, Failure, describe
 from flyq.client.handlers.sends import HeldSends
 from flyq.client.handlers.settings import RunSettings
@@ -94,30 +95,50 @@ class ExactlyOnceRunner(Runner):
     def _new_tracker(self, owned: AssignedPartition) -> CommitTracker:
         return self._outputs.new_tracker(owned)
 
-    def _attempt_for(self, tracker: CommitTracker) -> Callable[[Call], Coroutine[Any, Any, Failure | None]]:
+    def _attempt_for(self, tracker: CommitTracker) -> MakeAttempts:
         assert isinstance(tracker, OutputTracker)
         return partial(self._attempt, tracker)
 
-    async def _attempt(self, tracker: OutputTracker, call: Call) -> Failure | None:
+    async def _attempt(self, tracker: OutputTracker, call: Call, series: Series | None) -> Failure | None:
         """Make the attempt, and keep what it sends only if it succeeds."""
         if self._outputs.size >= self._max_output_bytes:
             await self._wait_for_room(tracker.owned)
-        attempt = Attempt(self._holder)
-        call.sends = sends = HeldSends(attempt, self._settings.producer, self._on_lost_output)
-        token = current_attempt.set(attempt)
+        call.sends = HeldSends(self._holder, producer=self._settings.producer, on_lost_output=self._on_lost_output)
+        token = current_attempt.set(call.sends)
+        call.context = copy_context()
         try:
-            failure = await self.attempts.make(call)
+            failure = await self.attempts.make(call, series and self._with_output(tracker, call, series))
         finally:
-            attempt.sends = None
+            call.sends.sends = call.context = None
             current_attempt.reset(token)
-        if failure is None and sends.records:
-            record = call.record
-            entry = RecordOutput(record.offset, record.leader_epoch, tuple(sends.records), attempt.size)
+        if failure is None:
+            self._keep_output(tracker, call)
+        return failure
+
+    def _with_output(self, tracker: OutputTracker, call: Call, series: Series) -> Series:
+        """Continue the series while there is room for its output."""
+        holder, producer, on_lost_output = self._holder, self._settings.producer, self._on_lost_output
+        while True:
+            self._keep_output(tracker, call)
+            if self._outputs.size >= self._max_output_bytes or next(series, None) is None:
+                return
+            # Attempts cannot share this, or a send from a leftover task would join another record's output.
+            call.sends = HeldSends(holder, producer=producer, on_lost_output=on_lost_output)
+            current_attempt.set(call.sends)
+            call.context = copy_context()
+            yield call
+
+    def _keep_output(self, tracker: OutputTracker, call: Call) -> None:
+        """Move a successful attempt's records to `Outputs`, unless they have been moved."""
+        sends, record = call.sends, call.record
+        assert type(sends) is HeldSends
+        if sends.records:
+            entry = RecordOutput(record.offset, record.leader_epoch, tuple(sends.records), sends.size)
+            sends.records = None
             if self._settings.dead_letter_topic is not None:
                 entry.record = record
                 entry.size += len(record.value or b"")
             self._outputs.add(tracker, entry)
-        return failure
 
     async def _wait_for_room(self, owned: AssignedPartition) -> None:
         """Delay a handler while the ready output fills the buffer. Records that were polled could add any amount."""

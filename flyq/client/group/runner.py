@@ -10,7 +10,8 @@ consumer loses its partitions only if the event loop is blocked for that long, s
 
 A record that waits for its `RetryAfter` delay, or for its dead letter under `flyq worker`, is *suspended*: it holds
 its key, but no handler. If the records behind it reach the limit on uncommitted records, only its partition pauses.
-A first attempt that waits for its sends is *unconfirmed*, and also holds only its key. Those of a pass share a task.
+A first attempt that waits for its sends is *unconfirmed*, and also holds only its key. Those of a pass share a task,
+which returns the next record of each key to the backlog.
 """
 
 from __future__ import annotations
@@ -19,6 +20,8 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
 from dataclasses import dataclass, field
+from math import inf
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from flyq.client.cluster.cluster import Cluster
@@ -27,9 +30,10 @@ from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.scheduler import KeyedScheduler
 from flyq.client.group.session import GroupSession
 from flyq.client.handlers.attempts import Abandoned
-from flyq.client.handlers.call import Call, is_context_unchanged
+from flyq.client.handlers.call import Call, Series, is_context_unchanged
 from flyq.client.handlers.failure import Failure
 from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, PASS_SECONDS, HandlerRun
+from flyq.client.handlers.sends import TrackedSends
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.records import ConsumerRecord
 from flyq.host.clock import boot_time
@@ -45,6 +49,7 @@ _COMMIT_SECONDS = 3.0
 
 _Outcome = Failure | BaseException | None
 """What an attempt has returned or raised."""
+MakeAttempts = Callable[[Call, Series | None], Coroutine[Any, Any, Failure | None]]
 
 
 @dataclass(eq=False, slots=True)
@@ -68,15 +73,24 @@ class _Polled(NamedTuple):
     owned: AssignedPartition
     tracker: CommitTracker
     records: deque[ConsumerRecord]
+    holds_keys: bool = False
+    """Whether each record's key is held for it in the scheduler, where the key's later records wait."""
 
 
 @dataclass(eq=False, slots=True)
 class _Unconfirmed:
-    """Unconfirmed attempts of one partition, with their ordering keys."""
+    """Unconfirmed attempts of one partition. They are stored as columns, which saves garbage collections."""
 
     owned: AssignedPartition
     tracker: CommitTracker
-    calls: deque[tuple[Hashable, Call]] = field(default_factory=deque)
+    records: list[ConsumerRecord] = field(default_factory=list)
+    order_keys: list[Hashable] = field(default_factory=list)
+    sends: list[TrackedSends] = field(default_factory=list)
+
+    def take(self, part: slice) -> _Unconfirmed:
+        taken = _Unconfirmed(self.owned, self.tracker, self.records[part], self.order_keys[part], self.sends[part])
+        del self.records[part], self.order_keys[part], self.sends[part]
+        return taken
 
 
 @dataclass(slots=True)
@@ -86,6 +100,8 @@ class _Pass:
     started_at: float
     deadline: float
     finished_any: bool = False
+    may_continue: bool = False
+    """Whether the next backlog entry may follow the latest one."""
     running: Call | None = None
     """The attempt in progress. Its record belongs to the first backlog entry."""
     registered: _Item | None = None
@@ -145,7 +161,7 @@ class Runner(HandlerRun):
         yield from (item.record for item in self._handler_start_times)
         if self._pass is not None and self._pass.running is not None:
             yield self._pass.running.record
-        yield from (call.record for unconfirmed in self._unconfirmed for _, call in unconfirmed.calls)
+        yield from (record for unconfirmed in self._unconfirmed for record in unconfirmed.records)
 
     def _stop_without_committing(self, error: FlyqError) -> None:
         """End the run, and commit none of the records that are in flight."""
@@ -183,7 +199,7 @@ class Runner(HandlerRun):
     def _new_tracker(self, owned: AssignedPartition) -> CommitTracker:
         return CommitTracker()
 
-    def _attempt_for(self, tracker: CommitTracker) -> Callable[[Call], Coroutine[Any, Any, Failure | None]]:
+    def _attempt_for(self, tracker: CommitTracker) -> MakeAttempts:
         return self.attempts.make
 
     async def _send_dead_letter(
@@ -280,8 +296,8 @@ class Runner(HandlerRun):
         await self._dead_letters.check()
         while True:
             capacity = self._max_outstanding - self._outstanding()
-            # While every handler is busy and records are waiting, poll later instead of one record at a time.
-            has_enough = not self._scheduler.has_room and (self._backlog or self._scheduler.waiting)
+            # While records wait for a handler, poll later instead of a few records at a time.
+            has_enough = self._backlog or (self._scheduler.waiting and not self._scheduler.has_room)
             if capacity <= (self._max_outstanding // 4 if has_enough else 0):
                 self._capacity_freed.clear()
                 await self._capacity_freed.wait()
@@ -311,9 +327,10 @@ class Runner(HandlerRun):
 
     def _queue_backlog(self) -> None:
         while self._backlog:
-            owned, tracker, records = self._backlog.popleft()
+            owned, tracker, records, holds_keys = self._backlog.popleft()
+            add = self._scheduler.put_back if holds_keys else self._scheduler.add
             for record in records:
-                self._scheduler.add(self._order_key(record), _Item(owned, tracker, record))
+                add(self._order_key(record), _Item(owned, tracker, record))
 
     async def _run_pass(self) -> None:
         self._loop.call_soon(self._after_pass)  # runs before a suspended handler can resume
@@ -323,7 +340,7 @@ class Runner(HandlerRun):
         if not self._handler_start_times and self._session.membership is not None:
             self._session.membership.mark_busy(current.started_at)
         try:
-            while self._backlog and await self._call_handlers(current, *self._backlog[0]):
+            while self._backlog and await self._call_handlers(current, self._backlog[0]):
                 self._backlog.popleft()
         except BaseException as error:
             if current.running is None:
@@ -334,50 +351,67 @@ class Runner(HandlerRun):
             made, current.outcome = [current.outcome], None
             await self._handle(self._order_key(item.record), item, made)
 
-    async def _call_handlers(
-        self, current: _Pass, owned: AssignedPartition, tracker: CommitTracker, records: deque[ConsumerRecord]
-    ) -> bool:
+    async def _call_handlers(self, current: _Pass, polled: _Polled) -> bool:
         """Handle the first backlog entry. Return whether the pass may continue with the next."""
-        attempt, session, scheduler = self._attempt_for(tracker), self._session, self._scheduler
-        may_defer, task, limit = self._may_defer, asyncio.current_task(), self._settings.retry.attempts
-        others_running = may_defer or len(scheduler)
+        attempt, task = self._attempt_for(polled.tracker), asyncio.current_task()
         assert task is not None
+        series = self._series(current, task, polled)
+        for call in series:
+            if (failure := await attempt(call, series)) is not None or current.registered is not None:
+                current.outcome = await self._confirm(call) if call.is_unconfirmed else failure
+                return False
+        return current.may_continue
+
+    def _series(self, current: _Pass, task: asyncio.Task[Any], polled: _Polled) -> Series:
+        owned, tracker, records, holds_keys = polled
+        session, scheduler, running, may_defer = self._session, self._scheduler, self.attempts.running, self._may_defer
         # Until a handler suspends, the partition can be lost only if the session expires or the heartbeat thread
         # publishes a new assignment (`view`). The loop below therefore checks only `deadline` and `view` (O3).
-        membership, context = session.membership, self._context
+        membership, context, busy_keys = session.membership, self._context, scheduler.keys
         view = None if membership is None else membership.view
         deadline = current.deadline if view is None else min(current.deadline, view.until)
+        current.may_continue, call = False, None
         if tracker is not owned.tracker or not session.may_deliver(owned):
             self._queue_backlog()
-            return False
+            return
         if may_defer:
             current.unconfirmed.append(unconfirmed := _Unconfirmed(owned, tracker))
             self._unconfirmed.add(unconfirmed)
         while records:
-            if boot_time() >= deadline or (membership is not None and membership.view is not view):
-                return False
+            if (now := boot_time()) >= deadline or (membership is not None and membership.view is not view):
+                return
             record = records.popleft()
-            if others_running and (order_key := self._order_key(record)) in scheduler:
+            if (may_defer or busy_keys) and (order_key := self._order_key(record)) in busy_keys and not holds_keys:
                 scheduler.add(order_key, _Item(owned, tracker, record))
                 continue
-            current.running = call = Call(record, 1, limit, None, task, may_defer)
+            if call is not None and call in running:
+                call.record, call.started, call.is_unconfirmed = record, now, False
+            else:
+                call = Call(record, 1, self._settings.retry.attempts, None, task, may_defer)
+            current.running = call
             owned.running_count += 1
-            owned.highest_started = record.offset
-            if (failure := await attempt(call)) is not None or current.registered is not None:
-                current.outcome = await self._confirm(call) if call.is_unconfirmed else failure
-                return False
+            if record.offset > owned.highest_started:
+                owned.highest_started = record.offset
+            yield call
+            if current.registered is not None:
+                return
             current.running = None
             current.finished_any = True
             if call.is_unconfirmed:
+                assert type(call.sends) is TrackedSends
                 scheduler.hold(order_key)
-                unconfirmed.calls.append((order_key, call))
+                unconfirmed.records.append(record)
+                unconfirmed.order_keys.append(order_key)
+                unconfirmed.sends.append(call.sends)
             else:
                 owned.running_count -= 1
                 tracker.finished(record.offset, record.leader_epoch)
+                if holds_keys:
+                    scheduler.done(order_key)
             # The handler may have called seek, cancelled this task or set a context variable.
-            if tracker is not owned.tracker or task.cancelling() or not is_context_unchanged(context):
-                return False
-        return True
+            if tracker is not owned.tracker or task.cancelling() or not is_context_unchanged(call.context or context):
+                return
+        current.may_continue = True
 
     def _pass_ends_soon(self) -> bool:
         return self._pass is not None and boot_time() < self._pass.deadline + PASS_SECONDS
@@ -390,13 +424,14 @@ class Runner(HandlerRun):
         for unconfirmed in current.unconfirmed:
             self._spawn(self._confirm_all(unconfirmed))
         if current.running is not None:
-            owned, tracker, _ = self._backlog[0]
+            owned, tracker, *_ = self._backlog[0]
             current.registered = current.running.item = _Item(owned, tracker, current.running.record, 1)
             self._scheduler.occupy(self._order_key(current.running.record))
             self._handler_start_times[current.registered] = current.started_at
         # If the first handler suspended, or one set a context variable, later records probably need a task each too.
         # Move them to the scheduler instead of starting another pass.
-        if not current.finished_any or not is_context_unchanged(self._context):
+        waits_for_sends = self._may_defer and current.running is not None and current.running.started == inf
+        if not (current.finished_any or waits_for_sends) or not is_context_unchanged(self._context):
             self._queue_backlog()
 
     def _after_pass(self) -> None:
@@ -406,44 +441,55 @@ class Runner(HandlerRun):
         self._dispatch()
 
     async def _confirm_all(self, unconfirmed: _Unconfirmed) -> None:
-        owned, tracker, calls = unconfirmed.owned, unconfirmed.tracker, unconfirmed.calls
+        owned, tracker, records = unconfirmed.owned, unconfirmed.tracker, unconfirmed.records
         timer = self._loop.call_later(_SHARED_WAIT_SECONDS, self._confirm_separately, unconfirmed)
         try:
-            while calls and not self._aborting:
-                order_key, call = calls[0]
-                failure = None
-                if not self.attempts.confirm_if_stored(call):
+            while records and not self._aborting:
+                record, sends, failure = records[0], unconfirmed.sends[0], None
+                if not (count := self.attempts.confirm_stored(record.topic, unconfirmed.sends)):
                     self._on_concluded(owned)
-                    failure = await self.attempts.confirm(call)
-                calls.popleft()
+                    call = Call(record, 1, self._settings.retry.attempts, sends=sends, started=sends.started)
+                    count, failure = 1, await self.attempts.confirm(call)
+                ended = unconfirmed.take(slice(count))
                 if failure is None:
-                    owned.running_count -= 1
-                    tracker.finished(call.record.offset, call.record.leader_epoch)
-                    self._scheduler.done(order_key)
+                    self._on_stored(ended)
                 else:
-                    self._spawn(self._handle(order_key, _Item(owned, tracker, call.record, 1), [failure]))
+                    self._spawn(self._handle(ended.order_keys[0], _Item(owned, tracker, record, 1), [failure]))
         except (Exception, asyncio.CancelledError) as error:
             if not self._aborting:
-                self._fail(_Item(owned, tracker, call.record), error)
+                self._fail(_Item(owned, tracker, record), error)
             if isinstance(error, asyncio.CancelledError):
                 raise
         finally:
             timer.cancel()
             self._unconfirmed.remove(unconfirmed)
-            for order_key, call in calls:
-                self._conclude(order_key, _Item(owned, tracker, call.record), None)
+            for order_key, record in zip(unconfirmed.order_keys, records, strict=True):
+                self._conclude(order_key, _Item(owned, tracker, record), None)
             self._on_concluded(owned)
 
+    def _on_stored(self, stored: _Unconfirmed) -> None:
+        stored.owned.running_count -= len(stored.records)
+        stored.tracker.finished_all(stored.records)
+        records = []
+        for item in self._scheduler.advance_held(stored.order_keys):
+            if item.tracker is stored.tracker:
+                records.append(item.record)
+            else:
+                self._scheduler.put_back(self._order_key(item.record), item)
+        if records:
+            records.sort(key=attrgetter("offset"))
+            self._backlog.append(_Polled(stored.owned, stored.tracker, deque(records), holds_keys=True))
+
     def _confirm_separately(self, shared: _Unconfirmed) -> None:
-        while len(shared.calls) > 1 and not self._aborting:
-            single = _Unconfirmed(shared.owned, shared.tracker, deque([shared.calls.pop()]))
+        while len(shared.records) > 1 and not self._aborting:
+            single = shared.take(slice(-1, None))
             self._unconfirmed.add(single)
             self._spawn(self._confirm_all(single))
 
     async def _confirm(self, call: Call) -> Failure | None:
         """Complete an unconfirmed attempt in its own task."""
         item: _Item = call.item
-        unconfirmed = _Unconfirmed(item.owned, item.tracker, deque([(self._order_key(call.record), call)]))
+        unconfirmed = _Unconfirmed(item.owned, item.tracker, [call.record])  # only for `_running_records`
         self._unconfirmed.add(unconfirmed)
         try:
             self._release(item)
@@ -561,7 +607,7 @@ class Runner(HandlerRun):
                 item.attempts += 1
                 call = Call(item.record, item.attempts, self._settings.retry.attempts, item, asyncio.current_task())
                 call.may_defer = self._may_defer and item.attempts == 1
-                failure = await self._attempt_for(item.tracker)(call)
+                failure = await self._attempt_for(item.tracker)(call, None)
                 if call.is_unconfirmed:
                     failure = await self._confirm(call)
             if failure is None:

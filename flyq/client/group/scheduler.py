@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterable
 from typing import Generic, TypeVar
 
 T = TypeVar("T")
@@ -15,10 +15,14 @@ class KeyedScheduler(Generic[T]):
     def __init__(self, concurrency: int) -> None:
         self._concurrency = concurrency
         self._queues: dict[Hashable, deque[T]] = {}
+        self._empty: deque[T] = deque()
+        """Stands for the queue of a held key until an item is added, because a deque is slow to create."""
         self._ready: deque[Hashable] = deque()
         self._running_keys: set[Hashable] = set()
         self.waiting = 0
         """The number of queued items that have not started."""
+        self.keys = self._queues.keys()
+        """A live view of the keys with unfinished items."""
 
     @property
     def running_count(self) -> int:
@@ -29,13 +33,6 @@ class KeyedScheduler(Generic[T]):
     def has_room(self) -> bool:
         """Whether a new item may start at once: fewer than `concurrency` are running, and no queued item is ready."""
         return len(self._running_keys) < self._concurrency and not self._ready
-
-    def __contains__(self, order_key: Hashable) -> bool:
-        return order_key in self._queues
-
-    def __len__(self) -> int:
-        """Return the number of keys with unfinished items."""
-        return len(self._queues)
 
     def has_waiting(self, order_key: Hashable) -> bool:
         return bool(self._queues[order_key])
@@ -49,20 +46,33 @@ class KeyedScheduler(Generic[T]):
 
     def hold(self, order_key: Hashable) -> None:
         """Like `occupy`, for an item that does not count towards `concurrency`."""
-        self._queues[order_key] = deque()
+        self._queues.setdefault(order_key, self._empty)
+
+    def advance_held(self, order_keys: Iterable[Hashable]) -> list[T]:
+        """Finish the items of held keys, and return the next item of each key that has one. Those keys stay held."""
+        queues, following = self._queues, []
+        for order_key in order_keys:
+            if queue := queues.pop(order_key):
+                queues[order_key] = queue
+                following.append(queue.popleft())
+        self.waiting -= len(following)
+        return following
 
     def occupy(self, order_key: Hashable) -> None:
-        """Mark the key as running an item that started without being queued. The key must have no other items."""
-        self._queues[order_key] = deque()
+        """Mark the key as running an item that started without `take`. The key must be unused, or held for the item."""
+        self.hold(order_key)
         self._running_keys.add(order_key)
 
     def add(self, order_key: Hashable, item: T) -> None:
-        queue = self._queues.get(order_key)
-        if queue is None:
-            queue = self._queues[order_key] = deque()
+        if order_key not in self._queues:
             self._ready.append(order_key)
-        queue.append(item)
+        self._queue(order_key).append(item)
         self.waiting += 1
+
+    def _queue(self, order_key: Hashable) -> deque[T]:
+        if (queue := self._queues.get(order_key, self._empty)) is self._empty:
+            queue = self._queues[order_key] = deque()
+        return queue
 
     def take(self) -> tuple[Hashable, T] | None:
         """Return the next item that may start, with its key, or None."""
@@ -75,7 +85,7 @@ class KeyedScheduler(Generic[T]):
 
     def put_back(self, order_key: Hashable, item: T) -> None:
         """Undo `take` for an item that could not be started: put the item back at the front of its key's queue."""
-        self._queues[order_key].appendleft(item)
+        self._queue(order_key).appendleft(item)
         self.waiting += 1
         self.done(order_key)
 

@@ -12,7 +12,7 @@ import inspect
 import os
 import sys
 import traceback
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from math import inf
 from types import CoroutineType
@@ -20,17 +20,17 @@ from typing import Any
 
 from flyq.client.coroutines import CANCELLED_OPERATION, run_returned
 from flyq.client.events import log
-from flyq.client.handlers.call import Call, Caller, current_call
+from flyq.client.handlers.call import Call, Caller, Series, current_call
 from flyq.client.handlers.callers import ThreadCaller, direct_caller, executor_caller, exit_fork
 from flyq.client.handlers.failure import ExecutorFailed, Failure, assess
-from flyq.client.handlers.sends import TrackedSends
+from flyq.client.handlers.sends import TrackedSends, close_stored
 from flyq.client.handlers.settings import RunSettings, Supervision
 from flyq.client.handlers.signature import checked_handler
 from flyq.client.handlers.window import Window
 from flyq.client.records import ConsumerRecord
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.clock import boot_time
-from flyq.model.dead_letters import skips_replay
+from flyq.model.dead_letters import REPLAY_HEADER, skips_replay
 
 CLEANUP_SECONDS = 5.0
 """How long a cancelled coroutine may continue, within another time limit, before it counts as hung."""
@@ -38,6 +38,7 @@ _NOT_ASYNC_WARNING = (
     "run() was given a plain function, which blocks the event loop and handles one record at a time despite "
     "concurrency=%d; use a coroutine function, or pass executor= or concurrency=1"
 )
+_NOT_CALLED = " and is still running, so it was not called again"
 
 _forks = 0
 """Differs between a process and its forks. Unlike the PID, it takes no system call to read."""
@@ -60,7 +61,8 @@ class Attempts:
 
     Attributes:
         make: Makes an attempt, and returns its failure or None. It raises `Abandoned`, `ExecutorFailed`, or an
-            exception that must end the run.
+            exception that must end the run. It may continue with the attempts of a `Series`, which must reuse a call
+            that is in `running`. The outcome is then that of the last attempt.
         can_defer: Whether a call may set `may_defer`. A span must stay open until the outcome is known.
         running: The attempts in progress, including hung ones.
         hung: The hung calls.
@@ -90,10 +92,13 @@ class Attempts:
         self._is_blocking = settings.has_blocking_producer
         self.can_defer = self._tracked_producer is not None and not self._is_blocking and not spans.is_on
         self._window = Window(settings.concurrency, settings.producer.settings.buffer_memory if self.can_defer else 0)
+        self._accumulator: Any = settings.producer._writer.accumulator if self.can_defer else None
+        # Threads, and under supervision a handler's leftover tasks, keep referring to their call.
+        self._reuses_calls = settings.executor is None and not self._is_supervised
         self._caller = children or self._new_caller(checked_handler(handler, settings))
         self._warn_if_not_async = settings.concurrency > 1
         self._forks = _forks
-        self.make: Callable[[Call], Coroutine[Any, Any, Failure | None]] = self._traced if spans.is_on else self._make
+        self.make = self._traced if spans.is_on else self._make
 
     def _new_caller(self, handler: Callable[..., Any]) -> Caller:
         settings = self._settings
@@ -105,64 +110,79 @@ class Attempts:
 
     # -- one attempt -----------------------------------------------------------------------------------------
 
-    async def _traced(self, call: Call) -> Failure | None:
+    async def _traced(self, call: Call, series: Series | None = None) -> Failure | None:
         with self._spans.process(call.record, call.number):
             if (failure := await self._make(call)) is not None:
                 self._spans.failed(call.record, failure.error, failure.summary)
             return failure
 
-    async def _make(self, call: Call) -> Failure | None:
-        if call.record.headers and self._is_for_other_groups(call.record):
-            return None
-        if self.hung and self.is_hung(call.record):
-            return self._timeout(call, " and is still running, so it was not called again")._replace(was_skipped=True)
-        if self._tracked_producer is not None:
-            call.sends = TrackedSends(self._tracked_producer, self._is_blocking)
+    async def _make(self, call: Call, series: Series | None = None) -> Failure | None:
         self.running[call] = failure = None
         # The run's context already describes a first attempt. Only the default executor needs the call itself.
         token = current_call.set(call) if call.number > 1 or self._is_supervised else None
         call.started = started = boot_time()
+        caller, producer = self._caller, self._tracked_producer
         try:
-            result = self._caller(call)
-            if type(result) is CoroutineType or (result is not None and inspect.isawaitable(result)):
-                if (result := await result) is not None:
-                    await run_returned(result)
-            elif self._warn_if_not_async:
-                self._warn_if_not_async = False
-                log.warning(_NOT_ASYNC_WARNING, self._settings.concurrency)
-            if _forks != self._forks:
-                exit_fork(None)
-            if call.timed_out_at is not None or call.is_abandoned:
-                raise Abandoned  # the handler may have swallowed its cancellation, so its return proves nothing
-            if call.may_defer and self._window.admit(self._settings.producer.buffered_bytes):
-                call.is_unconfirmed = True
-                return None
-            # The producer's own timeout applies from here, so that a broker outage is not taken for a hung handler.
-            started, call.started = call.started, inf
-            if call.sends is not None and call.sends.needs_confirmation():
-                await call.sends.confirm()
-        except BaseException as error:
-            if type(error) is GeneratorExit and not self._is_current(call):
-                token = None  # the task is being garbage collected, in another context
-                raise
-            started = started if call.started == inf else call.started
-            failure = await self._failure(call, error)
+            while True:
+                for name, _ in call.record.headers:
+                    if name == REPLAY_HEADER:
+                        if self._is_for_other_groups(call.record):
+                            return None
+                        break
+                if self.hung and self.is_hung(call.record):
+                    return self._timeout(call, _NOT_CALLED)._replace(was_skipped=True)
+                if producer is not None:
+                    call.sends = TrackedSends(producer, self._is_blocking, call.started)
+                try:
+                    result = caller(call)
+                    if type(result) is CoroutineType or (result is not None and inspect.isawaitable(result)):
+                        if (result := await result) is not None:
+                            await run_returned(result)
+                    elif self._warn_if_not_async:
+                        self._warn_if_not_async = False
+                        log.warning(_NOT_ASYNC_WARNING, self._settings.concurrency)
+                    if _forks != self._forks:
+                        exit_fork(None)
+                    if call.timed_out_at is not None or call.is_abandoned:
+                        raise Abandoned  # the handler may have swallowed its cancellation, so its return proves nothing
+                    if call.may_defer and self._window.admit(self._accumulator.buffered):
+                        call.is_unconfirmed = True
+                    else:
+                        # The producer's timeout applies from here, so that an outage is not taken for a hung handler.
+                        started, call.started = call.started, inf
+                        if call.sends is not None and call.sends.needs_confirmation():
+                            await call.sends.confirm()
+                except BaseException as error:
+                    if type(error) is GeneratorExit and not self._is_current(call):
+                        token = None  # the task is being garbage collected, in another context
+                        raise
+                    started = started if call.started == inf else call.started
+                    failure = await self._failure(call, error)
+                    break
+                if series is None or not self._reuses_calls or next(series, None) is None:
+                    break
         finally:
             del self.running[call]
             if token is not None:
                 current_call.reset(token)
             if call.is_abandoned:
                 self.hung.discard(call)
-        if self._on_call is not None:
+        if self._on_call is not None and not call.is_unconfirmed:
             self._on_call(call.record.topic, failure is None, boot_time() - started)
         return failure
 
-    def confirm_if_stored(self, call: Call) -> bool:
-        """Complete an unconfirmed attempt if it has succeeded. Tasks that its handler created must have started."""
-        assert type(call.sends) is TrackedSends
-        if is_stored := call.sends.close_if_stored():
-            self._on_confirmed(call, True)
-        return is_stored
+    def confirm_stored(self, topic: str, unconfirmed: list[TrackedSends]) -> int:
+        """Complete the leading attempts that have succeeded, and return their number.
+
+        Tasks that their handlers created must have started.
+        """
+        if count := close_stored(unconfirmed):
+            now = boot_time()
+            self._window.release(now - unconfirmed[0].started, count)
+            if self._on_call is not None:
+                for sends in unconfirmed[:count]:
+                    self._on_call(topic, True, now - sends.started)
+        return count
 
     async def confirm(self, call: Call) -> Failure | None:
         """Wait for the outcome of an unconfirmed attempt."""
@@ -172,14 +192,11 @@ class Attempts:
             await call.sends.confirm()
         except (Exception, asyncio.CancelledError) as error:
             failure = await self._failure(call, error)
-        self._on_confirmed(call, failure is None)
-        return failure
-
-    def _on_confirmed(self, call: Call, is_stored: bool) -> None:
         seconds = boot_time() - call.started
-        self._window.release(seconds if is_stored else inf)
+        self._window.release(seconds if failure is None else inf)
         if self._on_call is not None:
-            self._on_call(call.record.topic, is_stored, seconds)
+            self._on_call(call.record.topic, failure is None, seconds)
+        return failure
 
     @staticmethod
     def _is_current(call: Call) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context, ContextVar, copy_context
@@ -30,7 +30,7 @@ class Sends(Protocol):
 
 
 class Call(msgspec.Struct, eq=False):
-    """One attempt at a record.
+    """One attempt at a record. In a series, the next attempt reuses the object.
 
     Attributes:
         record: The record, before decoding.
@@ -49,6 +49,7 @@ class Call(msgspec.Struct, eq=False):
         is_abandoned: Whether the outcome was reported although the handler still runs. Its result is ignored.
         replacement: Completes when a new child process has replaced the one that this call used up.
         lock: Keeps a thread from taking its next job while the event loop abandons the call.
+        context: The context variables with which the handler started, if they differ from those of its run.
     """
 
     record: ConsumerRecord
@@ -68,7 +69,11 @@ class Call(msgspec.Struct, eq=False):
     is_abandoned: bool = False
     replacement: asyncio.Event | None = None
     lock: AbstractContextManager[Any] = nullcontext()
+    context: Context | None = None
 
+
+Series = Iterator[Call]
+"""Is advanced only after a success. It stores that outcome, and yields the first attempt at another record."""
 
 Caller = Callable[[Call], Any]
 """Decodes a record and calls the handler. It returns the handler's result, which may be awaitable."""

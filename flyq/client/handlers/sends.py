@@ -32,10 +32,11 @@ class TrackedSends(msgspec.Struct, eq=False):
 
     _target: Any
     _is_blocking: bool
+    started: float = 0.0
     _results: list[Any] = []
     _unstarted: dict[object, Coroutine[Any, Any, Any]] = {}
     _unfinished: int = 0
-    _failed_tasks: list[asyncio.Task[Any] | None] = []
+    _failed_tasks: tuple[asyncio.Task[Any] | None, ...] = ()
     _is_closed: bool = False
     _has_warned: bool = False
 
@@ -66,22 +67,12 @@ class TrackedSends(msgspec.Struct, eq=False):
         try:
             return self.add(await send(*args, **kwargs))
         except Exception:
-            self._failed_tasks.append(asyncio.current_task())
+            self._failed_tasks += (asyncio.current_task(),)
             raise
         finally:
             self._unfinished -= 1
 
     def needs_confirmation(self) -> bool:
-        return True
-
-    def close_if_stored(self) -> bool:
-        """Do as `confirm`, if every send is already known to be stored. Return whether it is."""
-        if self._unstarted or self._unfinished or self._failed_tasks:
-            return False
-        for result in self._results:
-            if type(result) is not Delivery or not result.done or result.exception() is not None:
-                return False
-        self._is_closed = True
         return True
 
     async def confirm(self) -> None:
@@ -115,6 +106,23 @@ class TrackedSends(msgspec.Struct, eq=False):
                 task.result()
 
 
+def close_stored(attempts: list[TrackedSends]) -> int:
+    """Do as `confirm` for the leading attempts whose sends are known to be stored. Return their number."""
+    stored = None
+    for count, sends in enumerate(attempts):
+        if sends._unstarted or sends._unfinished or sends._failed_tasks:
+            return count
+        for result in sends._results:
+            if type(result) is not Delivery:
+                return count
+            if (batch := result._batch) is not stored:
+                if not batch.done or batch.failure(result._index) is not None:
+                    return count
+                stored = None if batch.moved else batch  # moved records have separate outcomes
+        sends._is_closed = True
+    return len(attempts)
+
+
 async def _confirm(result: Any) -> None:
     if isinstance(result, SendResults):
         if (error := result.first_error) is not None:
@@ -134,32 +142,31 @@ def _set_from_thread(loop: asyncio.AbstractEventLoop, event: asyncio.Event, _: o
         loop.call_soon_threadsafe(event.set)
 
 
-class HeldSends(msgspec.Struct):
+class HeldSends(Attempt, kw_only=True):
     """The sends of one attempt of an exactly-once run, which its producer holds for a transaction."""
 
-    attempt: Attempt
     producer: Any
     on_lost_output: Callable[[FlyqError], None]
     records: list[Send] | None = None
 
     def needs_confirmation(self) -> bool:
-        attempt = self.attempt
-        self.records, attempt.sends = attempt.sends, None
-        if attempt.error is not None:
-            raise attempt.error
-        if attempt.unstarted:
+        self.records, self.sends = self.sends, None
+        if self.error is not None:
+            raise self.error
+        if self.unstarted:
             self.on_lost_output(misuse(NOT_AWAITED))
-        attempt.on_late_send = self.on_lost_output
-        return bool(attempt.unchecked)
+        self.on_late_send = self.on_lost_output
+        return len(self.unchecked) > 0
 
     async def confirm(self) -> None:
-        await self.attempt.holder.check(self.attempt)
+        await self.holder.check(self)
 
 
-class _Proxy:
-    def __init__(self, producer: Any, sends: TrackedSends) -> None:
-        self._producer = producer
-        self._sends = sends
+class _Proxy(msgspec.Struct, eq=False, dict=True, weakref=True):
+    _producer: Any
+    _sends: TrackedSends
+
+    __repr__ = object.__repr__
 
     def __getattr__(self, name: str) -> Any:
         return getattr(object.__getattribute__(self, "_producer"), name)

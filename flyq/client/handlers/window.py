@@ -22,10 +22,10 @@ class Window:
         self._used += 1
         return True
 
-    def release(self, seconds: float) -> None:
-        """`seconds` is the attempt's duration, or infinity if it failed."""
+    def release(self, seconds: float, count: int = 1) -> None:
+        """`seconds` is the longest duration of the `count` attempts, or infinity after a failure."""
         if seconds > _PROMPT_SECONDS:
             self._size = 1
         elif 2 * self._used >= self._size:  # a light load says nothing about a larger window
-            self._size += 1
-        self._used -= 1
+            self._size = min(self._size + count, 2 * self._used + 1)
+        self._used -= count

@@ -225,6 +225,8 @@ class Writer:
         """Yield once, so that a send loop does not starve the sender and other tasks."""
         if caller_yields_soon.get()():
             self._yield_at = self._time() + _YIELD_INTERVAL
+            if asyncio.get_running_loop() is self._loop:
+                self.owner.verify()  # the next handlers probably send too
             return
         yield_at, verified = self._yield_at, self.owner.verified
         await self._yield.yield_once()

@@ -15,13 +15,15 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from flyq import Retry
+from flyq import Producer, Retry
 from flyq.client.events import Notifier
 from flyq.client.group.assignment import AssignedPartition, AssignmentState
 from flyq.client.group.runner import Runner, RunSettings
 from flyq.client.handlers.failure import Failed, Failure
+from flyq.client.producer.batch import Batch, Delivery
 from flyq.client.records import ConsumerRecord
-from flyq.model.errors import HandlerFailed
+from flyq.client.settings import ProducerSettings
+from flyq.model.errors import DeliveryTimeout, HandlerFailed
 
 
 class Fatal(BaseException):
@@ -105,7 +107,7 @@ class Group:
         records, self.position = self.log[self.position :], len(self.log)
         return {self.owned: records}
 
-    async def handle(self, record: ConsumerRecord) -> None:
+    def check_start(self, record: ConsumerRecord) -> None:
         order_key = {n for n, each in enumerate(self.lanes) if each == self.lanes[record.offset]}
         if any(n < record.offset for n in order_key - self.finished):
             self.violations.append(f"{record.offset} overtook an unfinished record")
@@ -115,6 +117,9 @@ class Group:
             self.violations.append(f"{record.offset} started without a session")
         if len(self.in_flight) >= self.settings.concurrency:
             self.violations.append(f"{record.offset} exceeded the concurrency")
+
+    async def handle(self, record: ConsumerRecord) -> None:
+        self.check_start(record)
         if self.keys[record.offset].islower():
             self.finished.add(record.offset)
         else:
@@ -221,6 +226,87 @@ def test_order_holds(
             await group.runner.stop(0)
 
     asyncio.run(play())
+
+
+class ScriptedProducer(Producer):
+    is_closed = False
+
+    def __init__(self) -> None:
+        self.settings = ProducerSettings()
+        self._writer = SimpleNamespace(accumulator=SimpleNamespace(buffered=0))
+        self.batches: dict[int, Batch] = {}
+
+    def send_nowait(self, offset: int) -> Delivery:
+        batch = self.batches.setdefault(offset % 2, Batch("out", 0, 0.0, 0.0))
+        batch.add(None, offset, b"", 0, False)
+        return Delivery(batch, len(batch.values) - 1)
+
+
+class SendingGroup(Group):
+    """A record is finished when the script acknowledges the batch with its output."""
+
+    def start(self) -> None:
+        retry = ScriptedRetry(attempts=100)
+        self.settings = self.settings._replace(producer=self.settings.producer or ScriptedProducer(), retry=retry)
+        super().start()
+
+    async def handle(self, record: ConsumerRecord, producer: Producer) -> None:
+        self.check_start(record)
+        if self.keys[record.offset].isupper():
+            await asyncio.sleep(0)
+        if self.keys[record.offset] == "d":
+            self.finished.add(record.offset)
+        else:
+            producer.send_nowait(record.offset)
+
+    def end_call(self, action: str, choice: int) -> None:
+        if batches := self.settings.producer.batches:
+            batch = batches.pop(list(batches)[choice % len(batches)])
+            self.backoff = 3600.0 if action == "back off" else 0.0
+            self.finished.update(batch.values if action == "finish" else ())
+            batch.finish(0, None if action == "finish" else DeliveryTimeout("scripted"))
+
+
+@settings(max_examples=200, deadline=None)
+@given(
+    keys=st.text("abcd", min_size=6, max_size=14) | st.text("ADabcd", min_size=6, max_size=14),
+    ordering=st.sampled_from(["key", "key", "partition"]),
+    concurrency=st.integers(2, 5),
+    shutdown=st.sampled_from([0.0, 3600.0]),
+    script=st.lists(st.tuples(st.sampled_from(["finish"] * 8 + ACTIONS), st.integers(0, 1)), max_size=16),
+)
+def test_order_holds_while_sends_are_unconfirmed(keys, ordering, concurrency, shutdown, script) -> None:
+    async def play() -> None:
+        group = SendingGroup(keys, ordering, concurrency, shutdown)
+        try:
+            await group.settle()
+            for action, choice in script:
+                await group.step(action, choice)
+            if {"expire", "back off"} & {action for action, _ in script}:  # only these need a restart
+                await group.step("close now")
+                await group.step("lose")
+            for _ in range(10 * len(keys)):
+                if group.committed < len(keys):
+                    await group.step("finish")
+            assert group.committed == len(keys)
+        finally:
+            await group.runner.stop(0)
+
+    asyncio.run(play())
+
+
+async def test_the_later_records_of_unconfirmed_keys_share_a_task(monkeypatch) -> None:
+    monkeypatch.setattr("flyq.client.group.runner.PASS_SECONDS", 3600)
+    monkeypatch.setattr("flyq.client.group.runner._SHARED_WAIT_SECONDS", 3600)
+    monkeypatch.setattr("flyq.client.handlers.window._PROMPT_SECONDS", 3600)
+    group, tasks = SendingGroup("abcefg" * 3, "key", 64, 0.0), set()
+    group.check_start = lambda record: tasks.add(asyncio.current_task())
+    await group.settle()
+    for _ in range(3):
+        group.end_call("finish", 0)
+        await group.step("finish")
+    assert (group.committed, len(tasks)) == (18, 3)
+    await group.runner.stop(0)
 
 
 async def test_a_base_exception_is_reported_by_the_run_and_not_by_asyncio() -> None:

@@ -7,6 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.client.group.assignment import CommitTracker
+from flyq.client.records import ConsumerRecord
 
 
 @pytest.mark.long
@@ -32,6 +33,20 @@ def test_commits_never_pass_an_unfinished_record(gaps: list[int], random: object
         assert tracker.oldest == next((o for o in offsets[:added] if o not in finished and o not in whole), None)
     assert len(tracker) == 0
     assert tracker.last == offsets[-1]
+
+
+@settings(deadline=None)
+@given(st.lists(st.integers(0, 3), min_size=1, max_size=12))
+def test_finishing_records_together_is_like_finishing_each(turns: list[int]) -> None:
+    records = [ConsumerRecord("t", 0, 2 * n, 0, None, None, (), n) for n in range(len(turns))]
+    together, each = trackers = CommitTracker(), CommitTracker()
+    for tracker in trackers:
+        tracker.added(*[record.offset for record in records])
+    for turn in sorted(set(turns)):
+        together.finished_all(chosen := [record for n, record in enumerate(records) if turns[n] == turn])
+        for record in chosen:
+            each.finished(record.offset, record.leader_epoch)
+        assert len({(t.committable, t.leader_epoch, t.oldest, len(t)) for t in trackers}) == 1
 
 
 def test_an_unfinished_record_holds_back_the_rest() -> None:
