@@ -132,6 +132,7 @@ class Runner(HandlerRun):
         self._backlog: deque[_Polled] = deque()
         self._pass: _Pass | None = None
         self._pass_scheduled = False
+        self._previous_pass_was_useful = False
         self._handler_start_times: dict[_Item, float] = {}
         self._capacity_freed = asyncio.Event()
         self._abandoned_keys: set[tuple[CommitTracker, Hashable]] = set()
@@ -422,17 +423,22 @@ class Runner(HandlerRun):
         if current is None:
             return
         for unconfirmed in current.unconfirmed:
-            self._spawn(self._confirm_all(unconfirmed))
+            if unconfirmed.records:
+                self._spawn(self._confirm_all(unconfirmed))
+            else:
+                self._unconfirmed.remove(unconfirmed)
         if current.running is not None:
             owned, tracker, *_ = self._backlog[0]
             current.registered = current.running.item = _Item(owned, tracker, current.running.record, 1)
             self._scheduler.occupy(self._order_key(current.running.record))
             self._handler_start_times[current.registered] = current.started_at
         # If the first handler suspended, or one set a context variable, later records probably need a task each too.
-        # Move them to the scheduler instead of starting another pass.
+        # Move them to the scheduler instead of starting another pass. A single such pass may only have been preempted.
         waits_for_sends = self._may_defer and current.running is not None and current.running.started == inf
-        if not (current.finished_any or waits_for_sends) or not is_context_unchanged(self._context):
+        is_useful = current.finished_any or waits_for_sends
+        if not (is_useful or self._previous_pass_was_useful) or not is_context_unchanged(self._context):
             self._queue_backlog()
+        self._previous_pass_was_useful = is_useful
 
     def _after_pass(self) -> None:
         self._pass_scheduled = False
@@ -477,6 +483,9 @@ class Runner(HandlerRun):
             else:
                 self._scheduler.put_back(self._order_key(item.record), item)
         if records:
+            # Without merging, the entries would become smaller with every round trip.
+            if self._backlog and self._backlog[-1].holds_keys and self._backlog[-1].tracker is stored.tracker:
+                records += self._backlog.pop().records
             records.sort(key=attrgetter("offset"))
             self._backlog.append(_Polled(stored.owned, stored.tracker, deque(records), holds_keys=True))
 

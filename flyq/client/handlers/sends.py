@@ -55,17 +55,21 @@ class TrackedSends(msgspec.Struct, eq=False):
             log.warning(_LATE_SEND)
         return result
 
-    def expect(self, send: _Send, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Coroutine[Any, Any, Any]:
-        """Return a coroutine for the send, which the handler must await."""
-        key = object()
-        coroutine = self._unstarted[key] = self._send(key, send, args, kwargs)
+    def expect(self, send: _Send, args: tuple[Any, ...], kwargs: dict[str, Any] | None) -> Coroutine[Any, Any, Any]:
+        """Return a coroutine for the send, which the handler must await. Without `kwargs`, `args` is a `Record`."""
+        token = object()
+        coroutine = self._unstarted[token] = self._send(token, send, args, kwargs)
         return coroutine
 
-    async def _send(self, key: object, send: _Send, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        self._unstarted.pop(key, None)
+    async def _send(self, token: object, send: _Send, args: tuple[Any, ...], kwargs: dict[str, Any] | None) -> Any:
+        self._unstarted.pop(token, None)
         self._unfinished += 1
         try:
-            return self.add(await send(*args, **kwargs))
+            if kwargs is not None:
+                return self.add(await send(*args, **kwargs))
+            topic, value, key, headers, partition, timestamp = args  # much faster than passing a dict
+            result = await send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
+            return self.add(result)
         except Exception:
             self._failed_tasks += (asyncio.current_task(),)
             raise
@@ -179,8 +183,18 @@ class TrackedProducer(_Proxy):
     """Stands for a `flyq.Producer`. Its methods are not `async def`, so that they notice a missing `await`."""
 
     @marked_as_coroutine_function
-    def send(self, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        return self._sends.expect(self._producer.send, args, kwargs)
+    def send(
+        self,
+        topic: str,
+        value: Any = None,
+        *,
+        key: Any = None,
+        headers: Any = None,
+        partition: Any = None,
+        timestamp: Any = None,
+    ) -> Coroutine[Any, Any, Any]:
+        sends = self._sends
+        return sends.expect(sends._target.send, (topic, value, key, headers, partition, timestamp), None)
 
     @marked_as_coroutine_function
     def send_and_wait(self, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:

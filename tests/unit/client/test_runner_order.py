@@ -309,6 +309,15 @@ async def test_the_later_records_of_unconfirmed_keys_share_a_task(monkeypatch) -
     await group.runner.stop(0)
 
 
+async def test_one_pass_that_finishes_no_record_does_not_give_each_record_a_task(monkeypatch) -> None:
+    monkeypatch.setattr("flyq.client.group.runner.PASS_SECONDS", 3600)
+    group, tasks = Group("aBCdefg", "key", 64, 0.0), []
+    group.check_start = lambda record: tasks.append(asyncio.current_task())
+    await group.settle()
+    assert (len(tasks), len(set(tasks))) == (7, 3)
+    await group.runner.stop(0)
+
+
 async def test_a_base_exception_is_reported_by_the_run_and_not_by_asyncio() -> None:
     loop, reports = asyncio.get_running_loop(), []
     loop.set_exception_handler(lambda _, context: reports.append(context["message"]))
