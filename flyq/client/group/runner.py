@@ -351,6 +351,8 @@ class Runner(HandlerRun):
         if (item := current.registered) is not None:
             made, current.outcome = [current.outcome], None
             await self._handle(self._order_key(item.record), item, made)
+        elif not is_context_unchanged(self._context):
+            self._queue_backlog()  # the next handlers probably set context variables too, and so need a task each
 
     async def _call_handlers(self, current: _Pass, polled: _Polled) -> bool:
         """Handle the first backlog entry. Return whether the pass may continue with the next."""
@@ -432,11 +434,11 @@ class Runner(HandlerRun):
             current.registered = current.running.item = _Item(owned, tracker, current.running.record, 1)
             self._scheduler.occupy(self._order_key(current.running.record))
             self._handler_start_times[current.registered] = current.started_at
-        # If the first handler suspended, or one set a context variable, later records probably need a task each too.
-        # Move them to the scheduler instead of starting another pass. A single such pass may only have been preempted.
+        # If the first handler suspended, later records probably need a task each too, so move them to the scheduler.
+        # A single such pass may only have been preempted.
         waits_for_sends = self._may_defer and current.running is not None and current.running.started == inf
         is_useful = current.finished_any or waits_for_sends
-        if not (is_useful or self._previous_pass_was_useful) or not is_context_unchanged(self._context):
+        if not (is_useful or self._previous_pass_was_useful):
             self._queue_backlog()
         self._previous_pass_was_useful = is_useful
 
