@@ -437,7 +437,7 @@ class Runner(HandlerRun):
         # If the first handler suspended, later records probably need a task each too, so move them to the scheduler.
         # A single such pass may only have been preempted.
         waits_for_sends = self._may_defer and current.running is not None and current.running.started == inf
-        is_useful = current.finished_any or waits_for_sends
+        is_useful = current.finished_any or current.may_continue or waits_for_sends
         if not (is_useful or self._previous_pass_was_useful):
             self._queue_backlog()
         self._previous_pass_was_useful = is_useful

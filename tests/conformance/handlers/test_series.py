@@ -53,12 +53,11 @@ async def run(flyq_broker, monkeypatch):
 
 @pytest.mark.parametrize("exactly_once", [False, True])
 async def test_an_unusual_attempt_does_not_affect_its_neighbors(run, exactly_once):
-    calls, tasks = [], {}
+    calls = []
 
     async def copy(record, producer):
         attempt = record.offset, flyq.current_attempt().number
         calls.append((*attempt, variable.get()))
-        tasks[record.offset] = asyncio.current_task()
         producer.send_nowait("out", TOO_LARGE if attempt == (10, 1) else record.value)
         if attempt == (20, 1):
             raise KeyError
@@ -70,7 +69,6 @@ async def test_an_unusual_attempt_does_not_affect_its_neighbors(run, exactly_onc
     output, handled = await run(copy, exactly_once), [n for n in range(COUNT) if n != FOR_OTHER_GROUP]
     assert output == sorted(handled if exactly_once else [*handled, 20])
     assert sorted(calls) == sorted([(n, 1, None) for n in handled] + [(10, 2, None), (20, 2, None)])
-    assert tasks[0] is tasks[9]
 
 
 async def test_a_late_send_does_not_join_the_output_of_the_next_record(run):

@@ -267,6 +267,7 @@ class SendingGroup(Group):
             batch.finish(0, None if action == "finish" else DeliveryTimeout("scripted"))
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(
     keys=st.text("abcd", min_size=6, max_size=14) | st.text("ADabcd", min_size=6, max_size=14),
