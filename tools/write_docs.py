@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 import sys
+import textwrap
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
@@ -70,39 +71,57 @@ def common_options() -> str:
     return f"```text\n{formatter.getvalue()}```"
 
 
-def help_text(ctx: click.Context) -> str:
-    """Return a command's help without its subcommands and exit codes. Common options are only named."""
+def help_text(ctx: click.Context, described: dict[str, tuple[str, str]]) -> str:
+    """Return a command's help without its subcommands and exit codes.
+
+    Common options are only named, as are those in `described`: the latest description of each flag on this page.
+    """
     formatter = click.HelpFormatter(width=WIDTH)
     ctx.command.format_usage(ctx, formatter)
     ctx.command.format_help_text(ctx, formatter)
     rows = option_rows(ctx.command)
     shared = [flag for flag, row in option_rows(common).items() if rows.get(flag) == row]
-    if own := [row for flag, row in rows.items() if flag not in shared]:
+    repeated = [flag for flag, row in rows.items() if flag not in shared and described.get(flag) == row]
+    described.update(rows)
+    if own := [row for flag, row in rows.items() if flag not in shared + repeated]:
         with formatter.section("Options"):
             formatter.write_dl(own)
-    if shared:
-        formatter.write_paragraph()
-        formatter.write_text(f"Common options: {', '.join(shared)}")
+    for title, flags in ("As above", repeated), ("Common options", shared):
+        if flags:
+            formatter.write_paragraph()
+            formatter.write(textwrap.fill(f"{title}: {', '.join(flags)}", WIDTH, break_on_hyphens=False) + "\n")
     return "\n".join(line.rstrip() for line in formatter.getvalue().splitlines())
 
 
-def commands(command: click.Command = root, parents: tuple[str, ...] = ("flyq",)) -> Iterator[Help]:
-    """Yield the help of a command and of all its subcommands."""
-    ctx = click.Context(command, info_name=" ".join(parents))
-    yield Help(ctx.command_path, command.get_short_help_str(limit=2 * WIDTH), help_text(ctx))
+def contexts(command: click.Command, name: str) -> Iterator[click.Context]:
+    """Yield a context for a command and for each of its subcommands."""
+    yield (ctx := click.Context(command, info_name=name))
     if isinstance(command, click.Group):
-        for name in command.list_commands(ctx):
-            child = command.get_command(ctx, name)
+        for child_name in command.list_commands(ctx):
+            child = command.get_command(ctx, child_name)
             assert child is not None
-            yield from commands(child, (*parents, name))
+            yield from contexts(child, f"{name} {child_name}")
+
+
+def page_of(name: str) -> str:
+    """Each top-level command has a page, and so has each group of `flyq admin`."""
+    words = name.split()
+    return " ".join(words[: 3 if words[1:2] == ["admin"] else 2])
+
+
+def commands(command: click.Command = root) -> Iterator[Help]:
+    """Yield the help of a command and of all its subcommands."""
+    described: dict[str, dict[str, tuple[str, str]]] = {}
+    for ctx in contexts(command, "flyq"):
+        text = help_text(ctx, described.setdefault(page_of(ctx.command_path), {}))
+        yield Help(ctx.command_path, ctx.command.get_short_help_str(limit=2 * WIDTH), text)
 
 
 def command_pages() -> dict[str, list[Help]]:
-    """Group the commands by page. Each top-level command has a page, and so has each group of `flyq admin`."""
+    """Group the commands by page."""
     pages: dict[str, list[Help]] = {}
     for command in commands():
-        words = command.name.split()
-        pages.setdefault(" ".join(words[: 3 if words[1:2] == ["admin"] else 2]), []).append(command)
+        pages.setdefault(page_of(command.name), []).append(command)
     return pages
 
 
