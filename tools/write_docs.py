@@ -148,7 +148,7 @@ def command_help(page: str) -> str:
             blocks.append(f"## {'Usage' if command.name == page else command.name}")
         blocks.append(f"```text\n{command.text}\n```")
     if any("Common options:" in block for block in blocks):
-        blocks.insert(1, "See also the [common options](../cli.md#common-options).")
+        blocks.insert(1, "See [common options](../cli.md#common-options).")
     return "\n\n".join(blocks)
 
 
