@@ -9,6 +9,7 @@ from typing import Any, Protocol, TypeAlias
 
 from flyq.host.clock import Clock
 from flyq.model.errors import FlyqError
+from flyq.model.limits import MIB
 from flyq.raft.interfaces import AppliedCallback, FailureCallback, NodeMustEnd, RestoredCallback, StateMachine
 from flyq.raft.journal_format import KIND_COMMAND, Entry
 from flyq.raft.machine_types import SnapshotData
@@ -17,6 +18,8 @@ SLICE_SECONDS = 0.005
 SLICE_ENTRIES = 256
 SNAPSHOT_SLICE_SECONDS = 0.002
 """Serializing alternates with pauses of this length, because a replicated write needs many event loop iterations."""
+SNAPSHOT_DOUBLING_BYTES = 8 * MIB
+"""The slices double whenever this much is applied meanwhile, so that the journal stays far below its size limit."""
 
 ResultCallback: TypeAlias = Callable[[int, Any], None]
 
@@ -47,7 +50,7 @@ class Applier:
         self._on_failure = on_failure
         self._subscribers: list[tuple[AppliedCallback, RestoredCallback | None]] = []
         self._source: EntrySource | None = None
-        self._commit = 0
+        self._commit = self._applied_bytes = 0
         self._scheduled = False
         self._stopped = False
         self._drained: asyncio.Future[None] | None = None
@@ -92,14 +95,15 @@ class Applier:
 
         If the state machine fails, call `on_failure` and raise `FlyqError`.
         """
-        index, body = self.index, io.BytesIO()
+        index, body, bytes_before = self.index, io.BytesIO(), self._applied_bytes
         try:
             deadline = self._clock.monotonic() + SNAPSHOT_SLICE_SECONDS
             for piece in self._machine.snapshot_pieces():
                 body.write(piece)
                 if self._clock.monotonic() >= deadline:
                     await asyncio.sleep(SNAPSHOT_SLICE_SECONDS)
-                    deadline = self._clock.monotonic() + SNAPSHOT_SLICE_SECONDS
+                    doublings = (self._applied_bytes - bytes_before) // SNAPSHOT_DOUBLING_BYTES
+                    deadline = self._clock.monotonic() + SNAPSHOT_SLICE_SECONDS * 2**doublings
             return index, body.getvalue()
         except Exception as error:
             failure = state_machine_failure(index, error)
@@ -145,6 +149,7 @@ class Applier:
             return
         result = self._machine.apply(entry.index, entry.command)
         self.index = self.last_command = entry.index
+        self._applied_bytes += len(entry.command)
         self._on_result(entry.index, result)
         for applied, _ in self._subscribers:
             applied(entry.index, result)

@@ -158,3 +158,17 @@ async def test_a_subscriber_may_end_the_node_on_purpose(bench: Bench) -> None:
     await bench.applier.drained()
     assert bench.failures == [end]
     assert bench.machine.applied == [1, 3, 5]
+
+
+async def test_a_snapshot_ends_before_the_journal_has_grown_much(bench: Bench, monkeypatch) -> None:
+    monkeypatch.setattr("flyq.raft.applier.SNAPSHOT_DOUBLING_BYTES", 10)
+    bench.machine.snapshot_pieces = lambda: (bench.clock.advance(0.001) or b"x" for _ in range(1_000))
+
+    async def pause(seconds: float) -> None:
+        bench.applier.commit(Log(), bench.applier.index + 10)
+        await bench.applier.drained()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(asyncio, "sleep", pause)
+        assert await bench.applier.capture() == (0, b"x" * 1_000)
+    assert 0 < bench.applier.index < 150
