@@ -29,7 +29,7 @@ _GROUP_BYTES_PER_BLOCK = 64
 def state_blocks(image: MetadataImage) -> int:
     """Estimate the blocks that one broker needs for the metadata and its replicas."""
     share = DEFAULT_REPLICATION_FACTOR / max(len(image.brokers), DEFAULT_REPLICATION_FACTOR)
-    group_bytes = sum(partition.size for partition in image.groups.partitions) if image.groups else 0
+    group_bytes = image.groups.size if image.groups else 0
     return (
         int(image.partition_count * share) * _BLOCKS_PER_REPLICA
         + len(image.transactions.ids) * _BLOCKS_PER_TRANSACTIONAL_ID

@@ -6,18 +6,23 @@ An image is an immutable view of all cluster metadata, and a record is one chang
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import msgspec
 
 from flyq.metadata.commands.commands import decode_command
 from flyq.metadata.commands.reply import Reply, error_reply
 from flyq.metadata.controller.controller import handle
+from flyq.metadata.controller.group_topics import COMMANDS_OVER_GROUPS, has_many_groups
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.records import Record, TopicDeleted
 from flyq.metadata.image.replay import replay_all
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image, image_pieces
+from flyq.model import cbor
 from flyq.model.errors import CorruptState, FlyqError, InvalidRequest, MalformedCbor
+
+_TAGS_OVER_GROUPS = tuple(cbor.encode({"type": kind.__struct_config__.tag})[1:] for kind in COMMANDS_OVER_GROUPS)
+"""The first entry of these commands' CBOR maps, by which they are recognized without decoding every command twice."""
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -38,6 +43,7 @@ class MetadataMachine:
     def __init__(self, cluster_id: str) -> None:
         self.image = MetadataImage(cluster_id)
         self._deleted: dict[int, TopicState] | None = {}
+        self._prepared: tuple[int, bytes, Outcome] | None = None
 
     def take_deleted_topics(self) -> dict[int, TopicState]:
         """Return, by id, the topics whose deletion this machine has applied so far, and stop collecting them.
@@ -48,17 +54,30 @@ class MetadataMachine:
         deleted, self._deleted = self._deleted, None
         return deleted or {}
 
+    def preparation(self, index: int, command: bytes) -> Callable[[], None] | None:
+        """If the command visits many groups, return a function that computes its outcome for `apply`, in any thread."""
+        image = self.image
+        if not command.startswith(_TAGS_OVER_GROUPS, 1) or not has_many_groups(image):
+            return None
+
+        def prepare() -> None:
+            self._prepared = index, command, _outcome(image, index, command)
+
+        return prepare
+
     def apply(self, index: int, command: bytes) -> Outcome:
         """Apply one committed command."""
-        before = self.image
-        records, reply = self._decide(index, command)
-        if records:
-            self.image = replay_all(before, index, records)
+        before, prepared, self._prepared = self.image, self._prepared, None
+        if prepared is not None and prepared[:2] == (index, command) and prepared[2].before is before:
+            outcome = prepared[2]
+        else:
+            outcome = _outcome(before, index, command)
+        self.image = outcome.after
         if self._deleted is not None:
-            for record in records:
+            for record in outcome.records:
                 if isinstance(record, TopicDeleted):
                     self._deleted[record.topic_id] = before.topics_by_id[record.topic_id]
-        return Outcome(reply, records, before, self.image)
+        return outcome
 
     def snapshot(self) -> bytes:
         """Return the encoded image."""
@@ -85,15 +104,21 @@ class MetadataMachine:
                 self._deleted[topic_id] = self.image.topics_by_id[topic_id]
         self.image = image
 
-    def _decide(self, index: int, data: bytes) -> tuple[tuple[Record, ...], Reply]:
-        try:
-            return handle(self.image, index, decode_command(data))
-        except (MalformedCbor, InvalidRequest) as error:
-            return (), error_reply(error)
-        except (MemoryError, RecursionError):
-            raise  # These depend on the host, not on the command, so continuing could make brokers diverge.
-        except Exception as error:
-            # A bug, but a deterministic one. Rejecting loses one command; raising would stop every broker permanently.
-            return (), error_reply(
-                FlyqError(f"internal error (a bug in FlyQ); nothing changed: {type(error).__name__}: {error}"[:300])
-            )
+
+def _outcome(image: MetadataImage, index: int, command: bytes) -> Outcome:
+    records, reply = _decide(image, index, command)
+    return Outcome(reply, records, image, replay_all(image, index, records) if records else image)
+
+
+def _decide(image: MetadataImage, index: int, data: bytes) -> tuple[tuple[Record, ...], Reply]:
+    try:
+        return handle(image, index, decode_command(data))
+    except (MalformedCbor, InvalidRequest) as error:
+        return (), error_reply(error)
+    except (MemoryError, RecursionError):
+        raise  # These depend on the host, not on the command, so continuing could make brokers diverge.
+    except Exception as error:
+        # A bug, but a deterministic one. Rejecting loses one command; raising would stop every broker permanently.
+        return (), error_reply(
+            FlyqError(f"internal error (a bug in FlyQ); nothing changed: {type(error).__name__}: {error}"[:300])
+        )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Protocol, TypeAlias
 
 from flyq.host.clock import Clock
@@ -53,6 +54,8 @@ class Applier:
         self._commit = self._applied_bytes = 0
         self._scheduled = False
         self._stopped = False
+        self._preparing: asyncio.Future[None] | None = None
+        self._prepared_index = 0
         self._drained: asyncio.Future[None] | None = None
 
     def subscribe(self, applied: AppliedCallback, restored: RestoredCallback | None) -> None:
@@ -84,6 +87,8 @@ class Applier:
     def stop(self) -> None:
         """Stop applying entries, permanently."""
         self._stopped = True
+        if self._preparing is not None:
+            self._preparing.cancel()
         self._notify_drained()
 
     def _notify_drained(self) -> None:
@@ -111,7 +116,7 @@ class Applier:
             raise failure from error
 
     def _schedule(self) -> None:
-        if not self._scheduled and not self._stopped and self.index < self._commit:
+        if not self._scheduled and not self._stopped and self._preparing is None and self.index < self._commit:
             self._scheduled = True
             asyncio.get_running_loop().call_soon(self._apply_slice)
 
@@ -119,7 +124,7 @@ class Applier:
         """Apply entries for about SLICE_SECONDS, then yield to the event loop."""
         self._scheduled = False
         deadline = self._clock.monotonic() + SLICE_SECONDS
-        while self.index < self._commit and not self._stopped:
+        while self.index < self._commit and not self._stopped and self._preparing is None:
             assert self._source is not None
             entries = self._source.entries(self.index + 1, min(self._commit, self.index + SLICE_ENTRIES))
             if not entries or not self._apply(entries, deadline):
@@ -131,9 +136,11 @@ class Applier:
         self._schedule()
 
     def _apply(self, entries: tuple[Entry, ...], deadline: float) -> bool:
-        """Apply entries in order. Return False if `deadline` has passed or the applier has stopped."""
+        """Apply entries in order. Return False if `deadline` has passed, an entry must wait or the applier stops."""
         for entry in entries:
             try:
+                if self._start_preparing(entry):
+                    return False
                 self._apply_entry(entry)
             except Exception as error:
                 self._fail(state_machine_failure(entry.index, error))
@@ -141,6 +148,27 @@ class Applier:
             if self._stopped or self._clock.monotonic() >= deadline:
                 return False
         return True
+
+    def _start_preparing(self, entry: Entry) -> bool:
+        """Start the entry's `StateMachine.preparation`, if it needs one, and return whether it must wait for that."""
+        if entry.kind != KIND_COMMAND or entry.index == self._prepared_index:
+            return False
+        if (work := self._machine.preparation(entry.index, entry.command)) is None:
+            return False
+        # Not the default executor, where metadata would wait behind clients' requests.
+        thread = ThreadPoolExecutor(1, thread_name_prefix="flyq-prepare")
+        self._prepared_index, self._preparing = entry.index, asyncio.wrap_future(thread.submit(work))
+        self._preparing.add_done_callback(self._on_prepared)
+        thread.shutdown(wait=False)
+        return True
+
+    def _on_prepared(self, work: asyncio.Future[None]) -> None:
+        self._preparing = None
+        if not work.cancelled() and isinstance(error := work.exception(), Exception) and not self._stopped:
+            self._fail(state_machine_failure(self._prepared_index, error))
+            self._notify_drained()
+        else:
+            self._apply_slice()
 
     def _apply_entry(self, entry: Entry) -> None:
         if entry.kind != KIND_COMMAND:

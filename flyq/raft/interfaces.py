@@ -37,6 +37,14 @@ FailureCallback: TypeAlias = Callable[[FlyqError], None]
 class StateMachine(Protocol):
     """The replicated state machine. It must be deterministic: no clock, randomness or I/O (R6)."""
 
+    def preparation(self, index: int, command: bytes) -> Callable[[], None] | None:
+        """If applying the next command would block the event loop, return work that makes `apply` fast.
+
+        The work runs in a thread, and must not change the state or the result of `apply`. Snapshots may be taken and
+        restored meanwhile.
+        """
+        ...
+
     def apply(self, index: int, command: bytes) -> Any:
         """Apply a committed command and return its result.
 

@@ -41,6 +41,9 @@ class ListMachine:
         self.restored_at = 0
         self.poison: bytes | None = None
 
+    def preparation(self, index: int, command: bytes) -> None:
+        return None
+
     def apply(self, index: int, command: bytes) -> int:
         if command == self.poison:
             raise ValueError("the state machine failed")
@@ -321,6 +324,18 @@ async def test_commands_are_applied_while_the_state_is_serialized(factory: NodeF
     await node.stop()
     await factory.started(restarted := ListMachine())
     assert restarted.commands == [b"a", b"b"] and first.index <= restarted.restored_at < second.index
+
+
+async def test_prepared_commands_keep_their_order_through_snapshots_and_a_restart(factory: NodeFactory) -> None:
+    machine, restarted, prepared = ListMachine(), ListMachine(), []
+    machine.preparation = restarted.preparation = lambda index, command: lambda: prepared.append(command)
+    node = await factory.started(machine, snapshot_bytes=500)
+    commands = [b"%d" % number for number in range(40)]
+    await asyncio.gather(*map(node.propose, commands))
+    assert machine.commands == prepared == commands
+    await node.stop()
+    await factory.started(restarted)
+    assert restarted.commands == commands
 
 
 async def test_a_stop_abandons_an_automatic_snapshot(factory: NodeFactory) -> None:

@@ -81,6 +81,9 @@ class CountingMachine:
     def __init__(self) -> None:
         self.count = 0
 
+    def preparation(self, index: int, command: bytes) -> None:
+        return None
+
     def apply(self, index: int, command: bytes) -> int:
         self.count += 1
         return self.count

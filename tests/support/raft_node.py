@@ -72,6 +72,9 @@ class Numbers:
         self.digest = b"\0" * 32
         self.index = 0
 
+    def preparation(self, index: int, command: bytes) -> None:
+        return None
+
     def apply(self, index: int, command: bytes) -> int:
         number = int.from_bytes(command[:8], "big")
         if number in self.seen:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 from flyq.broker.services.context import ClusterContext
 from flyq.groups.unused import should_keep_unused_groups
@@ -18,10 +20,14 @@ from flyq.metadata.commands.commands import (
     encode_command,
 )
 from flyq.metadata.controller.controller import handle
+from flyq.metadata.controller.group_topics import COMMANDS_OVER_GROUPS, has_many_groups
+from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.replay import replay_all
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, InvalidRequest, RequestTimedOut, StorageFull
 from flyq.model.feature_levels import START_OFFSETS_LEVEL, UNUSED_GROUPS_LEVEL
+
+T = TypeVar("T")
 
 _MAX_PROPOSALS_IN_FLIGHT = 64
 """Proposals in flight per `Proposer`: enough for many to share one fsync of the Raft log, but few enough that other
@@ -40,20 +46,25 @@ class Proposer:
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
         self._semaphore = asyncio.Semaphore(_MAX_PROPOSALS_IN_FLIGHT)
+        self._slow_check = asyncio.Lock()
 
     def validate(self, command: Command, *, after: Command | None = None) -> dict[str, Any]:
         """Dry-run `command` on the current image and return its result, or raise.
 
         If the command `after` is given, `command` is checked against the state after that command.
         """
-        image = self._context.image()
-        if after is not None:
-            records, reply = handle(image, image.index + 1, after)
-            reply.unwrap()
-            image = replay_all(image, image.index + 1, records)
-        encode_command(command)
-        _, reply = handle(image, image.index + 1, command)
-        return reply.unwrap()
+        return _dry_run(self._context.image(), command, after)
+
+    async def validate_topic_change(self, command: Command, *, after: Command | None = None) -> None:
+        """Like `validate`, for a command that may visit every group."""
+        await self._evaluate(partial(_dry_run, after=after), command)
+
+    async def _evaluate(self, check: Callable[[MetadataImage, Command], T], command: Command) -> T:
+        """Call `check` with the current image, in a thread if handling the command could block the event loop."""
+        if isinstance(command, COMMANDS_OVER_GROUPS) and has_many_groups(self._context.image()):
+            async with self._slow_check:
+                return await asyncio.to_thread(check, self._context.image(), command)
+        return check(self._context.image(), command)
 
     async def propose(
         self, command: Command, timeout_ms: int | None = None, *, deadline: float | None = None
@@ -75,7 +86,7 @@ class Proposer:
                     # These commands affect groups' start offsets, which needs a higher feature level. The level is
                     # raised only once groups exist, so that brokers can be downgraded until then.
                     await self.raise_feature_level(START_OFFSETS_LEVEL, deadline)
-                if should_keep_unused_groups(self._context.image(), command):
+                if await self._evaluate(should_keep_unused_groups, command):
                     await self.raise_feature_level(UNUSED_GROUPS_LEVEL, deadline)
                 return await self._commit(command, deadline)
         except TimeoutError:
@@ -91,7 +102,7 @@ class Proposer:
             return
         if reason := await context.disk_full():
             # If the command is also invalid, raise that error (such as `TopicExists`) instead of `StorageFull`.
-            self.validate(command)
+            await self.validate_topic_change(command)
             raise StorageFull(reason)
 
     async def raise_feature_level(self, level: int, deadline: float | None) -> None:
@@ -125,3 +136,13 @@ class Proposer:
         if not isinstance(outcome, Outcome):
             raise FlyqError(f"a metadata command returned an unexpected {type(outcome).__name__}")
         return outcome.reply.unwrap()
+
+
+def _dry_run(image: MetadataImage, command: Command, after: Command | None) -> dict[str, Any]:
+    if after is not None:
+        records, reply = handle(image, image.index + 1, after)
+        reply.unwrap()
+        image = replay_all(image, image.index + 1, records)
+    encode_command(command)
+    _, reply = handle(image, image.index + 1, command)
+    return reply.unwrap()

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
+from flyq.metadata.commands.commands import AddPartitions, CreateTopic, DeleteTopic, ReplaceTopic
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
 from flyq.metadata.image.group_image import GroupState, OffsetEntry
 from flyq.metadata.image.image import MetadataImage, TopicState
@@ -16,10 +17,20 @@ from flyq.metadata.image.records import Record
 from flyq.model.errors import GroupFull, InvalidRequest
 from flyq.model.feature_levels import KAFKA_LEVEL, START_OFFSETS_LEVEL
 from flyq.model.ids import KAFKA_MEMBERS, START_MEMBER
+from flyq.model.limits import MIB
 
 MAX_START_OFFSETS = 100_000
 """The most start offsets that one command may write. More would stall every broker and could exceed the size limit
 on the stored groups."""
+COMMANDS_OVER_GROUPS = (CreateTopic, AddPartitions, DeleteTopic, ReplaceTopic)
+"""The commands that visit every group."""
+MANY_GROUPS_BYTES = MIB
+"""About 3,000 offsets."""
+
+
+def has_many_groups(image: MetadataImage) -> bool:
+    """Whether `COMMANDS_OVER_GROUPS` can take too long for the event loop."""
+    return image.groups is not None and image.groups.size >= MANY_GROUPS_BYTES
 
 
 def topic_created(image: MetadataImage, index: int, topic: TopicState) -> tuple[Record, ...]:

@@ -193,6 +193,11 @@ class GroupsImage(msgspec.Struct, frozen=True):
     topic_id: int
     partitions: tuple[OffsetsPartition, ...]
 
+    @property
+    def size(self) -> int:
+        """The estimated memory use of all groups in bytes."""
+        return sum(partition.size for partition in self.partitions)
+
     def partition_of(self, group: bytes) -> OffsetsPartition:
         """Return the offsets partition that holds the group (O5)."""
         return self.partitions[crc32(group) % len(self.partitions)]

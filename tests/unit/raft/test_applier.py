@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import threading
 from typing import Any
 
 import pytest
@@ -37,6 +38,9 @@ class Machine:
         self.clock = clock
         self.applied: list[int] = []
         self.poison = -1
+
+    def preparation(self, index: int, command: bytes) -> None:
+        return None
 
     def apply(self, index: int, command: bytes) -> str:
         if index == self.poison:
@@ -172,3 +176,29 @@ async def test_a_snapshot_ends_before_the_journal_has_grown_much(bench: Bench, m
         patch.setattr(asyncio, "sleep", pause)
         assert await bench.applier.capture() == (0, b"x" * 1_000)
     assert 0 < bench.applier.index < 150
+
+
+@pytest.mark.parametrize(
+    ("event", "applied"), [("nothing", [1, 3, 5]), ("restore", [4, 5]), ("stop", [1]), ("error", [1])]
+)
+async def test_entries_wait_for_a_preparation_but_the_loop_does_not(bench: Bench, event, applied) -> None:
+    loop, began, finish = asyncio.get_running_loop(), asyncio.Event(), threading.Event()
+
+    def work() -> None:
+        loop.call_soon_threadsafe(began.set)
+        assert finish.wait(60) and event != "error"
+
+    bench.machine.preparation = lambda index, command: work if index == 3 else None
+    bench.applier.commit(Log(), 3)
+    await began.wait()
+    bench.applier.commit(Log(), 5)
+    await asyncio.sleep(0)
+    assert await bench.applier.capture() == (2, b"state") and bench.machine.applied == [1]
+    if event == "restore":
+        bench.applier.restore(SnapshotData(4, 1, b"state"))
+    elif event == "stop":
+        bench.applier.stop()
+    finish.set()
+    await bench.applier.drained()
+    await asyncio.sleep(0)
+    assert bench.machine.applied == applied and len(bench.failures) == (event == "error")

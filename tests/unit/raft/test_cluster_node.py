@@ -51,6 +51,9 @@ class Commands:
     def __init__(self) -> None:
         self.applied: list[bytes] = []
 
+    def preparation(self, index: int, command: bytes) -> None:
+        return None
+
     def apply(self, index: int, command: bytes) -> int:
         self.applied.append(command)
         return len(self.applied)

@@ -213,7 +213,7 @@ class TopicController:
             level = self._feature_level_command(configs, placed.replicas or [], feature_level_for_name(spec.name))
             final = placed if replaces is None else ReplaceTopic(replaces.topic_id, replaces.leader_epochs, placed)
             if dry_run or level or replicas:
-                self._proposer.validate(final, after=level)
+                await self._proposer.validate_topic_change(final, after=level)
             if dry_run:
                 return Change(0, spec.partitions)
             if level:
@@ -262,7 +262,7 @@ class TopicController:
                 replicas = add.replicas or []
             level = self._feature_level_command(configs, replicas)
             for command in commands:
-                self._proposer.validate(command, after=level)
+                await self._proposer.validate_topic_change(command, after=level)
             if dry_run:
                 return Change(topic.topic_id, count)
             if level:

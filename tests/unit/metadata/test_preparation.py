@@ -1,0 +1,81 @@
+"""A topic change that visits many groups is computed outside the event loop, with the same result."""
+
+from __future__ import annotations
+
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+from flyq.broker.services.proposer import Proposer
+from flyq.metadata.commands.commands import (
+    AddPartitions,
+    CreateTopic,
+    DeleteTopic,
+    FenceBroker,
+    ReplaceTopic,
+    encode_command,
+)
+from flyq.metadata.commands.group_commands import OffsetReset, ResetOffsets
+from flyq.metadata.controller import group_topics
+from flyq.model.errors import TopicExists
+from tests.unit.metadata.controller.test_groups import TOPIC, Cluster
+
+DELETE = encode_command(DeleteTopic(TOPIC))
+
+
+@pytest.fixture(autouse=True)
+def one_group_is_many(monkeypatch):
+    monkeypatch.setattr(group_topics, "MANY_GROUPS_BYTES", 1)
+
+
+def with_groups(count=3):
+    cluster = Cluster()
+    for number in range(count):
+        cluster.ok(ResetOffsets(1, b"g%d" % number, [OffsetReset(TOPIC, 0, number)], 1))
+    return cluster.machine
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        DELETE,
+        DELETE[:-1],
+        *map(
+            encode_command,
+            [CreateTopic("u", 1, 1), AddPartitions(TOPIC, 6, 4), ReplaceTopic(TOPIC, 4, CreateTopic("t", 1, 1))],
+        ),
+    ],
+    ids=["delete", "malformed", "create", "add", "rejected"],
+)
+def test_a_prepared_command_has_the_same_outcome(command, monkeypatch):
+    machine, control = with_groups(), with_groups()
+    expected = control.apply(100, command)
+    machine.preparation(100, command)()
+    assert machine.image == expected.before
+    monkeypatch.delattr("flyq.metadata.machine._outcome")
+    assert machine.apply(100, command) == expected and machine.image == control.image
+    assert machine.take_deleted_topics() == control.take_deleted_topics()
+
+
+def test_a_preparation_for_a_replaced_image_is_not_used():
+    machine, control = with_groups(), with_groups(5)
+    work = machine.preparation(100, DELETE)
+    machine.restore(control.snapshot(), 99)
+    work()
+    assert machine.apply(100, DELETE) == control.apply(100, DELETE)
+
+
+def test_failovers_and_small_clusters_need_no_thread():
+    assert with_groups().preparation(100, encode_command(FenceBroker(1, 1))) is None
+    assert with_groups(0).preparation(100, DELETE) is None
+
+
+async def test_a_dry_run_visits_the_groups_in_a_thread(monkeypatch):
+    image, threads = with_groups().image, []
+    proposer = Proposer(SimpleNamespace(image=lambda: image))
+    monkeypatch.setattr(group_topics, "_consumes", lambda *_: threads.append(threading.current_thread()))
+    await proposer.validate_topic_change(DeleteTopic(TOPIC))
+    assert threads and threading.current_thread() not in threads
+    with pytest.raises(TopicExists):
+        await proposer.validate_topic_change(CreateTopic("t", 1, 1))
