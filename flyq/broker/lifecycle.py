@@ -499,6 +499,11 @@ class BrokerCore:
         """The ids of the current Raft voters, or an empty tuple before the broker starts."""
         return self._control_plane.raft.voters if self._control_plane is not None else ()
 
+    @property
+    def membership_problems(self) -> tuple[str, ...]:
+        """Why this broker cannot serve as a member of its cluster. Unlike `facts`, this visits no partitions."""
+        return tuple(self._control_plane.not_ready()) if self._control_plane is not None else ()
+
     def facts(self) -> HealthFacts:
         free, total = (self._process_monitor.disk if self._process_monitor is not None else None) or (None, None)
         return HealthFacts(
@@ -512,7 +517,7 @@ class BrokerCore:
             set_aside=self._partitions.context.logs.unacknowledged_tails if self._partitions is not None else (),
             quarantined=self._partitions.quarantined if self._partitions is not None else (),
             removal_errors=self._partitions.removal_errors if self._partitions is not None else (),
-            membership_problems=tuple(self._control_plane.not_ready()) if self._control_plane is not None else (),
+            membership_problems=self.membership_problems,
             link_problems=self._control_plane.link_problems() if self._control_plane is not None else (),
             differing_brokers=self._control_plane.differing_brokers() if self._control_plane is not None else {},
             awaited_voters=self._control_plane.awaited_voters() if self._control_plane is not None else (),

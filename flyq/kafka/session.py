@@ -107,7 +107,7 @@ class KafkaBroker:
 
     def is_isolated(self) -> bool:
         """Whether this broker has lost contact with the controller, so that its partitions may have newer leaders."""
-        return bool(self._core.facts().membership_problems)
+        return bool(self._core.membership_problems)
 
     @property
     def image(self) -> MetadataImage:

@@ -15,6 +15,7 @@ from types import MappingProxyType
 
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
+from flyq.host.pacing import Paced
 from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.delta import Delta
@@ -234,7 +235,7 @@ class PartitionManager:
         # The `unflushed` marker file must list the logs whose flush.policy acknowledges writes before the flush (B3).
         await self._log_dirs.mark_unflushed(opened)
         await self._log_dirs.unmark_flushed(opened)
-        for log in opened.values():
+        async for log in Paced(opened.values()):
             self._serve(log)
         for partition_id in [p for p in self.offline if p not in self.directory.online]:
             await self._replace_damaged(partition_id)
@@ -343,7 +344,7 @@ class PartitionManager:
         disk_full_message = self.context.disk_full
         created = StorageFull(disk_full_message) if disk_full_message else await self._log_dirs.create(specs)
         if not isinstance(created, FlyqError):
-            for log in created.values():
+            async for log in Paced(created.values()):
                 self._serve(log)
             return
         failed = [i.partition_id for i, _ in specs if self._is_assigned(i.partition_id)]
@@ -409,8 +410,9 @@ class PartitionManager:
                     self._close_if_damaged(change.after)
             self.driver.apply(image, local_delta)
             for topic in local_delta.reconfigured:
+                config = self._config(topic)
                 for state in topic.partitions:
-                    self.driver.configure(state.id, self._config(topic))
+                    self.driver.configure(state.id, config)
         for change in local_delta.changed:
             if (partition := self.directory.online.get(change.after.id)) is not None:
                 partition.clear_repaired_damage()

@@ -120,7 +120,7 @@ class BrokerCollector:
                     if partition.leader == broker_id:
                         replica_problems = self._partitions.directory.new_replica_problems(partition.id)
                         stuck += bool(reassignment_problems(image, partition, replica_problems))
-            yield None
+                yield None
         yield single_snapshot("flyq_cluster_brokers", len(image.brokers) - len(image.fenced))
         yield single_snapshot("flyq_cluster_brokers_configured", self._control_plane.connection_counts().brokers)
         yield single_snapshot("flyq_cluster_brokers_impaired", len(image.impaired))

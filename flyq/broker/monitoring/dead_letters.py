@@ -19,6 +19,7 @@ from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.broker.services.reads.visible_reads import Reader, read_visible
 from flyq.host.filesystem import Buffer
+from flyq.host.pacing import Paced
 from flyq.host.tasks import reporting_failures, start_loop
 from flyq.metadata.image.group_image import OffsetEntry
 from flyq.model.dead_letters import DEAD_LETTER_GROUP, ORIGIN_HEADERS, Settled, decode_settled, merge_waiting
@@ -42,7 +43,6 @@ MAX_COUNTING_READS = 16
 RETENTION_WAIT_SECONDS = 2.0
 """How long retention waits for the counting, after which the same assumption applies."""
 _READ_BYTES = 256 * KIB
-_PARTITIONS_PER_YIELD = 200
 
 
 @dataclass
@@ -154,13 +154,11 @@ class DeadLetterMonitor:
     async def _led_partitions(self) -> dict[PartitionId, ServedPartition]:
         """Return the partitions with records that this broker leads."""
         image, led = self._context.image(), {}
-        for number, partition in enumerate(list(self._context.partitions.partitions), 1):
+        async for partition in Paced(list(self._context.partitions.partitions)):
             state = image.partition(partition.id)
             leads = state is not None and state.leader == self._context.broker_id
             if leads and partition.high_watermark > partition.log_start_offset and not is_internal(partition.topic):
                 led[partition.id] = partition
-            if number % _PARTITIONS_PER_YIELD == 0:
-                await asyncio.sleep(0)
         return led
 
     async def _is_recognized(self, partition: ServedPartition) -> bool:

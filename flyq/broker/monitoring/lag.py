@@ -23,6 +23,7 @@ from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.broker.services.reads.visible_reads import Reader, read_visible
 from flyq.groups.state import GroupStateCache
+from flyq.host.pacing import Paced
 from flyq.metadata.image.group_image import GroupState, PartitionKey
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import FlyqError
@@ -111,7 +112,7 @@ class GroupLag:
             loop = asyncio.get_running_loop()
             if loop.time() < self._fresh_until:
                 return
-            committed, self.left_out = await self._committed_offsets(self._local_replicas(leaders_only=True))
+            committed, self.left_out = await self._committed_offsets(await self._local_replicas(leaders_only=True))
             self._reset_read_limits()
             remaining = iter(committed)
             rows: list[Lag] = []
@@ -120,7 +121,7 @@ class GroupLag:
                 for number, item in enumerate(remaining):
                     if (row := await self._compute_row_with_jobs(item)) is not None:
                         rows.append(row)
-                    if number % _ROWS_PER_YIELD == _ROWS_PER_YIELD - 1:
+                    if (number + 1) % (_ROWS_PER_YIELD // MAX_CONCURRENT_READS) == 0:
                         await asyncio.sleep(0)  # let other tasks run even if no row waits for a disk read
 
             await asyncio.gather(*(compute_rows() for _ in range(MAX_CONCURRENT_READS)))
@@ -132,11 +133,11 @@ class GroupLag:
 
         Followers are included, so that a follower that becomes the leader already has a lag history.
         """
-        found, _ = await self._committed_offsets(self._local_replicas(leaders_only=False))
+        found, _ = await self._committed_offsets(await self._local_replicas(leaders_only=False))
         lags: dict[GroupPartition, int] = {}
         async with self._lock:
             self._reset_read_limits()
-            for group, replica, offset, queue in found:
+            async for group, replica, offset, queue in Paced(found):
                 records = offsets_behind(offset, replica.log_start_offset, replica.high_watermark)
                 # Only the leader can tell whether the remaining offsets hold any records.
                 if records and replica.log.has_transactions:
@@ -156,7 +157,7 @@ class GroupLag:
         found: list[_Committed] = []
         omitted = 0
         for offsets in groups.partitions if groups is not None and replicas else ():
-            for group_id, group in offsets.groups.items():
+            async for group_id, group in Paced(offsets.groups.items()):
                 for key, entry in group.offsets.items():
                     partition = replicas.get(key)
                     if partition is None or group_id == DEAD_LETTER_GROUP:
@@ -170,11 +171,11 @@ class GroupLag:
             await asyncio.sleep(0)  # yield to other tasks
         return found, omitted
 
-    def _local_replicas(self, *, leaders_only: bool) -> dict[PartitionKey, ServedPartition]:
+    async def _local_replicas(self, *, leaders_only: bool) -> dict[PartitionKey, ServedPartition]:
         """Return the local leader replicas if `leaders_only` is true, or else all local replicas in the ISR."""
         image, broker_id = self._context.image(), self._context.broker_id
         found: dict[PartitionKey, ServedPartition] = {}
-        for partition in self._context.partitions.partitions:
+        async for partition in Paced(list(self._context.partitions.partitions)):
             state = image.partition(partition.id)
             if state is not None and (state.leader == broker_id if leaders_only else broker_id in state.isr):
                 found[(partition.id.topic_id, partition.id.partition)] = partition

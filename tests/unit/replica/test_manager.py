@@ -517,3 +517,18 @@ async def test_a_replica_with_a_newer_epoch_is_quarantined(of_two: tuple[Cluster
     async with cluster.running() as manager:
         assert "leader epoch 9" in manager.offline[partition].message
     assert holds_original(cluster.directory / "quarantine/1/orders-0")
+
+
+async def test_replicas_start_in_slices_between_which_their_topic_may_be_deleted(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("flyq.host.pacing.ITEMS_PER_TURN", 1)
+    cluster = Cluster(tmp_path)
+    async with cluster.running() as manager:
+        doomed, kept = cluster.create("doomed", 6), cluster.create("kept", 3)
+        await manager.directory.until(lambda: bool(manager.partitions))
+        assert len(manager.partitions) < 6
+        cluster.apply(DeleteTopic(doomed))
+        await manager.wait_applied(60)
+        expected = {PartitionId(kept, number) for number in range(3)}
+        assert set(manager.driver.engine.replicas) == set(manager.context.logs.logs) == expected
+    async with cluster.running() as manager:
+        assert {partition.id for partition in manager.partitions} == expected and not cluster.fatal

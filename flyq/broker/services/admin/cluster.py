@@ -47,14 +47,14 @@ class _Counts(NamedTuple):
 
 
 class CountCache:
-    """Keeps the partition counts until the metadata image changes."""
+    """Keeps the partition counts until a topic or the topic defaults change."""
 
-    _cached: tuple[MetadataImage, _Counts] | None = None
+    _cached: tuple[object, object, _Counts] | None = None
 
     def get(self, image: MetadataImage) -> _Counts:
-        if self._cached is None or self._cached[0] is not image:
-            self._cached = image, _count_partitions(image)
-        return self._cached[1]
+        if self._cached is None or self._cached[0] is not image.topics_by_id or self._cached[1] != image.configs:
+            self._cached = image.topics_by_id, image.configs, _count_partitions(image)
+        return self._cached[2]
 
 
 def describe_cluster(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from itertools import islice
 
 from msgspec.structs import replace
 
@@ -16,6 +15,7 @@ from flyq.groups.assignors import ASSIGNORS
 from flyq.groups.classic.consumer_protocol import CONSUMER, decode_assignment, decode_subscription
 from flyq.groups.state import GroupStateCache, group_state, reported_target
 from flyq.groups.target import shared_partitions
+from flyq.host.pacing import Paced, sorted_after
 from flyq.metadata.commands.commands import Command, SetFeatureLevel
 from flyq.metadata.commands.field_types import MAX_ID
 from flyq.metadata.commands.group_commands import DeleteGroup, OffsetReset, ResetOffsets, SetGroup
@@ -55,7 +55,7 @@ MAX_OFFSETS_PER_RESPONSE = 20_000
 omitted."""
 
 
-def list_groups(
+async def list_groups(
     context: ClusterContext,
     can_describe: Callable[[Peer, ResourceKind, str], bool],
     states: GroupStateCache,
@@ -69,11 +69,14 @@ def list_groups(
     image = context.image()
     if (groups := image.groups) is None:
         return Reply(ListGroupsResponse())
-    ids = sorted(g for partition in groups.partitions for g in partition.groups if g > message.after)
-    visible = (g for g in ids if can_describe(request.peer, ResourceKind.GROUP, resource_name(g)))
-    group_ids = list(islice(visible, PAGE_GROUPS + 1))
-    page = [_listing(states, image, groups.partition_of(group_id), group_id) for group_id in group_ids[:PAGE_GROUPS]]
-    return Reply(ListGroupsResponse(page, len(group_ids) > PAGE_GROUPS))
+    page: list[GroupListing] = []
+    ids = await sorted_after((g for partition in groups.partitions for g in partition.groups), message.after)
+    async for group_id in Paced(ids):
+        if can_describe(request.peer, ResourceKind.GROUP, resource_name(group_id)):
+            if len(page) == PAGE_GROUPS:
+                return Reply(ListGroupsResponse(page, True))
+            page.append(_listing(states, image, groups.partition_of(group_id), group_id))
+    return Reply(ListGroupsResponse(page))
 
 
 def _listing(

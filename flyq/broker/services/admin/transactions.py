@@ -12,6 +12,7 @@ from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.services.proposer import Proposer
 from flyq.broker.transactions.activity import TransactionActivity
 from flyq.broker.transactions.decisions import check_producer
+from flyq.host.pacing import Paced, sorted_after
 from flyq.metadata.commands.transaction_commands import AbortTransaction
 from flyq.metadata.image.group_image import PartitionKey
 from flyq.metadata.image.image import MetadataImage
@@ -28,8 +29,6 @@ _log = logging.getLogger("flyq.broker")
 BARRIER_SECONDS = 10.0
 PAGE_BYTES = MIB
 """No more descriptions are added to a response once their total size exceeds this."""
-_IDS_PER_TURN = 500
-"""The number of transactional ids that a listing checks before it lets other requests run."""
 
 
 class TransactionAdminHandlers:
@@ -71,15 +70,13 @@ class TransactionAdminHandlers:
     ) -> t.DescribeTransactionsResponse:
         ids = image.transactions.active if message.active_only else image.transactions.ids
         page, size = t.DescribeTransactionsResponse(), 0
-        for count, name in enumerate(sorted(name for name in ids if name > message.after), 1):
+        async for name in Paced(await sorted_after(ids, message.after)):
             if self._can_describe(peer, ResourceKind.TRANSACTIONAL_ID, resource_name(name)):
                 if size > PAGE_BYTES or len(page.transactions) == MAX_TRANSACTIONAL_IDS_PER_REQUEST:
                     page.more = True
                     break
                 page.transactions.append(self._info(name, peer, image))
                 size += _size(page.transactions[-1])
-            if count % _IDS_PER_TURN == 0:
-                await asyncio.sleep(0)
         return page
 
     def _info(self, name: bytes, peer: Peer, image: MetadataImage) -> t.TransactionInfo:
