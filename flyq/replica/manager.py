@@ -197,7 +197,7 @@ class PartitionManager:
             raise
         log_open_report(self.report)
         self._peer_restarts.digests.update(self.report.peer_digests)
-        for identity in found:  # `apply` does not receive the changes that arrive while the logs are opened
+        async for identity in Paced(found):  # `apply` does not receive the changes that arrive during `open`
             self.removed_replicas.before_change(image, identity.partition_id, self._peer_restarts)
         self.offline.update(offline_errors(self.report, assigned, self._logs.incarnation_tracker.damaged.partitions))
         return self.report

@@ -142,6 +142,7 @@ class RestCluster:
             if page.next_page is None:
                 return found
             message.after = page.next_page
+            await asyncio.sleep(0)  # a local request does not yield
 
     async def brokers(self, request: web.Request) -> web.Response:
         """List the brokers, each with its process and Raft state, or with an error if it could not be queried."""

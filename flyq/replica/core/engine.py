@@ -37,6 +37,8 @@ MAX_PARTITIONS_PER_COMMAND = 1_000
 SWEEP_SECONDS = 5.0
 """The interval at which every replica's deadlines are checked, even without input."""
 SWEEP_REPLICAS_PER_TICK = 500
+MAX_REPLICAS_PER_TICK = 2_000
+"""If more replicas are due, as after a failover, they take turns."""
 MAX_EARLY_PUSHES = 10_000
 """The maximum number of pushes that are buffered for logs that are not open yet."""
 _IMMEDIATELY = float("-inf")
@@ -249,7 +251,12 @@ class ReplicationEngine:
         if self._unswept:
             self._due_at.update(dict.fromkeys(self._unswept[-SWEEP_REPLICAS_PER_TICK:], _IMMEDIATELY))
             del self._unswept[-SWEEP_REPLICAS_PER_TICK:]
-        for partition in [partition for partition, due in self._due_at.items() if due <= now.seconds]:
+        due_now = [partition for partition, due in self._due_at.items() if due <= now.seconds]
+        if len(due_now) > MAX_REPLICAS_PER_TICK:
+            del due_now[MAX_REPLICAS_PER_TICK:]
+            for partition in due_now:
+                self._due_at[partition] = self._due_at.pop(partition)
+        for partition in due_now:
             replica = self.replicas.get(partition)
             due = FOREVER if replica is None else replica.next_due()
             if replica is not None and due <= now.seconds:

@@ -162,15 +162,13 @@ class Compactor:
             return
         now = self._loop.time()
         self._retry_at = {p: retry_at for p, retry_at in self._retry_at.items() if retry_at > now}
+        candidates = [p for p in partitions if len(p.log.segments) > 1 and p.id not in self._retry_at]
         compactable = [
             partition
-            for partition in partitions
-            if partition.config.compacts
-            and len(partition.log.segments) > 1
-            and partition.id not in self._retry_at
-            and not partition.is_replicating_to_new_replica
+            for partition in candidates
+            if partition.config.compacts and not partition.is_replicating_to_new_replica
         ]
-        to_trim = [p for p in partitions if p.log.compaction.may_trim and p.id not in self._retry_at]
+        to_trim = [p for p in candidates if p.log.compaction.may_trim]
         if compactable or to_trim:
             self._task = start_loop("flyq-compaction", self._round, compactable, to_trim)
 
