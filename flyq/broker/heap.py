@@ -20,6 +20,8 @@ LARGE_STATE_BLOCKS = 200_000
 """A broker with less state leaves garbage collection to Python."""
 SLOW_SECONDS = 0.02
 """Freezing after faster collections too would mostly freeze requests in flight."""
+SLOW_AFTER_GROWTH_SECONDS = 0.005
+"""The threshold once the state has grown by a hundredth since the last freeze."""
 _INTERVAL_SECONDS = 2.0
 _BLOCKS_PER_REPLICA = 150
 _BLOCKS_PER_TRANSACTIONAL_ID = 10
@@ -41,7 +43,7 @@ class HeapFreezer:
     """Affects the whole process, so a broker that is embedded in an application must not use it."""
 
     def __init__(self) -> None:
-        self._has_frozen = False
+        self._has_frozen, self._frozen_state = False, 0
         self._startup_blocks = self._other_blocks = sys.getallocatedblocks()
 
     async def run(self, image: Callable[[], MetadataImage | None]) -> None:
@@ -60,8 +62,9 @@ class HeapFreezer:
             return
         started = thread_time()
         gc.collect()
-        if thread_time() - started >= SLOW_SECONDS:
+        has_grown = state > self._frozen_state * 1.01
+        if thread_time() - started >= (SLOW_AFTER_GROWTH_SECONDS if has_grown else SLOW_SECONDS):
             gc.freeze()
-            self._has_frozen = True
+            self._has_frozen, self._frozen_state = True, state
         if thaws:  # what remains is in use, for example by connections
             self._other_blocks = max(sys.getallocatedblocks() - state, self._startup_blocks)

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+
+from msgspec.structs import replace
 
 from flyq.metadata.commands.group_commands import ExpireOffsets
 from flyq.metadata.image.group_configs import NUMERIC_CONFIGS, RETENTION_MS
 from flyq.metadata.image.group_image import GroupState, OffsetsPartition
+from flyq.metadata.image.persistent_map import PersistentMap
+from flyq.metadata.image.tombstones import NO_TOMBSTONES
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.limits import MAX_COMMIT_ENTRIES
 
@@ -16,6 +20,30 @@ UNUSED_GROUP_MS = 600_000
 """How long a group without members, offsets or configuration is kept. Kafka removes such groups at this interval."""
 MAX_GROUPS_PER_COMMAND = 2_000
 """This many group ids of the maximum length fit in one command."""
+ENTRIES_PER_SLICE = 4_000
+"""A slice of the scan ends with the group that brings it to this many offsets. A group itself counts as ten."""
+
+
+def expiry_slices(partitions: Iterable[OffsetsPartition]) -> Iterator[tuple[int, list[bytes]]]:
+    """Divide a scan into (partition number, group ids). A slice without ids stands for the tombstones."""
+    for partition in partitions:
+        ids: list[bytes] = []
+        size = 0
+        for group_id, group in partition.groups.items():
+            ids.append(group_id)
+            if (size := size + 10 + len(group.offsets)) >= ENTRIES_PER_SLICE:
+                yield partition.number, ids
+                ids, size = [], 0
+        if ids:
+            yield partition.number, ids
+        if len(partition.tombstones):
+            yield partition.number, []
+
+
+def sliced(partition: OffsetsPartition, ids: list[bytes]) -> OffsetsPartition:
+    """Return one of the `expiry_slices` of a partition, which may have changed since, for `expired`."""
+    groups = PersistentMap((name, partition.groups[name]) for name in ids if name in partition.groups)
+    return replace(partition, groups=groups, tombstones=NO_TOMBSTONES if ids else partition.tombstones)
 
 
 def expired(

@@ -7,7 +7,7 @@ same on every broker.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from enum import Enum
 from itertools import pairwise
 
@@ -88,13 +88,13 @@ Row = tuple[int, int, bytes, bytes | None]
 """(log offset, time, key, value)"""
 
 
-def rebuilt_batches(partition: OffsetsPartition) -> Iterator[bytearray]:
+def rebuilt_batches(partition: OffsetsPartition, pause: Callable[[], None] = lambda: None) -> Iterator[bytearray]:
     """Yield the contiguous batches of the whole log, from offset 0 to `next_offset`.
 
     The records of current commits and of tombstones keep their log offsets and leader epochs. Hole batches, which have
-    no records, fill the gaps.
+    no records, fill the gaps. `pause` is called after each group.
     """
-    rows = _rows(partition)
+    rows = _rows(partition, pause)
     index = 0
     for (epoch, start), (_, end) in pairwise((*partition.epochs, (0, partition.next_offset))):
         last = index
@@ -104,12 +104,14 @@ def rebuilt_batches(partition: OffsetsPartition) -> Iterator[bytearray]:
         index = last
 
 
-def _rows(partition: OffsetsPartition) -> list[Row]:
-    rows = [
-        (entry.log_offset, entry.time_ms, encode_key(group_id, *key), encode_value(entry))
-        for group_id, group in partition.groups.items()
-        for key, entry in group.offsets.items()
-    ]
+def _rows(partition: OffsetsPartition, pause: Callable[[], None]) -> list[Row]:
+    rows: list[Row] = []
+    for group_id, group in partition.groups.items():
+        rows += [
+            (entry.log_offset, entry.time_ms, encode_key(group_id, *key), encode_value(entry))
+            for key, entry in group.offsets.items()
+        ]
+        pause()
     rows += [
         (t.log_offset, t.time_ms, encode_key(t.group, t.topic_id, t.partition), None) for t in partition.tombstones
     ]

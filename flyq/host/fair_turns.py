@@ -15,7 +15,7 @@ _SLEEP_SECONDS = 0.00005  # long enough for another thread to wake
 
 
 class _TimeSlice(threading.local):
-    ends_at = 0.0
+    ends_at = rests_at = 0.0
 
 
 _slice = _TimeSlice()
@@ -27,3 +27,10 @@ def yield_gil() -> None:
     if now >= _slice.ends_at:
         time.sleep(_SLEEP_SECONDS)
         _slice.ends_at = now + SLICE_SECONDS
+
+
+def rest() -> None:
+    """Sleep for 2 ms after each millisecond of work, so that this thread hardly delays the event loop."""
+    if time.perf_counter() >= _slice.rests_at:
+        time.sleep(0.002)
+        _slice.rests_at = time.perf_counter() + 0.001

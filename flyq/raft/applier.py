@@ -19,7 +19,7 @@ SLICE_SECONDS = 0.005
 SLICE_ENTRIES = 256
 SNAPSHOT_SLICE_SECONDS = 0.002
 """Serializing alternates with pauses of this length, because a replicated write needs many event loop iterations."""
-SNAPSHOT_DOUBLING_BYTES = 8 * MIB
+SNAPSHOT_DOUBLING_BYTES = 16 * MIB
 """The slices double whenever this much is applied meanwhile, so that the journal stays far below its size limit."""
 
 ResultCallback: TypeAlias = Callable[[int, Any], None]

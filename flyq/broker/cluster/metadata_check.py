@@ -39,7 +39,7 @@ that are multiples of this number."""
 _MAX_CHECKPOINTS = 8
 _INITIAL_INTERVAL_SECONDS, _INTERVAL_SECONDS, _CALL_TIMEOUT_SECONDS = 0.5, 5.0, 2.0
 _SLICE_SECONDS = 0.002
-"""How long a checksum computation runs before it yields to other tasks."""
+"""How long a checksum computation runs before it pauses for as long. A write needs many loop iterations."""
 _MAX_CPU_FRACTION = 0.01
 """Checks become less frequent if computing checksums takes more than this fraction of the time."""
 
@@ -106,6 +106,7 @@ class MetadataCheck:
         self._images, self._calls, self._clock = images, calls, clock
         self._store_reason, self._on_failure = store_reason, on_failure
         self._checksum = ImageChecksum()
+        self._computing = asyncio.Lock()
         self._differing_brokers: dict[int, int] = {}
         self._busy_seconds = 0.0
         self._task: asyncio.Task[None] | None = None
@@ -206,6 +207,10 @@ class MetadataCheck:
             del self._differing_brokers[peer]
 
     async def _compute_checksum(self, image: MetadataImage) -> int:
+        async with self._computing:  # concurrent computations would each hash the same changes
+            return await self._compute_in_slices(image)
+
+    async def _compute_in_slices(self, image: MetadataImage) -> int:
         steps, started_at = self._checksum.compute(image), self._clock.monotonic()
         while True:
             try:
@@ -215,7 +220,7 @@ class MetadataCheck:
             if (spent := self._clock.monotonic() - started_at) >= _SLICE_SECONDS:
                 # The time is capped so that a pause of the whole process does not postpone the next check for long.
                 self._busy_seconds += min(spent, _INTERVAL_SECONDS / 10)
-                await asyncio.sleep(0)
+                await asyncio.sleep(_SLICE_SECONDS)
                 started_at = self._clock.monotonic()
 
 

@@ -6,7 +6,7 @@ A coordinator learns of an accepted proposal from the metadata, and of a rejecte
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Hashable, Iterable
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator
 from itertools import count
 from typing import Any
 from uuid import uuid4
@@ -15,7 +15,7 @@ from flyq.broker.groups.commit_driver import CommitDriver
 from flyq.broker.groups.patterns import TopicPatterns
 from flyq.groups.classic.coordinator import ClassicCoordinator
 from flyq.groups.coordinator import GroupCoordinator
-from flyq.groups.expiry import expired
+from flyq.groups.expiry import expired, expiry_slices, sliced
 from flyq.groups.members import Moment, Output, Propose, Token
 from flyq.groups.unused import should_keep_unused_groups
 from flyq.host.clock import Clock
@@ -77,7 +77,7 @@ class GroupDriver:
         self._pending_requests: set[asyncio.Future[Any]] = set()
         self._timer = self._loop.call_later(TICK_SECONDS, self._tick)
         self._expiry_due = clock.monotonic() + EXPIRY_SECONDS
-        self._to_expire: list[int] = []
+        self._to_expire: Iterator[tuple[int, list[bytes]]] = iter(())
         self._stopped = False
 
     def _moment(self) -> Moment:
@@ -209,12 +209,13 @@ class GroupDriver:
         now, groups = self._clock.monotonic(), self._image.groups
         if groups is None:
             return
-        if now >= self._expiry_due and not self._to_expire:
+        part = next(self._to_expire, None)
+        if part is None and now >= self._expiry_due:
             self._expiry_due = now + EXPIRY_SECONDS
-            self._to_expire = [p.number for p in groups.partitions if len(p.groups) or len(p.tombstones)]
-        # One partition per tick, because only a partition's size is limited.
-        if self._to_expire and (partition := groups.partitions[self._to_expire.pop()]).coordinator == self._broker_id:
-            for command in expired(partition, self._clock.wall_ms()):
+            self._to_expire = expiry_slices([p for p in groups.partitions if p.coordinator == self._broker_id])
+            part = next(self._to_expire, None)
+        if part is not None and (partition := groups.partitions[part[0]]).coordinator == self._broker_id:
+            for command in expired(sliced(partition, part[1]), self._clock.wall_ms()):
                 self._spawn(self._propose_ignoring_errors(command))
 
     async def _propose_ignoring_errors(self, command: Command) -> None:

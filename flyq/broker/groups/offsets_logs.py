@@ -15,6 +15,7 @@ from functools import partial
 from flyq.broker.groups.kafka_offsets_reader import KafkaOffsetsReader
 from flyq.broker.groups.offsets_partition import OffsetsPartition
 from flyq.groups.offsets_log import Step, batch_of, merged, next_step, rebuilt_batches
+from flyq.host.fair_turns import rest
 from flyq.host.tasks import start_loop
 from flyq.metadata.image.delta import GroupsDelta
 from flyq.metadata.image.group_image import OFFSETS_TOPIC, GroupsImage
@@ -265,9 +266,15 @@ class OffsetsLogs:
     def _rewrite(self, log: Log, state: State) -> int:
         """Replace the log's contents, in a worker, and return its new size."""
         log.reset_to(0)
-        for batch in rebuilt_batches(state):
+        for batch in rebuilt_batches(state, self._pause_rebuild):
             _append_batch(log, batch, self._context.clock.wall_ms())
+            self._pause_rebuild()
         return log.size_bytes
+
+    def _pause_rebuild(self) -> None:
+        """Leave the GIL to the event loop, unless much other work or a stop waits for this rebuild."""
+        if self._task is not None and not self._stale and len(self._queue) < MAX_QUEUED // 10:
+            rest()
 
     async def stop(self) -> None:
         """Stop writing. The logs themselves are closed later, with all other logs."""

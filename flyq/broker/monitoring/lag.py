@@ -133,7 +133,7 @@ class GroupLag:
 
         Followers are included, so that a follower that becomes the leader already has a lag history.
         """
-        found, _ = await self._committed_offsets(await self._local_replicas(leaders_only=False))
+        found, _ = await self._committed_offsets(await self._local_replicas(leaders_only=False), count_rest=False)
         lags: dict[GroupPartition, int] = {}
         async with self._lock:
             self._reset_read_limits()
@@ -150,9 +150,9 @@ class GroupLag:
         return lags
 
     async def _committed_offsets(
-        self, replicas: Mapping[PartitionKey, ServedPartition]
+        self, replicas: Mapping[PartitionKey, ServedPartition], *, count_rest: bool = True
     ) -> tuple[list[_Committed], int]:
-        """Return up to `MAX_ROWS` committed offsets for these replicas, and the number left out."""
+        """Return up to `MAX_ROWS` committed offsets for these replicas, and with `count_rest` the number left out."""
         groups = self._context.image().groups
         found: list[_Committed] = []
         omitted = 0
@@ -166,8 +166,10 @@ class GroupLag:
                         found.append(
                             _Committed(group_id, partition, entry.offset, queue_state(group.share, entry.share))
                         )
-                    else:
+                    elif count_rest:
                         omitted += 1
+                    else:
+                        return found, 0
             await asyncio.sleep(0)  # yield to other tasks
         return found, omitted
 

@@ -86,7 +86,12 @@ class Proposer:
                     # These commands affect groups' start offsets, which needs a higher feature level. The level is
                     # raised only once groups exist, so that brokers can be downgraded until then.
                     await self.raise_feature_level(START_OFFSETS_LEVEL, deadline)
-                if await self._evaluate(should_keep_unused_groups, command):
+                is_below = self._context.image().feature_level < UNUSED_GROUPS_LEVEL
+                if is_below and isinstance(command, DeleteTopic):
+                    must_raise = await self._evaluate(should_keep_unused_groups, command)
+                else:
+                    must_raise = should_keep_unused_groups(self._context.image(), command)
+                if must_raise:
                     await self.raise_feature_level(UNUSED_GROUPS_LEVEL, deadline)
                 return await self._commit(command, deadline)
         except TimeoutError:

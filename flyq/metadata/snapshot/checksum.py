@@ -17,7 +17,9 @@ from typing import TypeAlias
 
 import msgspec
 
+from flyq.metadata.image.group_image import GroupState, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.transaction_image import NO_TRANSACTIONS, TransactionsImage
 from flyq.metadata.snapshot.group_snapshot import group_fields
 from flyq.metadata.snapshot.security_snapshot import security_fields
@@ -37,12 +39,15 @@ class ImageChecksum:
         self._hashes: dict[tuple[str, object], tuple[object, int]] = {}
         self._last: tuple[MetadataImage, int] | None = None
         self._transactions = NO_TRANSACTIONS, 0
+        self._groups: dict[int, tuple[PersistentMap[bytes, GroupState], dict[bytes, int]]] = {}
 
     def compute(self, image: MetadataImage) -> Generator[None, None, int]:
         """Return a 62-bit checksum. Yields after each part, so that the caller can pause."""
         if self._last is not None and self._last[0] is image:
             return self._last[1]
         hashes, total = {}, (yield from self._sum_transactions(image.transactions))
+        for partition in image.groups.partitions if image.groups is not None else ():
+            total += yield from self._sum_groups(partition)
         for key, value, fields in _parts(image):
             cached = self._hashes.get(key)
             if cached is None or cached[0] is not value:
@@ -52,6 +57,19 @@ class ImageChecksum:
             yield
         self._hashes, self._last = hashes, (image, total)
         return total
+
+    def _sum_groups(self, partition: OffsetsPartition) -> Generator[None, None, int]:
+        """Update the sum over the groups of an offsets partition, visiting only the changed ones."""
+        before, hashes = self._groups.get(partition.number, (PersistentMap(), {}))
+        hashes = hashes.copy()  # the caller may abandon this computation
+        for group_id in partition.groups.changed_keys(before):
+            if (group := partition.groups.get(group_id)) is None:
+                del hashes[group_id]
+            else:
+                hashes[group_id] = _hash("group", group_fields(group_id, group))
+            yield
+        self._groups[partition.number] = partition.groups, hashes
+        return sum(hashes.values())
 
     def _sum_transactions(self, transactions: TransactionsImage) -> Generator[None, None, int]:
         """Update the sum over all transactional ids. There can be many, so only the changed ones are visited."""
@@ -89,9 +107,6 @@ def _parts(image: MetadataImage) -> Iterator[_Part]:
         yield ("managed", None), image.managed, lambda: [image.managed]
     for topic in image.topics_by_id.values():
         yield ("topic", topic.topic_id), topic, partial(topic_fields, topic)
-    for partition in image.groups.partitions if image.groups is not None else ():
-        for group_id, group in partition.groups.items():
-            yield ("group", group_id), group, partial(group_fields, group_id, group)
 
 
 def _cluster_fields(image: MetadataImage) -> list[object]:

@@ -89,3 +89,12 @@ def test_other_live_objects_cause_one_complete_collection(python):
     for _ in range(5):
         freezer.collect(10 * STEP)
     assert python.scans[-5:] == [python.live, 0, 0, 0, 0]
+
+
+@pytest.mark.parametrize(("state", "scanned_again"), [(2 * STEP, 10_000), (2 * STEP + 10_000, 0)])
+def test_a_few_survivors_are_frozen_only_if_they_are_state(python, state, scanned_again):
+    freezer = grown(python, 2)
+    python.live += 10_000
+    freezer.collect(state)
+    freezer.collect(state)
+    assert python.scans[-1] == scanned_again

@@ -7,8 +7,8 @@ from functools import partial
 from types import SimpleNamespace
 
 from flyq.broker.groups import driver
-from flyq.metadata.commands.group_commands import OffsetReset, ResetOffsets
-from flyq.replica.core.engine import SWEEP_REPLICAS_PER_TICK, SWEEP_SECONDS, ReplicationEngine
+from flyq.metadata.commands.group_commands import DeleteGroup, OffsetReset, ResetOffsets
+from flyq.replica.core.engine import MAX_REPLICAS_PER_TICK, SWEEP_REPLICAS_PER_TICK, SWEEP_SECONDS, ReplicationEngine
 from flyq.replica.core.outputs import Now
 from flyq.replica.core.state import ReplicationState
 from tests.support.clock import ManualClock
@@ -30,12 +30,27 @@ async def test_the_expiry_of_offsets(monkeypatch):
     cluster, clock, scanned = Cluster(), ManualClock(), []
     for number in range(200):
         cluster.ok(ResetOffsets(1, b"g%d" % number, [OffsetReset(TOPIC, 0, 0)], 1))
-    monkeypatch.setattr(driver, "expired", lambda partition, _: scanned.append(partition.number) or ())
+    for number in range(20):
+        cluster.ok(DeleteGroup(1, b"g%d" % number, 1))
+    monkeypatch.setattr("flyq.groups.expiry.ENTRIES_PER_SLICE", 30)
+    monkeypatch.setattr(driver, "expired", lambda partition, _: scanned.append(partition) or ())
     groups = driver.GroupDriver(1, cluster.image, clock, lambda: True, None)
     clock.advance(driver.EXPIRY_SECONDS + 1)
-    for _ in range(40):
+    for _ in range(100):
         before = len(scanned)
         groups._expire()
-        assert len(scanned) - before <= 1
+        assert sum(len(part.groups) for part in scanned[before:]) <= 3
     await groups.stop()
-    assert sorted(scanned) == [p.number for p in cluster.image.groups.partitions if p.coordinator == 1]
+    own = [p for p in cluster.image.groups.partitions if p.coordinator == 1]
+    assert [g for part in scanned for g in part.groups] == [g for p in own for g in p.groups] != []
+    assert [t for part in scanned for t in part.tombstones] == [t for p in own for t in p.tombstones] != []
+
+
+def test_replicas_that_stay_due_take_turns():
+    engine, ticked = ReplicationEngine(ReplicationState(1, 1, Cluster().image), Now(0, 0)), []
+    for number in range(2 * MAX_REPLICAS_PER_TICK):
+        engine.replicas[number] = SimpleNamespace(next_due=lambda: 0, tick=lambda _, n=number: ticked.append(n))
+        engine.require_replica(number)
+    for _ in range(4):
+        engine.tick(Now(0, 0))
+    assert ticked == 2 * list(engine.replicas)

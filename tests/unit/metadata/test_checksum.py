@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import random
+from itertools import islice
 from unittest import mock
 
 import pytest
 
 from flyq.metadata.commands.commands import encode_command
+from flyq.metadata.commands.group_commands import CreateOffsetsTopic, DeleteGroup, OffsetReset, ResetOffsets
 from flyq.metadata.machine import MetadataMachine
 from flyq.metadata.snapshot import checksum
 from flyq.metadata.snapshot.checksum import ImageChecksum
 from flyq.metadata.snapshot.snapshot import decode_image
 from tests.support.metadata_cluster import MetadataCluster
+from tests.unit.metadata.controller.test_groups import TOPIC, Cluster
 from tests.unit.metadata.test_golden_files import WRITER, golden
 
 
@@ -51,3 +55,18 @@ def test_only_changed_topics_are_hashed_again():
     with mock.patch.object(checksum, "topic_fields", wraps=checksum.topic_fields) as fields:
         compute(cluster.image, state)
     fields.assert_called_once_with(topic)
+
+
+def test_groups_are_summed_for_images_in_any_order_and_after_abandoned_computations():
+    rng, cluster, state = random.Random(1), Cluster(offsets=False), ImageChecksum()
+    images = [cluster.image]
+    cluster.ok(CreateOffsetsTopic(partitions=2))
+    for number in range(400):
+        cluster.ok(ResetOffsets(1, b"g%d" % rng.randrange(300), [OffsetReset(TOPIC, 0, number)], 1))
+        cluster.do(DeleteGroup(1, b"g%d" % rng.randrange(300), 1))
+        images.append(cluster.image)
+    for image in [*rng.sample(images, 20), images[0], images[-1]]:
+        list(islice(state.compute(rng.choice(images)), rng.randrange(100)))
+        assert compute(image, state) == compute(image)
+    cluster.ok(ResetOffsets(1, b"new", [OffsetReset(TOPIC, 0, 0)], 1))
+    assert len(list(state.compute(cluster.image))) < 10
