@@ -516,7 +516,7 @@ class PartitionManager:
         """Run one round of log maintenance, and retry failed directory changes."""
         self._drop_quarantined()
         await self._maintainer.run_pass(self.directory.online.values())
-        self.compactor.maybe_start_round(self.directory.online.values())
+        await self.compactor.maybe_start_round(list(self.partitions))
         try:
             await self._log_dirs.retry()
             await self.removed_replicas.compare_held()

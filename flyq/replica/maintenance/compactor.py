@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple, ParamSpec, TypeVar
 
+from flyq.host.pacing import Paced
 from flyq.host.tasks import report_failure, start_loop
 from flyq.model.errors import BrokerShuttingDown, CorruptLog, FlyqError, LogClosed, StorageFailed
 from flyq.model.ids import PartitionId
@@ -152,25 +153,30 @@ class Compactor:
             self._task = start_loop("flyq-compaction", self._round, ())
         return self.history.of(partition.id).attempts + 1 + (self._current_partition == partition.id)
 
-    def maybe_start_round(self, partitions: Collection[Partition]) -> None:
+    async def maybe_start_round(self, partitions: Collection[Partition]) -> None:
         """Start a round for the logs that may need compacting or trimming, unless a round is already running.
 
         Trimming removes the records below the log start offset from the oldest segment.
         """
         self.history.keep_only({partition.id for partition in partitions})
-        if self._stopping.is_set() or (self._task is not None and not self._task.done()):
+        if not self._may_start_round():
             return
         now = self._loop.time()
         self._retry_at = {p: retry_at for p, retry_at in self._retry_at.items() if retry_at > now}
-        candidates = [p for p in partitions if len(p.log.segments) > 1 and p.id not in self._retry_at]
         compactable = [
             partition
-            for partition in candidates
-            if partition.config.compacts and not partition.is_replicating_to_new_replica
+            async for partition in Paced(partitions)
+            if partition.config.compacts
+            and len(partition.log.segments) > 1
+            and partition.id not in self._retry_at
+            and not partition.is_replicating_to_new_replica
         ]
-        to_trim = [p for p in candidates if p.log.compaction.may_trim]
-        if compactable or to_trim:
+        to_trim = [p async for p in Paced(partitions) if p.log.compaction.may_trim and p.id not in self._retry_at]
+        if (compactable or to_trim) and self._may_start_round():
             self._task = start_loop("flyq-compaction", self._round, compactable, to_trim)
+
+    def _may_start_round(self) -> bool:
+        return not self._stopping.is_set() and (self._task is None or self._task.done())
 
     async def idle(self) -> None:
         """Wait for the current round to end."""

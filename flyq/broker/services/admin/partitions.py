@@ -29,7 +29,7 @@ from flyq.model.request import Reply, ServiceRequest
 
 PAGE_PARTITIONS = 1_000
 """Partitions returned per page, at about 400 bytes each."""
-PAGE_MAX_EXAMINED = 1_000
+PAGE_MAX_EXAMINED = 5_000
 """Partitions examined per page, which limits a request to about 10 ms on the event loop."""
 _MAX_REASON_CHARACTERS = 1_000
 
