@@ -20,13 +20,13 @@ class Paced(AsyncIterator[T]):
     Unlike an asynchronous generator, it needs no closing after a `break`.
     """
 
-    def __init__(self, items: Iterable[T]) -> None:
-        self._items = enumerate(items)
+    def __init__(self, items: Iterable[T], pause_seconds: float = 0) -> None:
+        self._items, self._pause_seconds = enumerate(items), pause_seconds
 
     async def __anext__(self) -> T:
         for number, item in self._items:
             if number and number % ITEMS_PER_TURN == 0:
-                await asyncio.sleep(0)
+                await asyncio.sleep(self._pause_seconds)
             return item
         raise StopAsyncIteration
 
