@@ -37,6 +37,7 @@ class Admin:
     alter_topics = blocking(AsyncAdmin.alter_topics)
     alter_user = blocking(AsyncAdmin.alter_user)
     are_acls_enforced = blocking(AsyncAdmin.are_acls_enforced)
+    ask_brokers = blocking(AsyncAdmin.ask_brokers)
     cancel_reassignments = blocking(AsyncAdmin.cancel_reassignments)
     check_access = blocking(AsyncAdmin.check_access)
     compaction_by_broker = blocking(AsyncAdmin.compaction_by_broker)

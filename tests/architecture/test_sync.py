@@ -8,12 +8,13 @@ from typing import Any
 
 import pytest
 
+import flyq
 from flyq import sync
 from flyq.client import api, records
 from flyq.client.admin import admin
 from flyq.client.consumer import consumer
 from flyq.client.group import consumer as group_consumer
-from flyq.client.producer import batch, producer
+from flyq.client.producer import batch, producer, transaction
 from flyq.client.queue import job, worker
 from tools.write_sync import ROOT, TARGET, content
 
@@ -27,13 +28,9 @@ PAIRS: list[tuple[type[Any], type[Any]]] = [
     (records.ConsumerBatch, sync.ConsumerBatch),
     (worker.Worker, sync.Worker),
     (job.Job, sync.Job),
+    (transaction.Transaction, sync.Transaction),
 ]
 RENAMED = {"aclose": "close", "__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": "__iter__"}
-LEFT_OUT = {
-    ("Admin", "ask_brokers"),  # gives its function an asyncio connection
-    ("Delivery", "__await__"),  # result() waits
-    ("GroupConsumer", "__aenter__"),  # one class here for consumers with a group and without
-}
 MORE_ARGUMENTS = {("Delivery", "result"): ["timeout"], ("Delivery", "exception"): ["timeout"]}
 """What only a thread needs: it cannot put `asyncio.timeout` around."""
 
@@ -47,13 +44,15 @@ def public(cls: type[Any]) -> dict[str, Any]:
                 inspect.isfunction(member) or isinstance(member, property)
             ):
                 continue
-            if not name.startswith("_") or name in {"__await__", *RENAMED, *RENAMED.values()}:
+            if not name.startswith("_") or name in {*RENAMED, *RENAMED.values()}:
                 found[name] = member
     return found
 
 
 def blocking(annotation: str) -> str:
     """An annotation of the asyncio client as a thread's."""
+    annotation = re.sub(r"^Awaitable\[(.*)\]$", r"\1", annotation)
+    annotation = annotation.replace("GroupConsumer", "Consumer").replace("TransactionalConsumer", "object")
     return re.sub(r"\bAsync(Iterator|Generator)\b", r"\1", annotation)
 
 
@@ -66,7 +65,6 @@ CASES = [
     pytest.param(ours, twin, name, id=f"{ours.__name__}.{name}")
     for ours, twin in PAIRS
     for name in public(ours)
-    if (ours.__name__, name) not in LEFT_OUT
 ]
 
 
@@ -99,6 +97,17 @@ def test_the_sync_api_has_no_extra_methods() -> None:
         allowed = {"Client": {"settings", "events"}, "Producer": {"settings"}}
         allowed |= {"Consumer": {"settings", "subscribe"}, "GroupConsumer": {"settings"}}
         assert extra <= allowed.get(ours.__name__, set()), extra
+
+
+def test_every_class_with_async_methods_is_compared() -> None:
+    def is_async(member):
+        return inspect.iscoroutinefunction(member) or inspect.isasyncgenfunction(member)
+
+    def classes(module):
+        return {member for name, member in inspect.getmembers(module, inspect.isclass) if not name.startswith("_")}
+
+    assert {cls for cls in classes(flyq) if any(map(is_async, public(cls).values()))} <= {ours for ours, _ in PAIRS}
+    assert classes(sync) == {twin for _, twin in PAIRS}
 
 
 def test_connect() -> None:

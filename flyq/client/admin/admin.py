@@ -958,10 +958,11 @@ class Admin:
     async def ask_brokers(
         self, ask: Callable[[Connection], Awaitable[T]], brokers: Iterable[int] | None = None
     ) -> dict[int, T | FlyqError]:
-        """Call a coroutine function concurrently with a connection to each broker. Not available in `flyq.sync`.
+        """Call a coroutine function concurrently with a connection to each broker.
 
         Args:
             ask: The function. No timeout is applied to it, so it must limit how long its requests take.
+                `flyq.sync` also takes a coroutine function, and runs it in the background event loop.
             brokers: Broker IDs, or `None` for all brokers.
 
         Returns:
