@@ -9,6 +9,10 @@ import sys
 
 def main() -> None:
     """Run the command line; does not return."""
+    try:
+        import flyq.host  # noqa: F401  # refuses an unsupported system
+    except ImportError as error:
+        sys.exit(f"flyq: {error}")
     if os.getpid() == 1:  # in a container, the kernel ignores SIGTERM for PID 1 unless it has a handler
         from flyq.host.signals import SignalHandler
 
