@@ -5,6 +5,7 @@
 #   make test-pure        client, record and protocol tests without the accelerator
 #   make lint             ruff, mypy, and the checks of layers and style
 #   make docs             build the manual in build/manual; any warning fails
+#   make release          build and check the sdist, wheels and chart in dist    PYTHONS="python3.12 ..."
 #   make kafka-compat     compare with Kafka; needs a JDK, Maven, Go and Node.js ARGS=--help
 #   make sim              run the deterministic simulations                      SEEDS=200 SEED= STEPS=1500
 #   make sim-mutants      disable one rule at a time; a simulation must detect it
@@ -52,7 +53,7 @@ unexport PYTHONDONTWRITEBYTECODE
 FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 python3.15 python3 python; do \
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
-.PHONY: demo test test-slow test-pure lint docs kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions failover soak clean
+.PHONY: demo test test-slow test-pure lint docs release kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions failover soak clean
 .PHONY: install-accelerator install-packages
 .DELETE_ON_ERROR:
 
@@ -76,6 +77,9 @@ docs: $(VENV)/.installed-docs
 	rm -rf build/manual build/doctrees
 	$(PY) -m sphinx --quiet --fail-on-warning --conf-dir docs --doctree-dir build/doctrees . build/manual $(ARGS)
 	@echo "open build/manual/index.html"
+
+release: $(VENV)/.installed-release
+	$(PY) tools/release.py $(PYTHONS)
 
 kafka-compat: $(VENV)/.installed-test
 	$(PY) -m tests.kafka_compat $(ARGS)
@@ -170,6 +174,10 @@ $(VENV)/.installed-docs: $(BUILD_INPUTS)
 
 $(VENV)/.installed-fuzz: $(VENV)/.installed-test
 	@$(MAKE) $(INSTALL) EXTRAS=fuzz
+	@touch $@
+
+$(VENV)/.installed-release: $(VENV)/.installed-build
+	$(PIP_INSTALL) 'auditwheel>=6' 'patchelf>=0.17' 'twine>=6.1'
 	@touch $@
 
 clean:

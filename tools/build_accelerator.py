@@ -1,7 +1,8 @@
 """Compile the package's `.pyx` files.
 
-As a Hatch build hook, this falls back to a pure Python wheel if compilation fails. As a script, it builds in place and
-fails on errors, unless `--optional` is given; `--output DIR` writes the modules below DIR instead.
+As a Hatch build hook, this falls back to a pure Python wheel if compilation fails, unless `FLYQ_REQUIRE_EXTENSIONS=1`.
+As a script, it builds in place and fails on errors, unless `--optional` is given; `--output DIR` writes the modules
+below DIR instead.
 """
 
 from __future__ import annotations
@@ -52,6 +53,8 @@ def compile_if_possible(work: Path) -> dict[Path, Path]:
     """Like `compile_modules`, but return no modules if the accelerator is turned off or the C compiler fails."""
     from setuptools.errors import CCompilerError, ExecError, PlatformError
 
+    if os.environ.get("FLYQ_REQUIRE_EXTENSIONS", "") not in ("", "0"):
+        return compile_modules(work)
     if os.environ.get("FLYQ_NO_EXTENSIONS", "") not in ("", "0"):
         return {}
     try:

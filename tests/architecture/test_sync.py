@@ -61,11 +61,7 @@ def parameters(member: Any) -> list[tuple[str, Any, Any, str]]:
     return [(p.name, p.kind, p.default, blocking(str(p.annotation))) for p in signature.parameters.values()]
 
 
-CASES = [
-    pytest.param(ours, twin, name, id=f"{ours.__name__}.{name}")
-    for ours, twin in PAIRS
-    for name in public(ours)
-]
+CASES = [pytest.param(ours, twin, name, id=f"{ours.__name__}.{name}") for ours, twin in PAIRS for name in public(ours)]
 
 
 @pytest.mark.parametrize(("ours", "twin", "name"), CASES)

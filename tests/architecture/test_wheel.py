@@ -8,6 +8,7 @@ import subprocess
 import sys
 import sysconfig
 import tarfile
+import tomllib
 import zipfile
 from pathlib import Path
 
@@ -15,6 +16,7 @@ import pytest
 
 from flyq.version import __version__
 from tests.support.distributions import distributions
+from tools import release
 
 pytestmark = pytest.mark.slow
 
@@ -92,6 +94,45 @@ def test_without_a_compiler_the_wheel_is_pure_python(tmp_path: Path, monkeypatch
     shutil.unpack_archive(tmp_path / f"flyq-{__version__}-py3-none-any.whl", tmp_path, "zip")
     assert not list(tmp_path.rglob("*.so"))
     assert accelerator_state(sys.executable, tmp_path).startswith("it was not built")
+    with pytest.raises(AssertionError, match="the accelerator is missing"):
+        run("env", f"PYTHONPATH={tmp_path}", sys.executable, ROOT / "tools/check_install.py")
+
+
+def test_without_a_compiler_a_release_fails(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("CC", str(tmp_path / "missing-compiler"))
+    monkeypatch.setenv("FLYQ_REQUIRE_EXTENSIONS", "1")
+    with pytest.raises(AssertionError, match="missing-compiler"):
+        run(sys.executable, "-m", "build", "--no-isolation", "--wheel", "--outdir", tmp_path, ROOT)
+    assert not list(tmp_path.glob("*.whl"))
+
+
+def test_the_installed_wheel_runs_the_readme_example(dist: Path, installed: Path) -> None:
+    options = ["--pure"] * any(dist.glob("*-any.whl"))
+    assert "customer-7" in run(installed / "bin" / "python", ROOT / "tools/check_install.py", *options)
+
+
+def test_a_release_finds_only_supported_pythons(tmp_path: Path, monkeypatch) -> None:
+    in_pyenv = "versions/3.13.1/bin/python3"
+    scripts = {"python3.12": "echo 3.12", "python3.13": "exit 127", in_pyenv: "echo 3.13", "old": "echo 3.10"}
+    for name, script in scripts.items():
+        (file := tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(f"#!/bin/sh\n{script}\n")
+        file.chmod(0o700)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("PYENV_ROOT", str(tmp_path))
+    own = {sysconfig.get_python_version(): sys.executable}
+    assert release.find_pythons([]) == {"3.12": "python3.12", "3.13": str(tmp_path / in_pyenv)} | own
+    assert release.find_pythons(["python3.12"]) == {"3.12": "python3.12"}
+    for unusable in ("old", "absent", "python3.13"):
+        with pytest.raises(SystemExit, match=f"{unusable} is not CPython"):
+            release.find_pythons(["python3.12", unusable])
+
+
+def test_the_lists_of_supported_pythons_agree() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    minors = ",".join(version.removeprefix("3.") for version in release.VERSIONS)
+    assert project["tool"]["cibuildwheel"]["build"].startswith(f"cp3{{{minors}}}-")
+    assert project["project"]["requires-python"] == f">={release.VERSIONS[0]}"
 
 
 def test_the_source_distribution_can_be_tested(dist: Path) -> None:

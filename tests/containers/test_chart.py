@@ -19,8 +19,10 @@ from flyq.app.kubernetes.pod import Ports, read_pod
 from flyq.app.kubernetes.run_files import user_settings
 from flyq.cli.admin.command import admin
 from flyq.cli.kubernetes.command import job
+from flyq.version import __version__
 from tests.support import conda
 from tests.support.commands import ROOT
+from tools.release import package_chart
 
 pytestmark = pytest.mark.privileged
 
@@ -309,3 +311,11 @@ def test_the_network_policy_covers_every_port_and_admits_the_jobs() -> None:
     for labels in ({"app": "shop"}, *(j["spec"]["template"]["metadata"]["labels"] for j in jobs_of(objects).values())):
         assert open_ports(labels) == {7171, 9092, 7181, 9094}
     assert open_ports({}) == {7181, 9094}
+
+
+def test_the_packaged_chart_is_the_same(tmp_path: Path) -> None:
+    archive = str(package_chart(__version__, tmp_path))
+    assert render(EVERYTHING, chart=archive) == render(EVERYTHING)
+    assert "replicsa" in template({"replicsa": 3}, chart=archive).stderr
+    with pytest.raises(SystemExit, match="set version and appVersion"):
+        package_chart("0.0.1", tmp_path)

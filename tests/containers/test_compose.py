@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shutil
 import subprocess
 import sys
 import time
@@ -27,8 +28,9 @@ from flyq.cli.demo.files import source_files
 from flyq.testing.container import FlyqContainer
 from tests.support.commands import environment
 from tests.support.compose_cluster import DEPLOY, FAULTS, Compose, ComposeCluster
+from tests.support.distributions import distributions
 from tests.support.docker_engine import DockerEngine, require_engine
-from tests.support.docker_image import IMAGE, provide_image
+from tests.support.docker_image import IMAGE, build_image, provide_image
 from tests.support.source_tree import source_tree
 
 pytestmark = pytest.mark.privileged
@@ -49,6 +51,7 @@ class Deployed(NamedTuple):
 
     compose: Compose
     client_file: Path
+    engine: DockerEngine
 
     def cluster(self, *faults: str) -> ComposeCluster:
         return ComposeCluster(self.client_file, faults)
@@ -67,7 +70,7 @@ def deployed(tmp_path_factory: pytest.TempPathFactory, build_once) -> Iterator[D
             made = compose.run_init()
             assert (made.returncode, made.stdout) == (0, "the cluster was created\n"), made.stderr
             compose.start()
-            yield Deployed(compose, directory / "client.toml")
+            yield Deployed(compose, directory / "client.toml", engine)
 
 
 def run(deployed: Deployed, *arguments: str, data: bytes = b"") -> subprocess.CompletedProcess[bytes]:
@@ -176,3 +179,18 @@ async def test_graceful_shutdown_with_one_broker_missing(deployed: Deployed) -> 
         await asyncio.to_thread(deployed.compose.stop, down=False)
         # A broker that outlasts the grace period is killed and exits with 137.
         assert [cluster.container(number).wait()["StatusCode"] for number in cluster.ids] == [0, 0, 0]
+
+
+def test_an_image_installs_the_released_wheel(deployed: Deployed, build_once, tmp_path: Path) -> None:
+    """The base image has no compiler, so only that wheel can supply the accelerator."""
+
+    def python(image: str, code: str) -> str:
+        options = "--rm", "--network=none", "--entrypoint=python"
+        return deployed.engine.docker("run", *options, image, "-c", code).stdout.strip()
+
+    if python(IMAGE, "import sys; print(sys.version_info[:2])") != str(sys.version_info[:2]):
+        pytest.skip("the wheel is built for another Python than Debian's")
+    shutil.copytree(distributions(build_once), tmp_path / "dist")
+    build_image(deployed.engine, tmp_path, "--build-arg=DIST=dist", tag="released")
+    code = "from flyq.host.accelerator import ENABLED; print(ENABLED)"
+    assert (python(IMAGE, code), python("released", code)) == ("False", "True")

@@ -33,7 +33,7 @@ def provide_image(engine: DockerEngine, build_once: BuildOnce) -> None:
         work = new_directory("flyq-image-")
         try:
             fill_wheels(_import_base(engine, work))
-            _build(engine, work / "context")
+            build_image(engine, work / "context")
         finally:
             shutil.rmtree(work)
         engine.docker("save", f"--output={saved}/images.tar", IMAGE, BASE)
@@ -54,14 +54,15 @@ def _import_base(engine: DockerEngine, work: Path) -> Path:
     return base
 
 
-def _build(engine: DockerEngine, context: Path) -> None:
+def build_image(engine: DockerEngine, context: Path, *options: str, tag: str = IMAGE) -> None:
+    """Add the sources to `context` and build it. The engine must have the base image."""
     for name in ("flyq", "deploy", "tools"):
         shutil.copytree(ROOT / name, context / name, ignore=_IGNORED)
     shutil.copytree(WHEELS, context / "wheels")
     for name in (".dockerignore", "pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, context)
     arguments = ["--build-arg", f"BASE={BASE}", "--build-arg", "WHEELS=wheels"]
-    engine.docker("build", "-f", "deploy/Dockerfile", "-t", IMAGE, *arguments, ".", cwd=context)
+    engine.docker("build", "-f", "deploy/Dockerfile", "-t", tag, *arguments, *options, ".", cwd=context)
 
 
 def fill_wheels(base: Path) -> None:

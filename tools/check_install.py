@@ -1,0 +1,66 @@
+"""Check the FlyQ that is installed for this Python: `python tools/check_install.py [--pure]`.
+
+The README's first Python example must run against `flyq dev`. Without `--pure`, every compiled module must load.
+"""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import re
+import subprocess
+import sys
+import tempfile
+import threading
+from pathlib import Path
+
+import flyq
+from flyq.host import accelerator
+
+ROOT = Path(__file__).resolve().parents[1]
+README_ADDRESS = "localhost:7171"
+TIMEOUT_SECONDS = 120
+
+
+def check_accelerator() -> None:
+    if not accelerator.ENABLED:
+        sys.exit(f"the accelerator is missing: {accelerator.UNAVAILABLE}")
+    for source in sorted((ROOT / "flyq").rglob("*.pyx")):
+        importlib.import_module(".".join(source.relative_to(ROOT).with_suffix("").parts))
+
+
+def run_example(directory: str) -> None:
+    example = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text("utf-8"), re.DOTALL)[0]
+    if README_ADDRESS not in example:
+        sys.exit(f"the README's first Python example does not connect to {README_ADDRESS}")
+    programs = Path(sys.executable).parent
+    options = {"cwd": directory, "env": {"PATH": str(programs), "HOME": directory, "TMPDIR": directory}, "text": True}
+    with subprocess.Popen([programs / "flyq", "dev", "--port=0"], stdout=subprocess.PIPE, **options) as broker:
+        (watchdog := threading.Timer(TIMEOUT_SECONDS, broker.kill)).start()
+        try:
+            if not (line := broker.stdout.readline()):
+                sys.exit("flyq dev did not start")
+            code = example.replace(README_ADDRESS, line.split()[-1])
+            subprocess.run([sys.executable, "-c", code], check=True, timeout=TIMEOUT_SECONDS, **options)
+        finally:
+            broker.terminate()
+            broker.wait()
+            watchdog.cancel()
+    if broker.returncode:
+        sys.exit(f"flyq dev ended with code {broker.returncode}")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--pure", action="store_true")
+    options = parser.parse_args()
+    if Path(flyq.__file__).resolve().parent == ROOT / "flyq":
+        sys.exit("this Python imports FlyQ from the source tree; install a wheel instead")
+    if not options.pure:
+        check_accelerator()
+    with tempfile.TemporaryDirectory(prefix="flyq-check-") as directory:
+        run_example(directory)
+
+
+if __name__ == "__main__":
+    main()
