@@ -125,7 +125,8 @@ def test_a_requested_delay_holds_no_handler(start, source):
     run = start(RunPath("command", source, "thread"), "--concurrency=1")
     run.send("retry_tomorrow", "same_key", key=b"k")
     run.send("later")
-    run.until(lambda: run.calls("later"))
+    kinds = ["retry_tomorrow", "later", *["same_key"] * (source == "queue")]  # a queue promises no order
+    run.until(lambda: all(map(run.calls, kinds)))
     run.process.terminate()
     assert (run.process.wait(), run.finished()) == (0, 0)
     assert (len(run.calls("retry_tomorrow")), bool(run.calls("same_key"))) == (1, source == "queue")

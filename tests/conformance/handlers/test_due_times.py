@@ -69,6 +69,7 @@ def test_a_blocking_loop_and_the_outbox(broker, tmp_path):
         with flyq.sync.timeout(HANG_SECONDS):
             job = next(iter(worker))
         assert (job.record.value, job.attempt) == (b"soon", 1) and time.time() * 1000 >= due_ms(job.record.headers)
+        worker.close()  # the event comes from another thread, and may follow the job
         assert client.events.counts["delay_shortened"] == 1
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
+from pathlib import Path
 
 import pytest
 
@@ -36,13 +37,26 @@ async def served(cluster):
     return await values(cluster, "consume", "orders", "-o", "start", "-e", "-f", "json")
 
 
+def is_stopped(pid):
+    try:
+        return all("State:\tT" in file.read_text() for file in Path(f"/proc/{pid}/task").glob("*/status"))
+    except OSError:  # a thread has just ended
+        return False
+
+
+async def copy_disk(cluster, node):
+    node.pause()
+    # Until every thread has stopped, one can still rename a file that is being copied.
+    await cluster.until(lambda: is_stopped(node.pid), f"{node!r} has stopped")
+    shutil.copytree(node.data, cluster.directory / "snapshot")
+    node.resume()
+
+
 async def snapshot(cluster, node):
     await (await cluster.client()).admin.create_topics({"orders": {"num_partitions": PARTITIONS}})
     written = await write(cluster, "early")
     await cluster.in_sync()
-    node.pause()
-    shutil.copytree(node.data, cluster.directory / "snapshot")
-    node.resume()
+    await copy_disk(cluster, node)
     return written
 
 
@@ -108,9 +122,7 @@ async def test_a_replica_that_moved_away_keeps_only_what_the_leader_lacks(cluste
     partitions = [TopicPartition("orders", number) for number in range(PARTITIONS)]
     await asyncio.gather(*(move(cluster, tp, [2, 1]) for tp in partitions))
     await write(cluster, "early")
-    two.pause()
-    shutil.copytree(two.data, cluster.directory / "snapshot")
-    two.resume()
+    await copy_disk(cluster, two)
     late = await write(cluster, "late")
     await asyncio.gather(away.kill(), two.kill(), three.kill())
     if reverted:

@@ -176,7 +176,8 @@ def test_a_django_relay_reports_a_blocked_row_everywhere(engine, flyq_broker, sp
 
     flyq_broker.create_topic("missing")
     until(lambda: metrics().items() >= {"published_rows_total": 2, "blocked_rows": 0}.items())
-    assert (status := run("status --format json")).wait() == 0
+    # The command reads the checkpoint, which the relay writes after its metrics have changed.
+    status = until(lambda: (process := run("status --format json")).wait() == 0 and process)
     assert json.loads(status.log.read_text()).items() >= {"relays": 1, "waiting_rows": 0, "blocked_rows": 0}.items()
     relay.terminate()
     assert relay.wait(120) == 0

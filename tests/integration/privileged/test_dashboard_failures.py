@@ -56,7 +56,8 @@ async def test_from_a_failure_to_its_replay(cluster, browser, tmp_path):
             headers = {"flyq-topic": "orders", "flyq-group": HOSTILE, "flyq-traceback": HOSTILE, "flyq-error": error}
             await producer.send("-odd", b"v", key=HOSTILE.encode(), headers=headers, partition=partition)
     async with client.consumer("orders", group_id="billing", auto_offset_reset="earliest") as consumer:
-        run = asyncio.create_task(consumer.run(charge, retry=Retry(1), dead_letter_topic="orders.dlq"))
+        # Concurrent handlers could write their letters in any order.
+        run = asyncio.create_task(consumer.run(charge, concurrency=1, retry=Retry(1), dead_letter_topic="orders.dlq"))
         await show(browser, cluster, "", "7 dead letters are waiting")
     await run
 
