@@ -73,6 +73,8 @@ def build_wheel(python: str, sdist: Path, work: Path, *, pure: bool) -> Path:
     programs = work / "venv/bin"
     run(python, "-m", "venv", programs.parent)
     mode = {"FLYQ_NO_EXTENSIONS" if pure else "FLYQ_REQUIRE_EXTENSIONS": "1"}
+    # The link command of a Python from pyenv or conda would put its directory in the modules' library search path.
+    mode["LDSHARED"] = f"{os.environ.get('CC', 'cc')} -shared"
     # pip's cache would return the previous wheel of this sdist, whatever its mode.
     run(programs / "python", *PIP, "wheel", "--no-cache-dir", "--no-deps", "--wheel-dir", work, sdist, **mode)
     [wheel] = work.glob("*.whl")
