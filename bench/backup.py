@@ -25,20 +25,12 @@ from obstore.store import from_url
 from bench.flyq_cluster import FlyqCluster, running_cluster
 from bench.moves import copy_seconds, fill
 from bench.options import Options
-from bench.process import cpu_seconds, memory_mib
+from bench.process import MEASURED_COMMAND, cpu_seconds, memory_mib
 from flyq.client.api import connect
 from flyq.model.limits import MIB
 from flyq.model.units import parse_size
 from tests.support import conda
 from tests.support.object_stores import BUCKET, cloud_environment, seaweedfs
-
-# Runs `flyq`, then prints its CPU time and peak memory. ru_maxrss would include the parent process's memory.
-_COMMAND = """
-import atexit, runpy, time
-peak = lambda: open("/proc/self/status").read().split("VmHWM:")[1].split()[0]
-atexit.register(lambda: print(time.process_time(), peak(), flush=True))
-runpy.run_module("flyq", run_name="__main__")
-"""
 
 
 class Usage(NamedTuple):
@@ -56,7 +48,7 @@ async def run_backup_command(cluster: FlyqCluster, *arguments: str) -> Usage:
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         "-c",
-        _COMMAND,
+        MEASURED_COMMAND,
         "admin",
         "backup",
         *arguments,

@@ -12,6 +12,14 @@ from typing import BinaryIO
 
 _ROOT = Path(__file__).parents[1]
 
+# Runs `flyq`, then prints its CPU time and peak memory. ru_maxrss would include the parent process's memory.
+MEASURED_COMMAND = """
+import atexit, runpy, time
+peak = lambda: open("/proc/self/status").read().split("VmHWM:")[1].split()[0]
+atexit.register(lambda: print(time.process_time(), peak(), flush=True))
+runpy.run_module("flyq", run_name="__main__")
+"""
+
 
 def cpu_seconds(pid: int) -> float:
     """Return a process's user and system CPU time over all threads. Raises `OSError` if it does not exist."""

@@ -57,16 +57,19 @@ class Kafka(System):
     """Kafka with confluent-kafka. By default it acknowledges from the page cache; `fsync` sets `flush.messages=1`."""
 
     name = "kafka"
+    version = VERSION
 
     @classmethod
     def install(cls) -> dict[str, str]:
         need_program("java", "openjdk-17-jre-headless")
         cls._jars()
-        return {"kafka": VERSION} | {name: importlib.metadata.version(name) for name in ("confluent-kafka", "aiokafka")}
+        return {"kafka": cls.version} | {
+            name: importlib.metadata.version(name) for name in ("confluent-kafka", "aiokafka")
+        }
 
-    @staticmethod
-    def _jars() -> Path:
-        return maven_jars("org.apache.kafka", "kafka_2.13", VERSION)
+    @classmethod
+    def _jars(cls) -> Path:
+        return maven_jars("org.apache.kafka", "kafka_2.13", cls.version)
 
     async def prepare(self) -> None:
         ports = free_ports(2 * self.nodes)

@@ -1,6 +1,7 @@
 """Run the same scenarios against Apache Kafka and FlyQ, and report every difference.
 
 The exactly-once applications run on three FlyQ brokers instead, and must produce exact totals.
+The imports start their own Kafka clusters, which FlyQ must equal afterwards.
 Exits with 1 for a difference that differences.toml does not list, and with 2 if a scenario cannot run.
 """
 
@@ -18,11 +19,12 @@ from bench.systems.kafka import Kafka
 from bench.systems.programs import Unavailable
 from bench.systems.system import running
 from tests.kafka_compat.exactly_once import APPLICATIONS, check_exactly_once
+from tests.kafka_compat.imports.check import IMPORTS, check_import
 from tests.kafka_compat.results import compare, load_differences, load_recording, save_recording
 from tests.kafka_compat.scenarios import SCENARIOS, ScenarioFailed, run_scenario
 from tests.support.kafka import kafka_broker
 
-NAMES = [*SCENARIOS, *APPLICATIONS]
+NAMES = [*SCENARIOS, *APPLICATIONS, *IMPORTS]
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -43,6 +45,9 @@ async def check(name: str, options: argparse.Namespace, directory: Path) -> bool
     if name in APPLICATIONS:
         print(f"{name}: {await check_exactly_once(name, directory / name)}", flush=True)
         return True
+    if name in IMPORTS:
+        print(f"{name}: {await check_import(name, directory)}", flush=True)
+        return True
     command = SCENARIOS[name]()
     expected = load_recording(name) if options.recorded else await run_scenario(command, "Kafka", options.kafka)
     if options.record:
@@ -56,7 +61,8 @@ async def check(name: str, options: argparse.Namespace, directory: Path) -> bool
 
 
 async def main(options: argparse.Namespace) -> int:
-    names, failed, skipped = dict.fromkeys(options.scenarios or NAMES), [], []
+    default = [*SCENARIOS, *APPLICATIONS] if options.recorded or options.kafka else NAMES  # imports must start Kafka
+    names, failed, skipped = dict.fromkeys(options.scenarios or default), [], []
     async with AsyncExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kafka-compat-")))
         if names.keys() & SCENARIOS and not (options.recorded or options.kafka):
