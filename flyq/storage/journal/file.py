@@ -19,6 +19,7 @@ from flyq.storage.journal.format import BLOCK, NONCE_BYTES, Contents, decode_jou
 from flyq.storage.journal.space import JournalSpace
 
 JOURNAL_FILE = "append-journal"
+PENDING_FILE = "append-journal.pending"
 MIN_JOURNAL_BYTES = 128 * KIB
 _FREE_SPACE_DIVISOR = 50
 """The journal takes at most 2% of the free space, so that the default disk reserve has room for its replay (S7)."""
@@ -35,7 +36,7 @@ class JournalFile:
         self.data_dir = data_dir
         self.path = f"{data_dir}/{JOURNAL_FILE}"
         self._temporary = f"{self.path}.tmp"
-        self._pending = f"{self.path}.pending"
+        self._pending = f"{data_dir}/{PENDING_FILE}"
         self._file: OverwritableFile | None = None
 
     def create(self, size: int) -> JournalSpace | None:

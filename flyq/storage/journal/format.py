@@ -65,7 +65,7 @@ def decode_journal(data: Buffer) -> Contents:
     entries = [entry for number in found for entry in _entries(groups[number][1])]
     if len(view) != size:
         return Contents(entries, f"has {len(view)} bytes instead of {size}")
-    after_torn = nonce + (newest + 2).to_bytes(8, "big")  # written only once the group before it was durable
+    after_torn = nonce + ((newest + 2) % 2**64).to_bytes(8)  # written only once the group before it was durable
     if any(view[position:][: len(after_torn)] == after_torn for position in range(0, size, BLOCK)):
         return Contents(entries, f"has several invalid groups after group {newest}")
     missing = newest + 1 - needed_from - len(found)

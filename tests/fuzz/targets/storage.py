@@ -16,7 +16,9 @@ from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.storage.datadir.markers import Marker
 from flyq.storage.files import identity
 from flyq.storage.files.checked_file import decode_checked, encode_checked
-from flyq.storage.files.log_types import RecoveryPoint
+from flyq.storage.files.log_types import JournalEntry, RecoveryPoint
+from flyq.storage.journal.format import BLOCK, _seal, encode_group, encode_header
+from flyq.storage.journal.format import decode_journal as decode_append_journal
 from flyq.storage.log import log_state
 from flyq.storage.log.transactions import SavedTransactions, decode_transactions, encode_transactions
 from flyq.storage.producers.snapshot import decode_snapshot, encode_snapshot
@@ -133,7 +135,22 @@ def _small_file_target(name: str, read: Callable[[Any], Any], write: Callable[[A
 _STATE = log_state.LogState(5, 1, 9, 8, 1, 2, 0, 77, log_state.SWAP, 9, 1, 0, -1, 0, 4, ((1, 2),), 3)
 _POINTS = {_PARTITION: RecoveryPoint(5, 4, 1, 2), PartitionId(3, 2): RecoveryPoint()}
 
+
+def _journal(group: bytes) -> bytes:
+    header = encode_header(bytes(16), len(group) + 2 * BLOCK)
+    return header + group + header
+
+
+_JOURNAL_GROUP = encode_group(bytes(16), 3, 3, [JournalEntry(_PARTITION, 1, 2, 3, bytearray(b"batches"), 4)] * 2)
+
 TARGETS = (
+    Target("append-journal", decode_append_journal, [_journal(_JOURNAL_GROUP)], allowed=()),
+    Target(
+        "append-journal-group",
+        lambda data: decode_append_journal(_journal(_seal(data))),
+        [_JOURNAL_GROUP.rstrip(b"\0")[:-4]],
+        allowed=(),
+    ),
     Target("scan", _scan, _logs(), (Damage,), seal_batches),
     Target("index", _index, [*_sealed_indexes(), *_blocks()], (), _seal_index),
     Target(

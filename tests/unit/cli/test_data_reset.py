@@ -21,6 +21,7 @@ from flyq.storage.datadir.manifest import MANIFEST_FILE, REBUILD_FILE
 from flyq.storage.datadir.markers import DAMAGED_FILE, LOSSY_FILE, UNFLUSHED_FILE
 from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE
 from flyq.storage.datadir.scrub_times import SCRUB_FILE
+from flyq.storage.journal.file import JOURNAL_FILE, PENDING_FILE
 
 
 def test_a_data_directory_is_emptied(tmp_path: Path) -> None:
@@ -61,6 +62,7 @@ def test_names_are_those_of_the_storage() -> None:
     written = {disk_reserve.RESERVE_FILE, CHECKPOINT_FILE, CLEAN_FILE, INCARNATION_FILE, MANIFEST_FILE, REBUILD_FILE}
     written |= {UNFLUSHED_FILE, LOSSY_FILE, DAMAGED_FILE, DIRECTORY_META, LOCK, SCRUB_FILE}
     written |= {ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, STANDALONE_FILE, RETENTION_DEFAULTS_FILE, LINEAGE_FILE}
+    written |= {JOURNAL_FILE, PENDING_FILE}
     assert written == dev._FILES
 
 

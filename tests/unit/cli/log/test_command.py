@@ -57,7 +57,7 @@ def test_a_segment_that_lacks_journal_records_needs_a_replay(capfdbinary, direct
     write_directory_meta(FS, data, "c", 1)
     Manifest.create(FS, data, {})
     journal, records = JournalFile(FS, data), last.read_bytes()
-    entry = JournalEntry(PartitionId(7, 0), 0, int(last.stem), 0, bytearray(records))
+    entry = JournalEntry(PartitionId(7, 0), 0, int(last.stem), 0, bytearray(records), 0)
     journal.write(*journal.create(1).next_group([entry]))
     assert flyq(capfdbinary, "log", "verify", data)[0] == 0
     last.write_bytes(b"")
