@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import os
 import time
 
 from bench.flyq_cluster import FlyqCluster
@@ -40,6 +41,7 @@ async def measure_pause(brokers: FlyqCluster, groups: int, partitions: int) -> S
         for number in range(count):
             await producer.send_and_wait("probe", b"probe", partition=number)
         await asyncio.gather(*(create_groups() for _ in range(_CONCURRENT_COMMITS)))
+        await asyncio.to_thread(os.sync)  # or the kernel writes back the set-up's data during the timed section
         versions: dict[int, set[int]] = {broker: set() for broker in brokers.addresses}
         finished, turn = asyncio.Event(), 0
         async with asyncio.TaskGroup() as tasks:
