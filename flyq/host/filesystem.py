@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import sys
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol, TypeAlias
 
@@ -237,22 +238,25 @@ class FileSystem(Protocol):
         ...
 
 
-def write_new(fs: FileSystem, path: str, data: Buffer) -> None:
+def write_new(fs: FileSystem, path: str, data: Buffer, sync_bytes: int = sys.maxsize) -> None:
     """Write and sync a new file, replacing any that a crash left at `path`.
 
-    The caller must call `sync_dir` to make the name durable. An error may leave a partial file.
+    The caller must call `sync_dir` to make the name durable. An error may leave a partial file. Syncing after every
+    `sync_bytes` keeps a large file from delaying the flushes of other files.
     """
     fs.unlink(path)
     file = fs.open_append(path, exclusive=True)
     try:
-        if data and file.append([data]) != len(data):
-            raise OSError(errno.ENOSPC, "short write", path)
-        file.sync()
+        for start in range(0, len(data) or 1, sync_bytes):
+            part = memoryview(data)[start:][:sync_bytes]
+            if part and file.append([part]) != len(part):
+                raise OSError(errno.ENOSPC, "short write", path)
+            file.sync()
     finally:
         file.close()
 
 
-def write_durably(fs: FileSystem, path: str, data: Buffer) -> None:
+def write_durably(fs: FileSystem, path: str, data: Buffer, sync_bytes: int = sys.maxsize) -> None:
     """Atomically and durably replace `path` with `data`. A crash leaves either the old or the new file.
 
     After a failed write or rename the temporary file is removed, to free its space, and a full disk raises
@@ -260,7 +264,7 @@ def write_durably(fs: FileSystem, path: str, data: Buffer) -> None:
     """
     temporary = path + ".tmp"
     try:
-        write_new(fs, temporary, data)
+        write_new(fs, temporary, data, sync_bytes)
         fs.rename(temporary, path)
     except OSError as error:
         with contextlib.suppress(OSError):

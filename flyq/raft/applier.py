@@ -100,16 +100,22 @@ class Applier:
 
         If the state machine fails, call `on_failure` and raise `FlyqError`.
         """
-        index, body, bytes_before = self.index, io.BytesIO(), self._applied_bytes
+        index, bytes_before = self.index, self._applied_bytes
+        parts, part = [], io.BytesIO()
         try:
             deadline = self._clock.monotonic() + SNAPSHOT_SLICE_SECONDS
             for piece in self._machine.snapshot_pieces():
-                body.write(piece)
+                part.write(piece)
+                if part.tell() >= MIB:  # growing one buffer would copy all of it
+                    parts.append(part.getvalue())
+                    part = io.BytesIO()
                 if self._clock.monotonic() >= deadline:
                     await asyncio.sleep(SNAPSHOT_SLICE_SECONDS)
                     doublings = (self._applied_bytes - bytes_before) // SNAPSHOT_DOUBLING_BYTES
                     deadline = self._clock.monotonic() + SNAPSHOT_SLICE_SECONDS * 2**doublings
-            return index, body.getvalue()
+            if not parts:
+                return index, part.getvalue()
+            return index, await asyncio.to_thread(b"".join, [*parts, part.getvalue()])  # this releases the GIL
         except Exception as error:
             failure = state_machine_failure(index, error)
             self._fail(failure)

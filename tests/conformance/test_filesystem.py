@@ -251,11 +251,12 @@ def test_maps_show_the_file_and_an_empty_file_maps_to_nothing(volume: Volume) ->
     empty.close()
 
 
-def test_durable_writing_replaces_and_leaves_nothing_behind(volume: Volume) -> None:
+@pytest.mark.parametrize("sync_bytes", [1, 3, 100])
+def test_durable_writing_replaces_and_leaves_nothing_behind(volume: Volume, sync_bytes) -> None:
     path = f"{volume.root}/state"
     write_file(volume, "state.tmp", b"left over by a crash")
     for data in (b"one", b"", b"three"):
-        write_durably(volume.fs, path, data)
+        write_durably(volume.fs, path, data, sync_bytes)
         assert volume.fs.read_bytes(path) == data
     assert volume.fs.list_dir(volume.root) == ["state"]
 

@@ -17,7 +17,7 @@ from typing import TypeAlias
 
 from flyq.host.filesystem import DISK_FULL_ERRNOS, FileSystem, NothingReplaced, write_durably
 from flyq.model.errors import CorruptState, StorageFull
-from flyq.model.limits import MAX_JOURNAL_BYTES, RAFT_DISK_MARGIN
+from flyq.model.limits import MAX_JOURNAL_BYTES, MIB, RAFT_DISK_MARGIN
 from flyq.model.units import format_size
 from flyq.raft.journal_format import (
     RECORD_HEAD_SIZE,
@@ -50,7 +50,7 @@ def check_free_space(fs: FileSystem, path: str, size: int) -> None:
 def replace(fs: FileSystem, path: str, data: bytes) -> None:
     """Replace a file durably. Raises `StorageFull`, with nothing changed, if the disk is full."""
     try:
-        write_durably(fs, path, data)
+        write_durably(fs, path, data, sync_bytes=MIB)
     except NothingReplaced as error:
         raise _disk_full_error(path) from error
 

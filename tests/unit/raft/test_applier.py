@@ -141,6 +141,13 @@ async def test_a_broken_invariant_is_fatal(bench: Bench, failing_part: str) -> N
     assert bench.machine.applied == ([1, 3] if failing_part == "machine" else [1, 3, 5])
 
 
+@pytest.mark.parametrize("count", [2, 5])
+async def test_a_large_snapshot_is_complete(bench: Bench, count) -> None:
+    pieces = [bytes([number]) * 600_000 for number in range(count)]
+    bench.machine.snapshot_pieces = lambda: pieces
+    assert await bench.applier.capture() == (0, b"".join(pieces))
+
+
 async def test_a_snapshot_that_raises_is_fatal(bench: Bench) -> None:
     assert await bench.applier.capture() == (0, b"state")
     bench.machine.poison = 0
