@@ -18,7 +18,7 @@ from flyq.model.errors import CorruptLog, StorageFailed, StorageFull
 from flyq.records.builder import encode_batch
 from flyq.storage.datadir.directory import JOURNAL_FORMAT_VERSION, read_directory_meta
 from flyq.storage.journal.format import BLOCK
-from flyq.storage.journal.router import EXPIRY_SECONDS
+from flyq.storage.journal.router import EXPIRY_SECONDS, _sync_unless_closed
 from flyq.storage.segment.segment import stem_of
 from tests.support.journaled_logs import CONFIG, JOURNAL, PARTITIONS, JournaledLogs
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
@@ -90,6 +90,8 @@ class JournalSim:
                     self.crash()
                 self.fs.heal()
             self.crash()
+            self.write_during_a_slow_release()
+            self.crash()
 
     # -- writes ---------------------------------------------------------------------------------------------
 
@@ -111,6 +113,23 @@ class JournalSim:
             self.append(partition, 1, 20)
             self.append(self.rng.choice(PARTITIONS), 1, 20)
             self.broker.run_all()
+
+    def write_during_a_slow_release(self) -> None:
+        """Fill both halves before the first one's logs are synced, which random scheduling rarely does."""
+        self.trace.append("write_during_a_slow_release")
+        submit, delayed = self.broker.submit, []
+
+        def delay_releases(job, callback) -> None:
+            if hasattr(job, "_work") and job._work.func is _sync_unless_closed:
+                delayed.append((job, callback))
+            else:
+                submit(job, callback)
+
+        with patch.object(self.broker, "submit", delay_releases):
+            self.write_and_wait(PARTITIONS[0], self.rng.randrange(20, 40))
+        self.broker.jobs += delayed
+        if self.rng.random() < 0.5:
+            self.write_and_wait(PARTITIONS[0], self.rng.randrange(4))
 
     def append(self, partition, count: int, size: int) -> None:
         log, model = self.broker.logs[partition], self.models[partition]

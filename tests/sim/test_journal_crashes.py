@@ -51,7 +51,6 @@ MUTANTS = {
     "S14-kept-at-a-clean-stop": (LogManager.close_all, "self.journal.remove()", "pass"),
 }
 FIRST_SEEDS = {
-    "S10-reused-before-the-release": 81,
     "S10-refused-group-acknowledged": 64,
     "S11-truncated-without-a-sync": 39,
     "S12-page-cache-trusted": 23,
