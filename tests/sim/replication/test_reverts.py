@@ -221,9 +221,41 @@ def test_random_reverts_erase_nothing():
     assert sum(run_reverts(seed).counts["disk reverted"] for seed in range(FIRST, FIRST + 6))
 
 
-@pytest.mark.parametrize("seed", [1712280172, 1812280422])
-def test_a_report_covers_all_that_the_leader_lacks(seed):
-    assert run_reverts(seed).counts["kept and reported"]
+def overwrite_the_records_of_broker_3(script):
+    """Revert brokers 1 and 2 by three records, and write others in two leader epochs. Broker 3 stays down."""
+    world = script.world
+    snapshots = {node: world.snapshot(node) for node in world.all_nodes if node.id != 3}
+    for _ in range(3):
+        script.write()
+    script.checkpoint()
+    for reverted in (snapshots, {}):
+        world.stop_all({1: 0.1, 2: 0.1, 3: 1000})
+        for node, snapshot in reverted.items():
+            world.revert(node, snapshot)
+        script.wait(LATE + 2)
+        script.write()
+
+
+def test_a_report_starts_where_the_logs_diverge_even_before_the_leaders_epoch():
+    overwrite_the_records_of_broker_3(script := Script())
+    script.world.begin(script.nodes[3])
+    script.assert_loss_reported()
+
+
+def test_a_report_covers_shared_records_until_they_are_replicated_again():
+    script = Script()
+    world, intact = script.world, script.nodes[3]
+    snapshots = {node: world.snapshot(node) for node in world.all_nodes if node is not intact}
+    script.write()
+    overwrite_the_records_of_broker_3(script)
+    world.io = 0.2  # so that the outage comes before the new log is flushed
+    world.begin(intact)
+    assert world.run_until(world.now + 30, lambda: intact.fs.exists("/data/set-aside"))
+    world.stop_all({1: 0.1, 2: 0.1, 3: 0.1})
+    for node, snapshot in snapshots.items():
+        world.revert(node, snapshot)
+    script.faults.heal()  # no replica is electable, so this forces a recovery
+    script.assert_loss_reported()
 
 
 def random_faults():
@@ -244,6 +276,14 @@ MUTANTS = {
     "L14: a follower is never ahead": (
         FunctionEdit(comparison.is_ahead, "return epoch >=", "return False and epoch >="),
         partial(test_a_late_follower_takes_over_if_nothing_was_written, ORDERS[0], False),
+    ),
+    "F5: a report starts at the stale tail": (
+        Edit(Follower, "_try_apply_push", " and stale_offset >= log.high_watermark", ""),
+        test_a_report_starts_where_the_logs_diverge_even_before_the_leaders_epoch,
+    ),
+    "F5: a report is narrowed at once": (
+        Edit(Follower, "_set_aside", "SetAside(start if", "SetAside(offset if"),
+        test_a_report_covers_shared_records_until_they_are_replicated_again,
     ),
     "F8: tails are not kept": (FunctionEdit(steps._truncate, "if step.keep", "if False"), random_faults),
     "F8: a whole log is not reported": (
