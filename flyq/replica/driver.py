@@ -38,6 +38,7 @@ BUSY_TICK_SECONDS = 0.025
 """Tick interval while the engine has timed work, such as interval flushes or push retries."""
 IDLE_TICK_SECONDS = 0.1
 _SAVE_RETRY_SECONDS = 5.0
+_PRESERVES_CONTENT = Sync | ReadAhead
 
 
 class FrameSender(Protocol):
@@ -200,7 +201,7 @@ class ReplicationDriver:
         if self.flushes and isinstance(step, Sync) and isinstance(result, int):
             self.flushes.flushed(partition, result)
         self.engine.step_done(partition, step, result, self.now())
-        if not isinstance(step, Sync | ReadAhead):
+        if not isinstance(step, _PRESERVES_CONTENT):
             self._on_log_changed(partition)
         self.execute_outputs()
         self._on_change()

@@ -15,7 +15,7 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 from flyq.model.errors import LogClosed, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
@@ -42,11 +42,6 @@ _SPACE_FREEING_STEPS = MoveStart | Roll | Truncate | Reset
 StepDone = Callable[[PartitionId, Step, Any], None]
 
 
-class _Flush(NamedTuple):
-    step: Sync
-    log: Log
-
-
 class StepRunner:
     """Runs the disk operations (steps) that replicas request.
 
@@ -63,7 +58,7 @@ class StepRunner:
         """The waiting reads of each partition that has a read thread or is in `_waiting_readers`."""
         self._waiting_readers: deque[PartitionId] = deque()
         self._free_read_threads = REPLICATION_READ_THREADS
-        self._flushes: dict[PartitionId, _Flush] = {}
+        self._flushes: dict[PartitionId, Sync] = {}
         self._queued_at: dict[int, float] = {}
         self._started_at: dict[int, float] = {}
         self._idle_waiters: dict[PartitionId, list[asyncio.Future[None]]] = {}
@@ -221,7 +216,7 @@ class StepRunner:
         log = self._log_of(partition)
         if log is None:
             return
-        self._flushes[partition] = _Flush(step, log)
+        self._flushes[partition] = step
         if (router := self._context.flush_router) is not None:
             router.submit(log, partial(self._flushed, partition, step))
             return
@@ -231,8 +226,7 @@ class StepRunner:
             self._flushes.pop(partition, None)  # the broker is stopping, and the cause is reported elsewhere
 
     def _flushed(self, partition: PartitionId, step: Sync, end: int) -> None:
-        flush = self._flushes.get(partition)
-        if flush is not None and flush.step is step:
+        if self._flushes.get(partition) is step:
             del self._flushes[partition]
             self._done(partition, step, end)
 
@@ -243,7 +237,7 @@ class StepRunner:
         """
         flush = self._flushes.pop(partition, None)
         if flush is not None:
-            self._done(partition, flush.step, 0)
+            self._done(partition, flush, 0)
 
 
 def _unexpected_failure(partition: PartitionId, step: Step, error: BaseException) -> StorageFailed:

@@ -92,7 +92,7 @@ class FlushPolicy:
 
     def due(self, now: float) -> bool:
         """Return whether a flush is due."""
-        if self.policy == "os" and not self.eager:
+        if not self._marks or (self.policy == "os" and not self.eager):
             return False
         deadline = self.deadline()
         return deadline is not None and now >= deadline

@@ -122,6 +122,9 @@ class Follower:
             code = FENCED if push.leader_epoch <= self.leader_epoch else NOT_READY
             self._nack(sender, push, code, self.leader_epoch)
             return
+        if not (push.data or self._queue) and self._store.busy is None and self._continues_log(push):
+            self._advance_matched(push, self.matched, now)
+            return
         try:
             batches = pushed_batches(push)
         except (CorruptBatch, InvalidBatch):
@@ -165,6 +168,8 @@ class Follower:
 
     def _try_apply_push(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
         """Validate and apply a push. Returns True when it is finished, or False if a step must run first."""
+        if self._continues_log(push):
+            return self._append_new(push, batches, 0, NONE, now)
         log = self._store.log
         if self._may_take_over:
             if self._can_take_over(push):
@@ -191,6 +196,17 @@ class Follower:
             if max(self._compared_to, self.matched, log.log_start_offset, push.log_start) <= push.prev_offset:
                 return self._nack(self._leader(), push, GAP, push.prev_offset)  # to get a batch to compare (F9)
         return self._apply_batches(push, batches, stale_offset, now)
+
+    def _continues_log(self, push: PartitionPush) -> bool:
+        """Return whether the whole log is known to match, and the push starts at its end. Nothing can then conflict."""
+        log = self._store.log
+        return (
+            push.horizon <= push.prev_offset + 1 == self.matched == log.log_end_offset
+            and push.log_start == self._leader_log_start == log.log_start_offset
+            and push.prev_epoch == self.leader_epoch == log.leader_epochs.epoch_at(push.prev_offset)
+            and self._diverged_at == NONE
+            and not self._content_differs
+        )
 
     def _must_compare_content(self) -> bool:
         """Return whether equal epochs may hide different records (F9), as they can after a takeover too."""
@@ -378,8 +394,14 @@ class Follower:
                     return self._truncate(header.base_offset)
                 first_new = index
                 break
+        return self._append_new(push, batches, first_new, stale_offset, now)
+
+    def _append_new(self, push: PartitionPush, batches: Batches, first_new: int, stale_offset: int, now: Now) -> bool:
+        """Append the batches from index `first_new` on, truncate a stale tail that the push has reached, and ack."""
+        log = self._store.log
+        log_start = log.log_start_offset
         if first_new < len(batches):
-            begin = max(log_end, log_start)
+            begin = max(log.log_end_offset, log_start)
             data, new_batches = clip_to_offset(memoryview(push.data), batches[first_new:], begin)
             # Transaction markers may use the disk space that is kept in reserve, so that they do not make a follower
             # with a full disk fall out of the ISR (T4).
@@ -465,10 +487,12 @@ class Follower:
     def _advance_matched(self, push: PartitionPush, end: int, now: Now) -> None:
         """Advance `matched` to `end`, follow the leader's high watermark and log start, and acknowledge (F6)."""
         log = self._store.log
-        self.matched = max(self.matched, end)
+        if end > self.matched:
+            self.matched = end
         log.raise_high_watermark(min(push.high_watermark, self.matched), self.leader_epoch)
         self._round, self._epoch_start = push.round, push.epoch_start
-        self._leader_log_start = max(self._leader_log_start, push.log_start)
+        if push.log_start > self._leader_log_start:
+            self._leader_log_start = push.log_start
         self._store.flush_if_due(now)
         # With flush.policy `group`, unflushed records are acknowledged when their flush completes.
         self._acknowledge(always=self._store.policy != "group" or log.flushed_offset >= self.matched)

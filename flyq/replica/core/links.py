@@ -8,11 +8,12 @@ latest frame processed in the opposite direction. The echo confirms frames, and 
 from __future__ import annotations
 
 from collections import deque
+from operator import attrgetter
 
 import msgspec
 
 from flyq.model.limits import MAX_READ_BATCHES, MIB
-from flyq.records.header import count_batches
+from flyq.records.header import HEADER_SIZE, count_batches
 from flyq.replica.core.messages import MAX_ENTRIES, PartitionAck, PartitionPush, PeerFrame
 
 HEARTBEAT_SECONDS = 0.1
@@ -29,6 +30,9 @@ otherwise overflow the send queue, and delay all others."""
 FRAME_BYTES = MIB
 FRAME_BATCHES = 2 * MAX_READ_BATCHES
 """Limit the pushes in one frame, because a peer processes a frame without yielding to its event loop."""
+_UNCOUNTED_BYTES = min(FRAME_BYTES, FRAME_BATCHES * HEADER_SIZE)
+"""Pushes of this total size are within both limits, so their batches need not be counted."""
+_SIZE = attrgetter("size")
 CATCH_UP_BYTES = 8 * MIB
 """Limits the bytes of catch-up pushes in flight to one peer, across all partitions. A catch-up push goes to a replica
 that is neither in the ISR nor proposed for it. Other pushes do not count towards the limit, because busy
@@ -87,8 +91,10 @@ class Link:
         """Pack pushes and acks into as few frames as the limits allow, but at least one."""
         result: list[PeerFrame] = []
         previous_sent_at, self._sent_at = self._sent_at, now
-        if len(pushes) <= 1 and len(acks) <= MAX_ENTRIES and self._catch_up_framed == self._catch_up_queued:
-            return [self._frame(tuple(pushes), tuple(acks), now)]
+        size = sum(map(_SIZE, pushes))
+        fits = len(pushes) <= 1 or (size <= _UNCOUNTED_BYTES and len(pushes) <= MAX_ENTRIES)
+        if fits and len(acks) <= MAX_ENTRIES and self._catch_up_framed == self._catch_up_queued:
+            return [self._frame(pushes, size, acks, now)]
         while pushes or acks or not result:
             count = size = batches = 0
             for push in pushes[:MAX_ENTRIES]:
@@ -100,23 +106,22 @@ class Link:
             # Pushes are not marked as catch-up pushes, so the frame's exact catch-up bytes are not known here. Estimate
             # them by counting every pushed byte as a catch-up byte until all queued catch-up bytes are accounted for.
             self._catch_up_framed = min(self._catch_up_framed + size, self._catch_up_queued)
-            frame_pushes, pushes = tuple(pushes[:count]), pushes[count:]
-            frame_acks, acks = tuple(acks[:MAX_ENTRIES]), acks[MAX_ENTRIES:]
+            frame_pushes, pushes = pushes[:count], pushes[count:]
+            frame_acks, acks = acks[:MAX_ENTRIES], acks[MAX_ENTRIES:]
             # The peer has received everything sent up to `now` only once it echoes the last frame, so the earlier
             # frames are recorded with the previous send time.
-            result.append(self._frame(frame_pushes, frame_acks, previous_sent_at if pushes or acks else now))
+            result.append(self._frame(frame_pushes, size, frame_acks, previous_sent_at if pushes or acks else now))
         return result
 
-    def _frame(self, pushes: tuple[PartitionPush, ...], acks: tuple[PartitionAck, ...], sent_at: float) -> PeerFrame:
+    def _frame(self, pushes: list[PartitionPush], size: int, acks: list[PartitionAck], sent_at: float) -> PeerFrame:
         self._seq += 1
         if len(self._sent) == _MAX_TRACKED_FRAMES:
             # Replace the newest entry, not the oldest: a lagging peer echoes old frames, which must still be found
             # here.
             self._sent.pop()
-        for push in pushes:
-            self._pushed_framed += push.size
+        self._pushed_framed += size
         self._sent.append(_SentFrame(self._seq, sent_at, self._catch_up_framed, self._pushed_framed))
-        return PeerFrame(self._me, self._incarnation, self._seq, self._received_seq, pushes, acks)
+        return PeerFrame(self._me, self._incarnation, self._seq, self._received_seq, tuple(pushes), tuple(acks))
 
     def record_frame(self, frame: PeerFrame) -> bool:
         """Record a received frame. Returns False if it is from an outdated incarnation and must be dropped."""

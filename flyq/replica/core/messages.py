@@ -10,8 +10,7 @@ any input, `decode_frame` returns a frame with valid fields whose sizes match th
 from __future__ import annotations
 
 import struct
-from operator import le
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 
@@ -140,13 +139,16 @@ class _Layout:
         self.size = self.packed.size
         self._name = name
         self._fields = fields
-        self._low = tuple(field.low for field in fields)
-        self._high = tuple(field.high for field in fields)
+        types = [(field.name, Annotated[int, msgspec.Meta(ge=field.low, le=field.high)]) for field in fields]
+        self._ranges = msgspec.defstruct("Ranges", types, array_like=True, gc=False)
 
     def checked(self, values: tuple[int, ...]) -> tuple[int, ...]:
         """Return `values`, or raise `InvalidRequest` if one is out of range."""
-        if all(map(le, self._low, values)) and all(map(le, values, self._high)):
+        try:
+            msgspec.convert(values, self._ranges)
             return values
+        except msgspec.ValidationError:
+            pass
         for number, (name, low, high) in zip(values, self._fields, strict=True):
             if not low <= number <= high:
                 raise InvalidRequest(f"field {name} of a {self._name} must be from {low} to {high}, not {number}")
@@ -242,12 +244,13 @@ def decode_frame(head: Buffer, payload: Buffer) -> PeerFrame:
     view, begin = memoryview(payload), 0
     pushes = []
     for _ in range(push_count):
-        *fields, size, producers_size = _PUSH.checked(_PUSH.packed.unpack_from(head, position))
+        fields = _PUSH.checked(_PUSH.packed.unpack_from(head, position))
         position += _PUSH.size
-        data_end, end = begin + size, begin + size + producers_size
+        data_end = begin + fields[-2]
+        end = data_end + fields[-1]
         if end > len(view):
             raise InvalidRequest(f"the pushes declare more than the {len(view)} bytes of the payload")
-        push: Any = (*fields, view[begin:data_end], view[data_end:end])
+        push: Any = (*fields[:-2], view[begin:data_end], view[data_end:end] if end > data_end else b"")
         pushes.append(PartitionPush(*push))
         begin = end
     if begin != len(view):
@@ -268,20 +271,21 @@ def pushed_batches(push: PartitionPush) -> list[tuple[int, BatchHeader]]:
     """
     batches: list[tuple[int, BatchHeader]] = []
     data, position, expected, epoch = push.data, 0, push.prev_offset + 1, push.prev_epoch
-    while position < len(data):
-        header = check_batch(data, position, len(data) - position)
-        if header.base_offset != expected:
-            raise InvalidBatch(f"a pushed batch has base offset {header.base_offset}; expected {expected}")
-        if header.leader_epoch < max(epoch, 0):
-            raise InvalidBatch(f"a pushed batch of leader epoch {header.leader_epoch} follows epoch {epoch}")
-        in_leader_epoch = header.base_offset >= push.epoch_start
-        if in_leader_epoch != (header.leader_epoch == push.leader_epoch) or header.leader_epoch > push.leader_epoch:
+    size = len(data)
+    while position < size:
+        header = check_batch(data, position, size - position)
+        base_offset, batch_epoch = header.base_offset, header.leader_epoch
+        if base_offset != expected:
+            raise InvalidBatch(f"a pushed batch has base offset {base_offset}; expected {expected}")
+        if batch_epoch < epoch or batch_epoch < 0:
+            raise InvalidBatch(f"a pushed batch of leader epoch {batch_epoch} follows epoch {epoch}")
+        if (base_offset >= push.epoch_start) != (batch_epoch == push.leader_epoch) or batch_epoch > push.leader_epoch:
             raise InvalidBatch(
                 f"a leader whose epoch {push.leader_epoch} starts at offset {push.epoch_start} cannot push a batch of "
-                f"epoch {header.leader_epoch} at offset {header.base_offset}"
+                f"epoch {batch_epoch} at offset {base_offset}"
             )
         if len(batches) >= MAX_BATCHES_PER_PUSH:
             raise CorruptBatch(f"a push can have at most {MAX_BATCHES_PER_PUSH} batches")
         batches.append((position, header))
-        expected, epoch, position = header.next_offset, header.leader_epoch, position + header.size
+        expected, epoch, position = header.next_offset, batch_epoch, position + header.size
     return batches

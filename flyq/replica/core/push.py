@@ -333,15 +333,15 @@ class Pusher:
         progress.sent(start + offset_count, len(data), current_offsets, now.seconds)
         self._store.out.push(peer, push)
         link = self._shared.links.get(peer)
-        if link is not None:
-            link.add_pushed_bytes(push.size)
-        if link is not None and peer not in self._members:
-            link.add_catch_up_bytes(push.size)
+        if link is not None and (size := len(data) + len(producers)):
+            link.add_pushed_bytes(size)
+            if peer not in self._members:
+                link.add_catch_up_bytes(size)
 
     # -- acknowledgements -----------------------------------------------------------------------------------
 
     def acknowledged(self, sender: int, incarnation: int, ack: PartitionAck, now: Now) -> bool:
-        """Handle an ack or rejection from this leader epoch (B2, L4). Returns True if a position may have advanced."""
+        """Handle an ack or rejection from this leader epoch (B2, L4). Return whether the leader must re-evaluate."""
         progress = self.followers.get(sender)
         if progress is None or incarnation != self._shared.incarnation_of(sender):
             return False
@@ -354,6 +354,8 @@ class Pusher:
             return False  # a follower cannot match beyond the leader's log end
         if ack.matched != progress.last_matched:
             progress.last_matched, progress.matched_changed_at = ack.matched, now.seconds
+        # With many partitions, every other ack confirms only a high watermark.
+        is_news = ack.matched > progress.matched or ack.flushed > progress.flushed or ack.log_start > progress.log_start
         progress.acknowledged(ack.matched, min(ack.flushed, ack.matched), ack.log_start, ack.high_watermark)
         progress.note_caught_up(end, now.seconds)
         if progress.new_replica is not None and sender not in self._members:
@@ -364,7 +366,7 @@ class Pusher:
             if progress.probing:
                 progress.not_before = now.seconds  # ends the backoff after an earlier NOT_READY
             progress.probing = progress.probe_in_flight = False
-        return True
+        return is_news or ack.matched < end or sender not in self._state.isr
 
     def _rewind_after_rejection(self, progress: Progress, ack: PartitionAck, now: Now) -> None:
         """Rewind after a rejection (F3). This never lowers the follower's position."""

@@ -39,6 +39,7 @@ from flyq.storage.producers.state import ProducerTable
 from flyq.storage.segment.epochs import LeaderEpochCache
 
 FOREVER = float("inf")
+_REMOVES_RECORDS = Truncate | Reset
 
 
 class ReplicaLog(Protocol):
@@ -152,7 +153,7 @@ class Store:
         next flush reports the flushed offset again.
         """
         self.syncing = None
-        if step.generation != self.generation or isinstance(self.busy, Truncate | Reset):
+        if step.generation != self.generation or isinstance(self.busy, _REMOVES_RECORDS):
             return False
         self._flushed(end)
         return True
@@ -164,7 +165,7 @@ class Store:
         """
         assert step is self.busy, f"{step} completed, but {self.busy} is in flight"
         self.busy = None
-        if isinstance(step, Truncate | Reset):
+        if isinstance(step, _REMOVES_RECORDS):
             self.generation += 1
             self.flush.truncated(self.log.log_end_offset)
         elif isinstance(step, SetAside):

@@ -31,7 +31,7 @@ class PartitionIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def partition_id(self) -> PartitionId:
         """The topic id and partition number, used between brokers."""
-        return PartitionId(self.topic_id, self.partition)
+        return tuple.__new__(PartitionId, (self.topic_id, self.partition))  # faster than the constructor
 
     @property
     def topic_partition(self) -> TopicPartition:

@@ -29,7 +29,7 @@ from flyq.storage.segment.index_format import (
     encode_sealed,
     journal_seed,
 )
-from flyq.storage.segment.index_strategy import Candidate, Wants
+from flyq.storage.segment.index_strategy import ByteInterval, Candidate, Wants
 
 _JOURNAL_LIMIT = 512 * 1024 * 1024
 
@@ -55,6 +55,7 @@ class ActiveIndex:
     __slots__ = (
         "_last_position",
         "_last_relative",
+        "_min_distance",
         "_positions",
         "_relative_offsets",
         "_time_offsets",
@@ -66,6 +67,7 @@ class ActiveIndex:
     def __init__(self, tag: str, wants: Wants) -> None:
         self.tag = tag
         self._wants = wants
+        self._min_distance = wants.size if isinstance(wants, ByteInterval) else 0
         self._relative_offsets = array("I")
         self._positions = array("I")
         self._times = array("q")
@@ -74,6 +76,8 @@ class ActiveIndex:
 
     def index_batch(self, position: int, relative: int, max_earlier_timestamp: int) -> None:
         """Index a batch if the strategy selects it. `max_earlier_timestamp` covers all earlier batches."""
+        if position - self._last_position < self._min_distance:
+            return
         newest = self._times[-1] if self._times else NO_TIMESTAMP
         # `tuple.__new__` avoids the Python frame of a named tuple's constructor.
         candidate = tuple.__new__(

@@ -9,6 +9,8 @@ import logging
 from collections.abc import Callable
 from typing import NamedTuple, Protocol, TypeAlias
 
+import msgspec
+
 from flyq.model.errors import InvalidConfig
 from flyq.model.registry import Registry
 from flyq.model.topic_config import TopicConfig
@@ -70,6 +72,15 @@ class IndexStrategy(Protocol):
         ...
 
 
+class ByteInterval(msgspec.Struct, frozen=True):
+    """The default predicate. An index can apply it without building a `Candidate` for every batch."""
+
+    size: int
+
+    def __call__(self, candidate: Candidate) -> bool:
+        return candidate.position - candidate.last_position >= self.size
+
+
 class SparseBytes:
     """Indexes the first batch that starts at least `index.interval.bytes` after the last entry."""
 
@@ -77,8 +88,7 @@ class SparseBytes:
         return f"sparse-bytes:{config.index_interval_bytes}"
 
     def wants(self, config: TopicConfig) -> Wants:
-        interval = config.index_interval_bytes
-        return lambda candidate: candidate.position - candidate.last_position >= interval
+        return ByteInterval(config.index_interval_bytes)
 
 
 class SparseRecords:
@@ -167,6 +177,8 @@ def index_strategy_or_default(config: TopicConfig, partition: int) -> tuple[str,
 
 def _guarded(name: str, wants: Wants) -> Wants:
     """Wrap a predicate so that it cannot fail an append. When it raises, sparse-bytes decides for that batch."""
+    if isinstance(wants, ByteInterval):
+        return wants
     warned = False
 
     def choose(candidate: Candidate) -> bool:

@@ -49,6 +49,22 @@ def test_a_push_is_appended_flushed_and_acknowledged(bench: Bench) -> None:
     assert bench.log.log_end_offset == 3
 
 
+@pytest.mark.parametrize("has_records", [False, True])
+@pytest.mark.parametrize("prev", [(0, 1), (1, 1), (1, 0), (1, -1), (2, 1)])
+@pytest.mark.parametrize("extra", [{}, {"log_start": 1}, {"log_start": 3}, {"horizon": 2}, {"horizon": 3}], ids=str)
+def test_the_shortcut_for_a_matched_log_changes_no_result(has_records, prev, extra, monkeypatch):
+    def result():
+        bench = Bench(2)
+        filled(bench, batch(0, 1), batch(1, 1))
+        bench.push(*[batch(prev[0] + 1, 1)] * has_records, prev=prev, high_watermark=2, round=1, **extra)
+        log = bench.log
+        return bench.run(), bench.acks(), log.log_start_offset, log.high_watermark, log.log_end_offset
+
+    with_shortcut = result()
+    monkeypatch.setattr(Follower, "_continues_log", lambda self, push: False)
+    assert result() == with_shortcut
+
+
 def test_nothing_is_acknowledged_before_the_flush(bench: Bench) -> None:
     filled(bench, batch(0, 1))
     bench.push(batch(1, 1), prev=(0, 1))
