@@ -14,7 +14,7 @@ from typing import TypeAlias
 
 from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import CorruptBatch, FlyqError, InvalidBatch, KeyRequired, RecordTooLarge
+from flyq.model.errors import CorruptBatch, FlyqError, InvalidBatch, KeyRequired, RecordTooLarge, UnsupportedCodec
 from flyq.model.limits import KIB, MAX_BATCH_BYTES, SMALL_BODY_BYTES
 from flyq.records.builder import LARGEST_TIMESTAMP
 from flyq.records.decoding import bounded, budget
@@ -22,7 +22,7 @@ from flyq.records.decoding.slices import Slices, slice_body
 from flyq.records.formats import compression, kafka_body
 from flyq.records.formats.kafka_body import Scan
 from flyq.records.header import CODEC_MASK, HEADER_SIZE, MAGIC, PREFIX_SIZE, BatchHeader, parse_header, seal
-from flyq.records.reader import decode_records, plain_body, undecodable_error
+from flyq.records.reader import check_decodable, undecodable_error
 
 if accelerator.ENABLED:
     from flyq.records import _transcode
@@ -182,13 +182,17 @@ class RecordCheck:
 
 def check_stored(batch: Buffer, header: BatchHeader) -> None:
     """Check that every client can decode a stored batch. Raises `CorruptBatch` and `UnsupportedCodec`."""
-    if decode_records(batch, header) and header.magic != MAGIC:
-        try:
-            if _has_linked_blocks(batch, header):
-                raise CorruptBatch(_LINKED_BLOCKS_MESSAGE)
-            kafka_body.scan_body(plain_body(batch, header), header.record_count, keyed=False)
-        except CorruptBatch as error:
-            raise undecodable_error(header, error) from None
+    if not header.record_count:
+        return
+    try:
+        check_decodable(header)
+        with bounded.open_body(batch, header) as body, slice_body(header, body):  # slicing decodes every record
+            if header.magic != MAGIC:
+                if _has_linked_blocks(batch, header):
+                    raise CorruptBatch(_LINKED_BLOCKS_MESSAGE)
+                kafka_body.scan_body(body, header.record_count, keyed=False)
+    except (CorruptBatch, UnsupportedCodec) as error:
+        raise undecodable_error(header, error) from None
 
 
 def lacks_max_timestamp(header: BatchHeader) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import tracemalloc
 from itertools import product
 
 import cramjam
@@ -83,6 +84,17 @@ def test_malformed_bodies_are_refused(magic: int, body: bytes, count: int, messa
             checked_records(batch_of(magic, sample(1)) + batch)
         with pytest.raises(CorruptBatch, match="offset"):
             check_stored(batch, parse_header(batch))
+
+
+@pytest.mark.parametrize("magic", [2, 3])
+def test_checking_a_stored_batch_does_not_copy_its_records(magic: int) -> None:
+    batch = batch_of(magic, [replace(record, value=bytes(200_000)) for record in sample(100)], "zstd")
+    tracemalloc.start()
+    try:
+        check_stored(batch, parse_header(batch))
+        assert tracemalloc.get_traced_memory()[1] < 10_000_000
+    finally:
+        tracemalloc.stop()
 
 
 def test_lz4_with_linked_blocks_is_refused() -> None:
