@@ -56,11 +56,13 @@ class Translation:
 
     Attributes:
         epochs: Each of Kafka's leader epochs in the chunks, with its first offset. An append overwrites them.
+        compacted_from: The first offset at which Kafka's cleaner may have removed a record.
     """
 
     def __init__(self, offset: int) -> None:
         self.chunks: list[Chunk] = []
         self.epochs: list[tuple[int, int]] = []
+        self.compacted_from: int | None = None
         self._end = offset
 
     def add_fetched(
@@ -79,6 +81,8 @@ class Translation:
         for batch, header in _whole_batches(memoryview(data)):
             if header.base_offset - first > _MAX_GAP or header.next_offset > log_end:
                 raise CorruptBatch(f"the batch after offset {seen} has the impossible offset {header.base_offset}")
+            if self.compacted_from is None and header.record_count < header.next_offset - seen:
+                self.compacted_from = seen
             while upcoming and upcoming[-1].first_offset <= header.last_offset:
                 aborting.add(upcoming.pop().producer_id)
             if header.attributes & CONTROL:

@@ -160,7 +160,7 @@ class Copier:
         return results
 
     async def _append_all(self, translations: dict[PartitionCopy, Translation]) -> None:
-        changed = [c.topic.state.add_epochs(c.tp.partition, c.end, t.epochs) for c, t in translations.items()]
+        changed = [copy.record_origin(translation) for copy, translation in translations.items()]
         if any(changed):
             await self._state.save()
         await for_each(translations, lambda copy: self._append(copy, translations[copy].chunks))

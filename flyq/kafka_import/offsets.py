@@ -23,7 +23,8 @@ from flyq.model.messages.core import NO_EPOCH
 from flyq.model.messages.offset import ResetPartition
 from flyq.model.names import group_text
 
-_EXCLUDE = "or pass --exclude-group, after which its offsets cannot be imported"
+_EXCLUDE = "or pass --exclude-group"
+IMPORT_LATER = "run with --finish and --group before the group starts in FlyQ"
 
 
 class GroupPlan(NamedTuple):
@@ -40,7 +41,10 @@ def plan_group(
     *,
     allow_unfinished_jobs: bool,
 ) -> GroupPlan:
-    """Plan a group's offsets in `partitions`, which are closed. Raises `FlyqError` if the import cannot finish."""
+    """Plan a group's offsets in `partitions`. Raises `FlyqError` if the import cannot finish.
+
+    In an open topic, only missing offsets are set, because the group may have continued in FlyQ.
+    """
     if group.error is not None:
         raise type(group.error)(f"{group.error.message}; correct that, {_EXCLUDE}")
     if group.active:
@@ -52,6 +56,8 @@ def plan_group(
     stored = {(e.topic_id, e.partition): (e.offset, e.metadata) for e in entries if not e.initial}
     for tp, entry in group.offsets.items():
         if (copy := partitions.get(tp)) is None or copy.kafka is None:
+            continue
+        if copy.topic.is_open and (copy.topic.topic_id, tp.partition) in stored:
             continue
         if entry.pending:
             raise InvalidTransactionState(f"an open transaction in Kafka is committing its offset for {tp}")
@@ -80,6 +86,21 @@ def plan_group(
     return plan
 
 
+def outdated_offsets(
+    groups: Sequence[SourceGroup], existing: Sequence[ExportedGroup], topics: Sequence[TopicCopy]
+) -> Iterator[tuple[str, OffsetConflict]]:
+    """Yield the groups that have offsets from a refused finish in the closed `topics`, and no longer in `groups`."""
+    written = {(name.encode(), topic.name) for topic in topics for name in topic.state.groups}
+    current = {(group.name.encode(), tp) for group in groups for tp in group.offsets}
+    for (name, tp), offset in _stored_offsets(existing, topics):
+        if (name, tp.topic) in written and (name, tp) not in current:
+            message = (
+                f"--finish has written offset {offset} for {tp}, but now the group is left out or Kafka has no such "
+                "offset; remove it from FlyQ with Kafka's --delete-offsets, or delete the group if it has no other use"
+            )
+            yield name.decode(), OffsetConflict(message)
+
+
 def compare_offsets(
     groups: Sequence[SourceGroup],
     existing: Sequence[ExportedGroup],
@@ -87,18 +108,28 @@ def compare_offsets(
     report: Report,
     *,
     finish: bool,
-) -> None:
-    """Report the differences that no run corrects: in open topics, and offsets that only FlyQ has."""
-    opened = {topic.name for topic in topics if topic.is_open}
+    named: bool,
+) -> list[TopicCopy]:
+    """Report the differences that this run does not correct: in open topics, and offsets that only FlyQ has.
+
+    Return the open topics whose missing offsets it imports. That needs `named` groups, because the user may have
+    deleted a group in FlyQ, and the final ends, because offsets beyond them mean other records in FlyQ.
+    """
+    opened = {topic.name: topic for topic in topics if topic.is_open}
+    lacking: dict[str, TopicCopy] = {}
     stored = dict(_stored_offsets(existing, topics))
     for group in groups:
         for tp, entry in group.offsets.items():
             offset = stored.pop((group.name.encode(), tp), None)
-            if tp.topic not in opened or entry.pending:
+            if (topic := opened.get(tp.topic)) is None:
                 continue
-            if offset is None:
-                reason = "the topic is open already; set the offset with `flyq admin groups`"
-                report.omissions.append(Omission("offset", f"{group.name}: {tp} at {entry.offset}", reason))
+            importable = tp.partition < len(topic.state.final_ends or ())
+            if offset is None and finish and named and importable:
+                lacking[topic.name] = topic
+            elif offset is None:
+                advice = IMPORT_LATER if importable else "set the offset with `flyq admin groups`"
+                reason, where = f"the topic is open already; {advice}", "" if entry.pending else f" at {entry.offset}"
+                report.omissions.append(Omission("offset", f"{group.name}: {tp}{where}", reason))
                 if finish:
                     error = OffsetConflict(f"FlyQ has no offset for {tp}, and {reason}, or pass --exclude-group")
                     report.fail(f"group {group.name}", error)
@@ -107,6 +138,7 @@ def compare_offsets(
     for name, tp in stored:
         if tp.topic not in opened:  # from a refused --finish, or set by the user
             report.warn(f"group {group_text(name)} keeps offsets for {tp.topic} in FlyQ that this run does not import")
+    return list(lacking.values())
 
 
 def _stored_offsets(

@@ -9,6 +9,7 @@ from enum import StrEnum
 
 from msgspec.structs import replace
 
+from flyq.kafka_import.batches import Translation
 from flyq.kafka_import.report import Omission
 from flyq.kafka_import.settings import effective, tombstone_retention_ms, translate_settings
 from flyq.kafka_import.source.configs import Setting
@@ -118,6 +119,23 @@ class PartitionCopy:
                 f"the last leader epoch; {_START_AGAIN}"
             )
         return None
+
+    def record_origin(self, translation: Translation) -> bool:
+        """Record where the next append comes from. Return whether the state must be saved before it.
+
+        Replicas are compacted independently. One can still have a value whose tombstone another dropped before the
+        import began, so the compacted records that existed then must all come from one leader.
+        """
+        assert self.kafka is not None
+        state, number, epoch = self.topic.state, self.tp.partition, self.kafka.leader.epoch
+        before = state.first_reads.get(number), state.mixed_replicas
+        if self.end <= self.kafka.start or number not in state.first_reads:
+            state.first_reads[number] = epoch, self.kafka.stable
+        first_epoch, first_end = state.first_reads[number]
+        if epoch != first_epoch and translation.compacted_from is not None and translation.compacted_from < first_end:
+            state.mixed_replicas = True
+        changed = before != (state.first_reads[number], state.mixed_replicas)
+        return state.add_epochs(number, self.end, translation.epochs) or changed
 
     def blocker(self) -> FlyqError | None:
         """Return the reason why the copy is not final."""

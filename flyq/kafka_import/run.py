@@ -11,9 +11,9 @@ from flyq.kafka.codec import NO_UUID
 from flyq.kafka_import.copier import Copier
 from flyq.kafka_import.destination import Destination
 from flyq.kafka_import.inventory import list_omissions
-from flyq.kafka_import.offsets import GroupPlan, compare_offsets, plan_group
+from flyq.kafka_import.offsets import IMPORT_LATER, GroupPlan, compare_offsets, outdated_offsets, plan_group
 from flyq.kafka_import.plan import Action, PartitionCopy, TopicCopy, import_marker, plan_topic
-from flyq.kafka_import.report import Report
+from flyq.kafka_import.report import Omission, Report
 from flyq.kafka_import.settings import ALWAYS_COPIED, effective
 from flyq.kafka_import.source.apis import named
 from flyq.kafka_import.source.cluster import Source
@@ -27,6 +27,7 @@ from flyq.model.names import is_internal
 from flyq.model.topic_config import is_import_marker
 
 _HIDDEN_GROUPS = "Kafka may hide groups, because its user lacks Describe on the cluster"
+_MIXED_REPLICAS = "Kafka's leader changed during the first copy of compacted records"
 _RUN_AGAIN = "during this run; run the import again"
 
 
@@ -59,6 +60,8 @@ class ImportRun:
         self.report = Report()
         self.topics: list[TopicCopy] = []
         self.groups: list[SourceGroup] = []
+        self.lacking_offsets: list[TopicCopy] = []
+        """The open topics in which this run sets the offsets of groups that were left out."""
         self._copier = Copier(source, flyq, state, self.report, clock, check_records=options.check_records)
         self._states: dict[str, TopicState] = {}
         self._names: list[str] = []
@@ -78,23 +81,26 @@ class ImportRun:
         await self._copier.describe([copy for topic in self.topics for copy in topic.partitions])
         await list_omissions(self._source, [group.name for group in self.groups], self.report)
         self._add_warnings(cluster)
-        compare_offsets(self.groups, cluster.groups, self.topics, self.report, finish=self._options.finish)
+        finish, chosen = self._options.finish, self._options.named_groups
+        self.lacking_offsets = compare_offsets(
+            self.groups, cluster.groups, self.topics, self.report, finish=finish, named=chosen
+        )
         if self.closed_topics() and not self._source.lists_all_groups:
-            if self._options.finish and not self._options.named_groups:
+            if finish and not chosen:
                 self.report.fail("groups", NotAuthorized(f"{_HIDDEN_GROUPS}; grant it, or select groups with --group"))
             else:
                 self.report.warn(_HIDDEN_GROUPS)
 
     async def preview(self) -> None:
         """With `finish`, report what prevents it now."""
-        if self._options.finish and self.closed_topics():
+        if self._options.finish and self.changed_topics():
             self._check_partitions(PartitionCopy.open_transaction)
-            plans = await self._plan_groups(await self._read_groups(self.closed_topics()))
+            plans = await self._plan_groups(await self._read_groups(self.changed_topics()))
             self.report.omissions += [omission for _, plan in plans for omission in plan.omissions]
 
     async def execute(self, on_progress: Callable[[int, int], None]) -> None:
         """Copy, compare, and with `finish` open the topics. `on_progress` receives the offsets done and their total."""
-        if not self.closed_topics():
+        if not self.changed_topics():
             return
         await self._prepare()
         as_of_ms = self._clock.wall_ms()
@@ -109,6 +115,10 @@ class ImportRun:
     def closed_topics(self) -> list[TopicCopy]:
         """The topics that this run still works on."""
         return [topic for topic in self.topics if not (topic.is_open or topic.failed)]
+
+    def changed_topics(self) -> list[TopicCopy]:
+        """The topics into which this run imports records or offsets."""
+        return self.closed_topics() + self.lacking_offsets
 
     def _closed_partitions(self) -> list[PartitionCopy]:
         return [copy for topic in self.closed_topics() for copy in topic.partitions]
@@ -140,12 +150,19 @@ class ImportRun:
             except FlyqError as error:
                 self.report.fail(name, error)
 
-    async def _read_groups(self, topics: Iterable[TopicCopy]) -> list[SourceGroup]:
-        """Read the selected groups that use `topics`, with only their offsets in those."""
+    async def _read_groups(self, topics: list[TopicCopy]) -> list[SourceGroup]:
+        """Read the selected groups that use `topics`, with only their offsets in those. Report the others."""
         names, found = {topic.name for topic in topics}, []
+        closed = {topic.name for topic in topics if not topic.is_open}
         # Without an offset, nothing shows which topics an active group reads.
         include_active = self._options.named_groups or names >= set(self._kafka_topics())
         for group in await read_groups(self._source, self._options.select_groups):
+            if not group.selected:
+                if group.error or any(tp.topic in closed for tp in group.offsets):
+                    omission = Omission("group", group.name, f"not selected; for its offsets, {IMPORT_LATER}")
+                    if omission not in self.report.omissions:
+                        self.report.omissions.append(omission)
+                continue
             if group.active and not (group.offsets or include_active):
                 self.report.warn(f"group {group.name} has members but no offsets; check which topics it reads")
             group.offsets = {tp: entry for tp, entry in group.offsets.items() if tp.topic in names}
@@ -162,7 +179,9 @@ class ImportRun:
                 warn(f"{other.name} stays closed: an import created it, but it is not selected or no longer in Kafka")
         for topic in self.topics:
             factor = topic.existing.replication_factor if topic.existing else 0
-            if topic.action is Action.RECOPY:
+            if topic.action is Action.RECOPY and topic.state.mixed_replicas:
+                warn(f"{topic.name} is copied again, because {_MIXED_REPLICAS}")
+            elif topic.action is Action.RECOPY:
                 warn(f"{topic.name} is copied again, because its copy is older than Kafka's delete.retention.ms")
             elif topic.is_open and topic.state.final_ends is None:
                 warn(f"the state file lacks {topic.name}, so records written to Kafka since --finish can go unnoticed")
@@ -198,14 +217,15 @@ class ImportRun:
     def _check_tombstones(self, as_of_ms: int) -> None:
         for topic in self.closed_topics():
             if not topic.caught_up(as_of_ms, self._clock.wall_ms()):
-                message = (
-                    f"copying outlasted delete.retention.ms={topic.state.tombstone_ms}, so deleted keys could come "
-                    "back; the next run copies the topic again; if this repeats, raise that setting in Kafka"
-                )
+                effect = "so deleted keys could come back; the next run copies the topic again"
+                error: FlyqError = OffsetConflict(f"{_MIXED_REPLICAS}, {effect}")
+                if not topic.state.mixed_replicas:
+                    cause = f"copying outlasted delete.retention.ms={topic.state.tombstone_ms}"
+                    error = InvalidConfig(f"{cause}, {effect}; if this repeats, raise that setting in Kafka")
                 if self._options.finish:
-                    self._fail(topic, InvalidConfig(message))
+                    self._fail(topic, error)
                 else:
-                    self.report.warn(f"{topic.name}: {message}")
+                    self.report.warn(f"{topic.name}: {error.message}")
 
     async def _compare(self) -> None:
         """Read the bounds of both sides again."""
@@ -225,16 +245,27 @@ class ImportRun:
     async def _finish(self) -> None:
         """Write the offsets, check that nothing has changed on either side, and only then open the topics."""
         self._check_partitions(PartitionCopy.blocker)
-        groups = await self._read_groups(self.closed_topics())
+        groups = await self._read_groups(self.changed_topics())
+        # A group's offset must not refer to records that Kafka received after the topic was opened.
+        await self._copier.describe([copy for topic in self.lacking_offsets for copy in topic.partitions])
         plans = await self._plan_groups(groups)
         if self.report.problems:
             return
         self.groups = groups
         self.report.omissions += [omission for _, plan in plans for omission in plan.omissions]
+        states = {topic.name: topic.state for topic in self.changed_topics()}
+        for group in groups:
+            for tp in group.offsets:
+                states[tp.topic].groups.add(group.name)
+        await self._state.save()
         await for_each(plans, lambda item: self._write_offsets(*item))
-        for group, plan in await self._plan_groups(await self._read_groups(self.closed_topics())):
-            if plan.resets:
-                error = OffsetConflict("its offsets changed during this run; stop its consumers")
+        before = {(group.name, tp): entry for group in groups for tp, entry in group.offsets.items()}
+        opened = {topic.name for topic in self.lacking_offsets}
+        for group, plan in await self._plan_groups(await self._read_groups(self.changed_topics())):
+            kept = any(tp.topic in opened and e != before.get((group.name, tp)) for tp, e in group.offsets.items())
+            if plan.resets or kept:
+                advice = ", and reset its offsets in the open topics, where no run overwrites them" if kept else ""
+                error = OffsetConflict(f"its offsets changed during this run; stop its consumers{advice}")
                 self.report.fail(f"group {group.name}", error)
         await self._compare_topics()
         await self._copier.describe(self._closed_partitions())
@@ -253,7 +284,7 @@ class ImportRun:
 
     async def _plan_groups(self, groups: list[SourceGroup]) -> list[tuple[SourceGroup, GroupPlan]]:
         existing = {group.group: group for group in (await self._flyq.metadata()).groups}
-        partitions, plans = {copy.tp: copy for copy in self._closed_partitions()}, []
+        partitions, plans = {copy.tp: copy for topic in self.changed_topics() for copy in topic.partitions}, []
         allow = self._options.allow_unfinished_jobs
         for group in groups:
             try:
@@ -261,6 +292,8 @@ class ImportRun:
                 plans.append((group, plan))
             except FlyqError as error:
                 self.report.fail(f"group {group.name}", error)
+        for name, conflict in outdated_offsets(groups, list(existing.values()), self.closed_topics()):
+            self.report.fail(f"group {name}", conflict)
         return plans
 
     async def _write_offsets(self, group: SourceGroup, plan: GroupPlan) -> None:

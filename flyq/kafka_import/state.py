@@ -29,6 +29,9 @@ class TopicState(msgspec.Struct, omit_defaults=True):
         epochs: For each partition, Kafka's latest leader epochs with their first offsets. They are saved before their
             records are appended, so that they always cover the copy's end.
         final_ends: Kafka's end offsets when the topic was opened.
+        first_reads: For each partition, Kafka's leader epoch and last stable offset when its first records were read.
+        mixed_replicas: Compacted records below such an offset were read from a later leader.
+        groups: The groups whose offsets a run may have written before it refused to finish.
     """
 
     name: str
@@ -38,10 +41,14 @@ class TopicState(msgspec.Struct, omit_defaults=True):
     overrides: dict[str, str] = msgspec.field(default_factory=dict)
     epochs: dict[int, list[tuple[int, int]]] = msgspec.field(default_factory=dict)
     final_ends: list[int] | None = None
+    first_reads: dict[int, tuple[int, int]] = msgspec.field(default_factory=dict)
+    mixed_replicas: bool = False
+    groups: set[str] = msgspec.field(default_factory=set)
 
     def may_miss_tombstones(self, now_ms: int) -> bool:
         """Whether Kafka may have dropped a tombstone before it was copied, so that a deleted key would come back."""
-        return self.tombstone_ms is not None and abs(now_ms - self.current_at_ms) >= self.tombstone_ms
+        expired = self.tombstone_ms is not None and abs(now_ms - self.current_at_ms) >= self.tombstone_ms
+        return expired or self.mixed_replicas
 
     def last_epoch(self, partition: int, end: int) -> int:
         """Return Kafka's leader epoch for the last offset of a copy that ends at `end`, or -1."""

@@ -111,7 +111,7 @@ def import_kafka(source: str, dry_run: bool, yes: bool, form: str, target: Targe
             except FlyqError as error:
                 note(f"flyq: error: {error.message}")
                 return _exit_code_of(error)
-            if not (dry_run or yes) and job.closed_topics():
+            if not (dry_run or yes) and job.changed_topics():
                 _ask(job, form, options.finish)
             try:
                 with _progress(job.report, flags["no_progress"] or dry_run) as on_progress:
@@ -171,8 +171,16 @@ def _ask(job: ImportRun, form: str, finish: bool) -> None:
         if form != JSON:
             _print_tables(_document(job))
         _print_messages(job.report)
-    then = ", and open them? Nothing more can be imported into them afterwards." if finish else "?"
-    confirm(f"Copy {len(job.closed_topics())} topic(s) from Kafka{then}", yes=False)
+    question = f"Copy {len(job.closed_topics())} topic(s) from Kafka"
+    if not job.closed_topics():
+        question = f"Import the missing offsets of {len(job.groups)} group(s)?"
+    elif finish:
+        left_out = sum(omission.kind == "group" for omission in job.report.omissions)
+        question += f", leave out the offsets of {left_out} group(s)" if left_out else ""
+        question += ", and open the topics? No more records can be imported into them afterwards."
+    else:
+        question += "?"
+    confirm(question, yes=False)
 
 
 def _conclude(job: ImportRun, cluster_id: str, form: str, *, dry_run: bool, finish: bool) -> int:

@@ -40,10 +40,11 @@ class SourceGroup:
     active: bool = False
     offsets: dict[TopicPartition, SourceOffset] = field(default_factory=dict)
     error: FlyqError | None = None
+    selected: bool = True
 
 
 async def read_groups(source: Source, select: Callable[[list[str]], list[str]]) -> list[SourceGroup]:
-    """Read the groups whose names `select` returns, with retries. Raises `FlyqError`."""
+    """Read all groups, with retries for those whose names `select` returns. Raises `FlyqError`."""
 
     async def attempt() -> list[SourceGroup]:
         coordinators = await _coordinators(source)
@@ -57,8 +58,11 @@ async def read_groups(source: Source, select: Callable[[list[str]], list[str]]) 
             raise NotAvailable("Kafka's group coordinators keep changing")
         groups = [
             SourceGroup(e.group_id, e.protocol_type == "share", e.group_state.lower() not in ("empty", "dead"))
-            for e in (listed[name][1] for name in select(sorted(listed)))
+            for e in (listed[name][1] for name in sorted(listed))
         ]
+        selected = set(select(sorted(listed)))
+        for group in groups:
+            group.selected = group.name in selected
         await for_each(groups, lambda group: _read_offsets(source, listed[group.name][0], group))
         return [g for g in groups if g.offsets or listed[g.name][1].protocol_type in _CONSUMING_PROTOCOLS]
 
@@ -85,7 +89,7 @@ async def _read_offsets(source: Source, broker: int, group: SourceGroup) -> None
     try:
         await (_read_share_offsets if group.share else _read_committed_offsets)(source, broker, group)
     except FlyqError as error:
-        if error.retriable:
+        if error.retriable and group.selected:
             raise apis.named(f"group {group.name}", error) from None
         group.error = error
 

@@ -148,7 +148,10 @@ async def test_the_command(m):
     assert "error: taken: FlyQ has a topic" in await m.command(1, "--finish", "--yes")
     assert await m.closed() == {"orders", "other"}
     selection = "-r", "o.*", "--exclude-topic", "oth.*", "--exclude-group", "sk.*"
+    assert "leave out the offsets of 1 group(s)" in await m.command(2, *selection, "--finish")
     report = await m.command(0, *selection, "--finish", "--yes", "--format", "json")
+    assert [item["name"] for item in report["not_carried_over"] if item["kind"] == "group"] == ["skipped"]
+    assert "Import the missing offsets" in await m.command(2, "orders", "--group", "skipped", "--finish")
     assert (report["result"], await m.closed()) == ("finished", {"other"})
     assert [group.group for group in (await Remote(m.new).metadata()).groups] == [b"billing"]
     assert await Remote(m.old).metadata() == before
@@ -201,6 +204,51 @@ async def test_groups_and_topics_that_a_run_cannot_carry_over_are_reported(m, mo
     await m.new.admin.delete_topics(["orders"])
     await m.run("orders: the topic was imported, and then deleted")
     assert (await m.run(named_topics=("orders",))).report.copied_records == 3
+
+
+async def test_a_group_that_was_left_out_can_be_imported_by_name(m, monkeypatch):
+    def only(*groups):
+        return {"finish": True, "named_groups": True, "select_groups": lambda names: list(groups)}
+
+    async def offsets():
+        return {g.group: entry.offset for g in (await Remote(m.new).metadata()).groups for entry in g.offsets}
+
+    async def use_kafka_during_the_prompt(job):
+        await plan(job)
+        await produce(m.old, "d")
+        await m.old.admin.reset_group_offsets("ahead", {ORDERS: 4})
+
+    for group in "late", "ahead":
+        await m.old.admin.reset_group_offsets(group, {ORDERS: 1})
+    await m.run(**only("billing"))
+    await produce(m.new, "xy")
+    await m.new.admin.reset_group_offsets("billing", {ORDERS: 5})
+    await m.run(**only("billing", "late"))
+    assert await offsets() == {b"billing": 5, b"late": 1}
+
+    after(monkeypatch, "write_offsets", lambda: m.old.admin.reset_group_offsets("ahead", {ORDERS: 2}))
+    await m.run("group ahead: its offsets changed", **only("ahead"))
+    await m.new.admin.delete_groups(["ahead"])
+
+    plan = ImportRun.plan
+    with monkeypatch.context() as patch:
+        patch.setattr(ImportRun, "plan", use_kafka_during_the_prompt)
+        await m.run("orders-0: offsets 3 to 3 were written to Kafka", **only("ahead"))
+    m.state.unlink()
+    await m.run("group ahead: FlyQ has no offset", **only("ahead"))
+    assert await offsets() == {b"billing": 5, b"late": 1}
+
+
+async def test_an_offset_from_a_refused_finish_does_not_outlive_kafkas(m, monkeypatch):
+    after(monkeypatch, "write_offsets", lambda: produce(m.old, "d"))
+    await m.run("orders-0: Kafka has new records", finish=True)
+    problem = "group billing: --finish has written offset 2 for orders-0"
+    await m.run(problem, finish=True, select_groups=lambda names: [])
+    await m.old.admin.delete_groups(["billing"])
+    await m.run(problem, finish=True)
+    await m.new.admin.delete_groups(["billing"])
+    await m.run(finish=True)
+    await m.assert_equal()
 
 
 async def test_a_coordinator_with_old_metadata_does_not_hide_its_groups(m, monkeypatch):
@@ -281,6 +329,35 @@ async def test_a_copy_that_outlasts_the_tombstones_is_repeated(m, monkeypatch):
     await m.run("orders: copying outlasted delete.retention.ms", finish=True)
     assert (await m.run(finish=True)).report.copied_records == 3
     await m.assert_equal()
+
+
+async def test_a_new_leader_that_has_dropped_a_tombstone_does_not_bring_its_key_back(m, monkeypatch):
+    """The second leader lacks the value at offset 0 and its tombstone at offset 3."""
+    await m.old.admin.alter_configs("orders", {"cleanup.policy": "compact"})
+    await produce(m.old, "a", None)
+    await produce(m.old, "e")
+    epoch = 100
+
+    async def describe_logs(source, epochs):
+        found = await logs.describe_logs(source, epochs)
+        return {tp: log._replace(leader=log.leader._replace(epoch=epoch)) for tp, log in found.items()}
+
+    async def fetch(source, leaders, offsets, reserve):
+        if leaders[ORDERS].epoch != epoch:
+            raise errors.NotAvailable("fenced")
+        offset = offsets[ORDERS] + (epoch > 100 and offsets[ORDERS] in (0, 3))
+        return await logs.fetch(source, {ORDERS: source.leader(ORDERS)}, {ORDERS: offset}, reserve)
+
+    async def fail_over():
+        nonlocal epoch
+        epoch += 1
+
+    monkeypatch.setattr("flyq.kafka_import.copier.describe_logs", describe_logs)
+    monkeypatch.setattr("flyq.kafka_import.copier.fetch", fetch)
+    after(monkeypatch, "append", fail_over)
+    await m.run("orders: Kafka's leader changed", finish=True)
+    await m.run(finish=True)
+    assert [record.key for record in (await contents(m.new))[2]] == [b"b", b"c", b"e"]
 
 
 @pytest.mark.parametrize("start", [2, 3])

@@ -2,6 +2,7 @@ import pytest
 from msgspec.structs import replace
 
 from flyq import TopicPartition, errors
+from flyq.kafka_import.batches import Translation
 from flyq.kafka_import.offsets import plan_group
 from flyq.kafka_import.plan import import_marker, plan_topic
 from flyq.kafka_import.settings import translate_settings
@@ -14,6 +15,7 @@ from flyq.model.kafka_topic_config import LONG_MAX
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.messages.backup import ExportedGroup, ExportedOffset, ExportedTopic
 from flyq.model.messages.core import NewTopic
+from tests.support.kafka_batches import kafka_batch, sample
 
 TP = TopicPartition("t", 0)
 MARKER = import_marker("cluster", "t", b"1")
@@ -110,6 +112,29 @@ def test_a_compacted_topic_must_catch_up_within_each_tombstone_period():
     assert next_run(first_run(), {}, 5000).action == "continue"
     assert next_run(first_run(), COMPACT, 5000).action == "recopy"
     assert next_run(topic, COMPACT, 5000, incomplete=False).action == "none"
+
+
+@pytest.mark.parametrize(
+    ("epoch", "start", "end", "batch", "action"),
+    [
+        (10, 0, 5, {"base_offset": 6}, "recopy"),
+        (10, 0, 9, {"base_offset": 9, "last_offset_delta": 2}, "recopy"),
+        (9, 0, 5, {"base_offset": 6}, "continue"),
+        (10, 0, 5, {"base_offset": 5}, "continue"),
+        (10, 0, 10, {"base_offset": 11}, "continue"),
+        (10, 5, 5, {"base_offset": 6}, "continue"),
+    ],
+    ids=["gap", "gap in a batch", "same leader", "no gap", "newer records", "copy is deleted"],
+)
+def test_old_compacted_records_must_come_from_one_leader(epoch, start, end, batch, action):
+    [copy] = first_run(COMPACT).partitions
+    copy.kafka = log(0, 10, 10)
+    assert copy.record_origin(Translation(0))
+    copy.end, copy.kafka, translation = end, SourceLog(Leader(1, epoch), start, 20, 20), Translation(end)
+    translation.add_fetched(kafka_batch(sample(2), **batch), (), 0)
+    translation.epochs.clear()
+    assert copy.record_origin(translation) == (action == "recopy" or start == end)
+    assert next_run(copy.topic, COMPACT).action == action
 
 
 def test_saved_epochs_cover_any_prefix_of_an_append():
