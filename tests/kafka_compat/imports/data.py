@@ -168,4 +168,6 @@ def keep_using(kafka):
         write(producer, topic, ["later"] * 60, partition)
     assert kafka.partitions("trimmed")[1].leader > 0
     results(kafka.admin.delete_records([TopicPartition("trimmed", 1, 110)]))  # beyond the copy's end
+    # Kafka saves log starts once a minute, so a single broker may have forgotten this one when it was killed.
+    results(kafka.admin.delete_records([TopicPartition("trimmed", 0, 37)]))
     kafka.commit("billing", [TopicPartition("orders", 3, 7)])
