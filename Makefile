@@ -42,7 +42,7 @@ ROUNDS ?= 50
 LINT := $(patsubst %,tests/architecture/test_%.py,lint layers style loops)
 
 # Installing also compiles the accelerator, where a C compiler exists.
-BUILD_INPUTS := $(VENV)/.installed-build $(shell find flyq -name '*.pyx' -o -name '*.pxd')
+BUILD_INPUTS := $(VENV)/.installed-build $(shell find flyq -name '*.pyx' -o -name '*.px[di]')
 INSTALL := --no-print-directory -j2 install-accelerator install-packages
 
 # Most installed modules are never imported, so bytecode is written on first use.
@@ -68,7 +68,8 @@ test-slow: $(VENV)/.installed-test
 
 test-pure: $(VENV)/.installed-test
 	FLYQ_NO_EXTENSIONS=1 $(PY) -m tests.run_all -m "long or not slow" tests/unit/client tests/unit/records tests/unit/protocol \
-		tests/integration/test_client_*.py tests/integration/sync tests/integration/test_mixed_formats.py tests/integration/kafka/test_data.py $(ARGS)
+		tests/integration/test_client_*.py tests/integration/sync tests/integration/test_mixed_formats.py tests/integration/kafka/test_data.py \
+		tests/conformance/handlers/test_series.py tests/conformance/handlers/test_unconfirmed.py $(ARGS)
 
 lint: $(VENV)/.installed-test
 	$(PY) -m pytest $(LINT) $(ARGS)

@@ -14,7 +14,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from math import inf
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
@@ -23,7 +23,7 @@ from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.outputs import Limits, Output, Outputs, OutputTracker, RecordOutput
 from flyq.client.group.pacing import Pacing
 from flyq.client.group.rejections import TOPIC_ERRORS, Rejections, suspect
-from flyq.client.group.runner import MakeAttempts, Runner
+from flyq.client.group.runner import MakeAttempts, Runner, _Pass
 from flyq.client.group.session import GroupSession
 from flyq.client.group.transaction_offsets import OffsetCommit, TransactionOffsets
 from flyq.client.handlers.attempts import Abandoned
@@ -35,11 +35,15 @@ from flyq.client.producer.attempt import OUTPUT_TOPIC, Attempt, current_attempt
 from flyq.client.producer.transaction import Transaction, is_temporary_cause
 from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.records import ConsumerRecord, RecordMetadata
+from flyq.host import accelerator
 from flyq.model import errors
 from flyq.model.errors import FlyqError, OutcomeUnknown, TransactionAborted, UsageError
 from flyq.model.limits import MAX_PARTITIONS_PER_TRANSACTION, MIB
 from flyq.protocol.apis import PRODUCE
 from flyq.records.message import HeadersLike
+
+if TYPE_CHECKING or accelerator.ENABLED:
+    from flyq.client.group import _runner
 
 COMMIT_INTERVAL = 0.1
 """Seconds from the start of one transaction to the start of the next, unless output is waiting."""
@@ -98,6 +102,10 @@ class ExactlyOnceRunner(Runner):
     def _attempt_for(self, tracker: CommitTracker) -> MakeAttempts:
         assert isinstance(tracker, OutputTracker)
         return partial(self._attempt, tracker)
+
+    def _fast_outcomes(self, current: _Pass, tracker: CommitTracker) -> _runner.Outcomes:
+        keeps_records = self._settings.dead_letter_topic is not None
+        return _runner.HeldOutcomes(tracker, self._outputs, self._max_output_bytes, keeps_records)
 
     async def _attempt(self, tracker: OutputTracker, call: Call, series: Series | None) -> Failure | None:
         """Make the attempt, and keep what it sends only if it succeeds."""

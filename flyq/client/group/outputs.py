@@ -98,6 +98,8 @@ class Outputs:
         stops_at_rejections: Whether a rejected record and the later records of its partition must stay uncommitted.
     """
 
+    __slots__ = ("_assignments", "_generation", "_holding", "_ready", "held_size", "size", "stops_at_rejections")
+
     def __init__(self, assignments: AssignmentState) -> None:
         self.size = 0
         self.held_size = 0

@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
 from dataclasses import dataclass, field
 from math import inf
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.event_loop import caller_yields_soon
@@ -33,11 +33,15 @@ from flyq.client.handlers.attempts import Abandoned
 from flyq.client.handlers.call import Call, Series, is_context_unchanged
 from flyq.client.handlers.failure import Failure
 from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, PASS_SECONDS, HandlerRun
-from flyq.client.handlers.sends import TrackedSends
+from flyq.client.handlers.sends import TrackedSends, Unconfirmed
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.records import ConsumerRecord
+from flyq.host import accelerator
 from flyq.host.clock import boot_time
 from flyq.model.errors import ClientClosed, FlyqError, UsageError
+
+if TYPE_CHECKING or accelerator.ENABLED:
+    from flyq.client.group import _runner
 
 _RECHECK_SECONDS = 0.05
 """How often to check again whether a partition's records may be handled, such as after the session expired."""
@@ -83,14 +87,15 @@ class _Unconfirmed:
 
     owned: AssignedPartition
     tracker: CommitTracker
+    started: float
     records: list[ConsumerRecord] = field(default_factory=list)
     order_keys: list[Hashable] = field(default_factory=list)
-    sends: list[TrackedSends] = field(default_factory=list)
+    sends: list[Unconfirmed] = field(default_factory=list)
 
     def take(self, part: slice) -> _Unconfirmed:
-        taken = _Unconfirmed(self.owned, self.tracker, self.records[part], self.order_keys[part], self.sends[part])
+        columns = self.records[part], self.order_keys[part], self.sends[part]
         del self.records[part], self.order_keys[part], self.sends[part]
-        return taken
+        return _Unconfirmed(self.owned, self.tracker, self.started, *columns)
 
 
 @dataclass(slots=True)
@@ -144,6 +149,7 @@ class Runner(HandlerRun):
         self._paused: set[AssignedPartition] = set()
         self._recheck_timer: asyncio.TimerHandle | None = None
         self._may_defer = self.attempts.can_defer and settings.concurrency > 1 and settings.retry.attempts > 1
+        self._has_fast_path = accelerator.ENABLED and self.attempts.series_handler is not None
         self._unconfirmed: set[_Unconfirmed] = set()
         self._context.run(caller_yields_soon.set, self._pass_ends_soon)
 
@@ -202,6 +208,11 @@ class Runner(HandlerRun):
 
     def _attempt_for(self, tracker: CommitTracker) -> MakeAttempts:
         return self.attempts.make
+
+    def _fast_outcomes(self, current: _Pass, tracker: CommitTracker) -> _runner.Outcomes | None:
+        if self._may_defer:
+            return _runner.UnconfirmedOutcomes(current.unconfirmed[-1], self.attempts, self._scheduler)
+        return _runner.Outcomes(tracker) if self._settings.producer is None else None
 
     async def _send_dead_letter(
         self, tracker: CommitTracker, record: ConsumerRecord, attempts: int, failure: Failure
@@ -366,6 +377,7 @@ class Runner(HandlerRun):
         return current.may_continue
 
     def _series(self, current: _Pass, task: asyncio.Task[Any], polled: _Polled) -> Series:
+        """`_runner.pyx` repeats the checks between two records, and those of `Attempts.make`."""
         owned, tracker, records, holds_keys = polled
         session, scheduler, running, may_defer = self._session, self._scheduler, self.attempts.running, self._may_defer
         # Until a handler suspends, the partition can be lost only if the session expires or the heartbeat thread
@@ -378,7 +390,7 @@ class Runner(HandlerRun):
             self._queue_backlog()
             return
         if may_defer:
-            current.unconfirmed.append(unconfirmed := _Unconfirmed(owned, tracker))
+            current.unconfirmed.append(unconfirmed := _Unconfirmed(owned, tracker, boot_time()))
             self._unconfirmed.add(unconfirmed)
         while records:
             if (now := boot_time()) >= deadline or (membership is not None and membership.view is not view):
@@ -391,6 +403,8 @@ class Runner(HandlerRun):
                 call.record, call.started, call.is_unconfirmed = record, now, False
             else:
                 call = Call(record, 1, self._settings.retry.attempts, None, task, may_defer)
+                if records and self._has_fast_path and (outcomes := self._fast_outcomes(current, tracker)):
+                    call.fast_path = _runner.FastPath(self, current, task, polled, view, deadline, outcomes).run
             current.running = call
             owned.running_count += 1
             if record.offset > owned.highest_started:
@@ -398,6 +412,8 @@ class Runner(HandlerRun):
             yield call
             if current.registered is not None:
                 return
+            if call.record is not record:  # the fast path has finished it
+                record, order_key = call.record, self._order_key(call.record)
             current.running = None
             current.finished_any = True
             if call.is_unconfirmed:
@@ -431,6 +447,7 @@ class Runner(HandlerRun):
                 self._unconfirmed.remove(unconfirmed)
         if current.running is not None:
             owned, tracker, *_ = self._backlog[0]
+            current.running.fast_path = None  # breaks a reference cycle
             current.registered = current.running.item = _Item(owned, tracker, current.running.record, 1)
             self._scheduler.occupy(self._order_key(current.running.record))
             self._handler_start_times[current.registered] = current.started_at
@@ -453,9 +470,10 @@ class Runner(HandlerRun):
         timer = self._loop.call_later(_SHARED_WAIT_SECONDS, self._confirm_separately, unconfirmed)
         try:
             while records and not self._aborting:
-                record, sends, failure = records[0], unconfirmed.sends[0], None
-                if not (count := self.attempts.confirm_stored(record.topic, unconfirmed.sends)):
+                record, failure = records[0], None
+                if not (count := self.attempts.confirm_stored(record.topic, unconfirmed.sends, unconfirmed.started)):
                     self._on_concluded(owned)
+                    sends = TrackedSends.of(unconfirmed.sends[0], unconfirmed.started)
                     call = Call(record, 1, self._settings.retry.attempts, sends=sends, started=sends.started)
                     count, failure = 1, await self.attempts.confirm(call)
                 ended = unconfirmed.take(slice(count))
@@ -500,7 +518,7 @@ class Runner(HandlerRun):
     async def _confirm(self, call: Call) -> Failure | None:
         """Complete an unconfirmed attempt in its own task."""
         item: _Item = call.item
-        unconfirmed = _Unconfirmed(item.owned, item.tracker, [call.record])  # only for `_running_records`
+        unconfirmed = _Unconfirmed(item.owned, item.tracker, call.started, [call.record])  # only for `_running_records`
         self._unconfirmed.add(unconfirmed)
         try:
             self._release(item)

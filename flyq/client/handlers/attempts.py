@@ -23,7 +23,7 @@ from flyq.client.events import log
 from flyq.client.handlers.call import Call, Caller, Series, current_call
 from flyq.client.handlers.callers import ThreadCaller, direct_caller, executor_caller, exit_fork
 from flyq.client.handlers.failure import ExecutorFailed, Failure, assess
-from flyq.client.handlers.sends import TrackedSends, close_stored
+from flyq.client.handlers.sends import TrackedSends, Unconfirmed, close_stored
 from flyq.client.handlers.settings import RunSettings, Supervision
 from flyq.client.handlers.signature import checked_handler
 from flyq.client.handlers.window import Window
@@ -64,6 +64,7 @@ class Attempts:
             exception that must end the run. It may continue with the attempts of a `Series`, which must reuse a call
             that is in `running`. The outcome is then that of the last attempt.
         can_defer: Whether a call may set `may_defer`. A span must stay open until the outcome is known.
+        series_handler: The handler, if a `Call.fast_path` may call it.
         running: The attempts in progress, including hung ones.
         hung: The hung calls.
         starved: The number of calls that have waited for a thread or the decoder for a whole time limit.
@@ -95,6 +96,7 @@ class Attempts:
         self._accumulator: Any = settings.producer._writer.accumulator if self.can_defer else None
         # Threads, and under supervision a handler's leftover tasks, keep referring to their call.
         self._reuses_calls = settings.executor is None and not self._is_supervised
+        self.series_handler: Callable[..., Any] | None = None
         self._caller = children or self._new_caller(checked_handler(handler, settings))
         self._warn_if_not_async = settings.concurrency > 1
         self._forks = _forks
@@ -103,6 +105,8 @@ class Attempts:
     def _new_caller(self, handler: Callable[..., Any]) -> Caller:
         settings = self._settings
         if settings.executor is None:
+            if self._reuses_calls and not self._spans.is_on and inspect.iscoroutinefunction(handler):
+                self.series_handler = handler
             return direct_caller(handler, settings.deserializer)
         if isinstance(settings.executor, ThreadPoolExecutor) or settings.producer or settings.exactly_once:
             return ThreadCaller(handler, settings, self._spans, self._take_next and self._continue_series)
@@ -136,6 +140,8 @@ class Attempts:
                 try:
                     result = caller(call)
                     if type(result) is CoroutineType or (result is not None and inspect.isawaitable(result)):
+                        if call.fast_path is not None:
+                            result = call.fast_path(call, result)
                         if (result := await result) is not None:
                             await run_returned(result)
                     elif self._warn_if_not_async:
@@ -171,16 +177,17 @@ class Attempts:
             self._on_call(call.record.topic, failure is None, boot_time() - started)
         return failure
 
-    def confirm_stored(self, topic: str, unconfirmed: list[TrackedSends]) -> int:
+    def confirm_stored(self, topic: str, unconfirmed: list[Unconfirmed], started: float) -> int:
         """Complete the leading attempts that have succeeded, and return their number.
 
-        Tasks that their handlers created must have started.
+        Tasks that their handlers created must have started. `started` is when their series began.
         """
         if count := close_stored(unconfirmed):
             now = boot_time()
-            self._window.release(now - unconfirmed[0].started, count)
+            self._window.release(now - started, count)
             if self._on_call is not None:
                 for sends in unconfirmed[:count]:
+                    assert type(sends) is TrackedSends  # a supervised run has no fast path
                     self._on_call(topic, True, now - sends.started)
         return count
 

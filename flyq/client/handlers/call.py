@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context, ContextVar, copy_context
@@ -50,6 +50,7 @@ class Call(msgspec.Struct, eq=False):
         replacement: Completes when a new child process has replaced the one that this call used up.
         lock: Keeps a thread from taking its next job while the event loop abandons the call.
         context: The context variables with which the handler started, if they differ from those of its run.
+        fast_path: Awaits the handler's result. It may go on to further records of the series, in this same call.
     """
 
     record: ConsumerRecord
@@ -70,6 +71,7 @@ class Call(msgspec.Struct, eq=False):
     replacement: asyncio.Event | None = None
     lock: AbstractContextManager[Any] = nullcontext()
     context: Context | None = None
+    fast_path: Callable[[Call, Awaitable[Any]], Awaitable[Any]] | None = None
 
 
 Series = Iterator[Call]

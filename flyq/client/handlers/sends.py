@@ -6,7 +6,8 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from inspect import CORO_CLOSED, CORO_CREATED, CORO_RUNNING, CORO_SUSPENDED, getcoroutinestate
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -17,7 +18,11 @@ from flyq.client.producer.misuse import NOT_AWAITED, misuse
 from flyq.client.producer.producer import marked_as_coroutine_function
 from flyq.client.producer.results import SendResults
 from flyq.client.records import RecordMetadata
+from flyq.host import accelerator
 from flyq.model.errors import FlyqError, UsageError
+
+if TYPE_CHECKING or accelerator.ENABLED:
+    from flyq.client.producer import _records
 
 _Send = Callable[..., Coroutine[Any, Any, Any]]
 
@@ -34,11 +39,15 @@ class TrackedSends(msgspec.Struct, eq=False):
     _is_blocking: bool
     started: float = 0.0
     _results: list[Any] = []
-    _unstarted: dict[object, Coroutine[Any, Any, Any]] = {}
-    _unfinished: int = 0
+    _calls: dict[object, Coroutine[Any, Any, Any]] = {}
+    """The coroutines of the sends that have not returned."""
     _failed_tasks: tuple[asyncio.Task[Any] | None, ...] = ()
     _is_closed: bool = False
     _has_warned: bool = False
+
+    @classmethod
+    def of(cls, attempt: Unconfirmed, started: float) -> TrackedSends:
+        return cls(None, False, started, [attempt]) if isinstance(attempt, Delivery) else attempt
 
     @property
     def producer(self) -> Any:
@@ -58,12 +67,10 @@ class TrackedSends(msgspec.Struct, eq=False):
     def expect(self, send: _Send, args: tuple[Any, ...], kwargs: dict[str, Any] | None) -> Coroutine[Any, Any, Any]:
         """Return a coroutine for the send, which the handler must await. Without `kwargs`, `args` is a `Record`."""
         token = object()
-        coroutine = self._unstarted[token] = self._send(token, send, args, kwargs)
+        coroutine = self._calls[token] = self._send(token, send, args, kwargs)
         return coroutine
 
     async def _send(self, token: object, send: _Send, args: tuple[Any, ...], kwargs: dict[str, Any] | None) -> Any:
-        self._unstarted.pop(token, None)
-        self._unfinished += 1
         try:
             if kwargs is not None:
                 return self.add(await send(*args, **kwargs))
@@ -71,10 +78,14 @@ class TrackedSends(msgspec.Struct, eq=False):
             result = await send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
             return self.add(result)
         except Exception:
-            self._failed_tasks += (asyncio.current_task(),)
+            self.add_failed_task()
             raise
         finally:
-            self._unfinished -= 1
+            self._calls.pop(token, None)
+
+    def add_failed_task(self) -> None:
+        """Note that a send raises in the current task. The attempt fails if nothing retrieves the error."""
+        self._failed_tasks += (asyncio.current_task(),)
 
     def needs_confirmation(self) -> bool:
         return True
@@ -93,28 +104,42 @@ class TrackedSends(msgspec.Struct, eq=False):
 
     async def finish_calls(self) -> None:
         """Wait for the sends in tasks that the handler did not await. Raises their errors, or `UsageError`."""
-        if self._unstarted:
-            created = list(self._unstarted)
+        if self._calls and (created := self._calls_in(CORO_CREATED)):
             await asyncio.sleep(0)
-            # A coroutine without a frame was cancelled before it started, which the handler chose.
-            unstarted = [self._unstarted.pop(send) for send in created if send in self._unstarted]
-            if forgotten := [each for each in unstarted if getattr(each, "cr_frame", None) is not None]:
+            if forgotten := [each for each in created if getcoroutinestate(each) == CORO_CREATED]:
                 for coroutine in forgotten:
                     coroutine.close()
                 raise UsageError(NOT_AWAITED)
-        while self._unfinished:  # noqa: ASYNC110
+        while self._calls and self._calls_in(CORO_RUNNING, CORO_SUSPENDED):  # noqa: ASYNC110
             await asyncio.sleep(0.005)
         for task in self._failed_tasks:
             # asyncio's flag for an exception that was never retrieved
             if task is not None and task.done() and getattr(task, "_log_traceback", False):
                 task.result()
 
+    def _calls_in(self, *states: str) -> list[Coroutine[Any, Any, Any]]:
+        found = []
+        for token, coroutine in self._calls.copy().items():
+            if (state := getcoroutinestate(coroutine)) == CORO_CLOSED:
+                self._calls.pop(token, None)  # it was cancelled before it started, which the handler chose
+            elif state in states:
+                found.append(coroutine)
+        return found
 
-def close_stored(attempts: list[TrackedSends]) -> int:
+
+Unconfirmed = TrackedSends | Delivery
+"""An attempt whose handler has returned. A delivery stands for one that made only that send and can make no more."""
+
+
+def close_stored(attempts: list[Unconfirmed]) -> int:
     """Do as `confirm` for the leading attempts whose sends are known to be stored. Return their number."""
     stored = None
     for count, sends in enumerate(attempts):
-        if sends._unstarted or sends._unfinished or sends._failed_tasks:
+        if isinstance(sends, Delivery):
+            if sends._batch is stored:
+                continue
+            sends = TrackedSends.of(sends, 0.0)
+        if sends._calls or sends._failed_tasks:
             return count
         for result in sends._results:
             if type(result) is not Delivery:
@@ -203,6 +228,10 @@ class TrackedProducer(_Proxy):
     @marked_as_coroutine_function
     def send_many(self, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
         return self._sends.expect(self._producer.send_many, args, kwargs)
+
+
+if accelerator.ENABLED:
+    TrackedProducer.send = _records.tracked_send(TrackedProducer, TrackedSends)  # type: ignore[method-assign]
 
 
 class BlockingTrackedProducer(_Proxy):

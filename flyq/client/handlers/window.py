@@ -10,6 +10,8 @@ _PROMPT_SECONDS = 0.5
 class Window:
     """Grows with prompt acknowledgements only, so that a quota or a slow link cannot queue sends until they expire."""
 
+    __slots__ = ("_max_bytes", "_size", "_used")
+
     def __init__(self, size: int, buffer_memory: int) -> None:
         self._size = size
         self._used = 0

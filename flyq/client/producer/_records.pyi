@@ -1,10 +1,11 @@
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Generic, TypeVar
 
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.attempt import Attempt, Send, _Topic
 from flyq.client.producer.batch import Batch, Delivery
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
+from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.serialization import Record
 
 _D = TypeVar("_D")
@@ -17,6 +18,15 @@ def encode_columns(
     headers: bytearray,
 ) -> tuple[bytearray, int]: ...
 def hold(attempt: Attempt, topics: dict[str, _Topic], record: Record, overhead: int, /) -> Delivery | None: ...
+def tracked_send(proxy_type: type, sends_type: type) -> Callable[..., Coroutine[Any, Any, Any]]: ...
+
+class PendingSend:
+    def try_at_once(self) -> Delivery | None: ...
+    def in_python(self) -> Coroutine[Any, Any, Delivery]: ...
+
+class HoldingSender:
+    send: Callable[..., Coroutine[Any, Any, Delivery]]
+    def __init__(self, writer: TransactionalWriter, python_send: Callable[..., Any]) -> None: ...
 
 class Appender:
     now_ms: int | None

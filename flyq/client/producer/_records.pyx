@@ -7,7 +7,9 @@ They report no errors of their own: a record that is invalid, unusual or does no
 cimport cython
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.contextvars cimport get_value
 from cpython.long cimport PyLong_AsLongLongAndOverflow
+from cpython.method cimport PyMethod_Check, PyMethod_GET_FUNCTION, PyMethod_GET_SELF
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_INCREF, Py_XDECREF
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
@@ -16,7 +18,10 @@ from libc.string cimport memcpy, memset
 
 from flyq.host._prefetch cimport PREFETCH
 
-from types import MemberDescriptorType
+include "../../host/_slots.pxi"
+
+import inspect
+import sys
 
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
 from flyq.records import builder, header
@@ -24,18 +29,17 @@ from flyq.records.message import Message
 
 cdef extern from *:
     """
-    #include <structmember.h>
     #include <time.h>
-    #define MEMBER_OFFSET(descriptor) (((PyMemberDescrObject *)(descriptor))->d_member->offset)
     #define ALLOCATE(type) (((PyTypeObject *)(type))->tp_alloc((PyTypeObject *)(type), 0))
+    #define SET_COROUTINE_FLAG(code) (((PyCodeObject *)(code))->co_flags |= CO_COROUTINE)
     static inline int64_t wall_ms(void) {
         struct timespec now;
         timespec_get(&now, TIME_UTC);
         return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
     }
     """
-    Py_ssize_t MEMBER_OFFSET(object descriptor)
     object ALLOCATE(object type)
+    void SET_COROUTINE_FLAG(object code)
     int64_t wall_ms()
     Py_ssize_t Py_REFCNT(object instance)
     int PyByteArray_Resize(object array, Py_ssize_t size) except -1
@@ -250,60 +254,21 @@ cdef inline uint32_t crc32c(key) noexcept:
 
 # -- attribute access -----------------------------------------------------------------------------------------
 
-@cython.final
-cdef class Slot:
-    """An attribute in `__slots__`. Each record needs about twenty accesses, so `getattr` would be too slow."""
-
-    cdef object owner
-    cdef str name
-    cdef Py_ssize_t offset
-
-    def __cinit__(self, owner, str name not None):
-        descriptor = getattr(owner, name)
-        if type(descriptor) is not MemberDescriptorType or name not in owner.__slots__:
-            raise TypeError(f"{owner.__name__}.{name} is not a slot")
-        self.owner, self.name, self.offset = owner, name, MEMBER_OFFSET(descriptor)
-
-    cdef inline PyObject** address(self, instance) noexcept:
-        return <PyObject**>(<char*><PyObject*>instance + self.offset)
-
-    cdef inline object get(self, instance):
-        if type(instance) is self.owner and self.address(instance)[0] != NULL:
-            return <object>self.address(instance)[0]
-        return getattr(instance, self.name)
-
-    cdef inline int set(self, instance, value) except -1:
-        if type(instance) is not self.owner:
-            setattr(instance, self.name, value)
-            return 0
-        cdef PyObject* old = self.address(instance)[0]
-        Py_INCREF(value)
-        self.address(instance)[0] = <PyObject*>value
-        Py_XDECREF(old)
-        return 0
-
-    cdef inline int64_t number(self, instance) except? -1:
-        return self.get(instance)
-
-    cdef inline int add(self, instance, int64_t amount) except -1:
-        return self.set(instance, self.number(instance) + amount)
-
-
-def slots(owner, names):
-    return [Slot(owner, name) for name in names.split()]
-
-
 cdef Slot BUFFERED, APPENDED, QUEUES, COUNT, PARTITIONER, RUN, BATCH_LIMIT, RECORD_LIMIT, OPEN
 cdef Slot SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS, BATCH, INDEX
-cdef object sticky_key_hash, key_hash
+cdef Slot HOLDER, HELD, HELD_SIZE, UNSTARTED, UNCHECKED
+cdef object sticky_key_hash, key_hash, current_attempt, complete_send, plain_send, tracing_api
+cdef Py_ssize_t held_overhead
 
 
 cdef int find_slots() except -1:
     """Look up the slots. This cannot run on import, because the modules that define them import this one."""
     global BUFFERED, APPENDED, QUEUES, COUNT, PARTITIONER, RUN, BATCH_LIMIT, RECORD_LIMIT, OPEN
     global SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS, BATCH, INDEX
-    global sticky_key_hash, key_hash
+    global HOLDER, HELD, HELD_SIZE, UNSTARTED, UNCHECKED
+    global sticky_key_hash, key_hash, current_attempt, complete_send, plain_send, tracing_api, held_overhead
     from flyq.client.partitioner import KeyHash, StickyKeyHash
+    from flyq.client.producer import attempt, producer
     from flyq.client.producer.accumulator import Accumulator
     from flyq.client.producer.batch import Batch, Delivery
     from flyq.client.producer.queues import PartitionQueue, TopicQueues
@@ -315,6 +280,9 @@ cdef int find_slots() except -1:
     OPEN = Slot(PartitionQueue, "open")
     SIZE, KEYS, VALUES, HEADERS, EXPLICIT = slots(Batch, "size keys values headers explicit")
     TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS = slots(Batch, "timestamp _run_starts _run_timestamps")
+    current_attempt, complete_send, held_overhead = attempt.current_attempt, attempt.complete_send, attempt._OVERHEAD
+    plain_send, tracing_api = producer.PLAIN_SEND, producer.TRACING_API
+    HOLDER, HELD, HELD_SIZE, UNSTARTED, UNCHECKED = slots(attempt.Attempt, "holder sends size unstarted unchecked")
     BATCH, INDEX = slots(Delivery, "_batch _index")
     return 0
 
@@ -334,9 +302,11 @@ cdef Py_ssize_t plain_headers_size(tuple headers) except -2:
     return size if 0 < len(headers) <= MAX_HEADERS else -1
 
 
-def hold(attempt, dict topics not None, tuple record not None, Py_ssize_t overhead, /):
+cpdef hold(attempt, dict topics, tuple record, Py_ssize_t overhead):
     """`SendHolder.hold` for a serialized record that is within its topic's cached limits. Returns None for others."""
     cdef Py_ssize_t size = 0
+    if INDEX is None:
+        find_slots()
     name, value, key, headers, partition, timestamp = record
     topic = topics.get(name) if type(name) is str else None
     if not isinstance(topic, tuple) or length(key) < 0 or length(value) < 0:
@@ -357,12 +327,12 @@ def hold(attempt, dict topics not None, tuple record not None, Py_ssize_t overhe
         if copied is not headers:
             record = (name, value, key, copied, partition, timestamp)
     size += PER_RECORD + length(key) + length(value)
-    sends = attempt.sends
+    sends = HELD.get(attempt)
     if sends is None or size > natural(limit):
         return None
     PyObject_GC_UnTrack(<void*>record)  # its content is immutable, so it cannot be part of a cycle
     (<list?>sends).append(record)
-    attempt.size = <Py_ssize_t>attempt.size + size + overhead
+    HELD_SIZE.add(attempt, size + overhead)
     return delivery
 
 
@@ -488,7 +458,7 @@ cdef class Appender:
         INDEX.set(made, self.index)
         return made
 
-    def send(self, name, value, key, headers, partition, timestamp, /):
+    cpdef send(self, name, value, key, headers, partition, timestamp):
         """Append a record and return its delivery, or None."""
         cdef Checked record
         if natural(self.now_ms) != wall_ms():
@@ -543,6 +513,119 @@ cdef class Appender:
             batches.append(batch)
             indexes.append(self.index)
 
+
+# -- a handler's `send` ---------------------------------------------------------------------------------------
+
+cdef object marked_as_coroutine_function(function):
+    """See `producer.marked_as_coroutine_function`. The code object of a compiled function only describes it."""
+    if sys.version_info >= (3, 12):
+        return inspect.markcoroutinefunction(function)
+    SET_COROUTINE_FLAG(function.__code__)
+    return function
+
+
+cdef class PendingSend:
+    """A call of `send`, which `attempt.complete_send` carries out when it is awaited."""
+
+    cdef tuple record
+
+
+cdef Slot PROXY_SENDS, TARGET, CALLS, RESULTS, IS_CLOSED
+
+
+@cython.final
+@cython.internal
+cdef class TrackedSend(PendingSend):
+    cdef object sends, method
+
+    def try_at_once(self):
+        """See the start of `Producer.send`, and `TrackedSends._send`."""
+        if not PyMethod_Check(self.method) or <object>PyMethod_GET_FUNCTION(self.method) is not plain_send:
+            return None
+        producer = <object>PyMethod_GET_SELF(self.method)
+        cdef Appender appender = producer._send_appender
+        if appender is None or IS_CLOSED.get(self.sends):
+            return None
+        if producer._serializer is not None or not producer._owner.verified:
+            return None
+        name, value, key, headers, partition, timestamp = self.record
+        try:
+            delivery = appender.send(name, value, key, headers, partition, timestamp)
+        except Exception:
+            self.sends.add_failed_task()
+            raise
+        if delivery is not None:
+            (<list?>RESULTS.get(self.sends)).append(delivery)
+            del (<dict?>CALLS.get(self.sends))[self]
+        return delivery
+
+    def in_python(self):
+        return self.sends._send(self, self.method, self.record, None)
+
+
+def tracked_send(proxy_type, sends_type):
+    """Return a replacement for `TrackedProducer.send`."""
+    global PROXY_SENDS, TARGET, CALLS, RESULTS, IS_CLOSED
+    find_slots()
+    PROXY_SENDS = Slot(proxy_type, "_sends")
+    TARGET, CALLS, RESULTS, IS_CLOSED = slots(sends_type, "_target _calls _results _is_closed")
+
+    def send(self, topic, value=None, *, key=None, headers=None, partition=None, timestamp=None):
+        cdef TrackedSend pending = TrackedSend.__new__(TrackedSend)
+        pending.sends, pending.record = PROXY_SENDS.get(self), (topic, value, key, headers, partition, timestamp)
+        pending.method = TARGET.get(pending.sends).send
+        coroutine = complete_send(pending)
+        (<dict?>CALLS.get(pending.sends))[pending] = coroutine
+        return coroutine
+
+    return marked_as_coroutine_function(send)
+
+
+@cython.final
+cdef class HoldingSender:
+    """`send` of a transactional producer without serializers. `python_send` gets calls outside exactly-once runs."""
+
+    cdef object writer, holder, python_send, modules, __weakref__
+
+    def __cinit__(self, writer, python_send):
+        if INDEX is None:
+            find_slots()
+        self.writer, self.holder, self.python_send, self.modules = writer, writer.holder, python_send, sys.modules
+
+    def send(self, topic, value=None, *, key=None, headers=None, partition=None, timestamp=None):
+        attempt = get_value(current_attempt)
+        if attempt is None or HOLDER.get(attempt) is not self.holder or tracing_api in self.modules:
+            return self.python_send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
+        cdef HeldSend pending = HeldSend.__new__(HeldSend)
+        pending.sender, pending.attempt = self, attempt
+        pending.record = (topic, value, key, headers, partition, timestamp)
+        (<list?>UNSTARTED.get(attempt)).append(None)
+        return complete_send(pending)
+
+
+marked_as_coroutine_function(HoldingSender.send)
+
+
+@cython.final
+@cython.internal
+cdef class HeldSend(PendingSend):
+    cdef HoldingSender sender
+    cdef object attempt
+
+    def try_at_once(self):
+        """See `TransactionalWriter._hold_one`."""
+        if <list?>UNCHECKED.get(self.attempt):
+            return None
+        delivery = hold(self.attempt, self.sender.holder._topics, self.record, held_overhead)
+        if delivery is not None:
+            (<list?>UNSTARTED.get(self.attempt)).pop()
+        return delivery
+
+    def in_python(self):
+        return self.sender.writer._hold_one(self.attempt, self.record)
+
+
+# -- the synchronous producer ---------------------------------------------------------------------------------
 
 cdef struct Queued:
     PyObject* topic

@@ -92,6 +92,11 @@ def _plain_headers_size(headers: Headers) -> int:
     return size if 0 < len(headers) <= MAX_HEADERS_PER_RECORD else -1
 
 
+async def complete_send(send: _records.PendingSend) -> Delivery:
+    """The coroutine of a compiled `send`. Unlike a compiled coroutine, it satisfies `inspect.iscoroutine`."""
+    return send.try_at_once() or await send.in_python()
+
+
 class SendHolder:
     """Validates and holds the sends of one producer's attempts. Any thread may call `hold`."""
 

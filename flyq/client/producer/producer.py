@@ -20,13 +20,14 @@ from flyq.client.producer.writer import Writer
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import RecordSerializer, as_sequence
 from flyq.client.settings import ProducerSettings
+from flyq.host import accelerator
 from flyq.model.errors import (
     UsageError,
 )
 from flyq.records.message import HeadersLike, Message
 from flyq.records.type_variables import K, V
 
-if TYPE_CHECKING:
+if TYPE_CHECKING or accelerator.ENABLED:
     from flyq.client.producer import _records
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
@@ -64,6 +65,8 @@ class Producer(Generic[K, V]):
         if settings.transactional_id is not None:
             self._writer = TransactionalWriter(cluster, settings, serializer)
             self._report_calls_at_once()
+            if accelerator.ENABLED and serializer is None:
+                self.send = _records.HoldingSender(self._writer, self.send).send  # type: ignore[method-assign]
             return
         self._writer = writer = Writer(cluster, settings)
         self._owner = writer.owner
@@ -329,3 +332,5 @@ class Producer(Generic[K, V]):
 
 
 _SEND_NOWAIT = Producer.send_nowait
+PLAIN_SEND = Producer.send
+"""Tells `send` from a mock or an override, which must see every record."""

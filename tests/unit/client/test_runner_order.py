@@ -319,6 +319,34 @@ async def test_one_pass_that_finishes_no_record_does_not_give_each_record_a_task
     await group.runner.stop(0)
 
 
+@pytest.mark.parametrize("event", ["fork", "cancel", "seek", "abort"])
+async def test_a_series_ends_when_a_handler_changes_its_conditions(monkeypatch, event) -> None:
+    def exit_fork(error):
+        raise Fatal
+
+    def on_start(record):
+        tasks.append(asyncio.current_task())
+        match event if record.offset == 3 else None:
+            case "fork":
+                monkeypatch.setattr("flyq.client.handlers.attempts._forks", -1)
+            case "cancel":
+                tasks[0].cancel()
+            case "seek":
+                group.owned.tracker = None
+            case "abort":
+                group.runner._abort()
+
+    monkeypatch.setattr("flyq.client.group.runner.PASS_SECONDS", 3600)
+    monkeypatch.setattr("flyq.client.handlers.attempts.exit_fork", exit_fork)
+    group, tasks = Group("abcdefg", "key", 64, 0.0), []
+    group.check_start = on_start
+    await group.settle()
+    await group.runner.stop(0)
+    await asyncio.gather(group.run, return_exceptions=True)
+    assert tasks.count(tasks[0]) == 4
+    assert group.committed == {"cancel": 7, "seek": 0}.get(event, 3)
+
+
 async def test_a_base_exception_is_reported_by_the_run_and_not_by_asyncio() -> None:
     loop, reports = asyncio.get_running_loop(), []
     loop.set_exception_handler(lambda _, context: reports.append(context["message"]))
