@@ -839,6 +839,19 @@ async def test_the_group_does_not_respond_at_first(
     assert events.of("group_trouble")
 
 
+async def test_a_start_offset_that_could_not_be_stored_still_applies(broker: FakeBroker, groups: FakeGroups) -> None:
+    log = broker.topics["t"].logs[0]
+    fill(log, 5)
+    broker.script(apis.OFFSET_COMMIT, e.GroupFull())
+    broker.script(apis.FIND_COORDINATOR, e.NotAvailable("not yet"))
+    may_join = hold(broker, apis.GROUP_HEARTBEAT)
+    async with flyq.connect(broker.address) as client, client.consumer("t", group_id="g") as consumer:
+        fill(log, 5)
+        may_join.set()
+        async with asyncio.timeout(HANG_SECONDS):
+            assert (await consumer.getone()).offset == 5
+
+
 async def test_lag(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
     fill(broker.topics["t"].logs[0], 10)
     async with member(client) as consumer:

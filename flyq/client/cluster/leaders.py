@@ -8,7 +8,15 @@ from typing import Any, NamedTuple, TypeVar
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
-from flyq.model.errors import FlyqError, MetadataError, NotLeader, RequestTimedOut, UnknownPartition, error_from_code
+from flyq.model.errors import (
+    FlyqError,
+    MetadataError,
+    NotLeader,
+    NotReady,
+    RequestTimedOut,
+    UnknownPartition,
+    error_from_code,
+)
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages.core import (
@@ -152,6 +160,8 @@ def _result_or_error(cluster: Cluster, ref: LeaderRef, result: R) -> R | FlyqErr
     if not result.error:
         return result
     error = error_from_code(result.error, result.message, result.details)
+    if isinstance(error, UnknownPartition):  # a topic never loses partitions, so the leader's metadata is behind
+        return NotReady(f"the leader has not created the partition yet: {error.message}")
     if isinstance(error, MetadataError):
         cluster.apply_leader_hint(ref.tp, ref.topic_id, error)
     return error

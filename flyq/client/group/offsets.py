@@ -36,7 +36,7 @@ from flyq.model.errors import (
 )
 from flyq.model.ids import START_MEMBER, TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_OFFSET_METADATA
-from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, PartitionRef
+from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, MetadataRequest, MetadataResponse, PartitionRef
 from flyq.model.messages.offset import (
     CommittedPartition,
     OffsetCommitPartition,
@@ -179,27 +179,54 @@ def raise_if_lost(partitions: Collection[TopicPartition]) -> None:
         )
 
 
+def _step_seconds(cluster: Cluster) -> float:
+    """The timeout of each step in storing start offsets. A step that fails must leave time for joining the group."""
+    return cluster.settings.request_timeout_ms / 4000
+
+
+async def refresh_after_barrier(cluster: Cluster, group: bytes, topics: Collection[str]) -> None:
+    """Refresh the metadata of `topics`, including every change before the call. Errors leave the cache as it is."""
+    timeout = _step_seconds(cluster)
+    # On every release, a broker catches up with the Raft log before it responds to an offset fetch (O2).
+    barrier = OffsetFetchRequest(group, [], max(1, round(timeout * 1000)))
+
+    async def attempt() -> None:
+        current: list[int] = []
+        await cluster.request_any_broker(
+            apis.OFFSET_FETCH, barrier, OffsetFetchResponse, accept=lambda broker, _: current.append(broker)
+        )
+        connection = await cluster.connection(current[0])
+        response, _ = await cluster.request(connection, apis.METADATA, MetadataRequest([]), MetadataResponse)
+        cluster.cache.apply(response)  # the cache now rejects older metadata (C1)
+        await cluster.refresh(topics, avoid=cluster.cache.brokers.keys() - current)
+
+    with suppress(FlyqError, TimeoutError):
+        async with asyncio.timeout(timeout):
+            await cluster.retrying(attempt, timeout=timeout)
+
+
 async def store_ends_as_start_offsets(
     cluster: Cluster, group: bytes, topic_ids: Mapping[TopicPartition, int], read_uncommitted: bool = False
-) -> dict[PartitionKey, Reset]:
+) -> dict[PartitionKey, Reset | int]:
     """Store the current end as the start offset of each partition that has no offset in the group.
 
     Errors are ignored, because an unavailable partition must not keep the others from being consumed. The consumer
-    that is assigned the partition tries again. For each partition whose end is unknown, the result has a fallback start
-    position: a `Reset` that looks up the offset for the current time.
+    that is assigned the partition tries again. The result has a fallback start position for each partition that may
+    still have no offset: its end or, if that is unknown, a `Reset` that looks up the offset for the current time.
     """
-    # Each of the three requests gets a quarter of the request timeout, which leaves a quarter for joining the group.
-    timeout = cluster.settings.request_timeout_ms / 4000
+    timeout = _step_seconds(cluster)
     keys = {tp: (topic_id, tp.partition) for tp, topic_id in topic_ids.items()}
     unknown = set(keys.values())
+    unstored: dict[PartitionKey, int] = {}
     with suppress(FlyqError):
         stored = await fetch_committed(cluster, group, keys.values(), timeout=timeout)
         missing = {tp: AT_LATEST for tp, key in keys.items() if stored[key].offset < 0}
         ends = await list_offsets(cluster, missing, timeout=timeout, read_uncommitted=read_uncommitted)
         offsets = {keys[tp]: end.offset for tp, end in ends.items() if not isinstance(end, FlyqError)}
         unknown = {keys[tp] for tp in missing} - offsets.keys()
-        await store_start_offsets(cluster, group, offsets, timeout)
-    return dict.fromkeys(unknown, Reset(SystemClock().wall_ms()))
+        if not await store_start_offsets(cluster, group, offsets, timeout):
+            unstored = offsets
+    return {**dict.fromkeys(unknown, Reset(SystemClock().wall_ms())), **unstored}
 
 
 async def store_start_offsets(
@@ -220,7 +247,11 @@ async def store_start_offsets(
 
 
 def set_position(
-    fetch: FetchState, owned: AssignedPartition, entry: CommittedPartition, fallback: Reset | None, events: Notifier
+    fetch: FetchState,
+    owned: AssignedPartition,
+    entry: CommittedPartition,
+    fallback: Reset | int | None,
+    events: Notifier,
 ) -> None:
     """Move a newly assigned partition to the group's committed offset or start offset, or else to `fallback`."""
     state = owned.state
@@ -236,5 +267,7 @@ def set_position(
         if entry.rewound:
             message = f"{state.tp}: the log was truncated below the committed offset; resuming at offset {entry.offset}"
             events.emit("log_truncated", message, offset=entry.offset, **state.event_fields())
+    elif isinstance(fallback, int):
+        fetch.move(state, fallback)
     elif fallback is not None:
         fetch.look_up(state, fallback)

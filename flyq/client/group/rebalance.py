@@ -63,8 +63,8 @@ class Rebalance:
         """The subscribed topics, as they were when this consumer subscribed."""
         self.should_store_start_offsets = False
         """Whether to store where the group starts, so that a crash before the first commit skips no records."""
-        self.fallback_starts: Mapping[PartitionKey, Reset] = {}
-        """A partition whose end offset could not be fetched when subscribing starts at the time of subscription."""
+        self.fallback_starts: Mapping[PartitionKey, Reset | int] = {}
+        """A partition whose start offset could not be stored when subscribing starts at that offset or time."""
         self.listener_enabled = asyncio.Event()
         """Set once the application's rebalance listener may be called."""
         self.auto_commits = group.enable_auto_commit

@@ -19,7 +19,7 @@ from flyq.client.group.committer import Committer
 from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.group.member import GroupMember, PartitionKey
 from flyq.client.group.membership import CommitIdentity, Event, Membership
-from flyq.client.group.offsets import fetch_committed, set_position, store_ends_as_start_offsets
+from flyq.client.group.offsets import fetch_committed, refresh_after_barrier, set_position, store_ends_as_start_offsets
 from flyq.client.group.rebalance import Rebalance
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.host.tasks import start_loop
@@ -70,8 +70,8 @@ class GroupSession:
         self.should_store_start_offsets = settings.auto_offset_reset == "latest" and (
             group.enable_auto_commit or not group.has_explicit_offset_reset
         )
-        self._fallback_starts: dict[PartitionKey, Reset] = {}
-        """Partitions whose log end could not be looked up, each with a timestamp to start reading from instead."""
+        self._fallback_starts: dict[PartitionKey, Reset | int] = {}
+        """Partitions whose start offset could not be stored, each with a timestamp or offset to start reading from."""
         self._cluster = cluster
         self._fetcher = fetcher
         self._settings = settings
@@ -142,13 +142,14 @@ class GroupSession:
             raise UsageError(f"{_TOO_MANY_TOPICS}, not {len(set(topics))}")
         await self.refresh(topics)
         views = {name: await self._cluster.topic(name) for name in topics}
-        await self._store_start_offsets(
-            {
-                TopicPartition(name, n): view.topic_id
-                for name, view in views.items()
-                for n in range(len(view.partitions))
-            }
-        )
+        covered: dict[TopicPartition, int] = {}
+        while self.should_store_start_offsets and (new := _partitions_not_in(covered, views)):
+            await self._store_start_offsets(new)
+            covered |= new
+            # Brokers add start offsets for new partitions only from now on. Earlier ones are missing from `views` if
+            # they were added meanwhile, or if the metadata came from a broker that was behind.
+            await refresh_after_barrier(self._cluster, self._group.group_id, topics)
+            views = {name: self._cluster.cache.topics.get(name, view) for name, view in views.items()}
         return views
 
     async def _store_start_offsets(self, topic_ids: Mapping[TopicPartition, int]) -> None:
@@ -394,3 +395,15 @@ class GroupSession:
             self.committer.stop()
             if self.membership is not None and self._sends_heartbeats:
                 self._heartbeats.drop(self.membership)
+
+
+def _partitions_not_in(
+    known: Mapping[TopicPartition, int], views: Mapping[str, TopicView]
+) -> dict[TopicPartition, int]:
+    """Return the topic id of each partition in `views` that `known` lacks, or has with another topic id."""
+    return {
+        tp: view.topic_id
+        for name, view in views.items()
+        for number in range(len(view.partitions))
+        if known.get(tp := TopicPartition(name, number)) != view.topic_id
+    }
