@@ -20,7 +20,10 @@ from flyq.metadata.image.replay import replay_all
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image, image_pieces
 from flyq.model import cbor
 from flyq.model.errors import CorruptState, FlyqError, InvalidRequest, MalformedCbor
+from flyq.model.limits import KIB
 
+LARGE_SNAPSHOT_BYTES = 64 * KIB
+"""About 2,000 offsets."""
 _TAGS_OVER_GROUPS = tuple(cbor.encode({"type": kind.__struct_config__.tag})[1:] for kind in COMMANDS_OVER_GROUPS)
 """The first entry of these commands' CBOR maps, by which they are recognized without decoding every command twice."""
 
@@ -44,6 +47,7 @@ class MetadataMachine:
         self.image = MetadataImage(cluster_id)
         self._deleted: dict[int, TopicState] | None = {}
         self._prepared: tuple[int, bytes, Outcome] | None = None
+        self._decoded: tuple[bytes, MetadataImage] | None = None
 
     def take_deleted_topics(self) -> dict[int, TopicState]:
         """Return, by id, the topics whose deletion this machine has applied so far, and stop collecting them.
@@ -87,12 +91,23 @@ class MetadataMachine:
         """Return `snapshot` in pieces, which are encoded on demand from the current, immutable image."""
         return image_pieces(self.image)
 
+    def restore_preparation(self, data: bytes) -> Callable[[], None] | None:
+        """If the snapshot is large, return a function that decodes it for `restore`, in any thread."""
+        if len(data) < LARGE_SNAPSHOT_BYTES:
+            return None
+
+        def prepare() -> None:
+            self._decoded = data, decode_image(data)
+
+        return prepare
+
     def restore(self, data: bytes, index: int) -> None:
         """Replace the image with a snapshot.
 
         Raises `CorruptState` and changes nothing unless `data` is a snapshot of this cluster's metadata at `index`.
         """
-        image = decode_image(data)
+        decoded, self._decoded = self._decoded, None
+        image = decoded[1] if decoded is not None and decoded[0] is data else decode_image(data)
         if image.cluster_id != self.image.cluster_id:
             raise CorruptState(
                 f"the metadata snapshot belongs to cluster {image.cluster_id!r}, not to {self.image.cluster_id!r}"

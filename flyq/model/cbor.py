@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import io
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NoReturn
+from itertools import repeat
+from typing import Any, NoReturn, TypeAlias
 
 from cbor2 import CBORDecoder, CBOREncoder, CBORError, dumps
 
@@ -55,6 +56,9 @@ _READ_SIZE = 64 * KIB
 """How much the decoder reads from the stream at once; it seeks back over the unused part. With cbor2's default of
 4 KiB, decoding a batch of 1,000 values of 1 KiB takes a sixth longer."""
 
+_LENGTH_BYTES = {24: 1, 25: 2, 26: 4, 27: 8}
+"""The size of the length that follows an item's first byte, by that byte's additional information."""
+
 encode = dumps
 """Encode plain values (maps, arrays, strings, bytes, ints, floats, booleans, null) with definite lengths."""
 
@@ -84,8 +88,37 @@ def decode(data: bytes | bytearray | memoryview, *, max_depth: int = MAX_CBOR_DE
     stream = io.BytesIO(data)
     value = decode_next(stream, max_depth=max_depth, immutable=immutable)
     if stream.tell() != len(data):
-        raise MalformedCbor(f"{len(data) - stream.tell()} bytes follow the CBOR item")
+        raise _trailing_bytes(len(data) - stream.tell())
     return value
+
+
+def _trailing_bytes(count: int) -> MalformedCbor:
+    return MalformedCbor(f"{count} bytes follow the CBOR item")
+
+
+Layout: TypeAlias = "Callable[[Any], Any] | list[Layout] | dict[int, Layout] | None"
+"""How `decode_pieces` treats an item. None decodes it at once, and a function then also converts it. For an array, a
+list holds the layout of all its items, and a dict the layouts by position."""
+
+
+def decode_pieces(data: bytes, layout: Layout) -> Any:
+    """Like `decode`, but in the pieces that `layout` describes, because decoding one piece never releases the GIL."""
+    stream = io.BytesIO(data)
+    value = _next_pieces(data, stream, layout, MAX_CBOR_DEPTH)
+    if stream.tell() != len(data):
+        raise _trailing_bytes(len(data) - stream.tell())
+    return value
+
+
+def _next_pieces(data: bytes, stream: io.BytesIO, layout: Layout, depth: int) -> Any:
+    start = stream.tell()
+    if not isinstance(layout, list | dict) or (length := array_length(data, start)) is None:
+        value = decode_next(stream, max_depth=depth)
+        return layout(value) if callable(layout) else value
+    if stream.seek(start + 1 + _LENGTH_BYTES.get(data[start] & 31, 0)) + length > len(data):
+        raise MalformedCbor("a CBOR array is truncated")
+    layouts = repeat(layout[0], length) if isinstance(layout, list) else map(layout.get, range(length))
+    return [_next_pieces(data, stream, item, depth - 1) for item in layouts]
 
 
 def decode_next(stream: io.BytesIO, *, max_depth: int, immutable: bool = False) -> Any:
@@ -122,5 +155,5 @@ def array_length(data: bytes | bytearray | memoryview, position: int) -> int | N
     additional_info = data[position] & 31
     if additional_info < 24:
         return additional_info
-    width = {24: 1, 25: 2, 26: 4, 27: 8}.get(additional_info)
+    width = _LENGTH_BYTES.get(additional_info)
     return None if width is None else int.from_bytes(data[position + 1 : position + 1 + width], "big")

@@ -6,10 +6,11 @@ import asyncio
 import io
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any, Protocol, TypeAlias
 
 from flyq.host.clock import Clock
-from flyq.model.errors import FlyqError
+from flyq.model.errors import CorruptState, FlyqError
 from flyq.model.limits import MIB
 from flyq.raft.interfaces import AppliedCallback, FailureCallback, NodeMustEnd, RestoredCallback, StateMachine
 from flyq.raft.journal_format import KIND_COMMAND, Entry
@@ -56,6 +57,7 @@ class Applier:
         self._stopped = False
         self._preparing: asyncio.Future[None] | None = None
         self._prepared_index = 0
+        self._waiting_snapshot: SnapshotData | None = None
         self._drained: asyncio.Future[None] | None = None
 
     def subscribe(self, applied: AppliedCallback, restored: RestoredCallback | None) -> None:
@@ -71,6 +73,17 @@ class Applier:
         for _, restored in self._subscribers:
             if restored is not None:
                 restored(snapshot.index)
+
+    def install(self, snapshot: SnapshotData) -> None:
+        """Like `restore`, but after any preparation that the snapshot needs. No entries are applied until then."""
+        if snapshot.index <= self.index:
+            return
+        if self._preparing is not None:
+            self._waiting_snapshot = snapshot
+        elif (work := self._machine.restore_preparation(snapshot.body)) is None:
+            self.restore(snapshot)
+        else:
+            self._prepare(snapshot.index, work, snapshot)
 
     def commit(self, source: EntrySource, index: int) -> None:
         """Schedule the entries up to `index` to be applied. `source` must hold all that are not yet applied."""
@@ -161,20 +174,32 @@ class Applier:
             return False
         if (work := self._machine.preparation(entry.index, entry.command)) is None:
             return False
-        # Not the default executor, where metadata would wait behind clients' requests.
-        thread = ThreadPoolExecutor(1, thread_name_prefix="flyq-prepare")
-        self._prepared_index, self._preparing = entry.index, asyncio.wrap_future(thread.submit(work))
-        self._preparing.add_done_callback(self._on_prepared)
-        thread.shutdown(wait=False)
+        self._prepare(entry.index, work)
         return True
 
-    def _on_prepared(self, work: asyncio.Future[None]) -> None:
-        self._preparing = None
-        if not work.cancelled() and isinstance(error := work.exception(), Exception) and not self._stopped:
-            self._fail(state_machine_failure(self._prepared_index, error))
-            self._notify_drained()
-        else:
-            self._apply_slice()
+    def _prepare(self, index: int, work: Callable[[], None], snapshot: SnapshotData | None = None) -> None:
+        # Not the default executor, where metadata would wait behind clients' requests.
+        thread = ThreadPoolExecutor(1, thread_name_prefix="flyq-prepare")
+        self._prepared_index, self._preparing = index, asyncio.wrap_future(thread.submit(work))
+        self._preparing.add_done_callback(partial(self._on_prepared, snapshot))
+        thread.shutdown(wait=False)
+
+    def _on_prepared(self, snapshot: SnapshotData | None, work: asyncio.Future[None]) -> None:
+        self._preparing, waiting, self._waiting_snapshot = None, self._waiting_snapshot, None
+        if work.cancelled():
+            return
+        try:
+            work.result()
+            # Also if a newer snapshot waits: a steady supply of them must not keep the state from advancing.
+            if snapshot is not None and not self._stopped:
+                self.restore(snapshot)
+            if waiting is not None and not self._stopped:
+                self.install(waiting)
+        except Exception as error:
+            if not self._stopped:
+                index = self._prepared_index
+                self._fail(error if isinstance(error, CorruptState) else state_machine_failure(index, error))
+        self._apply_slice()
 
     def _apply_entry(self, entry: Entry) -> None:
         if entry.kind != KIND_COMMAND:

@@ -221,7 +221,7 @@ class Driver:
         if ready.messages:
             self._send(self._deferred.filter_messages(ready.messages))
         if ready.restore is not None:
-            self._applier.restore(ready.restore)
+            self._applier.install(ready.restore)
             self._tickets.restored(ready.restore.index)
         for outcome in ready.outcomes:
             self._tickets.outcome(outcome)

@@ -40,8 +40,8 @@ class StateMachine(Protocol):
     def preparation(self, index: int, command: bytes) -> Callable[[], None] | None:
         """If applying the next command would block the event loop, return work that makes `apply` fast.
 
-        The work runs in a thread, and must not change the state or the result of `apply`. Snapshots may be taken and
-        restored meanwhile.
+        The work runs in a thread, and must not change the state or the result of `apply`. Snapshots may be taken
+        meanwhile, and one may be restored instead of the command.
         """
         ...
 
@@ -58,6 +58,10 @@ class StateMachine(Protocol):
 
         Commands and snapshots that are applied while the caller iterates must not affect the result.
         """
+        ...
+
+    def restore_preparation(self, data: bytes) -> Callable[[], None] | None:
+        """Like `preparation`, but for `restore`. The work may raise `CorruptState`."""
         ...
 
     def restore(self, data: bytes, index: int) -> None:

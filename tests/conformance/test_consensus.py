@@ -53,6 +53,9 @@ class ListMachine:
     def snapshot_pieces(self) -> list[bytes]:
         return [b"".join(b"%d %s\n" % item for item in self.applied)]
 
+    def restore_preparation(self, data: bytes) -> None:
+        return None
+
     def restore(self, data: bytes, index: int) -> None:
         items = (line.split(b" ", 1) for line in data.splitlines())
         self.applied = [(int(entry_index), command) for entry_index, command in items]

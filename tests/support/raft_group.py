@@ -91,6 +91,9 @@ class CountingMachine:
     def snapshot_pieces(self) -> list[bytes]:
         return [b"%d" % self.count]
 
+    def restore_preparation(self, data: bytes) -> None:
+        return None
+
     def restore(self, data: bytes, index: int) -> None:
         """Ignore the snapshot, which may come from node 0's different state machine."""
 

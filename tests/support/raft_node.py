@@ -88,6 +88,9 @@ class Numbers:
     def snapshot_pieces(self) -> list[bytes]:
         return [self.digest + struct.pack(">Q", self.index) + self.numbers.tobytes()]
 
+    def restore_preparation(self, data: bytes):
+        return lambda: None  # so that installed snapshots are restored late, as large ones are
+
     def restore(self, data: bytes, index: int) -> None:
         self.digest = data[:32]
         self.index = struct.unpack_from(">Q", data, 32)[0]

@@ -57,7 +57,7 @@ from flyq.metadata.image.group_image import (
 )
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import Tombstone, Tombstones
-from flyq.model.cbor import LazyArray
+from flyq.model.cbor import Layout, LazyArray
 from flyq.model.errors import CorruptState
 from flyq.model.messages.group import Generation
 from flyq.model.messages.offset import ShareState
@@ -97,6 +97,14 @@ class GroupRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     share: list[ShareState | None] | None = None
 
 
+class _TombstoneRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    group: bytes
+    topic_id: int
+    partition: int
+    log_offset: int
+    time_ms: int
+
+
 class OffsetsPartitionRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """`partition` in the format above."""
 
@@ -104,8 +112,9 @@ class OffsetsPartitionRow(msgspec.Struct, array_like=True, forbid_unknown_fields
     leader_epoch: int
     next_offset: int
     epochs: list[tuple[int, int]]
-    groups: list[GroupRow]
-    tombstones: list[tuple[bytes, int, int, int, int]]
+    groups: list[Any]
+    """Pairs of id and state. `GROUPS_LAYOUT` has already validated and converted these and the tombstones."""
+    tombstones: list[Any]
 
 
 class GroupsRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -166,6 +175,19 @@ def _to_builtins(value: object) -> Any:
     return msgspec.to_builtins(value, builtin_types=(bytes,))
 
 
+def _group_item(fields: Any) -> tuple[bytes, GroupState]:
+    row = msgspec.convert(fields, GroupRow)
+    return row.group_id, _group(row)
+
+
+def _tombstone(fields: Any) -> Tombstone:
+    return Tombstone(*msgspec.structs.astuple(msgspec.convert(fields, _TombstoneRow)))
+
+
+GROUPS_LAYOUT: Layout = {1: [{4: [_group_item], 5: [_tombstone]}]}
+"""Decodes `groups` in the format above one group or tombstone at a time."""
+
+
 def groups_from(row: GroupsRow) -> GroupsImage:
     """Build the groups from a decoded row. Raises `CorruptState` if the row is inconsistent."""
     if not row.partitions:
@@ -178,8 +200,8 @@ def groups_from(row: GroupsRow) -> GroupsImage:
 
 
 def _partition(number: int, row: OffsetsPartitionRow) -> OffsetsPartition:
-    groups = PersistentMap((item.group_id, _group(item)) for item in row.groups)
-    tombstones = Tombstones([Tombstone(*item) for item in row.tombstones])
+    groups: PersistentMap[bytes, GroupState] = PersistentMap(row.groups)
+    tombstones = Tombstones(row.tombstones)
     log_offsets = [entry.log_offset for group in groups.values() for entry in group.offsets.values()]
     log_offsets += [tombstone.log_offset for tombstone in tombstones]
     epochs = tuple(row.epochs)

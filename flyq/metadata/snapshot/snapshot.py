@@ -30,6 +30,7 @@ Version 1 is still read: it ends after `topics`, its brokers after `fenced` and 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from types import MappingProxyType
 from typing import Annotated, Any
 
@@ -45,7 +46,7 @@ from flyq.metadata.image.image import (
     Roster,
     TopicState,
 )
-from flyq.metadata.snapshot.group_snapshot import GroupsRow, groups_fields, groups_from
+from flyq.metadata.snapshot.group_snapshot import GROUPS_LAYOUT, GroupsRow, groups_fields, groups_from
 from flyq.metadata.snapshot.security_snapshot import SecurityRow, security_fields, security_from
 from flyq.metadata.snapshot.transaction_snapshot import (
     HistoryRow,
@@ -209,16 +210,29 @@ def _partition_fields(p: PartitionState) -> list[Any]:
     return fields
 
 
+def _checked_version(version: Any) -> Any:
+    if version not in _READABLE_VERSIONS:
+        raise CorruptState(
+            f"the metadata snapshot has format version {version!r}, but this FlyQ reads 1 to {VERSION}; start the"
+            " version that wrote it"
+        )
+    return version
+
+
+_position = _Snapshot.__struct_fields__.index
+_LAYOUT: cbor.Layout = {
+    _position("version"): _checked_version,
+    _position("topics"): [partial(msgspec.convert, type=_Topic)],
+    _position("groups"): GROUPS_LAYOUT,
+    _position("transactions"): [partial(msgspec.convert, type=TransactionRow)],
+    _position("history"): {0: [None]},
+}
+
+
 def decode_image(data: bytes) -> MetadataImage:
     """Decode a snapshot. Raises `CorruptState` if it is malformed, inconsistent or of an unknown version."""
     try:
-        value = cbor.decode(data)
-        if isinstance(value, list) and value and value[0] not in _READABLE_VERSIONS:
-            raise CorruptState(
-                f"the metadata snapshot has format version {value[0]!r}, but this FlyQ reads 1 to {VERSION}; start the"
-                " version that wrote it"
-            )
-        row = msgspec.convert(value, _Snapshot)
+        row = msgspec.convert(cbor.decode_pieces(data, _LAYOUT), _Snapshot)
     except (MalformedCbor, msgspec.ValidationError) as error:
         raise CorruptState(f"the metadata snapshot cannot be read: {str(error)[:300]}") from None
     brokers = {broker.broker_id: _broker(broker) for broker in row.brokers}

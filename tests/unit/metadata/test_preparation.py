@@ -1,4 +1,4 @@
-"""A topic change that visits many groups is computed outside the event loop, with the same result."""
+"""Large snapshots and topic changes over many groups are computed outside the event loop, with the same result."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ from flyq.metadata.commands.commands import (
 )
 from flyq.metadata.commands.group_commands import OffsetReset, ResetOffsets
 from flyq.metadata.controller import group_topics
-from flyq.model.errors import TopicExists
+from flyq.metadata.snapshot.snapshot import decode_image
+from flyq.model import cbor
+from flyq.model.errors import CorruptState, TopicExists
 from tests.unit.metadata.controller.test_groups import TOPIC, Cluster
 
 DELETE = encode_command(DeleteTopic(TOPIC))
@@ -79,3 +81,39 @@ async def test_a_dry_run_visits_the_groups_in_a_thread(monkeypatch):
     assert threads and threading.current_thread() not in threads
     with pytest.raises(TopicExists):
         await proposer.validate_topic_change(CreateTopic("t", 1, 1))
+
+
+def test_a_prepared_snapshot_is_restored_without_decoding(monkeypatch):
+    machine, source, other = with_groups(1), with_groups(5), with_groups(2)
+    data, before = source.snapshot(), machine.image
+    assert machine.restore_preparation(data) is None
+    monkeypatch.setattr("flyq.metadata.machine.LARGE_SNAPSHOT_BYTES", 1)
+    machine.restore_preparation(data)()
+    assert machine.image is before
+    machine.restore(other.snapshot(), 99)
+    assert machine.image == other.image
+    machine.restore_preparation(data)()
+    monkeypatch.delattr("flyq.metadata.machine.decode_image")
+    machine.restore(data, 100)
+    assert machine.image == source.image
+
+
+@pytest.mark.parametrize("has_tombstones", [False, True])
+def test_the_largest_piece_of_a_snapshot_does_not_grow_with_the_groups(has_tombstones, monkeypatch):
+    def largest_piece(groups):
+        machine, pieces, decode = with_groups(groups), [], cbor.decode_next
+        if has_tombstones:
+            machine.apply(1_000, DELETE)
+        with monkeypatch.context() as patch:
+            patch.setattr(cbor, "decode_next", lambda *args, **more: pieces.append(decode(*args, **more)) or pieces[-1])
+            assert decode_image(machine.snapshot()) == machine.image
+        return max(len(cbor.encode(piece)) for piece in pieces)
+
+    assert largest_piece(300) == largest_piece(3)
+
+
+def test_a_snapshot_of_the_wrong_length_is_corrupt():
+    data = with_groups().snapshot()
+    for damaged in (data + b"\0", b"\x9b" + b"\xff" * 8, b"\x99\0", *(data[:size] for size in range(len(data)))):
+        with pytest.raises(CorruptState):
+            decode_image(damaged)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from flyq.model.errors import FlyqError
+from flyq.model.errors import CorruptState, FlyqError
 from flyq.raft.applier import Applier
 from flyq.raft.interfaces import NodeMustEnd
 from flyq.raft.journal_format import KIND_COMMAND, KIND_NOOP, Entry
@@ -54,6 +54,9 @@ class Machine:
         if self.poison == 0:
             raise ValueError("poison")
         return [b"state"]
+
+    def restore_preparation(self, data: bytes) -> None:
+        return None
 
     def restore(self, data: bytes, index: int) -> None:
         self.applied = [index]
@@ -202,10 +205,43 @@ async def test_entries_wait_for_a_preparation_but_the_loop_does_not(bench: Bench
     await asyncio.sleep(0)
     assert await bench.applier.capture() == (2, b"state") and bench.machine.applied == [1]
     if event == "restore":
-        bench.applier.restore(SnapshotData(4, 1, b"state"))
+        bench.applier.install(SnapshotData(4, 1, b"state"))
     elif event == "stop":
         bench.applier.stop()
     finish.set()
     await bench.applier.drained()
     await asyncio.sleep(0)
     assert bench.machine.applied == applied and len(bench.failures) == (event == "error")
+
+
+@pytest.mark.parametrize(
+    ("event", "expected"),
+    [("nothing", [4, 5, 7, 9]), ("large", [4, 8, 9]), ("small", [4, 8, 9]), ("stop", []), ("corrupt", [])],
+)
+async def test_entries_wait_for_a_large_snapshot_but_the_loop_does_not(bench: Bench, event, expected) -> None:
+    loop, began, finish = asyncio.get_running_loop(), asyncio.Event(), threading.Event()
+    seen, corrupt = [], CorruptState("unreadable")
+
+    def work() -> None:
+        loop.call_soon_threadsafe(began.set)
+        assert finish.wait(60)
+        if event == "corrupt":
+            raise corrupt
+
+    bench.machine.restore_preparation = lambda data: work if data == b"large" else None
+    bench.applier.subscribe(lambda index, _: seen.append(index), seen.append)
+    bench.applier.commit(Log(), 3)
+    bench.applier.install(SnapshotData(4, 1, b"large"))
+    bench.applier.commit(Log(4), 9)
+    await began.wait()
+    if event in ("large", "small"):
+        for index in (6, 8):
+            bench.applier.install(SnapshotData(index, 1, event.encode()))
+            bench.applier.commit(Log(index), 9)
+    elif event == "stop":
+        bench.applier.stop()
+    assert await bench.applier.capture() == (0, b"state") and not seen
+    finish.set()
+    await bench.applier.drained()
+    await asyncio.sleep(0)
+    assert seen == expected and bench.failures == ([corrupt] if event == "corrupt" else [])

@@ -61,6 +61,9 @@ class Commands:
     def snapshot_pieces(self) -> list[bytes]:
         return [b"\n".join(self.applied)]
 
+    def restore_preparation(self, data: bytes):
+        return lambda: None  # so that installed snapshots are restored late, as large ones are
+
     def restore(self, data: bytes, index: int) -> None:
         self.applied = data.split(b"\n") if data else []
 
@@ -619,6 +622,7 @@ async def test_a_stall_is_reported_before_the_next_event(
 async def test_a_slow_disk_is_warned_of(group: Group, caplog: pytest.LogCaptureFixture) -> None:
     await group.start()
     leader = await group.leader()
+    caplog.clear()  # a busy host may have stalled the election
     leader.disk.record_sync(0.059)
     assert not caplog.records
     for _ in range(5):
