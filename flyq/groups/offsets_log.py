@@ -92,7 +92,7 @@ def rebuilt_batches(partition: OffsetsPartition, pause: Callable[[], None] = lam
     """Yield the contiguous batches of the whole log, from offset 0 to `next_offset`.
 
     The records of current commits and of tombstones keep their log offsets and leader epochs. Hole batches, which have
-    no records, fill the gaps. `pause` is called after each group.
+    no records, fill the gaps. `pause` is called between small pieces of work.
     """
     rows = _rows(partition, pause)
     index = 0
@@ -102,6 +102,9 @@ def rebuilt_batches(partition: OffsetsPartition, pause: Callable[[], None] = lam
             last += 1
         yield from _epoch_batches(rows[index:last], epoch, start, end)
         index = last
+    while rows:  # freeing all rows at once would hold the GIL
+        del rows[-MAX_RECORDS_PER_BATCH:]
+        pause()
 
 
 def _rows(partition: OffsetsPartition, pause: Callable[[], None]) -> list[Row]:

@@ -238,25 +238,31 @@ class FileSystem(Protocol):
         ...
 
 
-def write_new(fs: FileSystem, path: str, data: Buffer, sync_bytes: int = sys.maxsize) -> None:
+def write_new(fs: FileSystem, path: str, data: Buffer | list[bytes], sync_bytes: int = sys.maxsize) -> None:
     """Write and sync a new file, replacing any that a crash left at `path`.
 
     The caller must call `sync_dir` to make the name durable. An error may leave a partial file. Syncing after every
-    `sync_bytes` keeps a large file from delaying the flushes of other files.
+    `sync_bytes` keeps a large file from delaying the flushes of other files. `data` can be a list of its parts.
     """
     fs.unlink(path)
     file = fs.open_append(path, exclusive=True)
     try:
-        for start in range(0, len(data) or 1, sync_bytes):
-            part = memoryview(data)[start:][:sync_bytes]
-            if part and file.append([part]) != len(part):
-                raise OSError(errno.ENOSPC, "short write", path)
-            file.sync()
+        unsynced = 0
+        for buffer in data if isinstance(data, list) else (data,):
+            for start in range(0, len(buffer), sync_bytes):
+                if unsynced >= sync_bytes:
+                    file.sync()
+                    unsynced = 0
+                part = memoryview(buffer)[start:][:sync_bytes]
+                if file.append([part]) != len(part):
+                    raise OSError(errno.ENOSPC, "short write", path)
+                unsynced += len(part)
+        file.sync()
     finally:
         file.close()
 
 
-def write_durably(fs: FileSystem, path: str, data: Buffer, sync_bytes: int = sys.maxsize) -> None:
+def write_durably(fs: FileSystem, path: str, data: Buffer | list[bytes], sync_bytes: int = sys.maxsize) -> None:
     """Atomically and durably replace `path` with `data`. A crash leaves either the old or the new file.
 
     After a failed write or rename the temporary file is removed, to free its space, and a full disk raises

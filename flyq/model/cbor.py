@@ -71,10 +71,21 @@ class LazyArray:
         self.convert = convert
 
 
+class Encoded(bytes):
+    """An item of a `LazyArray` that is already CBOR."""
+
+
+def spliced_array(before: list[Any], item: bytes, after: list[Any]) -> Encoded:
+    """Encode an array of fewer than 24 items, of which `item` is already CBOR."""
+    length = len(before) + 1 + len(after)
+    assert length < 24  # so that each array's head is one byte
+    return Encoded(b"%c%b%b%b" % (0x80 + length, encode(before)[1:], item, encode(after)[1:] if after else b""))
+
+
 def encode_pieces(value: Any) -> Iterator[bytes]:
     """Like `encode`, but with a piece for each item of a `LazyArray`. Only a `LazyArray` can contain another."""
     if not isinstance(value, LazyArray):
-        yield encode(value)
+        yield value if isinstance(value, Encoded) else encode(value)
         return
     head = io.BytesIO()
     CBOREncoder(head).encode_length(4, len(value.items))  # major type 4 is an array

@@ -15,6 +15,7 @@ from flyq.model.limits import MIB
 from flyq.raft.interfaces import AppliedCallback, FailureCallback, NodeMustEnd, RestoredCallback, StateMachine
 from flyq.raft.journal_format import KIND_COMMAND, Entry
 from flyq.raft.machine_types import SnapshotData
+from flyq.raft.snapshot_body import SnapshotBody, SnapshotParts
 
 SLICE_SECONDS = 0.005
 SLICE_ENTRIES = 256
@@ -68,7 +69,7 @@ class Applier:
         """Restore a snapshot if it is ahead of `self.index` (RF5). State machine and subscriber errors propagate."""
         if snapshot.index <= self.index:
             return
-        self._machine.restore(snapshot.body, snapshot.index)
+        self._machine.restore(snapshot.body[:], snapshot.index)
         self.index = self.last_command = snapshot.index
         for _, restored in self._subscribers:
             if restored is not None:
@@ -80,7 +81,7 @@ class Applier:
             return
         if self._preparing is not None:
             self._waiting_snapshot = snapshot
-        elif (work := self._machine.restore_preparation(snapshot.body)) is None:
+        elif (work := self._machine.restore_preparation(snapshot.body[:])) is None:
             self.restore(snapshot)
         else:
             self._prepare(snapshot.index, work, snapshot)
@@ -108,7 +109,7 @@ class Applier:
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
 
-    async def capture(self) -> tuple[int, bytes]:
+    async def capture(self) -> tuple[int, SnapshotBody]:
         """Return the current `index` and the serialized state as of it. Entries continue to be applied meanwhile.
 
         If the state machine fails, call `on_failure` and raise `FlyqError`.
@@ -128,7 +129,7 @@ class Applier:
                     deadline = self._clock.monotonic() + SNAPSHOT_SLICE_SECONDS * 2**doublings
             if not parts:
                 return index, part.getvalue()
-            return index, await asyncio.to_thread(b"".join, [*parts, part.getvalue()])  # this releases the GIL
+            return index, SnapshotParts([*parts, part.getvalue()])
         except Exception as error:
             failure = state_machine_failure(index, error)
             self._fail(failure)

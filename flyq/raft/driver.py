@@ -38,6 +38,7 @@ from flyq.raft.machine_types import (
     Step,
     StepDone,
 )
+from flyq.raft.snapshot_body import SnapshotBody
 from flyq.raft.tickets import TicketTable
 from flyq.raft.writer import ClusterWriter
 
@@ -294,7 +295,7 @@ class Driver:
         for future in self._snapshot_writes.values():
             _fail_with_storage_full(future, "the disk is full; the snapshot is queued behind earlier writes")
 
-    def save_snapshot(self, index: int, body: bytes) -> asyncio.Future[None] | None:
+    def save_snapshot(self, index: int, body: SnapshotBody) -> asyncio.Future[None] | None:
         """Queue `body`, the state at `index`, as a snapshot and return a future for the write.
 
         Returns None if a snapshot at that index or a later one exists. On a full disk the future raises `StorageFull`.

@@ -26,6 +26,7 @@ from flyq.model.limits import (
 )
 from flyq.raft.journal_format import KIND_COMMAND, Entry
 from flyq.raft.messages import Message
+from flyq.raft.snapshot_body import SnapshotBody
 
 MS = 1000
 """Microseconds per millisecond."""
@@ -112,7 +113,7 @@ class SnapshotData(msgspec.Struct, frozen=True):
 
     index: int
     term: int
-    body: bytes
+    body: SnapshotBody
     voters: tuple[int, ...] = ()
     """Those of the last voter entry up to `index`; empty if there is none."""
 
@@ -186,7 +187,7 @@ class SnapshotTaken(msgspec.Struct, frozen=True):
     """The serialized state machine as of the applied entry `index`."""
 
     index: int
-    body: bytes
+    body: SnapshotBody
 
 
 class PeerUp(msgspec.Struct, frozen=True):

@@ -460,7 +460,7 @@ def files() -> dict[str, bytes]:
     all_entries = entries()
     found["raft_journal"] = journal((0, 0), [all_entries[:2], all_entries[2:5], [], all_entries[5:]])
     found["raft_journal_rewritten"] = journal((4, 2), [all_entries[4:], []])
-    found["raft_snapshot"] = encode_snapshot(Snapshot(CLUSTER, 4, 2, machine(4).snapshot()))
+    found["raft_snapshot"] = b"".join(encode_snapshot(Snapshot(CLUSTER, 4, 2, machine(4).snapshot())))
     found["raft_marker"] = encode_marker(Marker(CLUSTER, NODE))
     found["raft_hints"] = encode_hint(CLUSTER, 5) + encode_hint(CLUSTER, 6)
     return found

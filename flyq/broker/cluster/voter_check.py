@@ -84,7 +84,7 @@ def stored_image(fs: FileSystem, raft_dir: str, cluster_id: str) -> MetadataImag
     snapshot, entries = read_log(fs, raft_dir)
     machine = MetadataMachine(cluster_id)
     if snapshot is not None:
-        machine.restore(snapshot.body, snapshot.index)
+        machine.restore(snapshot.body[:], snapshot.index)
     for entry in entries:
         machine.apply(entry.index, entry.command)
     return machine.image

@@ -10,9 +10,10 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 
 from flyq.broker.monitoring.dead_letters import DeadLetterMonitor
-from flyq.broker.monitoring.lag import GroupLag, GroupPartition
+from flyq.broker.monitoring.lag import TREND_PAUSE_SECONDS, GroupLag, GroupPartition
 from flyq.broker.monitoring.recent_events import RecentEvents
 from flyq.broker.monitoring.recent_metrics import read_totals, sample
+from flyq.host.pacing import Paced
 from flyq.host.tasks import start_loop
 from flyq.model.errors import FlyqError
 from flyq.model.group_lag import total_jobs
@@ -103,15 +104,15 @@ class History:
             # If log start offsets have advanced, add an event that says that old records were deleted.
             self._events.log_starts(self._log_starts())
             with contextlib.suppress(FlyqError):
-                self.record_lags(await self._lag.lags_of_in_sync_replicas())
+                await self.record_lags(await self._lag.lags_of_in_sync_replicas())
 
-    def record_lags(self, lags: Mapping[GroupPartition, int]) -> None:
+    async def record_lags(self, lags: Mapping[GroupPartition, int]) -> None:
         """Append a lag value to the trend of each group partition in `lags`, and drop all other trends."""
-        before, self._trends = self._trends, {}
-        for key, records in islice(lags.items(), MAX_TRENDS):
-            trend = self._trends[key] = before.get(key) or array("q")
+        trends = {}  # copies, because trends that are summed meanwhile must end at the same time
+        async for key, records in Paced(islice(lags.items(), MAX_TRENDS), TREND_PAUSE_SECONDS):
+            trend = trends[key] = (self._trends.get(key) or array("q"))[1 - MAX_TREND_POINTS :]
             trend.append(records)
-            del trend[:-MAX_TREND_POINTS]
+        self._trends = trends
 
     async def group_trends(self) -> list[GroupTrend]:
         """Return each group's lag and trend, summed over the partitions that this broker leads."""

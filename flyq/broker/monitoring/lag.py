@@ -53,7 +53,7 @@ _SKIP_BYTES = 256 * KIB
 MAX_CONCURRENT_READS = 16
 CACHE_SECONDS = 0.5
 _ROWS_PER_YIELD = 200
-_TREND_PAUSE_SECONDS = 0.002
+TREND_PAUSE_SECONDS = 0.002
 """All brokers compute trends at the same moment, and a replicated write needs many loop iterations on each."""
 
 
@@ -139,7 +139,7 @@ class GroupLag:
         lags: dict[GroupPartition, int] = {}
         async with self._lock:
             self._reset_read_limits()
-            async for group, replica, offset, queue in Paced(found, _TREND_PAUSE_SECONDS):
+            async for group, replica, offset, queue in Paced(found, TREND_PAUSE_SECONDS):
                 records = offsets_behind(offset, replica.log_start_offset, replica.high_watermark)
                 # Only the leader can tell whether the remaining offsets hold any records.
                 if records and replica.log.has_transactions:
@@ -169,7 +169,7 @@ class GroupLag:
                             _Committed(group_id, partition, entry.offset, queue_state(group.share, entry.share))
                         )
                         if len(found) % _ROWS_PER_YIELD == 0:
-                            await asyncio.sleep(0 if count_rest else _TREND_PAUSE_SECONDS)
+                            await asyncio.sleep(0 if count_rest else TREND_PAUSE_SECONDS)
                     elif count_rest:
                         omitted += 1
                     else:

@@ -196,7 +196,9 @@ class ClassicCoordinator:
                 if old.leader_epoch != self._partition(old.group_id).leader_epoch:
                     self._fail(old, lambda _: NotCoordinator("the group's coordinator has changed"), moment)
                     self._forget(old)
-            changed = sorted({*self._entries, *(g for p in partitions if p.coordinator == self._me for g in p.groups)})
+            own = [p.groups for p in partitions if p.coordinator == self._me]
+            classic = [group_id for groups in own for group_id, state in groups.items() if state.classic is not None]
+            changed = sorted({*self._entries, *classic})
         for group_id in changed:
             state, entry = self._state(group_id), self._entries.get(group_id)
             if entry is None:

@@ -22,7 +22,9 @@ GROWTH_FACTOR = 8
 class PersistentMap(Generic[K, V]):
     """An immutable hash map. Values must not be None, which `changed` uses to mean deletion."""
 
-    __slots__ = ("_count", "_mask", "_slots")
+    __slots__ = ("_count", "_mask", "_slots", "encoded")
+    encoded: bytes
+    """The items as a snapshot stores them. Unset until the first snapshot, and never copied to a changed map."""
 
     def __init__(self, items: Iterable[tuple[K, V]] = ()) -> None:
         entries = dict(items)

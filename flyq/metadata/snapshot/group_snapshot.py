@@ -57,7 +57,7 @@ from flyq.metadata.image.group_image import (
 )
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import Tombstone, Tombstones
-from flyq.model.cbor import Layout, LazyArray
+from flyq.model.cbor import Encoded, Layout, LazyArray, encode, spliced_array
 from flyq.model.errors import CorruptState
 from flyq.model.messages.group import Generation
 from flyq.model.messages.offset import ShareState
@@ -130,7 +130,7 @@ def groups_fields(groups: GroupsImage) -> LazyArray:
 
 
 def _partition_fields(p: OffsetsPartition) -> LazyArray:
-    groups = LazyArray(sorted(p.groups), lambda group_id: group_fields(group_id, p.groups[group_id]))
+    groups = LazyArray(sorted(p.groups), lambda group_id: _encoded_group(group_id, p.groups[group_id]))
     tombstones = LazyArray(p.tombstones, lambda t: (t.group, t.topic_id, t.partition, t.log_offset, t.time_ms))
     return LazyArray([p.coordinator, p.leader_epoch, p.next_offset, p.epochs, groups, tombstones])
 
@@ -141,6 +141,17 @@ def _by_key(item: tuple[Any, Any]) -> Any:
 
 def group_fields(group_id: bytes, group: GroupState) -> list[Any]:
     """Convert one group to plain values for the snapshot."""
+    return [*_fields_before_offsets(group_id, group), _offset_fields(group), *_fields_after_offsets(group)]
+
+
+def _encoded_group(group_id: bytes, group: GroupState) -> Encoded:
+    """Encode `group_fields`. Offsets are most of the work, so they are encoded again only after a change."""
+    if not hasattr(group.offsets, "encoded"):
+        group.offsets.encoded = encode(_offset_fields(group))
+    return spliced_array(_fields_before_offsets(group_id, group), group.offsets.encoded, _fields_after_offsets(group))
+
+
+def _fields_before_offsets(group_id: bytes, group: GroupState) -> list[Any]:
     members = [
         [
             m.member_id,
@@ -157,18 +168,24 @@ def group_fields(group_id: bytes, group: GroupState) -> list[Any]:
         ]
         for _, m in sorted(group.members.items(), key=_by_key)
     ]
-    offsets = [
+    return [group_id, group.emptied_ms, dict(sorted(group.configs.items())), members]
+
+
+def _offset_fields(group: GroupState) -> list[EntryRow]:
+    return [
         (*key, e.offset, e.leader_epoch, e.metadata, e.time_ms, e.member, e.seq, e.index, e.log_offset)
         for key, e in sorted(group.offsets.items(), key=_by_key)
     ]
-    fields = [group_id, group.emptied_ms, dict(sorted(group.configs.items())), members, offsets]
+
+
+def _fields_after_offsets(group: GroupState) -> list[Any]:
     deleted = [(name, *topic) for name, topic in sorted(group.deleted_topics.items())]
     if group.share:
         states = [entry.share for _, entry in sorted(group.offsets.items(), key=_by_key)]
-        return [*fields, deleted, None, 0, _to_builtins(states)]
+        return [deleted, None, 0, _to_builtins(states)]
     if group.classic is not None:
-        return [*fields, deleted, _to_builtins(group.classic), group.classic_index]
-    return [*fields, deleted] if deleted else fields
+        return [deleted, _to_builtins(group.classic), group.classic_index]
+    return [deleted] if deleted else []
 
 
 def _to_builtins(value: object) -> Any:

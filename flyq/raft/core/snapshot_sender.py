@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from fastcrc.crc32 import iscsi as crc32c
-
 from flyq.raft.core.persistent_state import PersistentState
 from flyq.raft.machine_types import MS
 from flyq.raft.messages import SnapshotChunk, SnapshotReply
+from flyq.raft.snapshot_body import checksum
 from flyq.raft.voter_set import encode_voters
 
 RESEND_HEARTBEATS = 5
@@ -23,7 +22,7 @@ class SnapshotSender:
     def __init__(self, state: PersistentState) -> None:
         assert state.snapshot is not None and state.snapshot.index >= state.log.base_index
         self._state, self.snapshot = state, state.snapshot
-        self._crc = int(crc32c(self.snapshot.body))
+        self._crc = checksum(self.snapshot.body)
         self._offset: int | None = None
         self._resend_at: int | None = None  # None: no chunk is in flight
 

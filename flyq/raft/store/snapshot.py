@@ -16,6 +16,7 @@ from fastcrc.crc32 import iscsi as crc32c
 from flyq.model.errors import CorruptState, MalformedFrame
 from flyq.model.limits import MAX_CLUSTER_ID
 from flyq.raft.journal_format import RESTORE_ADVICE
+from flyq.raft.snapshot_body import SnapshotBody, checksum, parts_of
 from flyq.raft.voter_set import decode_voters, encode_voters
 
 MAGIC = b"FLYQSNAP"
@@ -32,18 +33,18 @@ class Snapshot(msgspec.Struct, frozen=True):
     cluster_id: str
     index: int
     term: int
-    body: bytes
+    body: SnapshotBody
     voters: tuple[int, ...] = ()
 
 
-def encode_snapshot(snapshot: Snapshot) -> bytes:
-    """Encode the contents of a snapshot file."""
-    cluster = snapshot.cluster_id.encode()
-    version, body = VERSION, snapshot.body
+def encode_snapshot(snapshot: Snapshot) -> list[bytes]:
+    """Encode the contents of a snapshot file, in parts so that the body is not copied."""
+    cluster, version = snapshot.cluster_id.encode(), VERSION
     if voters := encode_voters(snapshot.voters):
-        version, body = VERSION_WITH_VOTERS, len(voters).to_bytes(2) + voters + body
-    head = _HEADER.pack(MAGIC, version, len(cluster), snapshot.index, snapshot.term, len(body), crc32c(body)) + cluster
-    return b"".join([head, _CRC.pack(crc32c(head)), body])
+        version, voters = VERSION_WITH_VOTERS, len(voters).to_bytes(2) + voters
+    size, crc = len(voters) + len(snapshot.body), checksum(snapshot.body, voters)
+    head = _HEADER.pack(MAGIC, version, len(cluster), snapshot.index, snapshot.term, size, crc) + cluster
+    return [head + _CRC.pack(crc32c(head)) + voters, *parts_of(snapshot.body)]
 
 
 def decode_snapshot(data: bytes, path: str) -> Snapshot:

@@ -20,6 +20,7 @@ from flyq.model.limits import MAX_CLUSTER_ID, MAX_JOURNAL_BYTES, MAX_SNAPSHOT_BY
 from flyq.raft.hints import Hints
 from flyq.raft.journal_format import RESTORE_ADVICE, SALT_SIZE, Entry, JournalHeader, scan
 from flyq.raft.machine_types import AppendGroup, LoadedState, SaveSnapshot, SnapshotData, Step
+from flyq.raft.snapshot_body import SnapshotBody
 from flyq.raft.store.journal import Journal, RandomBytes, check_free_space, replace
 from flyq.raft.store.marker import MAX_MARKER_BYTES, Marker, decode_marker, encode_marker
 from flyq.raft.store.snapshot import Snapshot, decode_snapshot, encode_snapshot
@@ -139,7 +140,7 @@ class RaftStore(ABC):
     def execute(self, step: Step) -> None:
         """Execute one step (a disk write) for Raft. Raises `StorageFull` (nothing changed) or `StorageFailed`."""
 
-    def save_snapshot(self, index: int, term: int, body: bytes, voters: tuple[int, ...] = ()) -> None:
+    def save_snapshot(self, index: int, term: int, body: SnapshotBody, voters: tuple[int, ...] = ()) -> None:
         """Make a snapshot durable, then compact the journal (RF5). A snapshot older than the stored one is ignored.
 
         Raises:
@@ -151,7 +152,7 @@ class RaftStore(ABC):
         with self._translate_os_errors():
             if index > self._snapshot_index:
                 data = encode_snapshot(Snapshot(self._identity.cluster_id, index, term, body, voters))
-                check_free_space(self._fs, self._snapshot_path, len(data) + self.journal.size)
+                check_free_space(self._fs, self._snapshot_path, sum(map(len, data)) + self.journal.size)
                 replace(self._fs, self._snapshot_path, data)
                 self._snapshot_index = index
             if index > self.journal.header.base_index:

@@ -60,7 +60,10 @@ TARGETS = (
     Target(
         "snapshot",
         lambda data: snapshot.decode_snapshot(data, "s"),
-        [snapshot.encode_snapshot(snapshot.Snapshot(_CLUSTER, 5, 1, b"body", voters)) for voters in ((), (1, 2))],
+        [
+            b"".join(snapshot.encode_snapshot(snapshot.Snapshot(_CLUSTER, 5, 1, b"body", voters)))
+            for voters in ((), (1, 2))
+        ],
     ),
     Target("voter_set", voter_set.decode_voters, [voter_set.encode_voters((1, 2, 3))]),
     Target("history", lambda data: history.decode_history(data, "h"), [history.encode_history(7)], seal=seal_end),

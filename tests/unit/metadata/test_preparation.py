@@ -18,6 +18,7 @@ from flyq.metadata.commands.commands import (
 )
 from flyq.metadata.commands.group_commands import OffsetReset, ResetOffsets
 from flyq.metadata.controller import group_topics
+from flyq.metadata.snapshot import group_snapshot
 from flyq.metadata.snapshot.snapshot import decode_image
 from flyq.model import cbor
 from flyq.model.errors import CorruptState, TopicExists
@@ -117,3 +118,13 @@ def test_a_snapshot_of_the_wrong_length_is_corrupt():
     for damaged in (data + b"\0", b"\x9b" + b"\xff" * 8, b"\x99\0", *(data[:size] for size in range(len(data)))):
         with pytest.raises(CorruptState):
             decode_image(damaged)
+
+
+def test_a_snapshot_encodes_only_the_offsets_that_changed(monkeypatch):
+    machine, control, encoded, fields = with_groups(50), with_groups(50), [], group_snapshot._offset_fields
+    machine.snapshot()
+    for each in (machine, control):
+        each.apply(100, encode_command(ResetOffsets(1, b"g7", [OffsetReset(TOPIC, 0, 99)], 2)))
+    expected = control.snapshot()
+    monkeypatch.setattr(group_snapshot, "_offset_fields", lambda group: encoded.append(group) or fields(group))
+    assert machine.snapshot() == expected and encoded == [machine.image.groups.group(b"g7")]

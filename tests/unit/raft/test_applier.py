@@ -148,7 +148,9 @@ async def test_a_broken_invariant_is_fatal(bench: Bench, failing_part: str) -> N
 async def test_a_large_snapshot_is_complete(bench: Bench, count) -> None:
     pieces = [bytes([number]) * 600_000 for number in range(count)]
     bench.machine.snapshot_pieces = lambda: pieces
-    assert await bench.applier.capture() == (0, b"".join(pieces))
+    index, body = await bench.applier.capture()
+    assert (index, body[:]) == (0, b"".join(pieces))
+    assert max(map(len, body.parts)) == 1_200_000
 
 
 async def test_a_snapshot_that_raises_is_fatal(bench: Bench) -> None:

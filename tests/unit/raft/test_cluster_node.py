@@ -209,7 +209,8 @@ async def test_too_much_at_once_is_busy(group: Group) -> None:
 
 
 @pytest.mark.slow
-async def test_a_lagging_node_gets_a_snapshot_and_notifies_subscribers(group: Group) -> None:
+async def test_a_lagging_node_gets_a_snapshot_and_notifies_subscribers(group: Group, monkeypatch) -> None:
+    monkeypatch.setattr("flyq.raft.applier.MIB", 100)  # the leader's snapshot is in parts
     await group.start(0, 1, times={"tail_bytes": 1000}, snapshot_bytes=20_000)
     leader = await group.leader()
     for n in range(10):

@@ -239,7 +239,7 @@ async def test_lag_history_covers_partitions_taken_over_from_another_leader() ->
     lag: Any = SimpleNamespace(rows=[Lag(b"g", "t", 0, 30, None)])
     history = History(1, Metrics(), RecentEvents(lambda: 0), lag, lambda: 0)
     for records in (10, 20, 30):
-        history.record_lags({(b"g", "t", 0): records, (b"g", "t", 1): 100 + records})
+        await history.record_lags({(b"g", "t", 0): records, (b"g", "t", 1): 100 + records})
     assert await history.group_trends() == [GroupTrend(b"g", 1, 30, trend=[10, 20, 30])]
     lag.rows.append(Lag(b"g", "t", 1, 130, 1.5))  # its leader is gone
     assert await history.group_trends() == [GroupTrend(b"g", 2, 160, 1500, trend=[120, 140, 160])]
@@ -250,9 +250,9 @@ async def test_trends_are_bounded_in_length_and_number(monkeypatch: pytest.Monke
     lag: Any = SimpleNamespace(rows=[Lag(b"g", "t", n, 1, None) for n in range(3)])
     history = History(1, Metrics(), RecentEvents(lambda: 0), lag, lambda: 0)
     for _ in range(MAX_TREND_POINTS + 5):
-        history.record_lags({(b"g", "t", n): 1 for n in range(3)})
+        await history.record_lags({(b"g", "t", n): 1 for n in range(3)})
     assert [len(trend) for trend in history._trends.values()] == [MAX_TREND_POINTS] * 2
-    history.record_lags({})
+    await history.record_lags({})
     assert not history._trends
 
 

@@ -19,12 +19,12 @@ MARKER = Marker("cluster-1", 3)
 
 
 def test_round_trips() -> None:
-    assert decode_snapshot(encode_snapshot(SNAPSHOT), "snapshot") == SNAPSHOT
+    assert decode_snapshot(b"".join(encode_snapshot(SNAPSHOT)), "snapshot") == SNAPSHOT
     assert decode_marker(encode_marker(MARKER), "marker") == MARKER
 
 
 @pytest.mark.parametrize(
-    ("data", "decode"), [(encode_snapshot(SNAPSHOT), decode_snapshot), (encode_marker(MARKER), decode_marker)]
+    ("data", "decode"), [(b"".join(encode_snapshot(SNAPSHOT)), decode_snapshot), (encode_marker(MARKER), decode_marker)]
 )
 def test_every_flip_truncation_and_extra_byte_is_refused(data: bytes, decode: Callable[[bytes, str], object]) -> None:
     for at in range(len(data)):
