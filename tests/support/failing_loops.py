@@ -15,7 +15,12 @@ def _fail_at_first_wait(coroutine):
     with contextlib.suppress(StopIteration):
         if (awaited := coroutine.send(None)) is not None:
             awaited.cancel()
-        awaited = coroutine.throw(InjectedError())
+        failure = InjectedError()
+        try:
+            yield  # the future's callbacks run first, as in a task: they may unregister a socket that is then closed
+        except BaseException as error:
+            failure = error
+        awaited = coroutine.throw(failure)
         while True:  # the coroutine may wait again while it handles the error
             try:
                 yield awaited
