@@ -12,9 +12,11 @@ from __future__ import annotations
 import contextlib
 import errno
 from array import array
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeAlias
 
+from flyq.host.fair_turns import yield_gil
 from flyq.host.filesystem import DISK_FULL_ERRNOS, FileSystem, NothingReplaced, write_durably
 from flyq.model.errors import CorruptState, StorageFull
 from flyq.model.limits import MAX_JOURNAL_BYTES, MIB, RAFT_DISK_MARGIN
@@ -26,11 +28,15 @@ from flyq.raft.journal_format import (
     JournalHeader,
     encode_group,
     encode_header,
+    encode_record,
     record_at,
     scan,
 )
 
 RandomBytes: TypeAlias = Callable[[int], bytes]
+PART_BYTES = MIB // 4
+"""A journal is rewritten in parts, because it grows during a long snapshot and a large copy stalls the event loop."""
+
 HeaderCheck: TypeAlias = Callable[[JournalHeader, int], None]
 
 
@@ -76,25 +82,25 @@ class Journal:
         self._failed = False
 
     @classmethod
-    def create(cls, fs: FileSystem, path: str, header: JournalHeader, entries: Sequence[Entry] = ()) -> Journal:
+    def create(cls, fs: FileSystem, path: str, header: JournalHeader, entries: Iterable[Entry] = ()) -> Journal:
         """Replace any file at `path` with a durable, sealed journal of `entries` (RF3c).
 
         On `StorageFull` the existing file is unchanged.
         """
-        parts = [encode_header(header)]
+        parts, part = [], bytearray(encode_header(header))
         positions: list[int] = []
-        if entries:
-            position = header.size
-            group = encode_group(header.salt, position, header.base_index, entries)
-            parts.append(group)
-            position += len(group) - sum(_record_size(entry) for entry in entries)
-            for entry in entries:
-                positions.append(position)
-                position += _record_size(entry)
-        end = entries[-1] if entries else None
-        end_index, end_term = (end.index, end.term) if end else (header.base_index, header.base_term)
-        parts.append(encode_group(header.salt, sum(map(len, parts)), end_index))
-        replace(fs, path, b"".join(parts))
+        position, end_index, end_term = header.size, header.base_index, header.base_term
+        for entry in entries:
+            if not positions:
+                part += encode_group(header.salt, position, header.base_index)
+                position = len(part)
+            if len(part) >= PART_BYTES:
+                parts.append(bytes(part))
+                part.clear()
+            positions.append(position)
+            part += encode_record(header.salt, entry)
+            position, end_index, end_term = position + _record_size(entry), entry.index, entry.term
+        replace(fs, path, [*parts, bytes(part + encode_group(header.salt, position, end_index))])
         return cls(fs, path, header, positions, end_term)
 
     @classmethod
@@ -203,7 +209,7 @@ class Journal:
         Later records are kept, unless this journal has another term at `index`. After `StorageFull` this journal
         remains usable.
         """
-        keep = self._read(index + 1, self.end_index + 1) if self.term_at(index) == term else []
+        keep = self._read_from(index + 1) if self.term_at(index) == term else ()
         header = JournalHeader(self._header.cluster_id, index, term, salt)
         with self._writing():
             new_journal = Journal.create(self._fs, self._path, header, keep)
@@ -213,6 +219,15 @@ class Journal:
     def close(self) -> None:
         """Close the file; idempotent."""
         self._file.close()
+
+    def _read_from(self, start: int) -> Iterator[Entry]:
+        """Yield the records from `start` on, reading about `PART_BYTES` at a time."""
+        first = self._header.base_index + 1
+        while start <= self.end_index:
+            stop = first + bisect_left(self._positions, self._positions[start - first] + PART_BYTES)
+            yield from self._read(start, stop)
+            start = stop
+            yield_gil()
 
     def _read(self, start: int, stop: int) -> list[Entry]:
         """Read the records from `start` up to, but not including, `stop`."""

@@ -14,7 +14,7 @@ import msgspec
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.model.errors import CorruptState, MalformedFrame
-from flyq.model.limits import MAX_CLUSTER_ID
+from flyq.model.limits import MAX_CLUSTER_ID, MIB
 from flyq.raft.journal_format import RESTORE_ADVICE
 from flyq.raft.snapshot_body import SnapshotBody, checksum, parts_of
 from flyq.raft.voter_set import decode_voters, encode_voters
@@ -38,13 +38,14 @@ class Snapshot(msgspec.Struct, frozen=True):
 
 
 def encode_snapshot(snapshot: Snapshot) -> list[bytes]:
-    """Encode the contents of a snapshot file, in parts so that the body is not copied."""
+    """Encode the contents of a snapshot file, in parts so that a large body is not copied."""
     cluster, version = snapshot.cluster_id.encode(), VERSION
     if voters := encode_voters(snapshot.voters):
         version, voters = VERSION_WITH_VOTERS, len(voters).to_bytes(2) + voters
     size, crc = len(voters) + len(snapshot.body), checksum(snapshot.body, voters)
     head = _HEADER.pack(MAGIC, version, len(cluster), snapshot.index, snapshot.term, size, crc) + cluster
-    return [head + _CRC.pack(crc32c(head)) + voters, *parts_of(snapshot.body)]
+    parts = [head + _CRC.pack(crc32c(head)) + voters, *parts_of(snapshot.body)]
+    return parts if size > MIB else [b"".join(parts)]
 
 
 def decode_snapshot(data: bytes, path: str) -> Snapshot:
