@@ -13,7 +13,7 @@ import msgspec
 
 from flyq.client.events import log
 from flyq.client.producer.attempt import Attempt, Send
-from flyq.client.producer.batch import Delivery
+from flyq.client.producer.batch import Batch, Delivery
 from flyq.client.producer.misuse import NOT_AWAITED, misuse
 from flyq.client.producer.producer import marked_as_coroutine_function
 from flyq.client.producer.results import SendResults
@@ -133,10 +133,10 @@ Unconfirmed = TrackedSends | Delivery
 
 def close_stored(attempts: list[Unconfirmed]) -> int:
     """Do as `confirm` for the leading attempts whose sends are known to be stored. Return their number."""
-    stored = None
+    stored: set[Batch] = set()
     for count, sends in enumerate(attempts):
         if isinstance(sends, Delivery):
-            if sends._batch is stored:
+            if sends._batch in stored:
                 continue
             sends = TrackedSends.of(sends, 0.0)
         if sends._calls or sends._failed_tasks:
@@ -144,10 +144,11 @@ def close_stored(attempts: list[Unconfirmed]) -> int:
         for result in sends._results:
             if type(result) is not Delivery:
                 return count
-            if (batch := result._batch) is not stored:
+            if (batch := result._batch) not in stored:
                 if not batch.done or batch.failure(result._index) is not None:
                     return count
-                stored = None if batch.moved else batch  # moved records have separate outcomes
+                if not batch.moved:  # moved records have separate outcomes
+                    stored.add(batch)
         sends._is_closed = True
     return len(attempts)
 
