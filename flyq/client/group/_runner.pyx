@@ -217,6 +217,10 @@ cdef class HeldOutcomes(Outcomes):
         return PRODUCER.get(SENDS.get(call))
 
 
+class StepFailed(BaseException):
+    """Ends the run. An `Exception` would be retried as the handler's, although its output may be stored already."""
+
+
 cdef Slot REGISTERED, FINISHED_ANY
 
 
@@ -250,8 +254,11 @@ cdef class FastPath:
         self.order_key = self.key_of(RECORD.get(call))
         while type(result) is CoroutineType or isawaitable(result):
             result = await result
-            if result is not None or not self.advance(call):
-                return result
+            try:
+                if result is not None or not self.advance(call):
+                    return result
+            except Exception as error:  # from a signal handler, for example
+                raise StepFailed(f"the handler's success could not be recorded: {error!r}") from error
             result = self.call_handler(call)
 
     cdef object call_handler(self, call):

@@ -204,3 +204,19 @@ async def test_a_replaced_send_gets_every_record(run, monkeypatch):
 
     monkeypatch.setattr(flyq.Producer, "send", send)
     assert await run(copy, exactly_once=False) == sorted(seen) == HANDLED
+
+
+async def test_an_error_while_storing_a_success_is_not_retried(run, monkeypatch):
+    calls = []
+
+    def add(outputs, tracker, entry):
+        raise MemoryError
+
+    async def copy(record, producer):
+        calls.append(record.offset)
+        await producer.send("out", record.value)
+
+    monkeypatch.setattr("flyq.client.group.outputs.Outputs.add", add)
+    with pytest.raises(flyq.errors.HandlerFailed, match="MemoryError"):
+        await run(copy, exactly_once=True)
+    assert calls.count(0) == 1
