@@ -7,6 +7,7 @@ from contextvars import ContextVar, copy_context
 import pytest
 
 import flyq
+from flyq.client.group.outputs import Outputs
 from flyq.model.dead_letters import replay_headers
 from tests.conformance.handlers.application import TOO_LARGE
 from tests.support.client_transactions import values, wait_for_slow_responses
@@ -207,16 +208,17 @@ async def test_a_replaced_send_gets_every_record(run, monkeypatch):
 
 
 async def test_an_error_while_storing_a_success_is_not_retried(run, monkeypatch):
-    calls = []
+    calls, original = [], Outputs.add
 
     def add(outputs, tracker, entry):
+        monkeypatch.setattr(Outputs, "add", original)
         raise MemoryError
 
     async def copy(record, producer):
         calls.append(record.offset)
         await producer.send("out", record.value)
 
-    monkeypatch.setattr("flyq.client.group.outputs.Outputs.add", add)
+    monkeypatch.setattr(Outputs, "add", add)
     with pytest.raises(flyq.errors.HandlerFailed, match="MemoryError"):
         await run(copy, exactly_once=True)
     assert calls.count(0) == 1
