@@ -33,7 +33,7 @@ from flyq.secondary.offline import find_files
 from flyq.storage.datadir.directory import DIRECTORY_META, SET_ASIDE_DIRECTORY, partition_directories
 from flyq.storage.tools import offline
 from flyq.storage.tools import verify as offline_verify
-from flyq.storage.tools.journal import incomplete_segments, replay_offline
+from flyq.storage.tools.journal import incomplete_segments, journal_damage, replay_offline
 
 FS = OsFileSystem()
 path_argument = click.argument("path")
@@ -112,6 +112,8 @@ def verify(path: str, deep: bool, form: str) -> int:
         msgspec.structs.asdict(offline_verify.Problem("journal", segment, -1, -1, _INCOMPLETE))
         for segment in _incomplete_segments(path)
     ]
+    if damage := _journal_damage(path):
+        rows.append(msgspec.structs.asdict(offline_verify.Problem("journal", path, -1, -1, damage)))
     columns = (
         Column("KIND", "kind"),
         Column("FILE", "path"),
@@ -200,26 +202,37 @@ def reindex(path: str, index_strategy: str, dry_run: bool, form: str, **interval
 
 @log.command(epilog=EXIT_CODES)
 @click.argument("data_dir")
-def replay(data_dir: str) -> None:
+def replay(data_dir: str) -> int:
     """Move a crashed broker's append journal into its segments.
 
     A broker does this when it starts. Afterwards the other commands, and older releases, can open the directory.
-    Run it as the broker's user.
+    Run it as the broker's user. Exits with 10 if the journal was missing or damaged.
     """
     if FS.exists(meta := f"{data_dir}/{DIRECTORY_META}") and not is_owner(meta):
         raise UsageError(f"run this as the owner of {meta}, or the broker cannot read the files that it writes")
+    damage = _journal_damage(data_dir)
     for message in replay_offline(FS, os.path.abspath(data_dir)) or ["nothing to replay"]:
         note(message)
+    return UNHEALTHY if damage else OK
+
+
+def _journal_directory(path: str) -> str | None:
+    """Return the data directory whose journal applies to `path`."""
+    data_dir = _data_directory(path)
+    return None if f"{data_dir}/{SET_ASIDE_DIRECTORY}/" in os.path.abspath(path) else data_dir
 
 
 def _incomplete_segments(path: str) -> list[str]:
-    data_dir = _data_directory(path)
-    if data_dir is None or f"{data_dir}/{SET_ASIDE_DIRECTORY}/" in os.path.abspath(path):
-        return []
-    return incomplete_segments(FS, data_dir, _directories(path))
+    return incomplete_segments(FS, data_dir, _directories(path)) if (data_dir := _journal_directory(path)) else []
+
+
+def _journal_damage(path: str) -> str:
+    return journal_damage(FS, data_dir) if (data_dir := _journal_directory(path)) else ""
 
 
 def _check_journal(path: str, ignore: bool) -> None:
+    if damage := _journal_damage(path):
+        note(damage)
     for segment in _incomplete_segments(path):
         if not ignore:
             raise CorruptState(f"{segment} {_INCOMPLETE}, or pass --ignore-journal")

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 
 from flyq.host.filesystem import FileSystem
-from flyq.model.errors import ForeignFolder, UsageError
+from flyq.model.errors import FlyqError, ForeignFolder, UsageError
 from flyq.storage.datadir.directory import read_directory_meta, translate_os_errors
 from flyq.storage.datadir.inventory import scan_partition_directories
 from flyq.storage.datadir.manifest import Manifest
@@ -33,6 +33,17 @@ def incomplete_segments(fs: FileSystem, data_dir: str, paths: Iterable[str]) -> 
                 segment = segment_path(directory, found[0])
                 incomplete += [segment] if path == directory or segment.endswith(path) else []
     return incomplete
+
+
+def journal_damage(fs: FileSystem, data_dir: str) -> str:
+    """Return why the journal may have lost entries (S13), or an empty string."""
+    journal = JournalFile(fs, data_dir)
+    # Without a readable `flyq.meta`, nothing shows whether a journal should exist.
+    with suppress(FileNotFoundError, FlyqError):
+        # A read that overlaps a running broker's writes can show gaps, but not the same ones twice.
+        if (damage := journal.read().damage) and damage == journal.read().damage:
+            return f"the append journal {damage}, so any partition may lack its newest records"
+    return ""
 
 
 def replay_offline(fs: FileSystem, data_dir: str) -> list[str]:

@@ -74,6 +74,26 @@ def test_a_segment_that_lacks_journal_records_needs_a_replay(capfdbinary, direct
     assert last.read_bytes() == records
 
 
+@pytest.mark.parametrize("size", [None, 0, 4096, 8192])
+def test_a_missing_or_truncated_journal_is_reported(capfdbinary, directory, size):
+    data = str(directory.parent)
+    write_directory_meta(FS, data, "c", 1)
+    Manifest.create(FS, data, {})
+    journal = JournalFile(FS, data)
+    journal.create(1)
+    journal.close()
+    file = Path(journal.path)
+    if size is None:
+        file.unlink()
+    else:
+        file.write_bytes(file.read_bytes()[:size])
+    for command, expected in (("dump", 0), ("stat", 0), ("verify", 10)):
+        for path in (data, directory):
+            code, out, err = flyq(capfdbinary, "log", command, path)
+            assert code == expected and "may lack its newest records" in out + err
+    assert flyq(capfdbinary, "log", "replay", data)[0] == 10
+
+
 def first_segment(directory: Path) -> Path:
     return min(directory.glob("*.log"))
 
