@@ -96,7 +96,7 @@ def outdated_offsets(
         if (name, tp.topic) in written and (name, tp) not in current:
             message = (
                 f"--finish has written offset {offset} for {tp}, but now the group is left out or Kafka has no such "
-                "offset; remove it from FlyQ with Kafka's --delete-offsets, or delete the group if it has no other use"
+                "offset; run kafka-consumer-groups.sh --delete-offsets against FlyQ, or delete the group if unused"
             )
             yield name.decode(), OffsetConflict(message)
 

@@ -355,7 +355,9 @@ class Pusher:
         if ack.matched != progress.last_matched:
             progress.last_matched, progress.matched_changed_at = ack.matched, now.seconds
         # With many partitions, every other ack confirms only a high watermark.
-        is_news = ack.matched > progress.matched or ack.flushed > progress.flushed or ack.log_start > progress.log_start
+        advanced = (
+            ack.matched > progress.matched or ack.flushed > progress.flushed or ack.log_start > progress.log_start
+        )
         progress.acknowledged(ack.matched, min(ack.flushed, ack.matched), ack.log_start, ack.high_watermark)
         progress.note_caught_up(end, now.seconds)
         if progress.new_replica is not None and sender not in self._members:
@@ -366,7 +368,7 @@ class Pusher:
             if progress.probing:
                 progress.not_before = now.seconds  # ends the backoff after an earlier NOT_READY
             progress.probing = progress.probe_in_flight = False
-        return is_news or ack.matched < end or sender not in self._state.isr
+        return advanced or ack.matched < end or sender not in self._state.isr
 
     def _rewind_after_rejection(self, progress: Progress, ack: PartitionAck, now: Now) -> None:
         """Rewind after a rejection (F3). This never lowers the follower's position."""

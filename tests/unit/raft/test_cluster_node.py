@@ -298,7 +298,9 @@ async def test_a_clean_stop_hands_over(group: Group) -> None:
     await leader.propose(b"y")  # Restarts the followers' timers.
     await group.until(lambda: all(b"y" in machine.applied for machine in group.machines.values()))
     await asyncio.wait_for(leader.stop(), HANG_SECONDS)
-    await group.leader(but=leader.node_id)
+    successor = await group.leader(but=leader.node_id)
+    await successor.propose(b"z")
+    assert group.machines[successor.node_id].applied == [b"x", b"y", b"z"]
     for node in group.nodes.values():  # The last leader has no successor to wait for.
         for name in ("election_min_ms", "election_max_ms"):
             force_setattr(node._config, name, 500)
