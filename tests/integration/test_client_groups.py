@@ -852,6 +852,40 @@ async def test_a_start_offset_that_could_not_be_stored_still_applies(broker: Fak
             assert (await consumer.getone()).offset == 5
 
 
+async def test_start_offsets_cover_a_partition_that_is_added_while_the_barrier_hangs(broker, groups):
+    plain, hangs = broker.handle, iter([True])
+
+    async def handle(api, message, payload):
+        if api is apis.FIND_COORDINATOR:
+            raise e.NotAvailable("not yet")
+        if api is apis.OFFSET_FETCH and message.partitions == [] and next(hangs, False):
+            broker.topics["t"].logs.append(FakeLog())
+            groups.do(AddPartitions(broker.topics["t"].topic_id, PARTITIONS + 1, PARTITIONS))
+            broker.index += 1
+            await asyncio.Event().wait()
+        return await plain(api, message, payload)
+
+    broker.handle = handle
+    async with connect(broker) as client, client.consumer("t", group_id="g"):
+        stored = [part.partition for request in broker.seen(apis.OFFSET_COMMIT) for part in request.partitions]
+        assert set(stored) == set(range(PARTITIONS + 1))
+
+
+@pytest.mark.parametrize("step", ["barrier", "offset_fetch", "list_offsets", "offset_commit"])
+async def test_start_offsets_that_cannot_be_stored_are_reported(broker, groups, events, step):
+    plain = broker.handle
+
+    async def handle(api, message, payload):
+        if step == ("barrier" if api is apis.OFFSET_FETCH and message.partitions == [] else api.name):
+            raise e.NotAvailable("no quorum")
+        return await plain(api, message, payload)
+
+    broker.handle = handle
+    client = flyq.connect(broker.address, request_timeout_ms=1_500, close_timeout_ms=200, on_state=events)
+    async with client, client.consumer("t", group_id="g"):
+        await until(events, lambda: any("cannot store start offsets" in x.message for x in events.of("group_trouble")))
+
+
 async def test_lag(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
     fill(broker.topics["t"].logs[0], 10)
     async with member(client) as consumer:

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable, Mapping
-from contextlib import suppress
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leaders import list_offsets
@@ -184,13 +183,16 @@ def _step_seconds(cluster: Cluster) -> float:
     return cluster.settings.request_timeout_ms / 4000
 
 
-async def refresh_after_barrier(cluster: Cluster, group: bytes, topics: Collection[str]) -> None:
-    """Refresh the metadata of `topics`, including every change before the call. Errors leave the cache as it is."""
-    timeout = _step_seconds(cluster)
+async def refresh_after_barrier(cluster: Cluster, group: bytes, topics: Collection[str], deadline: float) -> None:
+    """Refresh the metadata of `topics`, including every change before the call.
+
+    Retries until `deadline` (event loop time), because joining needs a barrier too, and then raises the last error.
+    """
+    loop, timeout = asyncio.get_running_loop(), _step_seconds(cluster)
     # On every release, a broker catches up with the Raft log before it responds to an offset fetch (O2).
     barrier = OffsetFetchRequest(group, [], max(1, round(timeout * 1000)))
 
-    async def attempt() -> None:
+    async def refresh() -> None:
         current: list[int] = []
         await cluster.request_any_broker(
             apis.OFFSET_FETCH, barrier, OffsetFetchResponse, accept=lambda broker, _: current.append(broker)
@@ -200,50 +202,61 @@ async def refresh_after_barrier(cluster: Cluster, group: bytes, topics: Collecti
         cluster.cache.apply(response)  # the cache now rejects older metadata (C1)
         await cluster.refresh(topics, avoid=cluster.cache.brokers.keys() - current)
 
-    with suppress(FlyqError, TimeoutError):
-        async with asyncio.timeout(timeout):
-            await cluster.retrying(attempt, timeout=timeout)
+    async def attempt() -> None:
+        try:
+            async with asyncio.timeout_at(min(deadline, loop.time() + timeout)):
+                await refresh()
+        except TimeoutError:
+            raise RequestTimedOut("no broker returned current metadata in time") from None
+
+    await cluster.retrying(attempt, timeout=deadline - loop.time())
 
 
 async def store_ends_as_start_offsets(
     cluster: Cluster, group: bytes, topic_ids: Mapping[TopicPartition, int], read_uncommitted: bool = False
-) -> dict[PartitionKey, Reset | int]:
+) -> tuple[dict[PartitionKey, Reset | int], FlyqError | None]:
     """Store the current end as the start offset of each partition that has no offset in the group.
 
-    Errors are ignored, because an unavailable partition must not keep the others from being consumed. The consumer
-    that is assigned the partition tries again. The result has a fallback start position for each partition that may
-    still have no offset: its end or, if that is unknown, a `Reset` that looks up the offset for the current time.
+    Errors are not raised, because an unavailable partition must not keep the others from being consumed. The consumer
+    that is assigned the partition tries again. Returns a fallback start position for each partition that may still
+    have no offset, and one of the errors. A fallback is the partition's end or, if that is unknown, a `Reset` that
+    looks up the offset for the current time.
     """
     timeout = _step_seconds(cluster)
     keys = {tp: (topic_id, tp.partition) for tp, topic_id in topic_ids.items()}
     unknown = set(keys.values())
     unstored: dict[PartitionKey, int] = {}
-    with suppress(FlyqError):
+    try:
         stored = await fetch_committed(cluster, group, keys.values(), timeout=timeout)
         missing = {tp: AT_LATEST for tp, key in keys.items() if stored[key].offset < 0}
         ends = await list_offsets(cluster, missing, timeout=timeout, read_uncommitted=read_uncommitted)
         offsets = {keys[tp]: end.offset for tp, end in ends.items() if not isinstance(end, FlyqError)}
         unknown = {keys[tp] for tp in missing} - offsets.keys()
-        if not await store_start_offsets(cluster, group, offsets, timeout):
+        if cause := await store_start_offsets(cluster, group, offsets, timeout):
             unstored = offsets
-    return {**dict.fromkeys(unknown, Reset(SystemClock().wall_ms())), **unstored}
+        else:
+            cause = next((end for end in ends.values() if isinstance(end, FlyqError)), None)
+    except FlyqError as error:
+        cause = error
+    return {**dict.fromkeys(unknown, Reset(SystemClock().wall_ms())), **unstored}, cause
 
 
 async def store_start_offsets(
     cluster: Cluster, group: bytes, offsets: Mapping[PartitionKey, int], timeout: float
-) -> bool:
-    """Store start offsets within `timeout` seconds. Return whether every partition has an offset now."""
+) -> FlyqError | None:
+    """Store start offsets within `timeout` seconds. Return an error, unless every partition has an offset now."""
     deadline = asyncio.get_running_loop().time() + timeout
     # `previous=0` stores an offset only if the partition has none. Otherwise, the result is `OffsetConflict`.
     parts = [OffsetCommitPartition(*key, offset, previous=0) for key, offset in offsets.items()]
-    stored = True
+    error = None
     for start in range(0, len(parts), MAX_COMMIT_ENTRIES):
         # The reserved member id `START_MEMBER` marks these offsets as start offsets. Epoch 0 marks a commit by a
         # non-member, and 1 is the sequence number.
         request = OffsetCommitRequest(group, START_MEMBER, 0, 1, parts[start : start + MAX_COMMIT_ENTRIES])
-        results = (await send_commit(cluster, request, deadline)).values()
-        stored &= all(isinstance(result, OffsetConflict) for result in results if isinstance(result, FlyqError))
-    return stored
+        for result in (await send_commit(cluster, request, deadline)).values():
+            if isinstance(result, FlyqError) and not isinstance(result, OffsetConflict):
+                error = result
+    return error
 
 
 def set_position(

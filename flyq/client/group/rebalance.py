@@ -284,7 +284,8 @@ class Rebalance:
                 await self._fetcher.wait(None)
                 continue
             resolved = {owned.key: offset for owned, offset in offsets.items() if offset >= 0}
-            if not await store_start_offsets(self._cluster, self._group.group_id, resolved, _FETCH_SECONDS):
+            error = await store_start_offsets(self._cluster, self._group.group_id, resolved, _FETCH_SECONDS)
+            if error is not None:
                 # Older brokers reject start offsets once a group has members. Store them with an ordinary commit.
                 await self.commit_processed(offsets)
             waiting = [owned for owned in waiting if owned not in offsets]

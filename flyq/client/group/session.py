@@ -140,6 +140,7 @@ class GroupSession:
         """Look up newly subscribed topics, and store the group's start offsets for their partitions if needed."""
         if len(set(topics)) > MAX_SUBSCRIBED_TOPICS:
             raise UsageError(f"{_TOO_MANY_TOPICS}, not {len(set(topics))}")
+        deadline = self._loop.time() + self._cluster.settings.request_timeout_ms / 1000
         await self.refresh(topics)
         views = {name: await self._cluster.topic(name) for name in topics}
         covered: dict[TopicPartition, int] = {}
@@ -148,17 +149,32 @@ class GroupSession:
             covered |= new
             # Brokers add start offsets for new partitions only from now on. Earlier ones are missing from `views` if
             # they were added meanwhile, or if the metadata came from a broker that was behind.
-            await refresh_after_barrier(self._cluster, self._group.group_id, topics)
+            try:
+                await refresh_after_barrier(self._cluster, self._group.group_id, topics, deadline)
+            except FlyqError as error:
+                self._report_unstored_start("recently added partitions", error)
             views = {name: self._cluster.cache.topics.get(name, view) for name, view in views.items()}
         return views
 
     async def _store_start_offsets(self, topic_ids: Mapping[TopicPartition, int]) -> None:
-        if self.should_store_start_offsets:
-            self._fallback_starts.update(
-                await store_ends_as_start_offsets(
-                    self._cluster, self._group.group_id, topic_ids, self._settings.read_uncommitted
-                )
-            )
+        if not self.should_store_start_offsets:
+            return
+        fallbacks, error = await store_ends_as_start_offsets(
+            self._cluster, self._group.group_id, topic_ids, self._settings.read_uncommitted
+        )
+        self._fallback_starts.update(fallbacks)
+        if error is not None:
+            self._report_unstored_start(f"{len(fallbacks)} of {len(topic_ids)} partitions", error)
+
+    def _report_unstored_start(self, partitions: str, error: FlyqError) -> None:
+        if not error.retriable:  # a rejection is raised by the next request, or means that the group keeps no starts
+            return
+        group = self.group_id.decode(errors="backslashreplace")
+        message = (
+            f"group {group}: cannot store start offsets for {partitions} yet: {error.message}. Where the group has no "
+            "offset, another consumer would start at the log end"
+        )
+        self._cluster.events.emit("group_trouble", message, group=group, error=type(error).__name__)
 
     def _forward_events(self, events: list[Event]) -> None:
         """Forward events from the heartbeat thread to the application's event loop."""
