@@ -31,6 +31,7 @@ from flyq.model.errors import CorruptState, UnknownPartition, UsageError
 from flyq.model.topic_config import parse_topic_config
 from flyq.secondary.offline import find_files
 from flyq.storage.datadir.directory import DIRECTORY_META, SET_ASIDE_DIRECTORY, partition_directories
+from flyq.storage.journal.file import PENDING_FILE
 from flyq.storage.tools import offline
 from flyq.storage.tools import verify as offline_verify
 from flyq.storage.tools.journal import incomplete_segments, journal_damage, replay_offline
@@ -206,13 +207,20 @@ def replay(data_dir: str) -> int:
     """Move a crashed broker's append journal into its segments.
 
     A broker does this when it starts. Afterwards the other commands, and older releases, can open the directory.
-    Run it as the broker's user. Exits with 10 if the journal was missing or damaged.
+    Run it as the broker's user. Exits with 10 if the journal was missing or damaged, or has records for a missing
+    partition directory.
     """
     if FS.exists(meta := f"{data_dir}/{DIRECTORY_META}") and not is_owner(meta):
         raise UsageError(f"run this as the owner of {meta}, or the broker cannot read the files that it writes")
     damage = _journal_damage(data_dir)
     for message in replay_offline(FS, os.path.abspath(data_dir)) or ["nothing to replay"]:
         note(message)
+    if FS.exists(pending := f"{data_dir}/{PENDING_FILE}"):
+        note(
+            "older releases refuse this directory until you restore the missing partition directories, or delete "
+            f"{pending}, and run this command again"
+        )
+        return UNHEALTHY
     return UNHEALTHY if damage else OK
 
 

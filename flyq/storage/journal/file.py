@@ -1,7 +1,8 @@
 """Creates, writes, reads and removes the file of the append journal (S14).
 
 The file has its final name only while `flyq.meta` announces it, and `flyq.meta` announces it only while it exists under
-its final or its temporary name. So older releases never ignore a journal, and a missing one is noticed.
+its final or its temporary name. So older releases never ignore a journal, and a missing one is noticed. While
+entries are pending, an empty temporary file and the announcement stay.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class JournalFile:
         self.data_dir = data_dir
         self.path = f"{data_dir}/{JOURNAL_FILE}"
         self._temporary = f"{self.path}.tmp"
-        self._pending = f"{data_dir}/{PENDING_FILE}"
+        self.pending_path = f"{data_dir}/{PENDING_FILE}"
         self._file: OverwritableFile | None = None
 
     def create(self, size: int) -> JournalSpace | None:
@@ -96,7 +97,9 @@ class JournalFile:
 
     def read_pending(self) -> list[JournalEntry]:
         """Return the entries that wait for a missing directory. Their loss has been reported, so damage is not."""
-        return decode_journal(self._fs.read_bytes(self._pending)).entries if self._fs.exists(self._pending) else []
+        if not self._fs.exists(self.pending_path):
+            return []
+        return decode_journal(self._fs.read_bytes(self.pending_path)).entries
 
     def write_pending(self, entries: list[JournalEntry]) -> None:
         """Durably replace those entries."""
@@ -104,9 +107,9 @@ class JournalFile:
             nonce = secrets.token_bytes(NONCE_BYTES)
             group = encode_group(nonce, 0, 0, entries)
             header = encode_header(nonce, len(group) + 2 * BLOCK)
-            write_durably(self._fs, self._pending, header + group + header)
-        elif self._fs.exists(self._pending):
-            self._fs.unlink(self._pending)
+            write_durably(self._fs, self.pending_path, header + group + header)
+        elif self._fs.exists(self.pending_path):
+            self._fs.unlink(self.pending_path)
             self._fs.sync_dir(self.data_dir)
 
     def remove(self) -> None:
@@ -114,12 +117,16 @@ class JournalFile:
         self.close()
         if self._fs.exists(self.path):
             self._rename(self.path, self._temporary)
-        if not self._fs.exists(self._temporary):
+        has_pending = self._fs.exists(self.pending_path)
+        if not self._fs.exists(self._temporary) and not has_pending:
             announce_journal(self._fs, self.data_dir, False)
             return
         self._fs.sync_dir(self.data_dir)  # an earlier attempt may have failed between a rename and its sync
         with closing(self._fs.open_overwrite(self._temporary)) as file:
             file.truncate(0)  # on a full disk, this makes room for the next write
+        if has_pending:
+            self._fs.sync_dir(self.data_dir)  # the temporary file is new if a damaged journal was set aside
+            return
         announce_journal(self._fs, self.data_dir, False)
         self._fs.unlink(self._temporary)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import threading
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from flyq.host.filesystem import FileSystem, write_durably
 from flyq.model.ids import PartitionId
@@ -13,6 +13,7 @@ from flyq.storage.datadir.directory import (
     SET_ASIDE_DIRECTORY,
     move_to_set_aside,
 )
+from flyq.storage.datadir.manifest import Manifest
 from flyq.storage.datadir.markers import Marker
 from flyq.storage.files.log_types import JournalEntry
 from flyq.storage.files.parallel import parallel_map
@@ -25,13 +26,13 @@ def replay(
     fs: FileSystem,
     journal: JournalFile,
     directories: Mapping[PartitionId, str],
-    owned: Collection[PartitionId],
+    owned: Manifest,
     lossy: Marker,
     threads: int,
 ) -> list[str]:
     """Replay and remove the journal, and return messages for the operator. Safe to repeat. Raises `OSError`.
 
-    `owned` lists the partitions in the manifest. Other partitions without a directory were removed.
+    A partition that has no directory and is not in `owned` was removed.
     """
     contents, notes, lock = journal.read(), [], threading.Lock()
     if contents.damage:
@@ -43,10 +44,12 @@ def replay(
 
     def report(unplaced: Sequence[JournalEntry]) -> None:
         if unplaced:
+            partition = unplaced[0].partition
+            name = f"{owned.topic(partition)}-{partition.partition}" if partition in owned else partition
             with lock:
-                lossy.add([unplaced[0].partition])
+                lossy.add([partition])
                 notes.append(
-                    f"partition {unplaced[0].partition} may have lost acknowledged records, because files are missing "
+                    f"partition {name} may have lost acknowledged records, because files are missing "
                     f"or damaged; those from {journal.path} are kept in {_set_aside(fs, journal.data_dir, unplaced)}"
                 )
 
@@ -57,7 +60,7 @@ def replay(
         place(fs, directories[partition], entries[partition], report, was_missing)
 
     if parallel_map(restore, [partition for partition in entries if partition in directories], threads):
-        notes.append(f"replayed {len(contents.entries)} entries of {journal.path}")
+        notes.append(f"replayed {len(pending) + len(contents.entries)} entries of {journal.path}")
     missing = [partition for partition in entries if partition in owned and partition not in directories]
     for partition in missing:
         report(entries[partition])

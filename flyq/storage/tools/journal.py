@@ -52,13 +52,14 @@ def replay_offline(fs: FileSystem, data_dir: str) -> list[str]:
         raise UsageError(f"{data_dir} is not the data directory of a broker that has run")
     with translate_os_errors("replaying the journal", data_dir), ExitStack() as stack:
         stack.callback(fs.lock_directory(data_dir).release)
-        owned = frozenset(Manifest.load(fs, data_dir))
+        manifest = Manifest.load(fs, data_dir)
+        owned = frozenset(manifest)
         lossy = Marker(fs, data_dir, LOSSY_FILE, owned)
         try:
             _flush(fs, data_dir)
             found = scan_partition_directories(fs, data_dir, meta.cluster_id)
             notes = [f"{each.reason}; moved to {each.moved_to}" for each in found.set_aside]
-            return notes + replay(fs, JournalFile(fs, data_dir), found.directories, owned, lossy, threads=4)
+            return notes + replay(fs, JournalFile(fs, data_dir), found.directories, manifest, lossy, threads=4)
         except FlushFailed:
             lossy.add(owned)  # the broker's own flush will not see the error again (S3)
             raise

@@ -239,6 +239,31 @@ def test_entries_wait_for_a_missing_directory(broker, recreated):
     assert not fs.exists(f"{JOURNAL}.pending")
 
 
+@pytest.mark.parametrize("outcome", ["removed", "recreated", "restored"])
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_older_releases_refuse_a_directory_while_entries_are_pending(broker, outcome, is_damaged):
+    fs = broker.fs
+    fs.crash("lose")
+    fs.rename("/data/t-0", "/elsewhere")
+    if is_damaged:
+        fs.flip_bit(JOURNAL, 2 * BLOCK + 100)
+    JournaledLogs(fs).manager.close_all(clean=True)
+    fs.crash("lose")
+    assert read_directory_meta(fs, "/data").format_version == 4
+    if outcome == "restored":
+        fs.rename("/elsewhere", "/data/t-0")
+    again = JournaledLogs(fs)
+    assert not any("every partition" in note for note in again.report.notes)
+    if outcome == "removed":
+        again.manager.remove(FIRST)
+    elif outcome == "recreated":
+        again.manager.set_aside(FIRST)
+        again.create(FIRST)
+    again.manager.close_all(clean=True)
+    assert read_directory_meta(fs, "/data").format_version < 4
+    assert not fs.exists(f"{JOURNAL}.pending") and not fs.exists(f"{JOURNAL}.tmp")
+
+
 @pytest.mark.parametrize(
     ("epoch", "created_ms", "was_missing"), [(2, 1_000, False), (1, 999, False), (1, 1_001, False), (1, 1_000, True)]
 )

@@ -17,7 +17,7 @@ from flyq.records.builder import build_batch
 from flyq.records.formats.compression import codec_number
 from flyq.records.header import iter_headers
 from flyq.records.message import Message
-from flyq.storage.datadir.directory import write_directory_meta
+from flyq.storage.datadir.directory import is_journal_announced, write_directory_meta
 from flyq.storage.datadir.manifest import Manifest
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.files.log_types import JournalEntry
@@ -92,6 +92,20 @@ def test_a_missing_or_truncated_journal_is_reported(capfdbinary, directory, size
             code, out, err = flyq(capfdbinary, "log", command, path)
             assert code == expected and "may lack its newest records" in out + err
     assert flyq(capfdbinary, "log", "replay", data)[0] == 10
+
+
+def test_a_replay_reports_records_for_a_missing_directory(capfdbinary, tmp_path):
+    data, partition = str(tmp_path), PartitionId(7, 0)
+    write_directory_meta(FS, data, "c", 1)
+    Manifest.create(FS, data, {partition: "orders"})
+    journal = JournalFile(FS, data)
+    journal.write(*journal.create(1).next_group([JournalEntry(partition, 0, 0, 0, bytearray(batch()), 0)]))
+    journal.close()
+    code, _, err = flyq(capfdbinary, "log", "replay", data)
+    assert code == 10 and f"delete {journal.pending_path}" in err and "partition orders-0" in err
+    Path(journal.pending_path).unlink()
+    assert flyq(capfdbinary, "log", "replay", data)[0] == 0
+    assert not is_journal_announced(FS, data)
 
 
 def first_segment(directory: Path) -> Path:
