@@ -81,6 +81,17 @@ def test_flushes_that_rarely_overlap_create_no_journal(idle):
     assert not idle.fs.exists(JOURNAL)
 
 
+@pytest.mark.parametrize(("iteration_seconds", "groups"), [(0, 1), (2 * router.COLLECT_SECONDS, 2)])
+def test_a_group_collects_entries_only_while_loop_iterations_are_short(broker, iteration_seconds, groups):
+    log = broker.logs[FIRST]
+    put(log, batch())
+    broker.router.submit(log, log.mark_flushed)
+    broker.clock.advance(iteration_seconds)
+    broker.calls.popleft()()
+    assert write(broker, partitions=PARTITIONS[1:]) == [JOURNAL] * groups
+    assert log.flushed_offset == log.log_end_offset
+
+
 def test_the_halves_alternate_without_falling_back(broker):
     synced = [path for _ in range(60) for path in write(broker)]
     assert synced.count(JOURNAL) == 60 and synced.count(SEGMENT) == 5
