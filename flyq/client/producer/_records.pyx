@@ -524,6 +524,16 @@ cdef object marked_as_coroutine_function(function):
     return function
 
 
+cdef object REQUIRED = inspect.Parameter.empty  # so that the signature shows no default
+
+
+cdef inline int require_topic(topic) except -1:
+    """Cython's own error would only count the arguments."""
+    if topic is REQUIRED:
+        raise TypeError("send() missing 1 required positional argument: 'topic'")
+    return 0
+
+
 cdef class PendingSend:
     """A call of `send`, which `attempt.complete_send` carries out when it is awaited."""
 
@@ -570,7 +580,8 @@ def tracked_send(proxy_type, sends_type):
     PROXY_SENDS = Slot(proxy_type, "_sends")
     TARGET, CALLS, RESULTS, IS_CLOSED = slots(sends_type, "_target _calls _results _is_closed")
 
-    def send(self, topic, value=None, *, key=None, headers=None, partition=None, timestamp=None):
+    def send(self, topic=REQUIRED, value=None, *, key=None, headers=None, partition=None, timestamp=None):
+        require_topic(topic)
         cdef TrackedSend pending = TrackedSend.__new__(TrackedSend)
         pending.sends, pending.record = PROXY_SENDS.get(self), (topic, value, key, headers, partition, timestamp)
         pending.method = TARGET.get(pending.sends).send
@@ -592,7 +603,8 @@ cdef class HoldingSender:
             find_slots()
         self.writer, self.holder, self.python_send, self.modules = writer, writer.holder, python_send, sys.modules
 
-    def send(self, topic, value=None, *, key=None, headers=None, partition=None, timestamp=None):
+    def send(self, topic=REQUIRED, value=None, *, key=None, headers=None, partition=None, timestamp=None):
+        require_topic(topic)
         attempt = get_value(current_attempt)
         if attempt is None or HOLDER.get(attempt) is not self.holder or tracing_api in self.modules:
             return self.python_send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)

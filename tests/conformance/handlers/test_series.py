@@ -169,6 +169,8 @@ async def test_a_mistake_after_a_good_send_fails_only_its_attempt(run, exactly_o
 async def test_each_attempt_may_send_any_number_of_records(run, exactly_once, serializers):
     async def copy(record, producer):
         assert inspect.iscoroutinefunction(producer.send)
+        with pytest.raises(TypeError, match="'topic'"):
+            await producer.send(value=b"")
         for _ in range(record.offset % 4):
             send = producer.send(topic="out", value=record.value)
             assert inspect.iscoroutine(send)
