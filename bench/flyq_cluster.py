@@ -113,7 +113,9 @@ class FlyqCluster:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("FLYQ_")}
         if disabled := os.environ.get("FLYQ_NO_EXTENSIONS") if self._options.accelerator else "1":
             environment["FLYQ_NO_EXTENSIONS"] = disabled
-        # With -P, the working tree does not shadow the other interpreter's FlyQ.
+        # Without PYTHONPATH and with -P, the working tree does not shadow the other interpreter's FlyQ.
+        if self._options.python:
+            environment.pop("PYTHONPATH", None)
         python = [self._options.python, "-P"] if self._options.python else [sys.executable]
         command = [*python, "-m", "flyq", *arguments]
         if self._kafka_ports:
