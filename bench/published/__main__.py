@@ -21,7 +21,6 @@ from bench.headline import report
 from bench.headline.command import positive
 from bench.machine import describe_machine, describe_versions, measured_commit
 from bench.options import Options
-from bench.published.idle_polling import idle_polling
 from bench.published.page import RESULTS_FILE, load
 from bench.published.plan import ROWS, SECTIONS, STAGES, Group
 from bench.published.results import Results
@@ -107,7 +106,7 @@ def measure(args: argparse.Namespace, stages: Sequence[Sequence[Group]], path: P
                 raise ValueError(f"the runs in {path} differ in {', '.join(changed)}; choose a new file with --results")
             if reasons := results.refusals():
                 raise ValueError("; ".join(reasons))
-        with idle_polling(), asyncio.Runner(loop_factory=loop_factory()) as runner:
+        with asyncio.Runner(loop_factory=loop_factory()) as runner:
             runner.run(Session(results, path, options, 60 * args.minutes).measure(stages))
     return results
 

@@ -45,6 +45,8 @@ class Group(NamedTuple):
     """The length of a run."""
     optional: bool = False
     """Whether earlier groups may use this group's time to repeat their runs."""
+    idle_polling: bool = True
+    """Whether idle cores are kept from halting. With more busy processes than cores, that takes CPU time from them."""
 
 
 def _python(label: str, action: str, client: str, setup: Setup, headline: str = "") -> Line:
@@ -186,8 +188,8 @@ STAGES = (
     (Group(_rows("3n", "start"), 20), Group(_rows("3n", "paced"), 20)),
     (
         # After one minute of small requests, three JVMs on two cores have only half of their final rate.
-        Group(_rows("3n-default-12p", "produce-100"), 380, warm_up=300),
-        Group(_rows("3n-default-120p", "produce-100"), 130, warm_up=60),
+        Group(_rows("3n-default-12p", "produce-100"), 380, warm_up=300, idle_polling=False),
+        Group(_rows("3n-default-120p", "produce-100"), 130, warm_up=60, idle_polling=False),
         Group(_rows("3n-os", "produce"), 230, warm_up=150),
         Group(_rows("3n-fsync", "produce"), 65, warm_up=12),
         Group(_rows("3n", "consume"), 65, warm_up=8),

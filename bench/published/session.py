@@ -6,7 +6,7 @@ import asyncio
 import sys
 import time
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 from pathlib import Path
 
 from bench.headline.meter import Sample
@@ -15,6 +15,7 @@ from bench.headline.report import save_json
 from bench.headline.runner import log_failure
 from bench.machine import measured_commit
 from bench.options import Options
+from bench.published.idle_polling import idle_polling
 from bench.published.other_load import OtherLoad
 from bench.published.plan import LINES, NEW_JVM_WARM_UP, Group
 from bench.published.results import BUSY, COLD, MAX_OTHER_CORES, MAX_STEAL, Results, Run, needs_warm_jvm, rejection
@@ -65,7 +66,8 @@ class Session:
                 for group in stage:
                     later.remove(group)
                     seconds = _SMOKE_SECONDS if options.smoke else group.seconds
-                    await self._measure_group(group, later, brokers.sharing_brokers(Workloads, seconds))
+                    with idle_polling() if group.idle_polling else nullcontext():
+                        await self._measure_group(group, later, brokers.sharing_brokers(Workloads, seconds))
 
     async def _measure_group(self, group: Group, later: Sequence[Group], workloads: Workloads) -> None:
         smoke, now = self._options.smoke, time.monotonic()
