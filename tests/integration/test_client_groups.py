@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
@@ -884,6 +885,33 @@ async def test_start_offsets_that_cannot_be_stored_are_reported(broker, groups, 
     client = flyq.connect(broker.address, request_timeout_ms=1_500, close_timeout_ms=200, on_state=events)
     async with client, client.consumer("t", group_id="g"):
         await until(events, lambda: any("cannot store start offsets" in x.message for x in events.of("group_trouble")))
+
+
+@pytest.mark.parametrize(
+    ("failing", "is_member"), [(apis.LIST_OFFSETS, True), (apis.OFFSET_COMMIT, True), (apis.OFFSET_COMMIT, False)]
+)
+async def test_closing_stores_the_start_offsets_that_are_still_missing(broker, groups, client, failing, is_member):
+    plain, unavailable, logs = broker.handle, [apis.FIND_COORDINATOR, failing], broker.topics["t"].logs
+
+    async def handle(api, message, payload):
+        if api in unavailable:
+            raise e.NotAvailable("no quorum")
+        return await plain(api, message, payload)
+
+    broker.handle = handle
+    for log in logs:
+        fill(log, 5)
+    first = flyq.connect(broker.address, request_timeout_ms=8_000)
+    async with first, first.consumer(*["t"] * is_member, group_id="g", enable_auto_commit=False) as consumer:
+        if not is_member:
+            await consumer.assign(PLACES)
+        logs[0].append(bytes(encode_batch([time.time_ns() // 1_000_000], [None], [b"new"])))
+        unavailable.remove(failing)
+    for log in logs:
+        fill(log, 5)
+    async with client.consumer(group_id="g") as consumer:
+        await consumer.assign(PLACES)
+        assert [await consumer.position(tp) for tp in PLACES] == [5] * PARTITIONS
 
 
 async def test_lag(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:

@@ -19,11 +19,17 @@ from flyq.client.group.committer import Committer
 from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.group.member import GroupMember, PartitionKey
 from flyq.client.group.membership import CommitIdentity, Event, Membership
-from flyq.client.group.offsets import fetch_committed, refresh_after_barrier, set_position, store_ends_as_start_offsets
+from flyq.client.group.offsets import (
+    fetch_committed,
+    refresh_after_barrier,
+    set_position,
+    store_ends_as_start_offsets,
+    store_fallback_starts,
+)
 from flyq.client.group.rebalance import Rebalance
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.host.tasks import start_loop
-from flyq.model.errors import ClientClosed, FlyqError, OffsetConflict, UsageError
+from flyq.model.errors import ClientClosed, FlyqError, OffsetConflict, RequestTimedOut, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_SUBSCRIBED_TOPICS
 
@@ -72,6 +78,8 @@ class GroupSession:
         )
         self._fallback_starts: dict[PartitionKey, Reset | int] = {}
         """Partitions whose start offset could not be stored, each with a timestamp or offset to start reading from."""
+        self._starts_to_retry: dict[TopicPartition, PartitionKey] = {}
+        """Those whose failure was temporary. `close` stores their start offsets, unless an owner has done so."""
         self._cluster = cluster
         self._fetcher = fetcher
         self._settings = settings
@@ -163,15 +171,30 @@ class GroupSession:
             self._cluster, self._group.group_id, topic_ids, self._settings.read_uncommitted
         )
         self._fallback_starts.update(fallbacks)
-        if error is not None:
+        if error is not None and error.retriable:
+            keys = {tp: (topic_id, tp.partition) for tp, topic_id in topic_ids.items()}
+            self._starts_to_retry |= {tp: key for tp, key in keys.items() if key in fallbacks}
             self._report_unstored_start(f"{len(fallbacks)} of {len(topic_ids)} partitions", error)
+
+    async def _retry_start_offsets(self, topics: Collection[str], deadline: float) -> None:
+        if not (keys := {tp: key for tp, key in self._starts_to_retry.items() if tp.topic in topics}):
+            return
+        try:
+            async with asyncio.timeout_at(deadline):
+                await store_fallback_starts(
+                    self._cluster, self.group_id, keys, self._fallback_starts, self._settings.read_uncommitted
+                )
+        except TimeoutError:
+            self._report_unstored_start("some partitions", RequestTimedOut("closing the consumer timed out"))
+        except FlyqError as error:
+            self._report_unstored_start("some partitions", error)
 
     def _report_unstored_start(self, partitions: str, error: FlyqError) -> None:
         if not error.retriable:  # a rejection is raised by the next request, or means that the group keeps no starts
             return
         group = self.group_id.decode(errors="backslashreplace")
         message = (
-            f"group {group}: cannot store start offsets for {partitions} yet: {error.message}. Where the group has no "
+            f"group {group}: cannot store start offsets for {partitions}: {error.message}. Where the group has no "
             "offset, another consumer would start at the log end"
         )
         self._cluster.events.emit("group_trouble", message, group=group, error=type(error).__name__)
@@ -395,13 +418,17 @@ class GroupSession:
             self._timer.cancel()
         try:
             if self.rebalance is not None and self.membership is not None and self._sends_heartbeats:
-                await self.rebalance.finish(now + (deadline - now) * _COMMIT_FRACTION)
+                commit_deadline = now + (deadline - now) * _COMMIT_FRACTION
+                await self.rebalance.finish(commit_deadline)
+                await self._retry_start_offsets(self.rebalance.topics, commit_deadline)
                 self.membership.leave(static=self._group.instance is not None)
                 async with asyncio.timeout_at(deadline):
                     await self.rebalance.left.wait()
-            elif self.auto_commits:
-                async with asyncio.timeout_at(deadline):
-                    await self.commit_processed()
+            else:
+                if self.auto_commits:
+                    async with asyncio.timeout_at(deadline):
+                        await self.commit_processed()
+                await self._retry_start_offsets({tp.topic for tp in self.assignments.by_tp}, deadline)
         except TimeoutError:
             self._cluster.events.emit(
                 "group_trouble", "the consumer closed before the coordinator confirmed that it left the group",
