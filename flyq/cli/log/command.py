@@ -115,6 +115,9 @@ def verify(path: str, deep: bool, form: str) -> int:
     ]
     if damage := _journal_damage(path):
         rows.append(msgspec.structs.asdict(offline_verify.Problem("journal", path, -1, -1, damage)))
+    if os.path.isfile(pending := os.path.join(path, PENDING_FILE)):
+        reason = "has records for partition directories that were missing; run `flyq log replay DATA_DIR` for details"
+        rows.append(msgspec.structs.asdict(offline_verify.Problem("journal", pending, -1, -1, reason)))
     columns = (
         Column("KIND", "kind"),
         Column("FILE", "path"),

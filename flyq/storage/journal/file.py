@@ -108,8 +108,9 @@ class JournalFile:
             group = encode_group(nonce, 0, 0, entries)
             header = encode_header(nonce, len(group) + 2 * BLOCK)
             write_durably(self._fs, self.pending_path, header + group + header)
-        elif self._fs.exists(self.pending_path):
-            self._fs.unlink(self.pending_path)
+            return
+        for path in filter(self._fs.exists, (self.pending_path, f"{self.pending_path}.tmp")):
+            self._fs.unlink(path)
             self._fs.sync_dir(self.data_dir)
 
     def remove(self) -> None:

@@ -60,7 +60,7 @@ def replay(
         place(fs, directories[partition], entries[partition], report, was_missing)
 
     if parallel_map(restore, [partition for partition in entries if partition in directories], threads):
-        notes.append(f"replayed {len(pending) + len(contents.entries)} entries of {journal.path}")
+        notes.append(f"replayed {len(pending) + len(contents.entries)} entries of the append journal")
     missing = [partition for partition in entries if partition in owned and partition not in directories]
     for partition in missing:
         report(entries[partition])

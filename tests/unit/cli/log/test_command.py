@@ -94,18 +94,20 @@ def test_a_missing_or_truncated_journal_is_reported(capfdbinary, directory, size
     assert flyq(capfdbinary, "log", "replay", data)[0] == 10
 
 
-def test_a_replay_reports_records_for_a_missing_directory(capfdbinary, tmp_path):
-    data, partition = str(tmp_path), PartitionId(7, 0)
+def test_a_replay_reports_records_for_a_missing_directory(capfdbinary, directory):
+    data, partition = str(directory.parent), PartitionId(7, 1)
     write_directory_meta(FS, data, "c", 1)
     Manifest.create(FS, data, {partition: "orders"})
     journal = JournalFile(FS, data)
     journal.write(*journal.create(1).next_group([JournalEntry(partition, 0, 0, 0, bytearray(batch()), 0)]))
     journal.close()
     code, _, err = flyq(capfdbinary, "log", "replay", data)
-    assert code == 10 and f"delete {journal.pending_path}" in err and "partition orders-0" in err
-    Path(journal.pending_path).unlink()
+    assert code == 10 and f"delete {journal.pending_path}" in err and "partition orders-1" in err
+    code, out, _ = flyq(capfdbinary, "log", "verify", data)
+    assert code == 10 and journal.pending_path in out
+    Path(journal.pending_path).rename(f"{journal.pending_path}.tmp")  # as a crash during its creation leaves it
     assert flyq(capfdbinary, "log", "replay", data)[0] == 0
-    assert not is_journal_announced(FS, data)
+    assert not is_journal_announced(FS, data) and not list(directory.parent.glob("append-journal*"))
 
 
 def first_segment(directory: Path) -> Path:
