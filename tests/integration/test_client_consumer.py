@@ -1026,3 +1026,15 @@ async def test_idle_polling_does_not_grow_memory(broker: FakeBroker, client: Cli
         assert len(gc.get_objects()) < objects + 60
         fetcher = consumer._require_fetcher()
         assert len(fetcher._fetches) <= 1 and not fetcher._waiters
+
+
+@pytest.mark.parametrize("first_attempt", [[], [DROP]], ids=["succeeds", "fails"])
+async def test_a_seek_during_a_connection_attempt_does_not_stop_the_partition(broker, client, first_attempt):
+    fill(log_of(broker), 10)
+    async with client.consumer("t", auto_offset_reset="earliest") as consumer:
+        await take(consumer, 10)
+        broker.script(apis.API_VERSIONS, *first_attempt)
+        client._cluster.ready_connection(1).abort()
+        consumer.seek(T0, 3)  # starts the attempt
+        consumer.seek(T0, 5)
+        assert [record.offset for record in await take(consumer, 5)] == [5, 6, 7, 8, 9]

@@ -340,12 +340,13 @@ class Fetcher:
             return
         error = None if task.cancelled() else task.exception()
         now = self._loop.time()
-        for state, generation in entries:
+        for state, _ in entries:
             if self._awaiting_connection.get(state) != broker:
                 continue  # the partition has a new leader
             del self._awaiting_connection[state]
             epoch = self._awaiting_leader.pop(state, -1)
-            if state.generation != generation:
+            # After a seek, the partition may be waiting for this same attempt with a newer generation.
+            if state.retry_at != _NEVER:
                 continue
             state.retry_at = 0.0
             if isinstance(error, FlyqError):
