@@ -885,6 +885,7 @@ async def test_start_offsets_that_cannot_be_stored_are_reported(broker, groups, 
     client = flyq.connect(broker.address, request_timeout_ms=1_500, close_timeout_ms=200, on_state=events)
     async with client, client.consumer("t", group_id="g"):
         await until(events, lambda: any("cannot store start offsets" in x.message for x in events.of("group_trouble")))
+    assert events.of("group_trouble")[0].message.startswith("group g: cannot store start offsets")
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from flyq.client.cluster.cluster import Cluster
@@ -20,6 +21,7 @@ from flyq.model.errors import (
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages.core import (
+    AT_LATEST,
     ListOffsetsRequest,
     ListOffsetsResponse,
     OffsetQuery,
@@ -180,6 +182,22 @@ async def list_offsets(
         return response.partitions
 
     return await request_leaders(cluster, at, send, timeout=timeout)
+
+
+async def list_positions(
+    cluster: Cluster, at: Mapping[TopicPartition, int], *, timeout: float, read_uncommitted: bool
+) -> dict[TopicPartition, OffsetResult | FlyqError]:
+    """Like `list_offsets`, but a partition without a record at or after its timestamp gets the latest offset."""
+    find = partial(list_offsets, cluster, timeout=timeout, read_uncommitted=read_uncommitted)
+    results = await find(at)
+    if past_end := [tp for tp, result in results.items() if isinstance(result, OffsetResult) and result.offset < 0]:
+        results |= await find(dict.fromkeys(past_end, AT_LATEST))
+        # Repeat the timestamp lookup, so that a record written between the two requests is not skipped.
+        repeated = await find({tp: at[tp] for tp in past_end})
+        results |= {
+            tp: result for tp, result in repeated.items() if isinstance(result, FlyqError) or result.offset >= 0
+        }
+    return results
 
 
 def raise_first_error(outcome: Mapping[TopicPartition, object]) -> None:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from functools import partial
 
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.cluster.leaders import list_offsets
+from flyq.client.cluster.leaders import list_positions
 from flyq.client.consumer.fetch_state import FetchEntry, FetchState, PartitionState, Reset
 from flyq.host.tasks import report_failure, start_loop
 from flyq.model.errors import (
@@ -19,7 +18,7 @@ from flyq.model.errors import (
     UsageError,
 )
 from flyq.model.ids import TopicPartition
-from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, OffsetResult
+from flyq.model.messages.core import AT_EARLIEST
 
 _LOOKUP_SECONDS = 5.0  # timeout of one round of offset lookups; partitions without a result are retried
 
@@ -223,21 +222,9 @@ class PositionResolver:
         targets = {state.tp: state.reset.at for state, _ in pending if state.reset is not None}
         if not pending:
             return False
-        find = partial(
-            list_offsets, self._cluster, timeout=_LOOKUP_SECONDS, read_uncommitted=self.state.read_uncommitted
+        results = await list_positions(
+            self._cluster, targets, timeout=_LOOKUP_SECONDS, read_uncommitted=self.state.read_uncommitted
         )
-        results = await find(targets)
-        past_end_partitions = [
-            tp for tp, result in results.items() if isinstance(result, OffsetResult) and result.offset < 0
-        ]
-        # These partitions have no record at or after the timestamp, so they continue at the latest offset.
-        if past_end_partitions:
-            results |= await find(dict.fromkeys(past_end_partitions, AT_LATEST))
-            # Repeat the timestamp lookup, so that a record written between the two requests is not skipped.
-            repeated = await find({tp: targets[tp] for tp in past_end_partitions})
-            results |= {
-                tp: result for tp, result in repeated.items() if isinstance(result, FlyqError) or result.offset >= 0
-            }
         self._apply_topic_changes()  # invalidates the responses for topics that were recreated meanwhile
         needs_retry = False
         for state, generation in pending:

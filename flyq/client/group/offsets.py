@@ -13,10 +13,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable, Mapping
-from functools import partial
 
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.cluster.leaders import list_offsets, raise_first_error
+from flyq.client.cluster.leaders import list_offsets, list_positions, raise_first_error
 from flyq.client.consumer.fetch_state import RESET_POLICIES, FetchState, Reset
 from flyq.client.events import Notifier
 from flyq.client.group.assignment import AssignedPartition
@@ -254,14 +253,8 @@ async def store_fallback_starts(
     starts = {tp: fallbacks[key] for tp, key in keys.items() if stored[key].offset < 0}
     offsets = {keys[tp]: start for tp, start in starts.items() if isinstance(start, int)}
     times = {tp: start.at for tp, start in starts.items() if isinstance(start, Reset)}
-    look_up = partial(list_offsets, cluster, timeout=_step_seconds(cluster), read_uncommitted=read_uncommitted)
-    # The end applies if no record is as recent as the time. It is looked up first, so that it skips no new record.
-    results = await look_up(dict.fromkeys(times, AT_LATEST))
-    ends = {tp: end.offset for tp, end in results.items() if not isinstance(end, FlyqError)}
-    results |= await look_up({tp: times[tp] for tp in ends})
-    for tp, found in results.items():
-        if not isinstance(found, FlyqError):
-            offsets[keys[tp]] = ends[tp] if found.offset < 0 else found.offset
+    results = await list_positions(cluster, times, timeout=_step_seconds(cluster), read_uncommitted=read_uncommitted)
+    offsets |= {keys[tp]: found.offset for tp, found in results.items() if not isinstance(found, FlyqError)}
     if error := await store_start_offsets(cluster, group, offsets, _step_seconds(cluster)):
         raise error
     raise_first_error(results)
