@@ -220,8 +220,8 @@ def replay(data_dir: str) -> int:
         note(message)
     if FS.exists(pending := f"{data_dir}/{PENDING_FILE}"):
         note(
-            "older releases refuse this directory until you restore the missing partition directories, or delete "
-            f"{pending}, and run this command again"
+            "older releases refuse this directory: restore the missing partition directories and run this command "
+            f"again. If they are lost, delete {pending} first; its records then remain only in {SET_ASIDE_DIRECTORY}/"
         )
         return UNHEALTHY
     return UNHEALTHY if damage else OK
