@@ -42,6 +42,8 @@ def test_once(flyq: Flyq, topic: str) -> None:
 
 def test_throughput_and_lag(flyq: Flyq, spawn: Spawn, topic: str, address: str) -> None:
     flyq("admin", "groups", "reset-offsets", f"{topic}-group", topic, "--to-latest", "-y")
+    # Throughput counts appended records and lag counts committed ones, so the first does not imply the second.
+    assert flyq("produce", topic, "x" * 100, "-p", 1).code == 0
     writing = spawn("produce", topic, "x" * 100, "-n", "1000000", "--rate", "2000/s", "-p", "1", "-b", address)
     document: dict[str, object] = {}
     deadline = time.monotonic() + WAIT_SECONDS
