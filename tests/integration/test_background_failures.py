@@ -100,6 +100,7 @@ async def test_the_loops_of_a_cluster_restart(tmp_path, monkeypatch, caplog):
     restarted = fail_once(monkeypatch, *names)
     async with cluster(tmp_path / "cluster") as (brokers, client), client.producer() as producer:
         await producer.send_and_wait("t", b"before")
+        await until(lambda: restarted >= names - {"flyq-leader-watch"})  # a stopped broker restarts nothing
         leader = client._cluster.cache.topics["t"].partitions[0].leader
         await brokers[leader - 1].stop(clean=False)
         assert (await producer.send_and_wait("t", b"after")).offset == 1

@@ -24,6 +24,7 @@ from flyq.model.errors import FlyqError
 from flyq.model.messages import core as m
 from flyq.model.messages.core import error_fields
 from flyq.protocol import apis
+from tests.support.client_transactions import until
 from tests.support.fake_broker import DROP, DROP_AFTER, HANG, Events
 from tests.support.fake_cluster import FakeCluster, is_unknown
 from tests.support.seed import FIRST
@@ -407,8 +408,7 @@ async def test_reconnecting_logs_at_most_one_warning(cluster: FakeCluster, caplo
             await producer.send_and_wait("t", b"a", partition=0)
             await cluster.kill(1)
             sent = await producer.send("t", b"b", partition=0)
-            await asyncio.sleep(0.5)
-            assert client.events.counts["unreachable"] > 3
+            await until(lambda: client.events.counts["unreachable"] > 10)
             await cluster.restart(1)
             await asyncio.wait_for(sent, 5)
     lines = [record.getMessage() for record in caplog.records]

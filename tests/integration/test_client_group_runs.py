@@ -331,8 +331,12 @@ async def test_revoked_partitions_drop_their_queued_records(
         fill(broker.topics["t"].logs[number], 60)
     one, two, both = Work(10_000, 0.003), Work(10_000, 0.003), asyncio.Event()
 
+    async def leave_work_for_the_second(record: ConsumerRecord) -> None:
+        await groups.until(lambda: len(one.done) < 20 or len(first.assignment) < 4)
+        await one(record)
+
     async with member(client) as first:
-        running = [asyncio.ensure_future(first.run(one, concurrency=4))]
+        running = [asyncio.ensure_future(first.run(leave_work_for_the_second, concurrency=4))]
         await groups.until(lambda: len(one.done) >= 20)
         async with connect(broker) as other, member(other) as second:
             running.append(asyncio.ensure_future(second.run(two, concurrency=4)))

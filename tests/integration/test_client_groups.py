@@ -368,13 +368,15 @@ async def test_offsets_of_a_deleted_topic_are_not_committed_for_its_successor(
 async def test_records_collected_but_not_returned_are_not_committed(
     broker: FakeBroker, groups: FakeGroups, client: Client
 ) -> None:
-    fill(broker.topics["t"].logs[0], 10)
+    fill(broker.topics["t"].logs[0], 9)
     async with member(client) as consumer:
-        gathering = asyncio.ensure_future(anext(consumer.batches(timeout_ms=400)))
+        gathering = asyncio.ensure_future(anext(consumer.batches(max_records=10, timeout_ms=60_000)))
         await until(groups, lambda: 0 in groups.offsets())
         await asyncio.sleep(0.1)
         assert not gathering.done()
         assert groups.offsets()[0] == 0
+        fill(broker.topics["t"].logs[0], 1)
+        broker.changed()
         assert len((await gathering).records) == 10
         assert groups.offsets()[0] == 0
     assert groups.offsets()[0] == 10

@@ -138,6 +138,7 @@ async def test_a_cancelled_send_has_not_taken_the_record(broker: FakeBroker, cli
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
+        await producer.flush()  # the backlog can outlast the close timeout
     assert taken and Counter(r.value for r in stored(broker)) == Counter([b"first", *taken])
 
 

@@ -144,6 +144,7 @@ async def test_keyless_records_from_before_the_policy_are_kept(broker: Broker, c
     async with client.producer(batch_size=1024) as producer:
         for number in range(60):
             await producer.send("u", b"%d" % number + bytes(150), key=b"k" if number % 2 else None)
+        await producer.flush()  # rolling the segments can outlast the close timeout
     changes = {key: value for key, value in CONFIGS.items() if key != "segment.bytes"}
     await client.admin.alter_configs("u", changes)
     await compacted(broker)

@@ -70,6 +70,8 @@ async def test_a_throttled_writer_reads_and_commits(broker, client, acks) -> Non
             for _ in range(3):
                 await consumer.getone()
             await consumer.commit()
+        async with client.consumer(partitions=[output], auto_offset_reset="earliest") as reader:
+            await reader.getone()  # with acks=0, nothing else waits for the flush
         assert await committed(own) == 3 and (await own.admin.list_offsets({output: "latest"}))[output].offset == 1
         await own.admin.alter_quota("default", remove=[WRITES])
         await producer.flush()

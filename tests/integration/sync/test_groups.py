@@ -288,6 +288,8 @@ import time
 def handle(record):
     if record.offset == 9:
         print("ready", flush=True)
+        while not consumer._inner._runner._stopping.is_set():
+            time.sleep(0.01)
         time.sleep(0.5)
         print("finished", flush=True)
     if record.offset > 9:

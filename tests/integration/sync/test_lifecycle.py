@@ -89,7 +89,7 @@ async def test_refused_inside_an_event_loop(address: str) -> None:
     def make() -> tuple[sync.Client, sync.Producer, sync.Consumer]:
         client = sync.connect(address)
         client.admin.create_topics({"loop": None})
-        return client, client.producer(), client.consumer("loop")
+        return client, client.producer(linger_ms=60_000), client.consumer("loop")
 
     with pytest.raises(e.UsageError, match=r"async with flyq.connect"):
         sync.connect(address)
@@ -106,6 +106,7 @@ async def test_refused_inside_an_event_loop(address: str) -> None:
     delivery = producer.send_nowait("loop", b"v")  # that waits for nothing
     with pytest.raises(e.UsageError, match=r"async with flyq.connect"):
         delivery.result()
+    await asyncio.to_thread(producer.flush)
     assert (await asyncio.to_thread(delivery.result, 10)).offset == 0
     await asyncio.to_thread(client.close)
 
@@ -286,8 +287,8 @@ def test_ctrl_c_ends_every_wait_at_once(program: Program, silent: sync.Client, w
         f"""
 import time
 with flyq.sync.connect(argv[0], close_timeout_ms=100, request_timeout_ms={LONG_MS}) as client:
-    print("ready", flush=True)
     try:
+        print("ready", flush=True)
         {WAITS[wait]}
     except KeyboardInterrupt:
         print("interrupted", time.monotonic(), flush=True)

@@ -221,10 +221,11 @@ def test_a_callback_can_neither_break_nor_block_the_producer(
     client: sync.Client, topic: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It runs in the loop, where a waiting call would wait for itself: that is refused."""
-    with client.producer(linger_ms=50) as producer:
+    with client.producer(linger_ms=60_000) as producer:
         first = producer.send(topic, b"v")
         other = producer.send(topic, b"v")
         first.add_done_callback(lambda _: producer.flush())
+        producer.flush()
         assert other.result(10).offset == 1
         producer.flush()
     assert "callback failed" in caplog.text
