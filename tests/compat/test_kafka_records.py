@@ -40,8 +40,8 @@ async def test_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
     async with deploy(release, tmp_path, "cluster") as cluster:
         client = await cluster.client()
         configs = {"validate.records": "header"}
-        await client.admin.create_topics({"t": {"num_partitions": 1, "replication_factor": 1, "configs": configs}})
-        topic_id = (await client._require_open_cluster().topic("t")).topic_id
+        topic = {"num_partitions": 1, "replication_factor": 1, "configs": configs}
+        topic_id = (await client.admin.create_topics({"t": topic}))["t"].topic_id
         leader = await cluster.leader("t")
         entry, last = cluster.others(leader)
 

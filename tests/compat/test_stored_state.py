@@ -15,6 +15,7 @@ from flyq.host.ports import free_ports
 from tests.compat.deployment import deploy, start
 from tests.compat.test_upgrade import assert_healthy, dump
 from tests.compat.versions import CURRENT, KAFKA_RELEASES, Version, on_releases
+from tests.integration.cluster.replicated_metadata import wait_for_metadata
 from tests.support.cluster import ProcessCluster
 from tests.support.scaling import adopt
 
@@ -73,6 +74,7 @@ async def test_a_grown_cluster_that_was_killed_during_a_move(release: Version, t
             return not await admin.list_reassignments()
 
         await cluster.until(moved, "the move has finished")
+        await wait_for_metadata(admin)
         assert [list(p.replicas) for p in await admin.describe_partitions(["payments"])] == [[2, 3]]
         assert await dump_both(CURRENT, cluster) == before
         await run_both(CURRENT, "resume", cluster)

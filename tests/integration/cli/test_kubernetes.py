@@ -28,6 +28,7 @@ from flyq.security.tls.certificates import create_authority, issue_node
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.port_tls import client_tls
 from tests.compat.versions import CURRENT, Version, shared_release
+from tests.integration.cluster.replicated_metadata import wait_for_metadata
 from tests.support.commands import environment
 from tests.support.kubernetes_api import MemoryApi
 from tests.support.warm_process import WarmProcess
@@ -84,6 +85,8 @@ class Pods:
             shutil.rmtree(self.root / str(ordinal) / "volume")
 
     async def snapshot(self, ordinal: int) -> Path:
+        async with self.connect() as client:
+            await wait_for_metadata(client.admin)
         process = self.processes[ordinal]
         process.send_signal(signal.SIGSTOP)
         threads = Path(f"/proc/{process.pid}/task")

@@ -14,6 +14,7 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import InvalidRequest, NotAvailable, RequestTimedOut, UnknownBroker
 from flyq.model.ids import TopicPartition
 from flyq.storage.datadir.directory import have_voters_changed
+from tests.integration.cluster.replicated_metadata import wait_for_metadata
 from tests.integration.cluster.test_scaling import round_trip
 from tests.integration.kafka.test_tool_apis import QUORUM
 from tests.support.cluster import TIMEOUT, Node, ProcessCluster
@@ -190,6 +191,7 @@ async def test_a_recovery_from_the_older_of_two_survivors(tmp_path: Path) -> Non
             await client.admin.create_topics({"orders": {"num_partitions": 4, "configs": {"min.insync.replicas": 1}}})
             await round_trip(client, b"before")
             await cluster.in_sync()
+            await wait_for_metadata(client.admin)  # broker 1 must have the committed offsets
             await kill(cluster, 1)
             await round_trip(client, b"lost")
         command = "flyq admin raft recover new/1/data --lost 3 --yes"
@@ -304,6 +306,7 @@ async def test_a_sole_founder_returns_after_a_recovery_from_its_observer(tmp_pat
         await round_trip(client, b"before")
         await cluster.start(await write_brokers(cluster, "add", 2))
         one, two = cluster.nodes.values()
+        await wait_for_metadata(client.admin)  # no commit waits for an observer
         await asyncio.gather(one.kill(), two.kill())
         await shell(cluster, "flyq admin raft recover new/2/data --yes")
         await two.start()
