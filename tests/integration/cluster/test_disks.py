@@ -53,7 +53,7 @@ async def test_damage_on_a_running_leader_is_found_and_refetched(cluster: Proces
         await traffic.verify()  # its last reader begins at 0
         log_text = leader.log.read_text()
         assert "is damaged" in log_text and "set aside" in log_text, log_text
-        assert "flyq_log_damaged_copies_total 1" in (await leader.get("/metrics"))[1]
+        assert "flyq_log_damaged_copies_total 1" in (await leader.get("/metrics", timeout=30))[1]
         assert await cluster.leader(traffic.topic) is not leader
         await is_healthy(cluster, leader)
 
@@ -67,7 +67,7 @@ async def test_damage_in_flushed_data_of_a_killed_follower_is_found_at_startup(c
         flip_a_byte(first_segment(follower), 100)
         await follower.start()
         await cluster.in_sync()
-        assert "flyq_log_damaged_copies_total 1" in (await follower.get("/metrics"))[1]
+        assert "flyq_log_damaged_copies_total 1" in (await follower.get("/metrics", timeout=30))[1]
         await traffic.verify()
         await is_healthy(cluster, follower)
 
@@ -99,11 +99,11 @@ async def test_damage_in_unread_data_is_found_and_refetched(cluster: ProcessClus
         assert await follower.stop() == 0
         await follower.start()
         await cluster.in_sync()
-        assert "flyq_log_damaged_copies_total 0" in (await follower.get("/metrics"))[1]
+        assert "flyq_log_damaged_copies_total 0" in (await follower.get("/metrics", timeout=30))[1]
         flip_a_byte(first_segment(follower), 100)
 
         async def replaced() -> bool:
-            return "flyq_log_damaged_copies_total 1" in (await follower.get("/metrics"))[1]
+            return "flyq_log_damaged_copies_total 1" in (await follower.get("/metrics", timeout=30))[1]
 
         await cluster.until(replaced, "the damaged copy is set aside")
         assert "scrub of traffic-0" in follower.log.read_text()

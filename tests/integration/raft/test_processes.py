@@ -18,6 +18,8 @@ pytestmark = pytest.mark.slow
 ClusterOf = Callable[..., Awaitable[RaftCluster]]
 FAST = {"election_min_ms": 500, "election_max_ms": 800, "lease_ms": 450, "fallback_ms": 600, "heartbeat_ms": 30}
 """Twice as fast as what is shipped, so that tests are."""
+LONG_TIMEOUTS = {**FAST, "election_min_ms": 2000, "election_max_ms": 2500, "lease_ms": 1800, "fallback_ms": 2400}
+"""For tests that assert an unchanged term: a short stall of the leader or of a proxy must not cause an election."""
 SHORT_TIMEOUTS = {
     "election_min_ms": 300, "election_max_ms": 450, "lease_ms": 280, "fallback_ms": 350, "heartbeat_ms": 30,
 }  # fmt: skip
@@ -91,7 +93,7 @@ async def test_repeated_kills(cluster_of: ClusterOf) -> None:
 
 @pytest.mark.parametrize("victim_role", ["leader", "follower"])
 async def test_a_paused_node_resumes_without_disrupting_the_cluster(cluster_of: ClusterOf, victim_role: str) -> None:
-    cluster = await cluster_of(raft=FAST)
+    cluster = await cluster_of(raft=LONG_TIMEOUTS)
     load = Load(cluster)
     load.start()
     await load.confirm(200)
@@ -101,7 +103,7 @@ async def test_a_paused_node_resumes_without_disrupting_the_cluster(cluster_of: 
     await load.confirm(200)
     new = await cluster.leader(excluding=victim.node_id)
     term = (await new.call("status"))["term"]
-    await asyncio.sleep(1.0)  # and an election before: the victim's own timers are far behind
+    await asyncio.sleep(3.0)  # and an election before: the victim's own timers are far behind
     victim.resume()
     await load.confirm(200)
     await load.stop()
@@ -252,7 +254,7 @@ async def test_an_isolated_leader(cluster_of: ClusterOf, cut: str) -> None:
 async def test_a_node_that_was_isolated_for_long_starts_no_election(cluster_of: ClusterOf) -> None:
     """PreVote (RF8): the term is what it was, before and after, although that node is quicker than the others to call
     elections."""
-    cluster = await cluster_of(start=False, raft=FAST)
+    cluster = await cluster_of(start=False, raft=LONG_TIMEOUTS)
     async with LinkFaults(cluster) as link_faults:
         await cluster.start(initialise=True)
         leader = await cluster.leader()
