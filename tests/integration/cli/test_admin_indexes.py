@@ -46,9 +46,10 @@ def test_list_and_describe(flyq: Flyq, filled: str) -> None:
 
 
 def test_another_strategy_is_stale_until_it_is_built(flyq: Flyq, filled: str) -> None:
-    """Both topics wait for the same round of housekeeping."""
+    """The small topic waits for a round of housekeeping, so the next is not due before the other is seen stale."""
     small = f"{filled}-small"
     change_a_small_topic(flyq, small)
+    is_reported_consistently(flyq, small)
     assert flyq("admin", "topics", "alter", filled, "-c", "index.strategy=per-batch").code == 0
     seen, deadline = 0, time.monotonic() + SECONDS
     while True:
@@ -63,7 +64,6 @@ def test_another_strategy_is_stale_until_it_is_built(flyq: Flyq, filled: str) ->
         assert time.monotonic() < deadline, row
     assert 0 < seen < row["segments"]
     assert row["built_ms"] > 0
-    is_reported_consistently(flyq, small)
 
 
 def change_a_small_topic(flyq: Flyq, topic: str) -> None:

@@ -74,7 +74,8 @@ def test_brokers_that_do_not_start_are_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     broken = tmp_path / "python"
-    broken.write_text("#!/bin/sh\necho out of order >&2\nexit 7\n")
+    # Only broker 1 fails, because the first exit kills the others, even before they have written anything.
+    broken.write_text('#!/bin/sh\ncase "$*" in */1/flyq.toml) echo out of order >&2; exit 7;; esac\nexec sleep 600\n')
     broken.chmod(0o755)
     monkeypatch.setattr("sys.executable", str(broken))
     assert __main__.main() == 1

@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 import re
+import select
 import signal
 import subprocess
 import sys
@@ -157,7 +158,9 @@ def test_a_pid_file_of_an_unrelated_process_does_not_kill_it(running: Script) ->
 
 def test_an_exited_broker_is_reported_with_its_last_log_lines(script: Script) -> None:
     script("up", "--nodes", "1")
-    os.kill(script.pid(1), signal.SIGKILL)
+    with open(os.pidfd_open(script.pid(1)), "rb", buffering=0) as exited:
+        os.kill(script.pid(1), signal.SIGKILL)
+        assert select.select([exited], [], [], 60)[0]  # or `up` may find it still running
     (script.directory / "1" / "node.pem").write_text("no certificate")
     out = script("up", code=1)
     assert "node 1 exited" in out and "node.pem" in out
