@@ -63,6 +63,8 @@ async def test_requests_waiting_for_a_slow_disk_or_worker_use_bounded_memory(bro
         request = m.ProduceRequest([part], acks, timeout_ms=1)
         connection.start_call(apis.PRODUCE, request, [data], expect_reply=False)
     budget = served.core.registry.budget
+    if slow == "disk" and acks == 0:  # each partition first appends two batches, which frees their memory
+        await until(lambda: all(p.log_end_offset >= 2 for p in served.core._partitions.partitions))
     await until(lambda: budget.waiting == 1)
     assert budget.used >= 3 * MIB
     await asyncio.sleep(0.1)  # far beyond the requests' own time-out

@@ -19,6 +19,7 @@ from flyq.model.topic_config import TopicConfig
 from flyq.replica.manager import PartitionManager
 from flyq.replica.partition import Partition
 from tests.support.sim_filesystem import SimFileSystem
+from tests.support.timeouts import HANG_SECONDS
 
 HOUR_MS = 3_600_000
 
@@ -167,10 +168,11 @@ async def test_a_cancelled_caller_does_not_release_the_log_while_its_job_runs() 
             await send(producer, 3)
         partition = only_partition(broker)
         gate = Gate(fs, "sync", "log.state")
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(0.05):
-                await partition.delete_records(2)
-        assert gate.reached.is_set()
+        deleting = asyncio.ensure_future(partition.delete_records(2))
+        await asyncio.wait_for(gate.reached.wait(), HANG_SECONDS)
+        deleting.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await deleting
         assert partition.replica.store.busy
         waiting = asyncio.ensure_future(partition._driver.runner.idle(partition.id))
         await asyncio.sleep(0)

@@ -176,7 +176,7 @@ async def test_revoking_a_credential_closes_its_connections(secure: Any) -> None
 
 async def test_a_connection_reauthenticates_and_stays_open(secure: Any) -> None:
     await secure.broker.stop()
-    await secure.start(FLYQ_LISTEN__SESSION_MS="3000")
+    await secure.start(FLYQ_LISTEN__SESSION_MS="7000")  # the client has the last fifth of it to log in again
     connection = await secure.open(secure.admin_login)
     silent = await secure.open()
     binding = endpoint_binding(silent.certificate)

@@ -111,6 +111,8 @@ async def test_sigterm_aborts_the_transaction_of_a_throttled_replay(secure, oper
     replay.terminate()
     code, errors = await outcome(replay)
     assert code and "safe to run the command again" in errors
+    # The markers follow the response to the abort.
+    await until(lambda: not secure.broker.core.image.transactions.get(b"flyq-dead-letters.dead").unmarked)
     [transaction] = (await operator.admin.describe_transactions(["flyq-dead-letters.dead"])).values()
     assert transaction.state == "aborted"
     await operator.admin.alter_quota("User:app", remove=["bytes_in_per_second"])
