@@ -89,10 +89,12 @@ async def test_mapped_index_files_stay_within_their_share(tmp_path: Path, monkey
     monkeypatch.setattr(OsFileSystem, "map_read", tracked)
     config = BrokerConfig(broker=BrokerSection(data_dir=str(tmp_path)), listen=ListenSection(port=0))
     async with Broker(config) as broker, flyq.connect(broker.address) as client, client.producer() as producer:
-        configs = {"segment.bytes": "4096", "index.secondary": "key"}
+        configs = {"segment.bytes": "4096"}
         await client.admin.create_topics({"t": {"num_partitions": count, "configs": configs}})
         for partition in 2 * [*range(count)]:
             await producer.send_and_wait("t", bytes(4096), key=b"key", partition=partition)
+        # Only now, because a segment that is indexed before it is sealed gets no file.
+        await client.admin.alter_configs("t", {"index.secondary": "key"})
         await until(lambda: len(maps) >= count)
         assert len([record async for record in client.lookup("t", "key", b"key")]) == 2 * count
         await until(lambda: sum(mapped() is not None for mapped in list(maps.values())) <= budget.indexes)

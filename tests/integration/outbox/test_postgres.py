@@ -120,13 +120,15 @@ async def test_a_relay_replaces_a_connection_that_stops_responding(engine, flyq_
     await flyq_broker.aio.create_topic("orders")
     async with SilentProxy(engine.url.port) as proxy, flyq.connect(flyq_broker.bootstrap_servers) as client:
         url = f"{scheme}://test@127.0.0.1:{proxy.port}/{engine.url.database}?sslmode=disable"
-        relay = asyncio.create_task(Relay(connect, open_store(None, None, url)[1], 20).run())
+        relay = Relay(connect, open_store(None, None, url)[1], 20)
+        running = asyncio.create_task(relay.run())
         for value in ("before", "after"):
             proxy.silence()
             save(engine, value)
             await asyncio.to_thread(until, lambda: waiting(engine) == 0)
-        relay.cancel()
-        await asyncio.wait([relay])
+        async with relay.database._lock:  # an abandoned call would leave its connection to the garbage collector
+            running.cancel()
+            await asyncio.wait([running])
     assert [record.value for record in await flyq_broker.aio.read_records("orders")] == [b"before", b"after"]
     assert "did not respond" in caplog.text
 
