@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import threading
 import time
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
@@ -31,6 +32,7 @@ from flyq.records.builder import encode_batch
 from flyq.records.formats.compression import codec_number
 from flyq.secondary.description import FieldDescription
 from flyq.secondary.offline import find_files
+from flyq.secondary.partition_index import PartitionIndex
 from tests.support.kafka_batches import produce_batch
 
 pytestmark = pytest.mark.slow
@@ -220,6 +222,33 @@ async def test_fields_are_changed_online(tmp_path: Path, broker: Broker, client:
         _ = [r async for r in client.lookup("t", "key", "k1")]
     await until(lambda: not index_files(tmp_path))
     assert described(broker) == []
+
+
+@pytest.mark.parametrize("fields", ["", "key", "key,json:n"], ids=["removed", "restored", "added"])
+@pytest.mark.parametrize("slice_seconds", [0, 60], ids=["unfinished", "finished"])
+async def test_fields_are_changed_during_indexing(tmp_path, broker, client, monkeypatch, fields, slice_seconds):
+    await client.admin.create_topics({"t": {"num_partitions": 1, "configs": CONFIGS | {"index.secondary": "key"}}})
+    await fill(client, 0, 1000)
+    await until(lambda: any(field.files and not field.gaps for field in described(broker)))
+    configure, configured, proceed = PartitionIndex.configure, [], threading.Event()
+
+    def pause_after_configure(index, wanted):
+        problems = configure(index, wanted)
+        configured.append(",".join(field.text for field in wanted))
+        if configured[-1] == FIELDS:
+            proceed.wait()
+        return problems
+
+    monkeypatch.setattr(PartitionIndex, "configure", pause_after_configure)
+    monkeypatch.setattr("flyq.replica.maintenance.indexer.TIME_SLICE_SECONDS", slice_seconds)
+    try:
+        await client.admin.alter_topics({"t": {"set": {"index.secondary": FIELDS}}})
+        await until(lambda: FIELDS in configured)
+        await client.admin.alter_topics({"t": {"set": {"index.secondary": fields}}})
+    finally:
+        proceed.set()
+    await until(lambda: configured[-1] == fields)
+    assert bool(index_files(tmp_path)) == bool(fields)
 
 
 async def test_retention_and_a_recreated_topic(tmp_path: Path, broker: Broker, client: Client) -> None:

@@ -118,15 +118,14 @@ class Indexer:
         """Return whether the partition has changed since its index last caught up, and may be indexed now."""
         if partition.replica.damage is not None:
             return False
-        if self._indexed_state.get(partition.id) == self._state_of(partition.log):
+        if self._indexed_state.get(partition.id) == self._state_of(partition.log, partition.log.config.index_secondary):
             if partition.config.index_secondary:
                 self.lookups.index_of(partition.log).record_caught_up()
             return False
         return self._retry_at.get(partition.id, 0.0) <= self._loop.time()
 
-    def _state_of(self, log: Log) -> object:
+    def _state_of(self, log: Log, fields: str) -> object:
         """Return a value that changes whenever there may be new indexing work for the log."""
-        fields = log.config.index_secondary
         if not fields:
             return id(log), fields
         index = self.lookups.indexes.get(log.identity.partition_id)
@@ -139,12 +138,14 @@ class Indexer:
         Errors are not raised, so that the other partitions are still indexed.
         """
         name, log = f"{partition.topic}-{partition.id.partition}", partition.log
+        fields = log.config.index_secondary  # the configuration may change while the worker runs
+        self._indexed_state.pop(partition.id, None)
         try:
             index = self.lookups.index_of(log)
-            more, state = await self._loop.run_in_executor(self._pool, self._index_in_worker, log, index)
+            more, state = await self._loop.run_in_executor(self._pool, self._index_in_worker, log, index, fields)
             if not more:
                 self._indexed_state[partition.id] = state
-            if not log.config.index_secondary:
+            if not fields:
                 self.lookups.indexes.pop(partition.id, None)
             return more
         except (Stopped, LogClosed):
@@ -159,19 +160,21 @@ class Indexer:
         self._retry_at[partition.id] = self._loop.time() + RETRY_SECONDS
         return False
 
-    def _index_in_worker(self, log: Log, index: PartitionIndex) -> tuple[bool, object]:
-        """Index in a worker. Return whether work remains, and `_state_of(log)` from before the last `index.step`."""
+    def _index_in_worker(self, log: Log, index: PartitionIndex, fields: str) -> tuple[bool, object]:
+        """Index in a worker. Return whether work remains, and the log's state from before the last `index.step`."""
         clock, io_throttle = (
             self._context.clock,
             IoThrottle(self._context.clock, log, self.lookups.stopping, self._throttle, SLEEP_RATIO),
         )
-        for problem in index.configure(index_fields(log.config.index_secondary)):
+        for problem in index.configure(index_fields(fields)):
             _log.warning("discarding an index file, which will be rebuilt: %s", problem)
-        end, more = clock.monotonic() + TIME_SLICE_SECONDS, True
-        while more and clock.monotonic() < end:
-            state = self._state_of(log)
+        end = clock.monotonic() + TIME_SLICE_SECONDS
+        while True:
+            state = self._state_of(log, fields)
             more = index.step(io_throttle)
             self._bound_memory(io_throttle)
+            if not more or clock.monotonic() >= end:
+                break
         index.merge(io_throttle)
         return more, state
 
