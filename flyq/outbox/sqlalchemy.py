@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID, uuid4
 
@@ -151,7 +151,7 @@ class SqlAlchemyStore(Store):
         query = sa.select(_IDENTITY.c.token)
         if not (rows := self._all(query)):
             # Two relays can insert at the same time.
-            with contextlib.suppress(IntegrityError), self._engine.begin() as connection:
+            with contextlib.suppress(IntegrityError), self._connect() as connection, connection.begin():
                 connection.execute(_IDENTITY.insert(), {"id": 1, "token": uuid4()})
             rows = self._all(query)
         token: UUID = rows[0][0]
@@ -183,7 +183,7 @@ class SqlAlchemyStore(Store):
         return [Row.of(row, is_sqlite=self._is_sqlite) for row in rows]
 
     def delete(self, ids: Sequence[int], tokens: Sequence[UUID]) -> int:
-        with self._engine.begin() as connection:
+        with self._connect() as connection, connection.begin():
             return connection.execute(_ROWS.delete().where(_ROWS.c.id.in_(ids), _ROWS.c.token.in_(tokens))).rowcount
 
     def count(self, ids: Sequence[int], tokens: Sequence[UUID]) -> int:
@@ -213,5 +213,15 @@ class SqlAlchemyStore(Store):
         return await greenlet_spawn(method, *arguments) if self.is_async else method(*arguments)
 
     def _all(self, query: sa.Executable) -> Sequence[Any]:
-        with self._engine.connect() as connection:
+        with self._connect() as connection:
             return connection.execute(query).all()
+
+    @contextlib.contextmanager
+    def _connect(self) -> Iterator[sa.Connection]:
+        pool = self._engine.pool
+        try:
+            with self._engine.connect() as connection:
+                yield connection
+        finally:
+            if pool is not self._engine.pool:  # `disconnect` replaced the pool, but closed only its idle connections
+                pool.dispose()

@@ -126,7 +126,7 @@ async def test_a_relay_replaces_a_connection_that_stops_responding(engine, flyq_
             proxy.silence()
             save(engine, value)
             await asyncio.to_thread(until, lambda: waiting(engine) == 0)
-        async with relay.database._lock:  # an abandoned call would leave its connection to the garbage collector
+        async with relay.database._lock:  # an abandoned call would outlive the test
             running.cancel()
             await asyncio.wait([running])
     assert [record.value for record in await flyq_broker.aio.read_records("orders")] == [b"before", b"after"]

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import sqlite3
 import threading
 
 import pytest
@@ -12,7 +13,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from flyq.errors import FlyqError
 from flyq.outbox import database as limits
 from flyq.outbox.database import Database
-from flyq.outbox.sqlalchemy import SqlAlchemyStore
+from flyq.outbox.sqlalchemy import SqlAlchemyStore, add_tables
 from tests.support.client_transactions import until
 
 
@@ -36,3 +37,22 @@ async def test_abandoned_calls_are_bounded(monkeypatch):
 async def test_queries_are_not_traced(engine):
     async with contextlib.aclosing(Database(SqlAlchemyStore(engine))) as database:
         assert not await database.call(is_instrumentation_enabled) and is_instrumentation_enabled()
+
+
+@pytest.mark.parametrize("call", [SqlAlchemyStore.last_id, SqlAlchemyStore.identity, lambda s: s.delete([], [])])
+def test_a_call_that_outlasts_a_disconnect_closes_its_connection(tmp_path, call):
+    engine, metadata, connections = sa.create_engine(f"sqlite:///{tmp_path}/db"), sa.MetaData(), []
+    add_tables(metadata)
+    metadata.create_all(engine)
+    store = SqlAlchemyStore(engine)
+
+    @sa.event.listens_for(engine, "before_cursor_execute")
+    def disconnect(_, cursor, *arguments):
+        connections.append(cursor.connection)
+        store.disconnect()
+
+    call(store)
+    assert connections
+    for connection in connections:
+        with pytest.raises(sqlite3.ProgrammingError, match="closed database"):
+            connection.cursor()
