@@ -308,11 +308,11 @@ class ProcessCluster:
         await self.until(self._know_each_other, "every broker knows of every other")
 
     async def _know_each_other(self) -> bool:
-        running = [node for node in self.nodes.values() if node.running and not node.paused]
-        for node in running:
+        running = {number: node for number, node in self.nodes.items() if node.running and not node.paused}
+        for node in running.values():
             status, body = await node.get("/readyz")
             known = set(json.loads(body)["brokers"]) if status == 200 else set()
-            if known != set(self.nodes):
+            if not running.keys() <= known <= self.nodes.keys():  # a stopped broker is listed only until it is fenced
                 return False
         return True
 
