@@ -177,8 +177,8 @@ async def test_no_connection_state_is_left_behind(server: Any) -> None:
         for connection in connections:
             connection.close()
         await until(lambda: len(asyncio.all_tasks()) == tasks)
+    await until(lambda: not server.gateway._runner.server.connections)  # aiohttp removes one after its task has ended
     gc.collect()
-    assert not server.gateway._runner.server.connections
     assert not [
         found
         for found in gc.get_objects()
