@@ -281,7 +281,7 @@ The compiled fast path also adds blocks of records, which only `Inbox._first_ent
 
 
 class Inbox:
-    """Queues records for one producer. Any thread may call `put` and `has_room`; other methods run in the loop."""
+    """Queues records for one producer. Any thread may call `put` and `try_put`; other methods run in the loop."""
 
     __slots__ = (
         "_awake", "_close_task", "_close_timeout_ms", "_entries", "_max_bytes", "_put_bytes",
@@ -315,31 +315,51 @@ class Inbox:
         taken_bytes = self._taken_bytes  # read first, so that the result is never negative
         return self._put_bytes - taken_bytes
 
+    @property
+    def buffered_bytes(self) -> int:
+        """The size of the records in the inbox and in the producer. One that is being passed on may count twice."""
+        while True:
+            taken_bytes = self._taken_bytes
+            buffered = self._put_bytes - taken_bytes + self.writer.buffered_bytes
+            if self._taken_bytes == taken_bytes:  # otherwise the loop moved records between the two reads
+                return buffered
+
     def expedite(self, delivery: batch.Delivery) -> None:
         """Send a record without waiting for its batch to fill."""
         accumulator = self.writer.accumulator
         accumulator.expedite(delivery._batch, self.background.loop.time())
         self.writer.sender.schedule_send(accumulator.wake_at)
 
-    def has_room(self, size: int) -> bool:
-        """Whether a record of this size fits now. The result is approximate while other threads are sending."""
-        buffered = self.waiting_bytes + self.writer.buffered_bytes
-        return buffered + size <= self._max_bytes or not buffered
+    def try_put(self, delivery: Delivery) -> bool:
+        """Append a record if it fits now, and return whether it did. Raises `ClientClosed`."""
+        while True:
+            put_bytes = self._put_bytes
+            buffered = self.buffered_bytes
+            spare = self._max_bytes - buffered - delivery._size
+            if spare < 0:
+                if buffered:
+                    return False
+                spare = 0  # the producer reports a record that is larger than the whole buffer
+            if self.put(delivery, put_bytes + spare):
+                return True
 
-    def put(self, delivery: Delivery) -> None:
-        """Append a record. Raises `ClientClosed`."""
+    def put(self, delivery: Delivery, max_put_bytes: int | None = None) -> bool:
+        """Append a record, or return False if other threads have passed `max_put_bytes`. Raises `ClientClosed`."""
         with self.lock:
             if self.closed:
                 raise ClientClosed("the producer is closed")
+            if max_put_bytes is not None and self._put_bytes > max_put_bytes:
+                return False
             if self.handoff is not None:
                 self.handoff.push_delivery(delivery)
             else:
                 self._put_bytes += delivery._size
                 self._entries.append(delivery)
             if self._awake:
-                return
+                return True
             self._awake = True
         self.background.call_soon(self._process_entries)
+        return True
 
     async def drain(self) -> None:
         """Wait until all records queued so far have been passed to the producer or have failed."""

@@ -49,12 +49,11 @@ class BlockingWriter:
                 return delivery
             handoff.now_ms = _wall_ms()
         delivery = self._delivery(record)
-        if not self._inbox.has_room(delivery._size):
+        if not self._inbox.try_put(delivery):
             raise BufferFull(
                 f"{self.buffered_bytes} of buffer_memory={self._inner.settings.buffer_memory} bytes are in use, with "
                 f"no room for {delivery._size} more; use send() or room() to wait, or increase buffer_memory"
             )
-        self._inbox.put(delivery)
         return delivery
 
     def send(self, record: Record) -> Delivery:
@@ -69,9 +68,7 @@ class BlockingWriter:
             handoff.now_ms = _wall_ms()
         self.background.check_thread()
         delivery = self._delivery(record)
-        if self._inbox.has_room(delivery._size):
-            self._inbox.put(delivery)
-        else:
+        if not self._inbox.try_put(delivery):
             delivery._put_and_wait()
         return delivery
 
@@ -152,4 +149,4 @@ class BlockingWriter:
     @property
     def buffered_bytes(self) -> int:
         """The size of the undelivered records."""
-        return self._inbox.waiting_bytes + self._inner.buffered_bytes
+        return self._inbox.buffered_bytes

@@ -24,12 +24,11 @@ from flyq.records.message import Message, copy_headers
 class _Records:
     """Consecutive records of one topic. Their deliveries refer to a placeholder batch until the metadata arrives."""
 
-    __slots__ = ("placeholder", "records", "size")
+    __slots__ = ("placeholder", "records")
 
     def __init__(self, topic: str) -> None:
         self.placeholder = Batch(topic, -1, 0.0, 0.0)
-        self.records: list[tuple[Delivery, Message, int | None]] = []
-        self.size = 0
+        self.records: list[tuple[Delivery, Message, int | None, int]] = []  # with the partition and reserved bytes
 
 
 _Entry: TypeAlias = "_Records | asyncio.Future[TopicQueues | FlyqError]"
@@ -81,8 +80,7 @@ class Unrouted:
             # average, so reserve only this record's share of the overhead of a half-full batch.
             size -= max(0, EMPTY_SIZE - 1 - 2 * size * EMPTY_SIZE // queues.batch_limit)
         delivery = Delivery(last.placeholder, 0)
-        last.records.append((delivery, message, partition))
-        last.size += size
+        last.records.append((delivery, message, partition, size))
         self._accumulator.buffered += size
         return delivery
 
@@ -149,8 +147,8 @@ class Unrouted:
             if not entry.done():
                 entry.set_result(outcome)
             return
-        self._accumulator.buffered -= entry.size
         if isinstance(outcome, FlyqError):
+            self._accumulator.buffered -= sum(reserved for *_, reserved in entry.records)
             entry.placeholder.count = len(entry.records)
             entry.placeholder.finish(-1, outcome)
             self._sender.report_failed([entry.placeholder])
@@ -162,10 +160,10 @@ class Unrouted:
         now = self._loop.time()
         failed: list[Batch] = []
         # These records were already accepted, so they must not fail with `BufferFull` if they need more batch headers
-        # than were reserved. Lower the buffer's byte count temporarily, so that all of them fit.
+        # than were reserved. Raise the limit meanwhile. The byte count must stay accurate: sending threads read it.
         credit = self._accumulator.buffered + EMPTY_SIZE * len(entry.records)
-        self._accumulator.buffered -= credit
-        for delivery, message, partition in entry.records:
+        self._accumulator.buffer_memory += credit
+        for delivery, message, partition, reserved in entry.records:
             timestamp = check_timestamp(message.timestamp or 0)
             try:
                 batch = self._accumulator.append(
@@ -179,7 +177,8 @@ class Unrouted:
                 batch.finish(-1, reason)
                 failed.append(batch)
             delivery._batch = batch
-        self._accumulator.buffered += credit
+            self._accumulator.buffered -= reserved
+        self._accumulator.buffer_memory -= credit
         waiters, entry.placeholder.waiters = entry.placeholder.waiters, []
         for waiter in waiters:
             waiter()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import queue
 import threading
 import time
 from typing import Any
@@ -9,7 +10,11 @@ from typing import Any
 import pytest
 
 from flyq import ConsumerRecord, RecordMetadata, TopicPartition, sync
+from flyq.client.producer.accumulator import Accumulator
+from flyq.client.producer.writer import Writer
 from flyq.model import errors as e
+from flyq.sync.background import current
+from flyq.sync.delivery import Inbox
 from tests.support.timeouts import HANG_SECONDS, LONG_MS, LONG_SECONDS
 
 
@@ -108,13 +113,70 @@ def test_a_small_buffer_holds_threads_back(client: sync.Client, topic: str) -> N
     assert most <= 20_000 + 4 * 1200  # a record of each thread may wait on top
 
 
+@pytest.mark.parametrize("call", ["buffered_bytes", "send_nowait"])
+def test_records_that_leave_the_inbox_during_a_call_count_once(silent: sync.Client, monkeypatch, call: str) -> None:
+    with silent.producer(buffer_memory=20_000) as producer:
+        caller, background, resume = threading.current_thread(), current(), threading.Event()
+        inbox, original = producer._writer._inbox, Writer.buffered_bytes.fget
+
+        def after_the_transfer(writer: Writer) -> int:
+            if threading.current_thread() is caller:
+                resume.set()
+                background.run(inbox.drain)
+            return original(writer)
+
+        background.call_soon(lambda: resume.wait(HANG_SECONDS))
+        try:
+            for _ in range(12):
+                producer.send_nowait("t", bytes(1000))
+            monkeypatch.setattr(Writer, "buffered_bytes", property(after_the_transfer))
+            if call == "send_nowait":
+                assert not producer.send_nowait("t", bytes(1000)).done
+            assert 12_000 < producer.buffered_bytes < 18_000
+        finally:
+            resume.set()
+
+
+def test_records_keep_their_buffer_space_while_they_are_routed(silent: sync.Client, monkeypatch) -> None:
+    sizes: queue.Queue[int] = queue.Queue()
+    resume, original = threading.Event(), Accumulator.append
+    with silent.producer(buffer_memory=20_000) as producer:
+
+        def append(*arguments: Any) -> Any:
+            sizes.put(producer.buffered_bytes)
+            return original(*arguments)
+
+        monkeypatch.setattr(Accumulator, "append", append)
+        current().call_soon(lambda: resume.wait(HANG_SECONDS))
+        for _ in range(12):
+            producer.send_nowait("t", bytes(1000))
+        resume.set()
+        for _ in range(12):
+            assert 12_000 < sizes.get(timeout=HANG_SECONDS) < 18_000
+
+
+def test_concurrent_sends_cannot_take_the_same_buffer_space(silent: sync.Client, monkeypatch) -> None:
+    original = Inbox.put
+    with silent.producer(buffer_memory=4096) as producer:
+
+        def after_another_send(*arguments: Any) -> bool:
+            monkeypatch.setattr(Inbox, "put", original)
+            producer.send_nowait("t", bytes(3000))
+            return original(*arguments)
+
+        monkeypatch.setattr(Inbox, "put", after_another_send)
+        with pytest.raises(e.BufferFull):
+            producer.send_nowait("t", bytes(3000))
+        assert producer.buffered_bytes > 3000
+
+
 def test_a_full_buffer(silent: sync.Client) -> None:
     """An interrupted send has not taken its record; closing ends waits for room."""
     with silent.producer(buffer_memory=4096) as producer:
         first = producer.send_nowait("t", bytes(3000))
         with pytest.raises(e.BufferFull, match="no room for 3"):
             producer.send_nowait("t", bytes(3000))
-        held = producer.buffered_bytes
+        inbox = producer._writer._inbox
         with pytest.raises(TimeoutError), sync.timeout(0.1):
             producer.send("t", bytes(3000))
         with pytest.raises(TimeoutError), sync.timeout(0.1):
@@ -129,7 +191,7 @@ def test_a_full_buffer(silent: sync.Client) -> None:
 
         thread = threading.Thread(target=wait)
         thread.start()
-        while producer.buffered_bytes < held + 3000:
+        while inbox._put_bytes < 3 * 3000:
             thread.join(0.001)
     thread.join(10)
     assert len(ended) == 1
@@ -142,7 +204,7 @@ def test_closing_the_client_waits_for_a_producer_that_another_thread_closes(sile
     producer.send_nowait("t", bytes(3000))
     waits = threading.Thread(target=lambda: producer.send("t", bytes(3000)).exception(10))
     waits.start()
-    while producer.buffered_bytes < 6000:
+    while producer._writer._inbox._space_waiter is None:
         waits.join(0.001)
     began = time.monotonic()
     closes = threading.Thread(target=lambda: producer.close(timeout_ms=1000))
