@@ -140,12 +140,16 @@ class Delivery:
     def _wait(self, timeout: float | None) -> None:
         self._inbox.background.check()
         with self._inbox.lock:
-            event, is_registered = self._event, self._event is not None
+            event, is_registered = self._event, self._urgent and self._event is not None
             if event is None:
                 event = self._event = threading.Event()
         if not is_registered:
-            self._urgent = True
-            self._inbox.background.call_soon(lambda: self._when_done(event.set))
+            try:
+                self._urgent = True
+                self._inbox.background.call_soon(lambda: self._when_done(event.set))
+            except BaseException:  # such as Ctrl-C; later calls wait for the same event
+                self._inbox.background.call_soon(lambda: self._when_done(event.set))
+                raise
         limit = seconds_left(timeout)
         if not event.wait(None if limit < 0 else limit):
             raise TimeoutError(
@@ -163,10 +167,10 @@ class Delivery:
         # With a callback list, even an empty one, the loop holds `Inbox.transfer_lock` while it takes the record.
         # This thread can then withdraw the record safely.
         self._tell = []
-        self._inbox.put(self)
         # The time until the calling thread's deadline, or -1 if the thread has no deadline.
         limit = seconds_left()
         try:
+            self._inbox.put(self)
             self._inbox.background.call_soon(lambda: self._inbox.call_when_transferred(self, buffered.set))
             if buffered.wait(None if limit < 0 else limit):
                 return
@@ -218,7 +222,7 @@ class Delivery:
                 report_failed_records(writer._cluster.events, self._topic, -1, 1, error)
             self._fail(error)
             return
-        except Exception as error:  # any escaping error would block the later records forever
+        except (Exception, asyncio.CancelledError) as error:  # any escaping error would block the later records forever
             self._fail(UsageError(f"the record cannot be sent: {error!r}"))
             return
         self._value, self._key, self._headers = None, None, b""
@@ -345,20 +349,26 @@ class Inbox:
 
     def put(self, delivery: Delivery, max_put_bytes: int | None = None) -> bool:
         """Append a record, or return False if other threads have passed `max_put_bytes`. Raises `ClientClosed`."""
-        with self.lock:
-            if self.closed:
-                raise ClientClosed("the producer is closed")
-            if max_put_bytes is not None and self._put_bytes > max_put_bytes:
-                return False
-            if self.handoff is not None:
-                self.handoff.push_delivery(delivery)
-            else:
-                self._put_bytes += delivery._size
-                self._entries.append(delivery)
-            if self._awake:
-                return True
-            self._awake = True
-        self.background.call_soon(self._process_entries)
+        try:
+            with self.lock:
+                if self.closed:
+                    raise ClientClosed("the producer is closed")
+                if max_put_bytes is not None and self._put_bytes > max_put_bytes:
+                    return False
+                if self.handoff is not None:
+                    self.handoff.push_delivery(delivery)
+                else:
+                    self._put_bytes += delivery._size
+                    self._entries.append(delivery)
+                if self._awake:
+                    return True
+                self._awake = True
+            self.background.call_soon(self._process_entries)
+        except ClientClosed:
+            raise
+        except BaseException:  # such as Ctrl-C; once `_awake` is set, no later call would wake the loop
+            self.background.call_soon(self._process_entries)
+            raise
         return True
 
     async def drain(self) -> None:
@@ -423,6 +433,8 @@ class Inbox:
         self._notify_transferred()
 
     def _process_entries(self) -> None:
+        if self._space_waiter is not None:
+            return  # an interrupted `put` scheduled this call; the waiter makes its own
         if not self._entries:
             with self.lock:
                 # Clear `_awake` before checking again: while it is set, the compiled fast path (`Handoff.put`) appends

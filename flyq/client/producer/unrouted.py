@@ -162,23 +162,24 @@ class Unrouted:
         # These records were already accepted, so they must not fail with `BufferFull` if they need more batch headers
         # than were reserved. Raise the limit meanwhile. The byte count must stay accurate: sending threads read it.
         credit = self._accumulator.buffered + EMPTY_SIZE * len(entry.records)
-        self._accumulator.buffer_memory += credit
         for delivery, message, partition, reserved in entry.records:
             timestamp = check_timestamp(message.timestamp or 0)
+            self._accumulator.buffer_memory += credit
             try:
                 batch = self._accumulator.append(
                     queues, message.key, message.value, message.headers, timestamp, partition, now
                 )
                 delivery._index = len(batch.values) - 1
-            except Exception as error:  # a custom partitioner may raise anything
+            except (Exception, asyncio.CancelledError) as error:  # a custom partitioner may raise anything
                 reason = error if isinstance(error, FlyqError) else UsageError(f"the record cannot be sent: {error!r}")
                 batch = Batch(queues.name, -1, now, now)
                 batch.count = 1
                 batch.finish(-1, reason)
                 failed.append(batch)
+            finally:
+                self._accumulator.buffer_memory -= credit
+                self._accumulator.buffered -= reserved
             delivery._batch = batch
-            self._accumulator.buffered -= reserved
-        self._accumulator.buffer_memory -= credit
         waiters, entry.placeholder.waiters = entry.placeholder.waiters, []
         for waiter in waiters:
             waiter()

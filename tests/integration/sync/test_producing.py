@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import queue
 import threading
 import time
@@ -13,7 +14,7 @@ from flyq import ConsumerRecord, RecordMetadata, TopicPartition, sync
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.writer import Writer
 from flyq.model import errors as e
-from flyq.sync.background import current
+from flyq.sync.background import Background, current
 from flyq.sync.delivery import Inbox
 from tests.support.timeouts import HANG_SECONDS, LONG_MS, LONG_SECONDS
 
@@ -168,6 +169,42 @@ def test_concurrent_sends_cannot_take_the_same_buffer_space(silent: sync.Client,
         with pytest.raises(e.BufferFull):
             producer.send_nowait("t", bytes(3000))
         assert producer.buffered_bytes > 3000
+
+
+@pytest.mark.parametrize("call", ["send", "send_nowait", "send_and_wait", "result"])
+def test_ctrl_c_before_the_loop_is_woken(client: sync.Client, topic: str, monkeypatch, call: str) -> None:
+    original = Background.call_soon
+
+    def interrupt(*_: Any) -> None:
+        monkeypatch.setattr(Background, "call_soon", original)
+        raise KeyboardInterrupt
+
+    with sync.timeout(HANG_SECONDS), client.producer() as producer:
+        resume = threading.Event()
+        current().call_soon(lambda: resume.wait(HANG_SECONDS))
+        first = producer.send(topic, b"first") if call == "result" else None
+        monkeypatch.setattr(Background, "call_soon", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            first.result() if first else getattr(producer, call)(topic, b"first")
+        resume.set()
+        assert first is None or first.result().offset == 0
+        assert producer.send_and_wait(topic, b"later").offset == 1
+
+
+def test_an_error_while_routing_fails_only_its_record(client: sync.Client, topic: str, monkeypatch) -> None:
+    original = Accumulator.append
+
+    def append(accumulator: Accumulator, queues: Any, key: bytes, *rest: Any) -> Any:
+        if key == b"bad":
+            raise asyncio.CancelledError
+        return original(accumulator, queues, key, *rest)
+
+    monkeypatch.setattr(Accumulator, "append", append)
+    with sync.timeout(HANG_SECONDS), client.producer() as producer:
+        bad, good = (producer.send(topic, b"v", key=key) for key in (b"bad", b"good"))
+        assert isinstance(bad.exception(), e.UsageError)
+        assert good.result().offset == 0
+        assert producer.buffered_bytes == 0
 
 
 def test_a_full_buffer(silent: sync.Client) -> None:
