@@ -178,8 +178,9 @@ class SimFileSystem(SimMachine):
         try:
             self.step("sync_all", path, self._disk.sync_all)
         except OSError:
-            for _, file in self._disk.files():
-                file.fail_sync()
+            with self._lock:
+                for _, file in self._disk.files():
+                    file.fail_sync()
             raise
 
     def reserve(self, path: str, size: int) -> None:
@@ -197,7 +198,8 @@ class SimFileSystem(SimMachine):
 
     def disk_usage(self, path: str) -> DiskUsage:
         self.node(path)
-        used = self._disk.used()
+        with self._lock:
+            used = self._disk.used()
         total = self._capacity if self._capacity is not None else max(GIB, 2 * used)
         return DiskUsage(total, max(0, total - used))
 

@@ -100,7 +100,8 @@ class SimMachine:
 
     def limit_space(self, free: int | None) -> None:
         """Limit the disk so that `free` bytes are free now; None lifts the limit."""
-        self._capacity = None if free is None else self._disk.used() + free
+        with self._lock:
+            self._capacity = None if free is None else self._disk.used() + free
 
     def heal(self) -> None:
         """Cancel the scheduled crash, the pending errors and the space limit."""
@@ -125,7 +126,8 @@ class SimMachine:
 
     def all_files(self) -> dict[str, bytes]:
         """Return the contents of every visible file, by path."""
-        return {path: bytes(node.live) for path, node in self._disk.files()}
+        with self._lock:
+            return {path: bytes(node.live) for path, node in self._disk.files()}
 
     def _restart(self) -> None:
         self.incarnation += 1
@@ -207,7 +209,8 @@ class SimMachine:
         """Return how many of the `wanted` bytes fit on the disk."""
         if self._capacity is None:
             return wanted
-        return max(0, min(wanted, self._capacity - self._disk.used()))
+        with self._lock:
+            return max(0, min(wanted, self._capacity - self._disk.used()))
 
     # -- paths ------------------------------------------------------------------------------------------------
 
