@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from flyq.client.arguments import to_seconds, wrong_type
 from flyq.client.producer import batch
+from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.delivery_errors import report_failed_records
 from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.producer.writer import Writer
@@ -130,7 +131,7 @@ class Delivery:
         def invoke() -> None:
             try:
                 callback(self)
-            except Exception:
+            except APPLICATION_ERRORS:
                 log.exception("a delivery's callback failed")
 
         self._inbox.background.call_soon(lambda: self._when_done(invoke))
@@ -139,17 +140,11 @@ class Delivery:
 
     def _wait(self, timeout: float | None) -> None:
         self._inbox.background.check()
-        with self._inbox.lock:
-            event, is_registered = self._event, self._urgent and self._event is not None
-            if event is None:
-                event = self._event = threading.Event()
-        if not is_registered:
-            try:
-                self._urgent = True
-                self._inbox.background.call_soon(lambda: self._when_done(event.set))
-            except BaseException:  # such as Ctrl-C; later calls wait for the same event
-                self._inbox.background.call_soon(lambda: self._when_done(event.set))
-                raise
+        event = self._event or threading.Event()
+        if event is not self._event:
+            self._urgent = True
+            self._inbox.background.call_soon(lambda: self._when_done(event.set))
+            self._event = event  # last, so that Ctrl-C cannot leave an event that nothing sets
         limit = seconds_left(timeout)
         if not event.wait(None if limit < 0 else limit):
             raise TimeoutError(
@@ -222,7 +217,7 @@ class Delivery:
                 report_failed_records(writer._cluster.events, self._topic, -1, 1, error)
             self._fail(error)
             return
-        except (Exception, asyncio.CancelledError) as error:  # any escaping error would block the later records forever
+        except APPLICATION_ERRORS as error:  # any escaping error would block the later records forever
             self._fail(UsageError(f"the record cannot be sent: {error!r}"))
             return
         self._value, self._key, self._headers = None, None, b""
@@ -348,7 +343,7 @@ class Inbox:
                 return True
 
     def put(self, delivery: Delivery, max_put_bytes: int | None = None) -> bool:
-        """Append a record, or return False if other threads have passed `max_put_bytes`. Raises `ClientClosed`."""
+        """Append a record, or return False if `_put_bytes` now exceeds `max_put_bytes`. Raises `ClientClosed`."""
         try:
             with self.lock:
                 if self.closed:
@@ -434,7 +429,7 @@ class Inbox:
 
     def _process_entries(self) -> None:
         if self._space_waiter is not None:
-            return  # an interrupted `put` scheduled this call; the waiter makes its own
+            return  # an interrupted `put` scheduled this call; `_wait_for_room` calls again
         if not self._entries:
             with self.lock:
                 # Clear `_awake` before checking again: while it is set, the compiled fast path (`Handoff.put`) appends

@@ -23,6 +23,7 @@ include "../../host/_slots.pxi"
 import inspect
 import sys
 
+from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
 from flyq.records import builder, header
 from flyq.records.message import Message
@@ -439,7 +440,7 @@ cdef class Appender:
         cdef int64_t limit = BATCH_LIMIT.number(topic) - size
         try:
             queue = self.route(topic, key, partition, limit)
-        except Exception:  # from a custom partitioner
+        except APPLICATION_ERRORS:  # from a custom partitioner
             return None
         if queue is None:
             return None

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from flyq.client.arguments import wrong_type
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.partitioner import Partitioner
+from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import decode_headers, encode_headers, size_of
 from flyq.client.producer.linger import AdaptiveLinger
@@ -441,7 +442,7 @@ class Accumulator:
                 continue
             try:
                 parts += self._rebatch(batch, topic.batch_limit, topic)
-            except Exception as error:  # a custom partitioner may raise anything
+            except APPLICATION_ERRORS as error:  # a custom partitioner may raise anything
                 yield batch, UsageError(f"the records cannot be routed to the recreated topic {topic.name}: {error!r}")
         for part in reversed(parts):
             if part.partition < topic.count:

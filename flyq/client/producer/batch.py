@@ -14,6 +14,7 @@ import msgspec
 from flyq.client.arguments import wrong_type
 from flyq.client.event_loop import check_loop
 from flyq.client.events import log
+from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.columns import NULL, encode_columns
 from flyq.client.records import RecordMetadata
 from flyq.model.errors import FlyqError
@@ -304,7 +305,7 @@ class Delivery(msgspec.Struct, gc=False, eq=False):  # `asyncio.gather` needs a 
             return
         try:
             callback(self)
-        except Exception:  # an exception must not interrupt the producer's work on this and other batches
+        except APPLICATION_ERRORS:  # an exception must not interrupt the producer's work on this and other batches
             log.exception("a delivery callback failed")
 
     def __await__(self) -> Generator[object, None, RecordMetadata]:

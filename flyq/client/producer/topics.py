@@ -14,6 +14,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.partitioner import DEFAULT_PARTITIONER, PARTITIONERS, Partitioner
 from flyq.client.producer.accumulator import Accumulator
+from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.queues import TopicQueues
 from flyq.host.tasks import reporting_failures
 from flyq.model.errors import DeliveryTimeout, FlyqError, UsageError
@@ -154,7 +155,7 @@ class Topics:
         factory = PARTITIONERS.get(name)
         try:
             return factory(self._cluster.random)
-        except Exception as error:  # a custom partitioner may raise anything
+        except APPLICATION_ERRORS as error:  # a custom partitioner may raise anything
             raise UsageError(f"partitioner {name!r} cannot be created: {error!r}") from error
 
     def _evict_unused(self) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any
 
 from flyq.client.cluster.cluster import Cluster
+from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.attempt import Attempt, Send, SendHolder, current_attempt
 from flyq.client.producer.batch import Delivery
 from flyq.client.producer.misuse import ALREADY_OPEN, NO_TRANSACTION, misuse, stop_current_run
@@ -184,7 +185,7 @@ class TransactionalWriter:
             return self._writer.send_nowait(record if self._serializer is None else self._serializer.serialize(record))
         except BufferFull:
             raise
-        except Exception as error:
+        except APPLICATION_ERRORS as error:
             if asyncio._get_running_loop() is self._loop:
                 transaction._fail(error)
             raise
@@ -277,7 +278,7 @@ class TransactionalWriter:
             return self._writer.send_or_defer(topic, value, key, encoded, size, partition, timestamp)
         except BufferFull:
             raise
-        except Exception as error:
+        except APPLICATION_ERRORS as error:
             transaction._fail(error)
             raise
 

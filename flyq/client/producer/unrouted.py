@@ -11,6 +11,7 @@ from typing import TypeAlias
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.accumulator import Accumulator
+from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import size_of
 from flyq.client.producer.queues import TopicQueues
@@ -170,7 +171,7 @@ class Unrouted:
                     queues, message.key, message.value, message.headers, timestamp, partition, now
                 )
                 delivery._index = len(batch.values) - 1
-            except (Exception, asyncio.CancelledError) as error:  # a custom partitioner may raise anything
+            except APPLICATION_ERRORS as error:  # a custom partitioner may raise anything
                 reason = error if isinstance(error, FlyqError) else UsageError(f"the record cannot be sent: {error!r}")
                 batch = Batch(queues.name, -1, now, now)
                 batch.count = 1

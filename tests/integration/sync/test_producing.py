@@ -14,6 +14,7 @@ from flyq import ConsumerRecord, RecordMetadata, TopicPartition, sync
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.writer import Writer
 from flyq.model import errors as e
+from flyq.records.partitioner import PARTITIONERS, KeyHash
 from flyq.sync.background import Background, current
 from flyq.sync.delivery import Inbox
 from tests.support.timeouts import HANG_SECONDS, LONG_MS, LONG_SECONDS
@@ -191,20 +192,33 @@ def test_ctrl_c_before_the_loop_is_woken(client: sync.Client, topic: str, monkey
         assert producer.send_and_wait(topic, b"later").offset == 1
 
 
-def test_an_error_while_routing_fails_only_its_record(client: sync.Client, topic: str, monkeypatch) -> None:
-    original = Accumulator.append
+@pytest.mark.parametrize("error", [ValueError, asyncio.CancelledError])
+def test_partitioner_errors(client: sync.Client, topic: str, monkeypatch, error) -> None:
+    """An error fails only its own record, or aborts the record's transaction."""
 
-    def append(accumulator: Accumulator, queues: Any, key: bytes, *rest: Any) -> Any:
-        if key == b"bad":
-            raise asyncio.CancelledError
-        return original(accumulator, queues, key, *rest)
+    class Failing(KeyHash):
+        def for_key(self, key: bytes, count: int) -> int:
+            if key == b"bad":
+                raise error
+            return 0
 
-    monkeypatch.setattr(Accumulator, "append", append)
+    monkeypatch.setattr(PARTITIONERS, "get", lambda name: Failing)
     with sync.timeout(HANG_SECONDS), client.producer() as producer:
-        bad, good = (producer.send(topic, b"v", key=key) for key in (b"bad", b"good"))
-        assert isinstance(bad.exception(), e.UsageError)
-        assert good.result().offset == 0
-        assert producer.buffered_bytes == 0
+        for first in (0, 20):  # before and after the topic's metadata is known
+            sent = [producer.send(topic, b"v", key=key) for key in (b"bad", b"good") * 20]
+            assert all(isinstance(bad.exception(), e.UsageError) for bad in sent[::2])
+            assert [good.result().offset for good in sent[1::2]] == list(range(first, first + 20))
+            assert producer.buffered_bytes == 0
+    with sync.timeout(HANG_SECONDS), client.producer(transactional_id=topic) as producer:
+
+        def transact() -> None:
+            with producer.transaction():
+                producer.send_and_wait(topic, b"v", key=b"good")
+                producer.send(topic, b"v", key=b"bad")
+
+        with pytest.raises(e.TransactionAborted):
+            transact()
+    assert len(read(client, topic, 40)) == 40
 
 
 def test_a_full_buffer(silent: sync.Client) -> None:
