@@ -14,7 +14,7 @@ import pytest
 
 from flyq.app.kubernetes.pod import read_pod
 from flyq.app.kubernetes.run_files import user_settings
-from tests.compat.versions import CURRENT, TRANSACTION_RELEASES, VOTER_RELEASES, Version, on_releases
+from tests.compat.versions import CURRENT, JOURNAL_RELEASES, TRANSACTION_RELEASES, VOTER_RELEASES, Version, on_releases
 from tests.containers.test_chart import render, template
 
 pytestmark = [pytest.mark.slow, on_releases(*TRANSACTION_RELEASES)]
@@ -103,6 +103,7 @@ ADDED_IN_0_4: dict[str, Any] = EXTRAS | {
     },
     "apply": {**CHANGED["apply"], **JOB, "pruneUnmanaged": True, "raiseFeatureLevel": True},
 }
+ADDED_IN_0_5: dict[str, Any] = {"config": {"storage": {"journal_bytes": 0}}}
 TYPE_OF_KEYWORD = {"items": "array", "maxLength": "string"}
 
 
@@ -186,6 +187,8 @@ def test_released_values_render_the_same_objects(release: Version, values: dict[
     assert_same_objects(release, values)
     if values is CHANGED and release.name in VOTER_RELEASES:
         assert_same_objects(release, CHANGED | ADDED_IN_0_4)
+    if values is ALTERNATIVES and release.name in JOURNAL_RELEASES:
+        assert_same_objects(release, ADDED_IN_0_5)
 
 
 def assert_same_objects(release: Version, values: dict[str, Any]) -> None:

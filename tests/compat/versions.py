@@ -27,6 +27,7 @@ RELEASES = {
     "0.2.0": "c8ffd932d52587c30ff4dcc683cecb1eced34e09",
     "0.3.0": "7d6892e8d13e2134ef81e83194a3f3410c5bf388",
     "0.4.0": "479ab3573ce7c556036cc8b300a15209e4cac5e9",
+    "0.5.0": "5fa5de5ac85185da09ba9db5d544310636a4dae3",
 }
 KAFKA_RELEASES = list(RELEASES)[1:]
 """The releases with the Kafka listener, reassignments, `cluster grow` and backups."""
@@ -34,6 +35,8 @@ TRANSACTION_RELEASES = list(RELEASES)[2:]
 """The releases with transactions, backups with history and the Helm chart."""
 VOTER_RELEASES = list(RELEASES)[3:]
 """The releases that can change the voters of a running cluster."""
+JOURNAL_RELEASES = list(RELEASES)[4:]
+"""The releases with the append journal, parked jobs, schedules, Django tasks and the import from Kafka."""
 HERE = Path(__file__).parent
 TIMEOUT = 180
 
