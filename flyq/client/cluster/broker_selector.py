@@ -40,6 +40,11 @@ class BrokerSelector:
     def is_unresponsive(self, broker: int, now: float) -> bool:
         return now - self._pending_since.get(broker, now) >= self.hedge_delay
 
+    def silence(self, broker: int, received_at: float, now: float) -> float:
+        """Return for how long an unresponsive broker has sent nothing since a request, or 0. Thread-safe."""
+        since = self._pending_since.get(broker, now)
+        return now - since if received_at <= since <= now - self.hedge_delay else 0.0
+
     def order(self, brokers: Iterable[int], connected: frozenset[int], avoid: frozenset[int], now: float) -> list[int]:
         shuffled = list(brokers)
         self._random.shuffle(shuffled)

@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 from flyq.client.cluster.bootstrap import Address
 from flyq.client.cluster.broker_selector import BrokerSelector
+from flyq.client.cluster.causes import Causes
 from flyq.client.cluster.connection import Connection, Connector
 from flyq.client.cluster.hedging import AllFailed, RequestFailed, broker_errors, hedge
 from flyq.client.cluster.leader_watch import LeaderWatch
@@ -31,6 +32,7 @@ from flyq.model.errors import (
     FlyqError,
     InvalidName,
     MetadataError,
+    OutcomeUnknown,
     RequestTimedOut,
     UnknownTopic,
     UnsupportedVersion,
@@ -43,6 +45,8 @@ from flyq.protocol.apis import Api
 
 M = TypeVar("M", bound=Message)
 T = TypeVar("T")
+
+_MAX_CAUSES = 3
 
 
 class _BrokerLink:
@@ -93,6 +97,8 @@ class Cluster:
         self._selector = BrokerSelector(self.random, settings.request_timeout_ms / 1000)
         self._refresher = Refresher(self)
         self.watch = LeaderWatch(self, settings.request_timeout_ms / 1000)
+        self._causes = Causes()
+        self._connecting: list[tuple[Address, float]] = []
         self._unreachable = False
         self._replaced = False
         self._closed = False
@@ -152,6 +158,26 @@ class Cluster:
         if not self._closed:
             check_loop(self._loop)
 
+    # -- timeouts -----------------------------------------------------------------------------------------
+
+    @property
+    def last_error(self) -> str:
+        """The recent unresolved errors and the brokers that are not responding, or "". Any thread may read this."""
+        now = self._loop.time()
+        causes = self._causes.recent(now)
+        for address, began in self._connecting.copy():
+            if now - began >= self._selector.hedge_delay:
+                causes.append(f"{address}: still connecting after {now - began:.1f} s")
+        for broker, link in self._links.copy().items():
+            if (open_ := link.connection) and (seconds := self._selector.silence(broker, open_.last_received, now)):
+                causes.append(f"broker {broker} has not responded for {seconds:.1f} s")
+        return "; ".join(list(dict.fromkeys(causes))[:_MAX_CAUSES])
+
+    def explain(self, message: str, error: FlyqError | None = None) -> str:
+        """Add the cause to a timeout's message: the caller's own last `error`, or else `last_error`. Thread-safe."""
+        cause = self.last_error if error is None else error.message
+        return f"{message}; last error: {cause}" if cause else message
+
     # -- connections --------------------------------------------------------------------------------------
 
     def ready_connection(self, broker_id: int) -> Connection | None:
@@ -210,7 +236,10 @@ class Cluster:
                 if accept is not None:
                     accept(broker, result)
             except FlyqError as error:
+                if error.retriable or isinstance(error, OutcomeUnknown):
+                    self._causes.failed(api.name, error.message, self._loop.time())
                 raise RequestFailed(error) from None
+            self._causes.clear(api.name)
             return result
 
         return await self._first_success(
@@ -302,6 +331,19 @@ class Cluster:
         return connection
 
     async def _connect(self, address: Address, broker_id: int | None = None) -> Connection:
+        attempt = address, self._loop.time()
+        self._connecting.append(attempt)
+        try:
+            connection = await self._connect_and_verify(address, broker_id)
+        except FlyqError as error:
+            self._causes.failed(str(address), error.message, self._loop.time())
+            raise
+        finally:
+            self._connecting.remove(attempt)
+        self._causes.clear(str(address))
+        return connection
+
+    async def _connect_and_verify(self, address: Address, broker_id: int | None) -> Connection:
         """Connect, and verify the cluster ID, broker ID and API versions. Error messages include the address."""
         try:
             connection = await self._connector(address)

@@ -24,6 +24,7 @@ from flyq.client.producer.sequences import MAX_UNACKNOWLEDGED_BATCHES, Sequencer
 from flyq.client.retry import Backoff
 from flyq.model.errors import (
     BufferFull,
+    ClientClosed,
     CorruptBatch,
     DeliveryTimeout,
     DeliveryUnknown,
@@ -65,8 +66,8 @@ class Accumulator:
 
     __slots__ = (
         "_active", "_backoff", "_batch_size", "_delivery_timeout", "_expire_at", "_finished_bytes", "_linger", "_loop",
-        "_max_request", "adaptive", "appended", "buffer_memory", "buffered", "codec", "queue_for_compression",
-        "recreated", "sequencer", "wake_at",
+        "_max_request", "adaptive", "appended", "buffer_memory", "buffered", "codec", "explain",
+        "queue_for_compression", "recreated", "sequencer", "wake_at",
     )  # fmt: skip
 
     def __init__(
@@ -97,6 +98,8 @@ class Accumulator:
         self.codec = codec
         # If this callback is set, it is called with each full batch.
         self.queue_for_compression: Callable[[Batch], None] | None = None
+        # Adds the cause to a timeout's message. The `Sender` replaces it with one that knows the connections.
+        self.explain: Callable[[str, FlyqError | None], str] = _with_last_error
         self._loop = asyncio._get_running_loop()
         self._active: dict[PartitionQueue, None] = {}  # queues with batches waiting or in flight
         self.recreated: dict[TopicQueues, None] = {}  # recreated topics whose records `reroute` must move
@@ -500,12 +503,13 @@ class Accumulator:
         self._expire_at = min((batch.deadline for batch in self.unfinished()), default=_NEVER)
         return expired
 
-    def abandon(self, error: FlyqError) -> list[Batch]:
-        """Fail all incomplete batches, because the producer is closing."""
+    def abandon(self, error: FlyqError | None = None) -> list[Batch]:
+        """Fail all incomplete batches, because the producer is closing. The default error gives each one's outcome."""
         failed: list[Batch] = []
-        for batch in list(self.unfinished()):
-            self._finish(batch, -1, error)
-            failed.append(batch)
+        for queue in list(self._active):
+            for batch in [*(batch for batch in queue.in_flight if not batch.done), *queue.batches]:
+                self._finish(batch, -1, error or self._closed_error(queue, batch))
+                failed.append(batch)
         for queue in self._active:
             queue.batches.clear()
             queue.in_flight = []
@@ -570,13 +574,44 @@ class Accumulator:
                 reasons[queue.tp] = view.no_leader_message(queue.partition)
         return reasons
 
+    def explain_pending(self, message: str, delivery: Delivery | None = None) -> str:
+        """Add to a timeout's message the cause and, for a `delivery`, whether it may be in the log. Thread-safe."""
+        queues = list(self._active.copy())
+        if delivery is not None:
+            while delivery._batch.moved:
+                delivery = delivery._batch.moved[delivery._index]
+            batch = delivery._batch
+            queues = [queue for queue in queues if queue.tp == (batch.topic, batch.partition)]
+            # `failed` and `succeeded` clear `in_flight` first, so in another thread only a batch that is back in its
+            # queue is known to be unwritten.
+            is_unwritten = not batch.attempts or (any(batch in q.batches.copy() for q in queues) and not batch.unknown)
+            outcome = "has not been written, but may still be delivered" if is_unwritten else "may be in the log"
+            message += f"; it {outcome}"
+        return self._explain(message, queues)
+
+    def _explain(self, message: str, queues: Sequence[PartitionQueue]) -> str:
+        error = next(filter(None, (queue.last_error for queue in queues)), None)
+        if error is None and (silent := next((queue for queue in queues if queue.in_flight), None)):
+            message += f"; the leader of {silent.tp} has not responded"
+        return self.explain(message, error)
+
+    def _closed_error(self, queue: PartitionQueue, batch: Batch) -> ClientClosed:
+        unknown = batch.unknown or batch in queue.in_flight
+        outcome = "may or may not be in the log" if unknown else "were not written"
+        return ClientClosed(
+            self._explain(f"the producer closed before the acknowledgement; the records {outcome}", [queue]),
+            {"outcome": "unknown" if unknown else "not written"},
+        )
+
     def _timeout_error(self, queue: PartitionQueue, batch: Batch) -> DeliveryTimeout:
-        last = f"; last error: {queue.last_error.message}" if queue.last_error is not None else ""
         outcome = "the outcome is unknown: they may have been written" if batch.unknown else "they were not written"
         count = batch.count or len(batch.values)
-        return DeliveryTimeout(
+        message = (
             f"{count} records for {batch.topic}-{batch.partition} were not acknowledged within "
-            f"{self._delivery_timeout * 1000:.0f} ms after {batch.attempts} attempts; {outcome}{last}",
+            f"{self._delivery_timeout * 1000:.0f} ms after {batch.attempts} attempts; {outcome}"
+        )
+        return DeliveryTimeout(
+            self._explain(message, [queue]),
             {"outcome": "unknown" if batch.unknown else "not written", "attempts": batch.attempts},
         )
 
@@ -588,6 +623,10 @@ class Accumulator:
     def _deactivate_if_empty(self, queue: PartitionQueue) -> None:
         if not queue.batches and not queue.in_flight:
             self._active.pop(queue, None)
+
+
+def _with_last_error(message: str, error: FlyqError | None) -> str:
+    return message if error is None else f"{message}; last error: {error.message}"
 
 
 def _split_limit(batch: Batch, error: FlyqError) -> int:

@@ -90,6 +90,7 @@ class Sender:
         self._busy = False
         self._cluster = cluster
         self._accumulator = accumulator
+        accumulator.explain = cluster.explain
         self._acks = settings.acks_number
         self._max_in_flight = settings.max_in_flight
         self._request_size = RequestSize(settings.max_request_bytes, cluster.settings.request_timeout_ms / 1000)
@@ -145,8 +146,8 @@ class Sender:
         for connection in list(self._acks0_connections.values()):
             await connection.wait_until_read()
 
-    def stop(self, error: FlyqError) -> None:
-        """Stop sending, and fail all incomplete batches with `error`."""
+    def stop(self, error: FlyqError | None = None) -> None:
+        """Stop sending, and fail all incomplete batches with `error` or `ClientClosed`."""
         self._stopped = True
         self._cluster.on_replaced.discard(self._cluster_replaced)
         self.topics.stop()
@@ -424,6 +425,8 @@ class Sender:
     ) -> None:
         self._requests.pop(request, None)
         error = ConnectionLost("the request was cancelled") if future.cancelled() else future.exception()
+        if isinstance(error, ConnectionLost) and self._loop.time() >= request.deadline:  # see `_abort_timed_out`
+            error = ConnectionLost(f"broker {request.broker} did not respond within {self._timeout_ms / 1000:g} s")
         learn = self._request_size.completed if error is None else self._request_size.failed
         learn(size, self._loop.time() - request.sent_at)
         if error is None:

@@ -76,8 +76,9 @@ class Topics:
             async with asyncio.timeout(timeout + _METADATA_WAIT_SECONDS):
                 view = await self._cluster.topic(name, timeout=timeout)
         except TimeoutError:
+            message = f"no metadata for topic {name} arrived within {timeout * 1000:.0f} ms"
             raise DeliveryTimeout(
-                f"no metadata for topic {name} arrived within {timeout * 1000:.0f} ms; the records were not written",
+                self._cluster.explain(f"{message}; the records were not written"),
                 {"outcome": "not written", "attempts": 0},
             ) from None
         queues = self._all.get(name)

@@ -106,7 +106,7 @@ class TransactionDriver:
         self._report_outcome()
 
     def _last_failure(self) -> str:
-        return "" if self._last_error is None else f"; last error: {self._last_error.message}"
+        return self._cluster.explain("", self._last_error)
 
     def _start(self) -> None:
         if self._task is None and self.state.request is not None:

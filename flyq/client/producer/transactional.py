@@ -347,6 +347,9 @@ class TransactionalWriter:
     async def flush(self, timeout_ms: int | None = None) -> None:
         await self._writer.flush(timeout_ms)
 
+    def explain_pending(self, message: str, delivery: Delivery | None = None) -> str:
+        return self._writer.explain_pending(message, delivery)
+
     async def aclose(self, timeout_ms: int | None = None) -> None:
         if self.has_ended:
             return

@@ -101,7 +101,9 @@ class Unrouted:
 
     def stop(self, error: FlyqError | None = None) -> None:
         """Fail all waiting records, because the producer is closing."""
-        self._stopped = error or ClientClosed("the producer closed before the topic's metadata arrived")
+        self._stopped = error or ClientClosed(
+            self._cluster.explain("the producer closed before the topic's metadata arrived; nothing was written")
+        )
         for topic, task in list(self._tasks.items()):
             task.cancel()
             self._finish(topic, self._stopped)

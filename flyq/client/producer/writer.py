@@ -468,9 +468,12 @@ class Writer:
                 # With acks=0 there is no response, so also wait until the brokers have read the requests.
                 await self.sender.wait_until_read()
         except TimeoutError:
-            raise DeliveryTimeout(
-                f"flush timed out with {self.accumulator.buffered} bytes undelivered after {timeout_ms} ms"
-            ) from None
+            message = f"flush timed out with {self.accumulator.buffered} bytes undelivered after {timeout_ms} ms"
+            raise DeliveryTimeout(self.explain_pending(message)) from None
+
+    def explain_pending(self, message: str, delivery: Delivery | None = None) -> str:
+        """Add to a timeout's message the cause and, for a `delivery`, whether it may be in the log. Thread-safe."""
+        return self.accumulator.explain_pending(message, delivery)
 
     async def aclose(self, timeout_ms: int | None = None) -> None:
         if self.has_ended:
@@ -509,9 +512,7 @@ class Writer:
 
     def _stop(self) -> None:
         self._unrouted.stop()
-        self.sender.stop(
-            ClientClosed("the producer closed before the acknowledgement; the records may or may not be in the log")
-        )
+        self.sender.stop()
 
     @property
     def is_closed(self) -> bool:
