@@ -1,4 +1,4 @@
-"""Releases refuse a directory with an append journal, and open it again after a clean stop (S14)."""
+"""A release's append journal is replayed (S12). Releases without one refuse it, until a clean stop (S14)."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ import asyncio
 import pytest
 
 from tests.compat.deployment import deploy, launch, start
-from tests.compat.versions import CURRENT, on_releases
-from tests.integration.broker.test_append_journal import PARTITIONS, write_until
+from tests.compat.test_upgrade import assert_healthy
+from tests.compat.versions import CURRENT, JOURNAL_RELEASES, TIMEOUT, on_releases
+from tests.integration.broker.test_append_journal import PARTITIONS, write, write_until
 
 pytestmark = pytest.mark.slow
 
@@ -35,3 +36,27 @@ async def test_a_rollback_needs_a_clean_stop_or_a_replay(release, tmp_path):
         await start(release, node)
         async with asyncio.timeout(60), client.consumer("t", auto_offset_reset="earliest") as consumer:
             assert [(await consumer.getone()).value for _ in range(count)] == [b"x"] * count
+
+
+@on_releases(*JOURNAL_RELEASES)
+@pytest.mark.parametrize("direction", ["upgrade", "rollback"])
+async def test_a_journal_restores_its_records_in_the_other_version(release, tmp_path, direction):
+    writer, reader = (release, CURRENT) if direction == "upgrade" else (CURRENT, release)
+    async with deploy(writer, tmp_path, "standalone") as cluster, asyncio.timeout(TIMEOUT):
+        [node], client = cluster.nodes.values(), await cluster.client()
+        await client.admin.create_topics({"t": {"num_partitions": PARTITIONS}})
+        journal = node.data / "append-journal"
+        count, value = await write_until(client, journal.exists), b"none"
+        async with client.producer() as producer:
+            while not journal.exists() or journal.read_bytes().count(value) < PARTITIONS:
+                await write(producer, value := b"<after %d>" % count)
+                count += PARTITIONS
+        await node.kill()
+        # As after a power failure, only the journal has each partition's last record.
+        for segment in node.data.glob("t-*/*.log"):
+            assert value in (data := segment.read_bytes())
+            segment.write_bytes(data.replace(value, bytes(len(value))))
+        await start(reader, node)
+        async with client.consumer("t", auto_offset_reset="earliest") as consumer:
+            assert [(await consumer.getone()).value for _ in range(count)].count(value) == PARTITIONS
+        await assert_healthy(cluster)

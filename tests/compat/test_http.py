@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from flyq.model.messages.share import RELEASE
 from tests.compat.deployment import deploy, replace
 from tests.compat.test_public_api import pinned
-from tests.compat.versions import CURRENT, TRANSACTION_RELEASES, Version
-from tests.support.cluster import ProcessCluster
+from tests.compat.versions import CURRENT, JOURNAL_RELEASES, TRANSACTION_RELEASES, Version
+from tests.support.cluster import TIMEOUT, ProcessCluster
+from tests.support.share_members import ShareMember
 
 pytestmark = pytest.mark.slow
 
 ARGUMENTS = {
     "{name}": "orders",
     "{group:[^/]+}": "billing",
+    "billing/jobs": "g/jobs",
     "{id:[^/]+}": "transfers",
     "/lookup": "/lookup?field=key&value=k1",
 }
@@ -34,6 +38,15 @@ def fields(document: object, path: str) -> Iterator[str]:
     elif isinstance(document, list):
         for item in document:
             yield from fields(item, path)
+
+
+async def retry_a_job(release: Version, cluster: ProcessCluster) -> None:
+    """Give the queue `g` a job that waits for its next attempt, if the release can list it."""
+    if release.name in JOURNAL_RELEASES:
+        with closing(await cluster.open(cluster.nodes[1], TIMEOUT)) as connection:
+            member = await ShareMember(connection, "orders").join()
+            await member.acknowledge(await member.take(1), RELEASE, 3_600_000)
+            await member.leave()
 
 
 async def observe(release: Version, cluster: ProcessCluster) -> set[str]:
@@ -64,10 +77,12 @@ async def test_fields_and_series_remain(release: Version, tmp_path: Path) -> Non
         await replace(cluster, release, cluster.nodes[1])
         admin = (await cluster.client()).admin
         await admin.create_topics(["before"])  # an event for /v1/activity
+        await retry_a_job(release, cluster)
         released = await observe(release, cluster)
         assert {"/v1/groups/{group:[^/]+}.offsets.lag", "flyq_build_info ['version']"} <= released
         await replace(cluster, CURRENT, cluster.nodes[1])
         await admin.create_topics(["after"])
+        await retry_a_job(release, cluster)
 
         async def complete() -> bool:
             released.difference_update(await observe(release, cluster))

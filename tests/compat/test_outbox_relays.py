@@ -44,7 +44,8 @@ async def test_relays_take_over_in_both_directions(release, flyq_broker, tmp_pat
             execute(engine, REFUSE_DELETES)  # the successor finds a row that is published already
             save(engine, str(count))
             await flyq_broker.aio.read_records("orders", count := count + 1, timeout=TIMEOUT)
-            assert ((await last_checkpoint(client, name)).location is None) == (version is CURRENT)
+            has_location = version is not CURRENT or release.name != "0.4.0"  # `version` is that of the standby
+            assert ((await last_checkpoint(client, name)).location is not None) == has_location
             active.terminate()
             await active.wait()
             execute(engine, "DROP TRIGGER keep")
