@@ -54,7 +54,8 @@ async def test_a_journal_restores_its_records_in_the_other_version(release, tmp_
         await node.kill()
         # As after a power failure, only the journal has each partition's last record.
         for segment in node.data.glob("t-*/*.log"):
-            assert value in (data := segment.read_bytes())
+            data = segment.read_bytes()
+            assert value in data
             segment.write_bytes(data.replace(value, bytes(len(value))))
         await start(reader, node)
         async with client.consumer("t", auto_offset_reset="earliest") as consumer:
