@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import sys
 from collections.abc import Sequence
 from typing import Any
@@ -78,8 +79,7 @@ def run(arguments: Sequence[str]) -> int:
     except (click.Abort, KeyboardInterrupt):
         return INTERRUPTED
     except click.UsageError as error:
-        hint = f"; see {error.ctx.command_path} --help" if error.ctx is not None else ""
-        return _fail(error.format_message().rstrip(".") + hint, USAGE)
+        return _fail(_usage_message(error, arguments), USAGE)
     except click.ClickException as error:
         return _fail(error.format_message(), USAGE)
     except FlyqError as error:
@@ -102,6 +102,16 @@ def _main(arguments: Sequence[str]) -> Any:
     except _NO_ARGUMENTS_ERROR as error:
         click.echo(error.ctx.get_help())
         return OK
+
+
+def _usage_message(error: click.UsageError, arguments: Sequence[str]) -> str:
+    from flyq.cli.kafka_form import kafka_advice
+
+    message = error.format_message().rstrip(".")
+    if advice := kafka_advice(root, arguments):
+        cause = re.split(r"[.;]? \(?(?:[Dd]id you mean|choose from|Possible options)", message)[0]
+        return f"{cause}; {advice}"
+    return message + (f"; see {error.ctx.command_path} --help" if error.ctx is not None else "")
 
 
 def _fail(message: str, code: int) -> int:

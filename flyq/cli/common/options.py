@@ -21,9 +21,33 @@ from flyq.model.errors import ConfigError, UsageError
 if TYPE_CHECKING:
     from flyq.cli.common.runtime import Target
 
+
+def is_setting(text: str) -> bool:
+    """Return whether a value of --config is KEY=VALUE, as Kafka's tools take it, and not the name of a file."""
+    if not re.match(r"[a-z][a-z.]*=", text):
+        return False
+    from flyq.host.os_filesystem import OsFileSystem
+
+    return not OsFileSystem().exists(text)
+
+
+class _ConfigFile(click.ParamType):
+    name = "file"
+    envvar_list_splitter = "\0"  # the variable names one file
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        if is_setting(value):
+            raise click.UsageError("--config takes a file, not KEY=VALUE", ctx)
+        return value
+
+
 config_file_option = click.option(
     "--config",
     "config_file",
+    type=_ConfigFile(),
+    # The last file applies. Each value is checked, so that a later --config cannot hide a topic setting.
+    multiple=True,
+    callback=lambda _, __, files: files[-1] if files else None,
     envvar="FLYQ_CONFIG",
     metavar="FILE",
     show_envvar=True,
