@@ -20,6 +20,7 @@ from flyq.gateway.dispatcher import http_handler
 from flyq.gateway.login import LoginPage, wants_html
 from flyq.gateway.origin import allowed_names, rejection_reason
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
+from flyq.gateway.query import check_names
 from flyq.gateway.quotas import metered
 from flyq.gateway.responses import error_response, json_response
 from flyq.gateway.rest.live import LiveStreams
@@ -235,6 +236,7 @@ class Gateway:
                     if request.path in (*PAGES, "/v1/live")
                     else self._authenticator.authenticate
                 )(request)
+            check_names(request)
             result = await metered(self._registry, request, handler)
             return result if request.method == "POST" else check_response_budget(self._registry, result)
         except FlyqError as error:

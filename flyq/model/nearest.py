@@ -16,3 +16,11 @@ def did_you_mean(name: str, known: Iterable[str]) -> str:
     if close:
         return f"; did you mean {close[0]!r}?"
     return f"; choose from {', '.join(names)}" if names else ""
+
+
+def misspelled(name: str, known: Iterable[str]) -> str | None:
+    """Return the known name of which `name` is almost certainly a misspelling. Stricter than `did_you_mean`."""
+    typed = name[:_MAX_COMPARED_CHARS].strip().lower()
+    names = list(known)
+    transposed = [candidate for candidate in names if sorted(candidate) == sorted(typed)]
+    return next(iter(transposed or difflib.get_close_matches(typed, names, n=1, cutoff=0.8)), None)

@@ -10,6 +10,7 @@ from typing import Any
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, number
+from flyq.gateway.query import flag
 from flyq.gateway.responses import error_body, json_response, message_to_dict
 from flyq.gateway.rest.groups import RestGroups
 from flyq.gateway.rest.transactions import RestTransactions
@@ -70,7 +71,7 @@ class RestCluster:
         """Report the problems of `flyq admin cluster health`. `?lag=1` adds groups, dead letters and transactions."""
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
-        with_lag = request.query.get("lag") in ("1", "true")
+        with_lag = flag(request.query, "lag")
         responses, unhealthy, groups, overdue, letters = await asyncio.gather(
             self._dispatch.broadcast(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), ids),
             asyncio.gather(*(self._unhealthy_partitions(request, broker) for broker in (None, *ids))),

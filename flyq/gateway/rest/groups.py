@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from flyq.broker.monitoring.history import sum_trends
 from flyq.broker.monitoring.lag import MAX_EMPTY_BATCHES
 from flyq.gateway.dispatcher import RequestDispatcher, number
+from flyq.gateway.query import flag
 from flyq.gateway.responses import json_response
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
@@ -66,7 +67,7 @@ class RestGroups:
         message = o.ListGroupsRequest(_after(request))
         found, _ = await self._dispatch(request, apis.LIST_GROUPS, message)
         groups = [_summary(listing) for listing in found.groups]
-        if request.query.get("lag") in ("1", "true"):
+        if flag(request.query, "lag"):
             lags, _ = await self._group_lags(request)
             for row, listing in zip(groups, found.groups, strict=True):
                 row.update(_total_lag(listing, lags.get(listing.group, GroupTrend(listing.group))))

@@ -17,6 +17,7 @@ from aiohttp import web
 from yarl import URL
 
 from flyq.gateway.dispatcher import number
+from flyq.gateway.query import check_names
 from flyq.gateway.quotas import metered
 from flyq.gateway.responses import error_response
 from flyq.gateway.upgrade import session_of
@@ -220,6 +221,7 @@ async def _get(registry: ConnectionRegistry, request: web.Request, path: URL) ->
     try:
         if found.http_exception is not None:
             raise InvalidRequest(f"no streamable resource at {path.path[:200]}")
+        check_names(inner)
         response = await metered(registry, inner, found.handler)
         body = response.body if isinstance(response, web.Response) else None
         if not isinstance(body, bytes) or len(body) > MAX_EVENT_BYTES:

@@ -10,6 +10,7 @@ from typing import Any
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, partition_of, reads_uncommitted
+from flyq.gateway.query import flag
 from flyq.gateway.responses import json_response
 from flyq.gateway.rest.browsing import format_record, json_size
 from flyq.host.filesystem import Buffer
@@ -93,7 +94,7 @@ def _parse_query(query: Any) -> LookupRequest:
     field, value, order = query.get("field", ""), query.get("value"), query.get("order", "newest")
     if not field or len(field) > 255:
         raise InvalidRequest("`field` must be key, header:NAME, json:PATH or cbor:PATH")
-    prefix = query.get("prefix") in ("1", "true")
+    prefix = flag(query, "prefix")
     if value is None and not prefix:
         raise InvalidRequest("`value` is missing")
     data = (value or "").encode("utf-8", "surrogateescape")

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, number, partition_of, reads_uncommitted
+from flyq.gateway.query import flag
 from flyq.gateway.responses import json_response
 from flyq.gateway.rest.browsing import Filter, Page, PageRequest, fill_page, fill_page_backwards, json_size
 from flyq.gateway.rest.dead_letters import settled_letters
@@ -77,12 +78,12 @@ class RestRecords:
         limit = number(query.get("limit", "50"), "limit", 1, MAX_PAGE_RECORDS)
         max_field_bytes = number(query.get("cut", str(MAX_FIELD_BYTES)), "cut", 0, MAX_FIELD_BYTES)
         page_request = PageRequest(limit, max_field_bytes, Filter.of(query))
-        backwards = query.get("backwards") in ("1", "true")
+        backwards = flag(query, "backwards")
         ranges = await self._read_ranges(request, query.get("from", "end" if backwards else "start"))
         async with self._slots:
             pages = await self._pages(request, ranges, page_request, backwards)
         records, next_offsets = _merged(ranges, pages, limit, backwards)
-        if query.get("dead_letters") in ("1", "true"):
+        if flag(query, "dead_letters"):
             await self._mark_letters(request, ranges[0].topic_id, records)
         name = request.match_info["name"]
         return json_response(

@@ -9,6 +9,7 @@ import msgspec
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, broker_of
+from flyq.gateway.query import flag
 from flyq.gateway.responses import json_response, message_to_dict
 from flyq.gateway.rest.cluster import RestCluster
 from flyq.gateway.rest.dead_letters import RestDeadLetters
@@ -124,7 +125,7 @@ class Rest:
         message = k.DescribeCompactionRequest(
             topics=None if topic is None else [topic[:255]],
             after=_after_partition(request),
-            compacted_only=_flag(request, "compacted"),
+            compacted_only=flag(request.query, "compacted"),
         )
         found = await self._dispatch(request, apis.DESCRIBE_COMPACTION, message, broker=broker_of(request))
         partitions = [_with_error(message_to_dict(info)) for info in found.partitions]
@@ -146,11 +147,11 @@ class Rest:
         message = c.DescribePartitionsRequest(
             topics=topics,
             after=_after_partition(request),
-            led_only=_flag(request, "led"),
-            unhealthy_only=_flag(request, "unhealthy"),
+            led_only=flag(request.query, "led"),
+            unhealthy_only=flag(request.query, "unhealthy"),
         )
         found = await self._dispatch(request, apis.DESCRIBE_PARTITIONS, message)
-        if _flag(request, "leaders"):
+        if flag(request.query, "leaders"):
             await self._update_from_leaders(request, message, found)
         partitions = [{**message_to_dict(state), "healthy": not state.problems} for state in found.partitions]
         return json_response(
@@ -180,7 +181,7 @@ class Rest:
 
     async def _logs(self, request: web.Request, topics: list[str] | None) -> web.Response:
         message = m.DescribeLogsRequest(
-            topics=topics, after=_after_partition(request), segments=_flag(request, "segments")
+            topics=topics, after=_after_partition(request), segments=flag(request.query, "segments")
         )
         found = await self._dispatch(request, apis.DESCRIBE_LOGS, message)
         return json_response(
@@ -189,10 +190,6 @@ class Rest:
 
     async def _dispatch(self, request: web.Request, api: Api[Q, R], message: Q, *, broker: int | None = None) -> R:
         return (await self._dispatcher(request, api, message, broker=broker))[0]
-
-
-def _flag(request: web.Request, name: str) -> bool:
-    return request.query.get(name) in ("1", "true")
 
 
 def _topics(request: web.Request) -> list[str] | None:

@@ -10,6 +10,7 @@ from urllib.parse import quote, unquote_to_bytes
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher
+from flyq.gateway.query import flag
 from flyq.gateway.responses import json_response
 from flyq.model import reasons as codes
 from flyq.model.errors import FlyqError, InvalidRequest, error_from_code
@@ -39,7 +40,7 @@ class RestTransactions:
         """List a page of unfinished transactions, ordered by id. `?all=1` includes idle ids."""
         query = dict(part.partition("=")[::2] for part in request.rel_url.raw_query_string.split("&"))
         after = _parse_id(query["after"]) if query.get("after") else b""
-        message = t.DescribeTransactionsRequest(after=after, active_only=query.get("all") not in ("1", "true"))
+        message = t.DescribeTransactionsRequest(after=after, active_only=not flag(request.query, "all"))
         page, _ = await self._dispatch(request, apis.DESCRIBE_TRANSACTIONS, message)
         next_page = quote(page.transactions[-1].transactional_id, "") if page.more else ""
         return json_response({"transactions": [_row(info) for info in page.transactions], "next_page": next_page})
