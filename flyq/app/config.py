@@ -530,6 +530,17 @@ def _flatten(path: str, document: dict[str, object]) -> Iterator[tuple[str, obje
                 yield f"{section}.{key}", value
 
 
+def misspelled_variables(env: Mapping[str, str]) -> dict[str, str]:
+    """Map each variable that would be a setting, but for a missing second underscore, to the name that is read."""
+    names = (_ENV_PREFIX + key.upper().replace(".", "__") for key in KEYS)
+    return {
+        typed: name
+        for name in names
+        # Kubernetes sets variables such as FLYQ_KAFKA_PORT=tcp://... for a service named flyq-kafka.
+        if (typed := name.replace("__", "_")) in env and name not in env and not env[typed].startswith("tcp://")
+    }
+
+
 def read_environment(env: Mapping[str, str]) -> list[tuple[str, str, str]]:
     """Return (variable, section.key, value) for every `FLYQ_SECTION__KEY` and alias. Later entries take precedence."""
     found = []

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-
 import click
 
 from flyq.app.config import KEYS, SECRETS, key_definition, load_config, load_settings
@@ -11,6 +9,7 @@ from flyq.app.tls import check_tls_files
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import config_file_option, format_option
 from flyq.cli.common.output import Column, emit, note
+from flyq.cli.common.runtime import settings_environment
 
 
 @click.group(epilog=EXIT_CODES)
@@ -26,7 +25,7 @@ def show(config_file: str | None, form: str) -> None:
 
     Precedence: flag, environment (FLYQ_SECTION__KEY), file, default.
     """
-    settings = load_settings(config_file, os.environ, {})
+    settings = load_settings(config_file, settings_environment(), {})
     rows = [
         {
             "key": key,
@@ -48,7 +47,7 @@ def _hide_secret(key: str, value: object) -> object:
 @click.argument("file")
 def check(file: str) -> None:
     """Validate a configuration file and the environment."""
-    broker_config, _ = load_config(file, os.environ, {})
+    broker_config, _ = load_config(file, settings_environment(), {})
     check_tls_files(broker_config, note)
     for warning in broker_config.warnings():
         note(f"flyq: warning: {warning}")

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import os
-
 import click
 
 from flyq.app.config import BrokerConfig, load_config
 from flyq.app.tls import check_tls_files
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.output import note
-from flyq.cli.common.runtime import run_async
+from flyq.cli.common.runtime import run_async, settings_environment
 from flyq.cli.serving import create_broker, serve_until_stopped
 
 
@@ -50,7 +48,7 @@ def serve(
     flags = {"listen.host": host, "listen.port": port, "listen.insecure": insecure, "broker.data_dir": data_dir}
     if kafka or kafka_port is not None or kafka_advertise is not None:
         flags |= {"kafka.enabled": True, "kafka.port": kafka_port, "kafka.advertise": kafka_advertise}
-    config, _ = load_config(config_file, os.environ, flags)
+    config, _ = load_config(config_file, settings_environment(), flags)
     if check_config:
         check_tls_files(config, note)
         for warning in config.warnings():

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from flyq.cli.produce.record_lines import parse_json
 from flyq.model.errors import NotAvailable
 from tests.compat.deployment import deploy, replace, start
 from tests.compat.versions import CURRENT, KAFKA_RELEASES, TIMEOUT, TRANSACTION_RELEASES, Version
@@ -81,6 +82,7 @@ async def test_client_and_cli_across_versions(release: Version, tmp_path: Path, 
         assert await cli("consume events -g readers -e -f %k:%v:%h") == "a:three:source=cli"
         assert await cli("consume events --where header.source=cli") == "one\ntwo\nthree\n"
         assert await cli("tail events -n 1") == "three\n"
+        assert parse_json((await cli("consume events -o start -n 1 -f json")).encode()).value == b"one"
         assert "events" in await cli("admin groups describe readers")
         if release.name in KAFKA_RELEASES:
             await cli("admin partitions reassign events -p 0 --replicas 3,1 --wait --yes")

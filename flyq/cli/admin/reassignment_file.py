@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flyq.cli.common.documents import integer, parse_json, table, wrong_type
+from flyq.cli.common.documents import check_extra_keys, integer, parse_json, table, wrong_type
 from flyq.model.errors import InvalidName, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.names import check_topic_name
@@ -16,7 +16,7 @@ _MAX_INT32 = 2**31 - 1
 
 
 def parse_reassignments(data: bytes, path: str) -> dict[TopicPartition, list[int]]:
-    """Return each partition's replicas. Like Kafka, it ignores unknown keys. Raises `UsageError`."""
+    """Return each partition's replicas. Raises `UsageError`."""
     document = table(parse_json(data, path), path)
     if document.get("version") not in (None, 1, "1"):
         raise UsageError(f"{path}: only version 1 is supported")
@@ -33,6 +33,8 @@ def parse_reassignments(data: bytes, path: str) -> dict[TopicPartition, list[int
         except (UsageError, InvalidName) as error:
             raise UsageError(f"{path}: partitions entry {number}: {error.message}") from None
         targets[partition] = replicas
+    check_extra_keys([document], ("version", "partitions"), path)
+    check_extra_keys(entries, ("topic", "partition", "replicas", "log_dirs"), f"an entry of {path}")
     return targets
 
 

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Any
 
 from flyq.cli.common.input import CHUNK, open_input
+from flyq.cli.common.output import note
 from flyq.model.errors import UsageError
 from flyq.model.limits import MIB
-from flyq.model.nearest import did_you_mean
+from flyq.model.nearest import did_you_mean, misspelled
 from flyq.model.text import decode_text
 
 _MAX_BYTES = 64 * MIB
@@ -68,6 +69,18 @@ def table(value: object, what: str, keys: Collection[str] | None = None) -> dict
         if keys is not None and key not in keys:
             raise UsageError(f"unknown key {key[:100]!r}{did_you_mean(key, keys)}")
     return value
+
+
+def check_extra_keys(tables: Iterable[Collection[str]], keys: Collection[str], what: str) -> None:
+    """Warn once about each key besides `keys`, which other tools may have added. Refuse a misspelling."""
+    ignored: dict[str, None] = {}
+    for layout in dict.fromkeys(map(tuple, tables)):
+        for key in (key for key in layout if key not in keys):
+            if intended := misspelled(key, [known for known in keys if known not in layout]):
+                raise UsageError(f"{what} has the unknown key {key[:100]!r}; rename it to {intended!r} or remove it")
+            ignored[repr(key[:100])] = None
+    if ignored:
+        note(f"flyq: warning: ignoring the key{'s' * (len(ignored) > 1)} {', '.join([*ignored][:10])} in {what}")
 
 
 def integer(value: object, what: str, low: int, high: int) -> int:

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import codecs
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
+from functools import cache
 from itertools import pairwise
 from typing import Any
 
 import msgspec
 
+from flyq.cli.common.output import note
 from flyq.cli.common.record_format import split_tokens, unescape
 from flyq.model.errors import UsageError
 from flyq.model.limits import MAX_BATCH_BYTES
+from flyq.model.nearest import misspelled
 from flyq.model.text import BYTE_ORDER_MARKS
 from flyq.records.json_form import bytes_from_raw_json
 from flyq.records.message import Message
@@ -71,14 +74,20 @@ def line_parser(form: str, *, key: bytes | None, delimiter: bytes | None, empty_
     def null_if_empty(data: bytes | None) -> bytes | None:
         return None if empty_is_null and not data else data
 
+    @cache
+    def warn_once(text: str) -> None:
+        note(f"flyq: warning: {text}")
+
     def parse_json_with_key(line: bytes) -> Message:
-        message = parse_json(line)
+        message = parse_json(line, warn_once)
         if message.key is None:
             message.key = key
         return message
 
+    if form != "value" and delimiter is not None:
+        warn_once("ignoring -K, because -f says where the key is")
     if form == "json":  # JSON has its own null, so -Z must not turn "" into a tombstone
-        return parse_json if key is None else parse_json_with_key
+        return parse_json_with_key
     if form != "value":
         return _token_parser(form, key, null_if_empty)
     if delimiter is not None:
@@ -140,10 +149,16 @@ _JSON_OBJECT = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _JSON_HEADERS = msgspec.json.Decoder(dict[str, msgspec.Raw] | list[msgspec.Raw] | None)
 _FIELDS = frozenset(JsonRecord.__struct_fields__)
 _KCAT_FIELDS = frozenset(("topic", "partition", "offset", "tstype", "ts", "broker", "headers", "key", "payload"))
-_NO_VALUE_ADVICE = 'omit -f json to store each line as it is, or write "value": null for a tombstone'
+_KCAT_FIELDS |= {"key_schema_id", "value_schema_id"}  # with -s avro
+_LETTER_FIELDS = {"id", "source_topic", "source_partition", "source_offset", "group", "attempts", "error", "traceback"}
+_ANNOTATIONS = ({"committed"}, {"waiting"}, _LETTER_FIELDS, _LETTER_FIELDS | {"waiting"})
+"""The further fields that FlyQ prints beside a record's offset. They are derived from the record, and hold no data."""
+_INCOMPLETE_MARKERS = ("cut", "key_error", "payload_error")
+"""The REST API and kcat add these fields if they do not print the whole record."""
+_WHOLE_LINE_ADVICE = "to store each whole line as the value, omit -f json"
 
 
-def parse_json(line: bytes) -> Message:
+def parse_json(line: bytes, warn: Callable[[str], object] = lambda _: None) -> Message:
     """Parse a record as `flyq consume -f json` or `kcat -J` writes it. Raises `UsageError`."""
     try:
         try:
@@ -160,34 +175,45 @@ def parse_json(line: bytes) -> Message:
             f"is not a valid JSON record: {error}; write one object on each line, or one array of objects, in UTF-8"
         ) from None
     if not record.value and key is None and not headers:
-        raise UsageError(f'has no "value" field; {_NO_VALUE_ADVICE}')
+        raise UsageError(f'has no "value" field; {_WHOLE_LINE_ADVICE}; for a tombstone, write "value": null')
+    # Unless the record was read from a topic, the user may expect these fields to be used or stored.
+    if record.offset is None or record.partition is None:
+        for name in ("topic", "partition", "offset"):
+            if getattr(record, name) is not None:
+                warn(f'ignoring the field "{name}": TOPIC and -p choose the destination; {_WHOLE_LINE_ADVICE}')
     timestamp = None if record.timestamp == -1 else record.timestamp  # in Kafka, -1 means no timestamp
     return Message(value, key, headers or None, timestamp)
 
 
 def _convert_record(raw: dict[str, msgspec.Raw]) -> JsonRecord:
-    """Convert a JSON object in another layout, such as kcat's.
-
-    An object with unknown fields and no `value` is rejected: it would become a tombstone, and its data would be lost.
-    """
-    fields: dict[str, Any] = dict(raw)
+    """Convert a JSON object in another layout, such as kcat's. Raises `UsageError` if a field would be lost."""
+    is_kcat = "payload" in raw and "value" not in raw
+    _check_fields(raw, _KCAT_FIELDS if is_kcat else _FIELDS)
+    fields: dict[str, Any] = {name: raw[name] for name in raw.keys() & _FIELDS}
     headers = _JSON_HEADERS.decode(raw.get("headers", _NULL))
-    if "value" not in fields and "payload" in fields and fields.keys() <= _KCAT_FIELDS:
-        fields = {"value": raw["payload"], "key": raw.get("key"), "timestamp": raw.get("ts"), "headers": headers}
+    if is_kcat:
+        fields |= {"value": raw["payload"], "timestamp": raw.get("ts")}
         # kcat can write headers as a flat list: name, value, name, value.
         if isinstance(headers, list) and headers and memoryview(headers[0])[0] == ord('"'):
             fields["headers"] = [headers[index : index + 2] for index in range(0, len(headers), 2)]
     if isinstance(headers, dict):
         fields["headers"] = list(headers.items())
-    for name in fields:
-        if name in _FIELDS:
-            continue
-        intended = name.strip().lower()
-        if intended in ("key", "value", "headers") and intended not in fields:
-            raise UsageError(f'has the field {name[:100]!r}; write "{intended}"')
-        if "value" not in fields:
-            raise UsageError(f'has no "value" field, and {name[:100]!r} would be lost; {_NO_VALUE_ADVICE}')
-    return _JSON.decode(msgspec.json.encode({name: fields[name] for name in fields.keys() & _FIELDS}))
+    return _JSON.decode(msgspec.json.encode(fields))
+
+
+def _check_fields(names: Collection[str], known: frozenset[str]) -> None:
+    unknown = [name for name in names if name not in known]
+    if not unknown or ("offset" in names and "value" in names and set(unknown) in _ANNOTATIONS):
+        return
+    name = unknown[0]
+    if name in _INCOMPLETE_MARKERS and "offset" in names:
+        raise UsageError(f"has the field {name!r}, so it is not the whole record; copy it with flyq consume -f json")
+    intended = misspelled(name, sorted(known.difference(names)))
+    fix = f'write "{intended}"' if intended else 'a record has "key", "value", "headers" and "timestamp"'
+    listed = ", ".join(repr(name[:100]) for name in unknown[:5]) + ", ..." * (len(unknown) > 5)
+    raise UsageError(
+        f"has the unknown field{'s' * (len(unknown) > 1)} {listed}, which would be lost; {fix}; {_WHOLE_LINE_ADVICE}"
+    )
 
 
 def _token_parser(form: str, key: bytes | None, null_if_empty: Callable[[bytes], bytes | None]) -> LineParser:

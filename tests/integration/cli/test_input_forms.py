@@ -26,7 +26,6 @@ def test_line_forms(flyq: Flyq, topic: str) -> None:
     cases = [
         ("-f json", b'{"key":"a","payload":"x","ts":-1,"headers":["h","1"]}', ("a", "x")),
         ("-f json", b'{"key":"a"}', ("a", None)),
-        ("-f json", b'{"value":"x","comment":1}', (None, "x")),
         ("-f json -k a", b'\xef\xbb\xbf{"value":"x"}\r\n\r\n', ("a", "x")),
         ("-f json -k a", '{"key":"b","value":"ü"}\r\n'.encode("utf-16"), ("b", "ü")),
         (r"-K \t", b"a\tx\\ty\n", ("a", "x\\ty")),
@@ -41,6 +40,14 @@ def test_line_forms(flyq: Flyq, topic: str) -> None:
     records = stored(flyq, topic)
     assert [(record["key"], record["value"]) for record in records] == [case[2] for case in cases]
     assert records[0]["headers"] == [["h", "1"]]
+
+
+def test_a_json_document_is_refused_as_a_record_and_stored_as_a_value(flyq: Flyq, topic: str) -> None:
+    line = b'{"sensor": "b1", "value": 21.5, "unit": "C"}'
+    done = flyq("produce", topic, "-f", "json", stdin=line)
+    assert done.code == 2 and "line 1 has the unknown fields 'sensor', 'unit'" in done.err
+    assert flyq("produce", topic, stdin=line).code == 0
+    assert [record["value"] for record in stored(flyq, topic)] == [line.decode()]
 
 
 def test_suspicious_input_gets_a_warning(flyq: Flyq, topic: str) -> None:

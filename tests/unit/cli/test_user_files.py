@@ -12,7 +12,7 @@ from flyq.cli.admin.groups.offset_files import FileOffset, csv_text, parse_offse
 from flyq.cli.admin.users import new_password
 from flyq.cli.common.results import Results
 from flyq.cli.common.runtime import Target
-from flyq.cli.produce.record_lines import line_parser, parse_json
+from flyq.cli.produce.record_lines import line_parser
 from flyq.cli.root import run
 from flyq.model.errors import ConfigError, UsageError
 
@@ -45,9 +45,35 @@ def test_an_empty_json_value_is_never_a_tombstone(key: bytes | None) -> None:
     assert (message.key, message.value) == (b"", b"")
 
 
-@pytest.mark.parametrize("extra", [b"1e999", b'"\xff"'])
-def test_the_content_of_an_extra_json_field_is_ignored(extra: bytes) -> None:
-    assert parse_json(b'{"value":"a","extra":%s}' % extra).value == b"a"
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ('"grup": "g", "offsets": [{%s}]', "rename it to 'group'"),
+        ('"groups": [{"group": "g", "ofsets": [{%s}]}]', "rename it to 'offsets'"),
+        ('"offsets": [{%s, "metdata": "m"}]', "rename it to 'metadata'"),
+        ('"offsets": [{%s, "offset": 6}]', "'offset' twice"),
+        ('"groups": [], "offsets": [{%s}]', 'into "groups"'),
+    ],
+)
+def test_no_part_of_a_json_offsets_file_is_skipped(fields: str, message: str) -> None:
+    fields %= '"topic": "t", "partition": 0, "offset": 5'
+    with pytest.raises(UsageError, match=message):
+        parse_offsets(f'{{"format": 1, {fields}}}'.encode())
+
+
+def test_other_keys_of_a_json_offsets_file_get_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
+    data = b'{"format": 1, "offsets": [{"topic": "t", "partition": 0, "offset": 5, "lag": 1}]}'
+    assert parse_offsets(data) == [FileOffset(None, "t", 0, 5)]
+    assert "ignoring the key 'lag'" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("command", ["serve --check-config", "config show", "consume t -o never"])
+def test_a_variable_with_one_underscore_gets_a_warning(command: str, monkeypatch, capsys) -> None:
+    monkeypatch.setenv("FLYQ_LOG_RETENTION_MS", "-1")
+    monkeypatch.setenv("FLYQ_KAFKA_PORT", "tcp://10.0.0.1:9092")
+    run(command.split())
+    [warning] = [line for line in capsys.readouterr().err.splitlines() if "ignoring" in line]
+    assert warning.endswith("FLYQ_LOG_RETENTION_MS; the setting is FLYQ_LOG__RETENTION_MS")
 
 
 @pytest.mark.parametrize("data", [b"t,0,5\nt,1,6\n", b"t,0.0,5.0\nt,1.0,6.0\n"])

@@ -19,6 +19,7 @@ import msgspec
 from msgspec import Meta
 
 from flyq.cli.common.csv_table import escape_cell, read_table, whole_number
+from flyq.cli.common.documents import check_extra_keys, parse_json
 from flyq.cli.common.group_names import group_bytes, id_bytes, id_text
 from flyq.model.errors import UsageError
 from flyq.model.limits import MAX_OFFSET_METADATA, MIB
@@ -119,12 +120,24 @@ def _from_json(text: str) -> list[FileOffset]:
         raise UsageError(f"invalid JSON offsets file: {error}") from None
     if document.format != FORMAT:
         raise UsageError(f"the file has format version {document.format}; only version {FORMAT} is supported")
+    _check_keys(parse_json(text.encode(), "the JSON offsets file"))
+    if document.groups is not None and (document.offsets or document.group is not None):
+        raise UsageError('invalid JSON offsets file: move "group" and "offsets" into "groups", or remove "groups"')
     groups = document.groups
     if groups is None:
         if document.offsets is None:
             raise UsageError("invalid JSON offsets file: it has neither groups nor offsets")
         groups = [_Group(document.group, document.offsets)]
     return [_to_file_offset(group.group, entry) for group in groups for entry in group.offsets]
+
+
+def _check_keys(document: Any) -> None:
+    """Report the keys that `_Document` has skipped. The document must already have been validated."""
+    groups = document.get("groups") or []
+    entries = (entry for group in (document, *groups) for entry in group.get("offsets") or ())
+    check_extra_keys([document], _Document.__struct_fields__, "the file")
+    check_extra_keys(groups, _Group.__struct_fields__, "a group of the file")
+    check_extra_keys(entries, _Entry.__struct_fields__, "an offset of the file")
 
 
 def _parse_row(row: dict[str, str], line: int) -> FileOffset:

@@ -29,8 +29,15 @@ def test_the_order_of_replicas_is_kept(encoding: str) -> None:
         ({"partitions": [ENTRY | {"replicas": []}]}, "at least one broker"),
         ({"partitions": [ENTRY | {"replicas": [1, 1]}]}, "a broker twice"),
         ({"partitions": [ENTRY | {"log_dirs": ["/a", "any"]}]}, "one data directory"),
+        ({"partitions": [ENTRY | {"log_dir": ["/a", "any"]}]}, "rename it to 'log_dirs'"),
     ],
 )
 def test_mistakes_are_named(document: object, message: str) -> None:
     with pytest.raises(UsageError, match=message):
         parse_reassignments(json.dumps(document).encode(), "f")
+
+
+def test_other_keys_get_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
+    data = json.dumps({"partitions": [ENTRY | {"observers": [1]}]}).encode()
+    assert parse_reassignments(data, "f") == {("t", 1): [3, 1]}
+    assert "ignoring the key 'observers'" in capsys.readouterr().err

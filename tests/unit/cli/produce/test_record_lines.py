@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from flyq.cli.common.record_format import record_document
+from flyq.cli.dead_letters.letter import Letter
 from flyq.cli.produce.json_splitter import JsonSplitter
 from flyq.cli.produce.record_lines import LineSplitter, line_parser, parse_header, parse_json
+from flyq.client.records import ConsumerRecord
 from flyq.model.errors import UsageError
 from flyq.records.message import Message
 
@@ -108,6 +113,49 @@ def test_any_line_is_a_message_or_a_usage_error(line: bytes) -> None:
             assert error.message
 
 
+@pytest.mark.parametrize(
+    ("line", "expected_message"),
+    [
+        (b'{"sensor": "b1", "value": 21.5, "unit": "C"}', "unknown fields 'sensor', 'unit', which .* omit -f json"),
+        (b'{"value": 1, "extra": 1e999}', "unknown field 'extra'"),
+        (b'{"value": 1, "payload": 2}', "unknown field 'payload'"),
+        (b'{"value": 1, "ts": 2}', "unknown field 'ts'"),
+        (b'{"payload": 1, "unit": "C"}', "unknown field 'unit'"),
+        (b'{"value": 1, "committed": true}', "unknown field 'committed'"),
+        (b'{"value": 1, "partition": 0, "offset": 1, "id": 7}', "unknown field 'id'"),
+        (b'{"value": 1, "timestmap": 2}', 'write "timestamp"'),
+        (b'{" Value": 1}', 'write "value"'),
+        (b'{"offset": 1, "value": "sho", "cut": {"value": 5}}', "not the whole record"),
+        (b'{"offset": 1, "payload": null, "payload_error": "no schema"}', "not the whole record"),
+    ],
+)
+def test_a_json_field_is_never_dropped(line: bytes, expected_message: str) -> None:
+    with pytest.raises(UsageError, match=expected_message):
+        parse_json(line)
+
+
+def test_what_other_commands_print_is_read_without_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
+    record = ConsumerRecord("t", 0, 1, 2, b"k", b"v", [("h", b"1")])
+    printed, letter = record_document(record), Letter.of(record).document()
+    kcat = {"topic": "t", "partition": 0, "offset": 1, "tstype": "create", "ts": 2, "broker": 1}
+    kcat |= {"headers": ["h", "1"], "key": "k", "payload": "v"}
+    for document in (
+        *(printed, printed | {"committed": None}, printed | {"waiting": True}),
+        *(letter, letter | {"waiting": True}),
+        *(kcat, kcat | {"key_schema_id": 1, "value_schema_id": 2}),
+    ):
+        assert plain("json")(json.dumps(document).encode()) == Message(b"v", b"k", [("h", b"1")], 2)
+    assert capsys.readouterr().err == ""
+
+
+def test_an_ignored_destination_or_delimiter_gets_one_warning(capsys: pytest.CaptureFixture[str]) -> None:
+    parse = line_parser("json", key=None, delimiter=b":", empty_is_null=False)
+    for _ in range(2):
+        assert parse(b'{"value": "v", "partition": 2}') == Message(b"v")
+    delimiter, partition = capsys.readouterr().err.splitlines()
+    assert "ignoring -K" in delimiter and 'ignoring the field "partition"' in partition
+
+
 def test_headers_of_options() -> None:
     assert parse_header("a=b=c") == ("a", b"b=c")
     assert parse_header("a=") == ("a", b"")
@@ -117,7 +165,7 @@ def test_headers_of_options() -> None:
 
 
 def test_nested_json_is_stored_as_written() -> None:
-    for extra in (b"", b', "note": 1'):
+    for extra in (b"", b', "offset": 1, "committed": null'):
         message = parse_json(b'{"key": 7, "value": {"total": 9.90, "n": 1e999}, "headers": [["h", [1]]]%s}' % extra)
         assert (message.key, message.value) == (b"7", b'{"total": 9.90, "n": 1e999}')
         assert message.headers == [("h", b"[1]")]
