@@ -31,8 +31,7 @@ def is_setting(text: str) -> bool:
     return not OsFileSystem().exists(text)
 
 
-class _ConfigFile(click.ParamType):
-    name = "file"
+class _ConfigFile(click.types.StringParamType):
     envvar_list_splitter = "\0"  # the variable names one file
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:

@@ -176,6 +176,8 @@ def parse_json(line: bytes, warn: Callable[[str], object] = lambda _: None) -> M
         ) from None
     if not record.value and key is None and not headers:
         raise UsageError(f'has no "value" field; {_WHOLE_LINE_ADVICE}; for a tombstone, write "value": null')
+    if not record.value:
+        warn('a record without "value" is written as a tombstone; "value": null does that without this warning')
     # Unless the record was read from a topic, the user may expect these fields to be used or stored.
     if record.offset is None or record.partition is None:
         for name in ("topic", "partition", "offset"):

@@ -156,6 +156,12 @@ def test_an_ignored_destination_or_delimiter_gets_one_warning(capsys: pytest.Cap
     assert "ignoring -K" in delimiter and 'ignoring the field "partition"' in partition
 
 
+def test_only_an_implicit_tombstone_gets_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
+    for line, warns in ((b'{"key": "k"}', True), (b'{"key": "k", "value": null}', False)):
+        assert plain("json")(line) == Message(None, b"k")
+        assert ("tombstone" in capsys.readouterr().err) == warns
+
+
 def test_headers_of_options() -> None:
     assert parse_header("a=b=c") == ("a", b"b=c")
     assert parse_header("a=") == ("a", b"")
