@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 from contextlib import suppress
 from typing import Any
 
@@ -56,6 +57,13 @@ def bytes_from_raw_json(name: str, raw: msgspec.Raw) -> bytes | None:
             return bytes_from_json(name, {"base64": msgspec.json.decode(raw, type=_Base64).base64})
     str(raw, "utf-8")  # raises if `raw` is not UTF-8, which msgspec does not check for `Raw` values
     return bytes(raw)
+
+
+def header_pairs(raw: msgspec.Raw, decoded: dict[str, msgspec.Raw]) -> list[tuple[str, msgspec.Raw]]:
+    """Return the headers of a JSON object. Raises `UsageError` if decoding has dropped a repeated name."""
+    if len(json.loads(str(raw, "utf-8"), object_pairs_hook=list, parse_int=str)) > len(decoded):
+        raise UsageError("headers repeat a name; write them as an array of [name, value] pairs")
+    return list(decoded.items())
 
 
 def json_headers(headers: Headers) -> list[list[Any]]:

@@ -17,7 +17,7 @@ from flyq.model.errors import UsageError
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.nearest import misspelled
 from flyq.model.text import BYTE_ORDER_MARKS
-from flyq.records.json_form import bytes_from_raw_json
+from flyq.records.json_form import bytes_from_raw_json, header_pairs
 from flyq.records.message import Message
 
 MAX_LINE = MAX_BATCH_BYTES
@@ -199,7 +199,7 @@ def _convert_record(raw: dict[str, msgspec.Raw]) -> JsonRecord:
         if isinstance(headers, list) and headers and memoryview(headers[0])[0] == ord('"'):
             fields["headers"] = [headers[index : index + 2] for index in range(0, len(headers), 2)]
     if isinstance(headers, dict):
-        fields["headers"] = list(headers.items())
+        fields["headers"] = header_pairs(raw["headers"], headers)
     return _JSON.decode(msgspec.json.encode(fields))
 
 

@@ -20,7 +20,7 @@ from flyq.model.limits import KIB
 from flyq.model.messages.core import TopicInfo
 from flyq.model.text import BYTE_ORDER_MARKS, Utf8Transcoder
 from flyq.records.builder import BatchBuilder, check_timestamp, record_size
-from flyq.records.json_form import bytes_from_raw_json
+from flyq.records.json_form import bytes_from_raw_json, header_pairs
 from flyq.records.message import Headers
 from flyq.records.partitioner import DEFAULT_PARTITIONER, PARTITIONERS
 
@@ -158,7 +158,7 @@ def _record(item: Raw, now_ms: int) -> InputRecord:
         raise InvalidRecord("headers must be an object or an array of [name, value] pairs") from None
     headers = [
         (name, bytes_from_raw_json("a header", raw))
-        for name, raw in (pairs.items() if isinstance(pairs, dict) else pairs)
+        for name, raw in (header_pairs(record.headers, pairs) if isinstance(pairs, dict) else pairs)
     ]
     key, value = bytes_from_raw_json("key", record.key), bytes_from_raw_json("value", record.value)
     timestamp = now_ms if record.timestamp is None or record.timestamp == -1 else check_timestamp(record.timestamp)

@@ -20,7 +20,7 @@ from flyq.gateway import request_body
 from flyq.gateway.request_body import MAX_BODY_BYTES
 from flyq.gateway.rest.produce_input import MAX_RECORDS, parse_records
 from flyq.model import limits
-from flyq.model.errors import NotEnoughReplicas, NotLeader, RecordTooLarge, RequestTimedOut
+from flyq.model.errors import InvalidRequest, NotEnoughReplicas, NotLeader, RecordTooLarge, RequestTimedOut
 from flyq.model.messages import core as m
 from flyq.model.request import Reply
 from flyq.model.topic_config import TopicConfig
@@ -229,3 +229,8 @@ async def test_a_write_does_not_wait_for_the_threads_of_rest_reads(rig: Any) -> 
     finally:
         released.set()
         await asyncio.gather(*readers)
+
+
+def test_a_repeated_header_name_is_not_dropped() -> None:
+    with pytest.raises(InvalidRequest, match="record 0: headers repeat a name"):
+        parse_records(b'{"value": 1, "headers": {"h": "1", "h": "2"}}', 0)

@@ -124,6 +124,7 @@ def test_any_line_is_a_message_or_a_usage_error(line: bytes) -> None:
         (b'{"value": 1, "committed": true}', "unknown field 'committed'"),
         (b'{"value": 1, "partition": 0, "offset": 1, "id": 7}', "unknown field 'id'"),
         (b'{"value": 1, "timestmap": 2}', 'write "timestamp"'),
+        (b'{"value": 1, "headers": {"h": "1", "h": "2"}}', "headers repeat a name"),
         (b'{" Value": 1}', 'write "value"'),
         (b'{"offset": 1, "value": "sho", "cut": {"value": 5}}', "not the whole record"),
         (b'{"offset": 1, "payload": null, "payload_error": "no schema"}', "not the whole record"),
