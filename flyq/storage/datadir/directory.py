@@ -34,7 +34,6 @@ JOURNAL_FORMAT_VERSION = 4
 _KIND = b"FQDF"
 _FORMAT_LOCK = threading.Lock()
 """Raft and the journal change the format from different threads."""
-_NOT_WRITABLE = frozenset((errno.EROFS, errno.EACCES, errno.EPERM))
 
 
 class DirectoryMeta(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -155,10 +154,15 @@ def translate_os_errors(operation: str, data_dir: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        if error.errno in _NOT_WRITABLE:
+        path = error.filename or data_dir
+        if error.errno == errno.EROFS:
             raise ReadOnlyFolder(
-                f"{data_dir} cannot be written ({error.strerror}): mount it read-write or grant this user write "
-                "permission"
+                f"{data_dir} cannot be written ({error.strerror}: {path}): mount it read-write"
+            ) from error
+        if error.errno in (errno.EACCES, errno.EPERM):
+            raise ReadOnlyFolder(
+                f"{path} cannot be accessed ({error.strerror}): grant this user permission to read and write it and "
+                "its directory"
             ) from error
         if is_full(error):
             raise StorageFull(f"the disk is full: {operation} failed ({error}); {DISK_FULL_ADVICE}") from error

@@ -28,6 +28,7 @@ from flyq.storage.datadir.directory import (
     partition_directories,
     purge_removed,
     read_directory_meta,
+    translate_os_errors,
     write_directory_meta,
 )
 from flyq.storage.files.checked_file import write_checked
@@ -101,6 +102,12 @@ def test_locking_creates_the_directory_and_names_obstacles(fs: SimFileSystem) ->
     fs.read_only = True
     with pytest.raises(ReadOnlyFolder, match="/d cannot be written"):
         lock_data_directory(fs, "/d")
+
+
+@pytest.mark.parametrize("code", [errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EIO])
+def test_a_translated_error_names_the_file(code: int) -> None:
+    with pytest.raises((ReadOnlyFolder, StorageFull, StorageFailed), match="/d/file"), translate_os_errors("x", "/d"):
+        raise OSError(code, "reason", "/d/file")
 
 
 def test_only_partition_directories_are_looked_at(fs: SimFileSystem) -> None:
