@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Iterable
 from functools import partial
@@ -39,6 +40,7 @@ from flyq.replica.maintenance.scrubber import ScrubSettings
 from flyq.security.authn.principal_rules import parse_rule
 from flyq.security.tls.port_tls import PortFiles
 from flyq.security.validation.isolation import ValidationSettings
+from flyq.storage.datadir.directory import is_journal_announced
 
 if TYPE_CHECKING:
     from flyq.kafka.listener import KafkaListener
@@ -105,6 +107,13 @@ class Broker:
 
     async def start(self) -> None:
         """Start the broker and return once it serves requests. On `FlyqError`, nothing is left open."""
+        try:
+            await self._start()
+        except asyncio.CancelledError:  # the process then exits with 0, as after a clean shutdown
+            await asyncio.to_thread(_warn_of_journal, self._fs, self._config.broker.data_dir)
+            raise
+
+    async def _start(self) -> None:
         config = self._config
         for warning in config.warnings():
             _log.warning("%s", warning)
@@ -321,6 +330,16 @@ class Broker:
     def _default_advertised_host(self) -> str:
         host = self._config.listen.host
         return "127.0.0.1" if host in _ANY_ADDRESS else host
+
+
+def _warn_of_journal(fs: FileSystem, data_dir: str) -> None:
+    with contextlib.suppress(FlyqError):  # the next start reports an unreadable directory
+        if is_journal_announced(fs, data_dir):
+            _log.warning(
+                "the broker was stopped while starting, and the append journal remains; start the broker again, or run "
+                "`flyq log replay %s` before a rollback or before reading or copying segments",
+                data_dir,
+            )
 
 
 def _certificates(peer: PeerCertificateCheck, listeners: Iterable[ClientListenerTls]) -> list[CertificateInfo]:

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
+from functools import partial
+from typing import TypeVar
 
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import FlyqError, ForeignFolder, UsageError
 from flyq.storage.datadir.directory import read_directory_meta, translate_os_errors
+from flyq.storage.datadir.disk_reserve import RESERVE_FILE
 from flyq.storage.datadir.inventory import scan_partition_directories
 from flyq.storage.datadir.manifest import Manifest
 from flyq.storage.datadir.markers import LOSSY_FILE, Marker
+from flyq.storage.files.failures import is_full
 from flyq.storage.files.identity import read_identity
 from flyq.storage.journal.file import JournalFile
 from flyq.storage.journal.placement import FlushFailed, absent_entries, segment_path
 from flyq.storage.journal.replay import newest_entries, replay
 from flyq.storage.segment.segment import LOG_SUFFIX
+
+T = TypeVar("T")
 
 
 def incomplete_segments(fs: FileSystem, data_dir: str, paths: Iterable[str]) -> list[str]:
@@ -55,14 +61,30 @@ def replay_offline(fs: FileSystem, data_dir: str) -> list[str]:
         manifest = Manifest.load(fs, data_dir)
         owned = frozenset(manifest)
         lossy = Marker(fs, data_dir, LOSSY_FILE, owned)
+        notes: list[str] = []
+        using_reserve = partial(_using_reserve, fs, data_dir, notes)
         try:
             _flush(fs, data_dir)
-            found = scan_partition_directories(fs, data_dir, meta.cluster_id)
-            notes = [f"{each.reason}; moved to {each.moved_to}" for each in found.set_aside]
-            return notes + replay(fs, JournalFile(fs, data_dir), found.directories, manifest, lossy, threads=4)
+            found = using_reserve(lambda: scan_partition_directories(fs, data_dir, meta.cluster_id))
+            notes += [f"{each.reason}; moved to {each.moved_to}" for each in found.set_aside]
+            journal = JournalFile(fs, data_dir)
+            replayed = using_reserve(lambda: replay(fs, journal, found.directories, manifest, lossy, threads=4))
+            return notes + replayed
         except FlushFailed:
-            lossy.add(owned)  # the broker's own flush will not see the error again (S3)
+            using_reserve(lambda: lossy.add(owned))  # the broker's own flush will not see the error again (S3)
             raise
+
+
+def _using_reserve(fs: FileSystem, data_dir: str, notes: list[str], work: Callable[[], T]) -> T:
+    """Run `work`. If it finds the disk full, delete the reserve file and retry once, as a broker does (S7)."""
+    try:
+        return work()
+    except OSError as error:
+        if not is_full(error) or not fs.exists(path := f"{data_dir}/{RESERVE_FILE}"):
+            raise
+    fs.unlink(path)
+    notes.append(f"the disk is full: deleted the reserve file {path}, which the broker recreates once there is room")
+    return work()
 
 
 def _flush(fs: FileSystem, data_dir: str) -> None:
