@@ -8,16 +8,18 @@ The durability contract, which the simulated file system enforces:
 - creations, renames and removals survive only after `sync_dir` of the directory;
 - after a power failure, a file replaced by rename is either the old or the new one, with all its synced data intact.
 
-Errors are `OSError` with the usual errno. Callers translate them; a failed `sync` is never retried (S3).
+Errors are `OSError` with the usual errno and the file's name. Callers translate them; a failed `sync` is never retried
+(S3).
 """
 
 from __future__ import annotations
 
 import contextlib
 import errno
-import sys
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol, TypeAlias
+
+from flyq.host.bulk_writes import BulkWriter
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 
@@ -238,31 +240,24 @@ class FileSystem(Protocol):
         ...
 
 
-def write_new(fs: FileSystem, path: str, data: Buffer | list[bytes], sync_bytes: int = sys.maxsize) -> None:
+def write_new(fs: FileSystem, path: str, data: Buffer | list[bytes]) -> None:
     """Write and sync a new file, replacing any that a crash left at `path`.
 
-    The caller must call `sync_dir` to make the name durable. An error may leave a partial file. Syncing after every
-    `sync_bytes` keeps a large file from delaying the flushes of other files. `data` can be a list of its parts.
+    The caller must call `sync_dir` to make the name durable. An error may leave a partial file. A large file is
+    paced (S15). `data` can be a list of its parts.
     """
     fs.unlink(path)
     file = fs.open_append(path, exclusive=True)
     try:
-        unsynced = 0
+        writer = BulkWriter(file)
         for buffer in data if isinstance(data, list) else (data,):
-            for start in range(0, len(buffer), sync_bytes):
-                if unsynced >= sync_bytes:
-                    file.sync()
-                    unsynced = 0
-                part = memoryview(buffer)[start:][:sync_bytes]
-                if file.append([part]) != len(part):
-                    raise OSError(errno.ENOSPC, "short write", path)
-                unsynced += len(part)
+            writer.write(buffer)
         file.sync()
     finally:
         file.close()
 
 
-def write_durably(fs: FileSystem, path: str, data: Buffer | list[bytes], sync_bytes: int = sys.maxsize) -> None:
+def write_durably(fs: FileSystem, path: str, data: Buffer | list[bytes]) -> None:
     """Atomically and durably replace `path` with `data`. A crash leaves either the old or the new file.
 
     After a failed write or rename the temporary file is removed, to free its space, and a full disk raises
@@ -270,7 +265,7 @@ def write_durably(fs: FileSystem, path: str, data: Buffer | list[bytes], sync_by
     """
     temporary = path + ".tmp"
     try:
-        write_new(fs, temporary, data, sync_bytes)
+        write_new(fs, temporary, data)
         fs.rename(temporary, path)
     except OSError as error:
         with contextlib.suppress(OSError):

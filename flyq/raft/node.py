@@ -11,14 +11,15 @@ import logging
 import random
 import secrets
 from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
 
 from flyq.host.clock import Clock, SystemClock
 from flyq.host.filesystem import FileSystem
 from flyq.host.tasks import start_loop
-from flyq.model.errors import BrokerShuttingDown, FlyqError, InvalidRequest, NotReady, OutcomeUnknown
-from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_COMMAND_BYTES, MAX_NODE_ID
+from flyq.model.errors import BrokerShuttingDown, FlyqError, InvalidRequest, NotReady, OutcomeUnknown, StorageFull
+from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_COMMAND_BYTES, MAX_NODE_ID, MIB
 from flyq.net.peer.transport import PROCESS_ID_SIZE, Hello, Transport
 from flyq.raft.applier import Applier, state_machine_failure
 from flyq.raft.core.raft_log import ENTRY_COST
@@ -32,6 +33,7 @@ from flyq.raft.machine_types import (
     RaftConfig,
     Role,
     RosterChanged,
+    SnapshotData,
     Status,
     StepDone,
     TransferRequest,
@@ -45,6 +47,9 @@ from flyq.raft.voter_set import MAX_VOTERS, encode_voters
 from flyq.raft.writer import ClusterWriter
 
 _log = logging.getLogger("flyq.raft")
+
+STAGED_SNAPSHOT_BYTES = MIB
+"""A larger snapshot would keep the writer from appending for too long on a slow disk."""
 
 
 class ClusterNode:
@@ -425,7 +430,29 @@ class ClusterNode:
             index, body = await self._applier.capture()
             self._check_open()  # if a full disk has replaced `driver` meanwhile, it refuses with `StorageFull`
             self.disk.check_snapshot(len(body) + self._store.journal.size, driver.unwritten_bytes)
-            return driver.save_snapshot(index, body)
+            log = driver.engine.machine.log
+            if len(body) <= STAGED_SNAPSHOT_BYTES or (term := log.term_at(index)) is None:
+                return driver.save_snapshot(index, body)
+            return await self._stage_and_save(driver, SnapshotData(index, term, body, log.voters_at(index)))
+
+    async def _stage_and_save(self, driver: Driver, snapshot: SnapshotData) -> asyncio.Future[None] | None:
+        """Write a large snapshot in its own thread, so that the writer continues to append meanwhile (S15)."""
+        loop, thread = asyncio.get_running_loop(), ThreadPoolExecutor(1, thread_name_prefix="flyq-snapshot")
+        try:
+            await loop.run_in_executor(thread, self._store.stage_snapshot, snapshot)
+        except FlyqError as error:
+            if not isinstance(error, StorageFull):
+                self._fail(error)  # RF2
+            raise
+        else:
+            self._check_open()
+            if (saved := driver.save_snapshot(snapshot.index, snapshot.body)) is not None:
+                await asyncio.wait([saved])
+            return saved
+        finally:
+            discarded = loop.run_in_executor(thread, self._store.discard_staged)
+            thread.shutdown(wait=False)
+            await discarded
 
     def _on_applied(self, index: int) -> None:
         """Start a snapshot if one is due."""

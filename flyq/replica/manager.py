@@ -42,7 +42,12 @@ from flyq.replica.driver import FrameSender, ReplicationDriver
 from flyq.replica.liveness.disk_state import DiskWaits
 from flyq.replica.log_directories import NO_INTACT_RECORDS_ERRORS, DirectoryChangeQueue, LogDirectories, split_in_half
 from flyq.replica.maintenance.compactor import COMPACTION_DEFAULTS, CompactionSettings, Compactor
-from flyq.replica.maintenance.housekeeping import HOUSEKEEPING_SECONDS, LogMaintainer, run_housekeeping
+from flyq.replica.maintenance.housekeeping import (
+    HOUSEKEEPING_SECONDS,
+    LogMaintainer,
+    maintain_journal,
+    run_housekeeping,
+)
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, Indexer, IndexerSettings
 from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, Scrubber, ScrubSettings
 from flyq.replica.opening import describe_truncated_batches, log_open_report, offline_errors
@@ -250,6 +255,8 @@ class PartitionManager:
             ),
             start_loop("flyq-scrub", self.scrubber.run, lambda: self.partitions),
         ]
+        if self.context.flush_router is not None:
+            self._tasks.append(start_loop("flyq-journal", maintain_journal, self.context.flush_router))
 
     async def _reconcile(
         self, image: MetadataImage, assigned: AssignedPartitions, deleted: Mapping[int, TopicState]

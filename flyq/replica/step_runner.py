@@ -17,6 +17,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from flyq.host.bulk_writes import reporting_progress
 from flyq.model.errors import LogClosed, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.replica.context import REPLICATION_READ_THREADS, ReplicaContext
@@ -102,7 +103,7 @@ class StepRunner:
         self._begin(partition, step)
 
     def oldest_write_age(self) -> float:
-        """Return how many seconds the oldest running step or flush has been executing, or 0."""
+        """Return how many seconds the oldest running step or flush has made no progress, or 0."""
         now = self._context.clock.monotonic()
         return now - min(list(self._started_at.values()) + self._context.flusher.running_since(), default=now)
 
@@ -149,9 +150,14 @@ class StepRunner:
 
     def _perform_timed(self, log: Log, step: Step) -> Any:
         self._queued_at.pop(id(log), None)
-        self._started_at[id(log)] = self._context.clock.monotonic()
+
+        def restart_timer() -> None:
+            self._started_at[id(log)] = self._context.clock.monotonic()
+
+        restart_timer()
         try:
-            return self._perform(log, step)
+            with reporting_progress(restart_timer):
+                return self._perform(log, step)
         finally:
             del self._started_at[id(log)]
 

@@ -13,6 +13,7 @@ from typing import NamedTuple, cast
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from flyq.host.bulk_writes import BulkWriter
 from flyq.host.filesystem import File, FileSystem
 from flyq.model.limits import KIB
 from flyq.secondary.file_format import (
@@ -85,7 +86,7 @@ def write_index(
 
 class _Writer:
     def __init__(self, file: File, summary: PartSummary, pace: Callable[[int], None]) -> None:
-        self._file = file
+        self._file = BulkWriter(file)
         self._summary = summary
         self._pace = pace
         self._table = bytearray()
@@ -145,8 +146,7 @@ class _Writer:
         self._write(data)
 
     def _write(self, data: bytes) -> None:
-        if data and self._file.append([data]) != len(data):
-            raise OSError(28, "short write", self._file.path)
+        self._file.write(data)
         self._pace(len(data))
 
     def finish(self, wall_ms: int, build_ms: int) -> None:

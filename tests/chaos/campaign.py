@@ -25,6 +25,7 @@ from tests.chaos import (
     recovery,
     reverts,
     scaling,
+    slow_disks,
     slowed,
     voters,
 )
@@ -41,6 +42,7 @@ Fault = Callable[[FaultContext, Step], Awaitable[None]]
 UNPRIVILEGED: dict[str, Fault] = {
     **processes.FAULTS, **disks.FAULTS, **damage.FAULTS, **scaling.FAULTS, **outages.FAULTS, **outages.QUIET,
     **quiet.FAULTS, **recovery.FAULTS, **sole_tail.FAULTS, **voters.FAULTS, **reverts.FAULTS, **reverts.QUIET,
+    **slow_disks.QUIET,
 }  # fmt: skip
 PRIVILEGED: dict[str, Fault] = (
     disks.PRIVILEGED
@@ -52,7 +54,9 @@ PRIVILEGED: dict[str, Fault] = (
 )
 ALL = UNPRIVILEGED | PRIVILEGED
 LONG_OUTAGES = frozenset({*outages.FAULTS, *outages.PRIVILEGED, *narrow.PRIVILEGED, *reverts.FAULTS})
-QUIET = frozenset({*outages.QUIET, *outages.QUIET_PRIVILEGED, *quiet.FAULTS, *recovery.FAULTS, *reverts.QUIET})
+QUIET = frozenset(
+    {*outages.QUIET, *outages.QUIET_PRIVILEGED, *quiet.FAULTS, *recovery.FAULTS, *reverts.QUIET, *slow_disks.QUIET}
+)
 """These run after the workload has ended, for `QUIET_SHARE` of the time."""
 QUIET_SHARE = 0.25
 MIN_ACKNOWLEDGED_SHARE = 0.36

@@ -251,12 +251,13 @@ def test_maps_show_the_file_and_an_empty_file_maps_to_nothing(volume: Volume) ->
     empty.close()
 
 
-@pytest.mark.parametrize("sync_bytes", [1, 3, 100])
-def test_durable_writing_replaces_and_leaves_nothing_behind(volume: Volume, sync_bytes) -> None:
+@pytest.mark.parametrize("slice_bytes", [1, 3, 100])
+def test_durable_writing_replaces_and_leaves_nothing_behind(volume: Volume, slice_bytes, monkeypatch) -> None:
+    monkeypatch.setattr("flyq.host.bulk_writes.MIN_SLICE_BYTES", slice_bytes)
     path = f"{volume.root}/state"
     write_file(volume, "state.tmp", b"left over by a crash")
     for data in (b"one", b"", b"three"):
-        write_durably(volume.fs, path, data, sync_bytes)
+        write_durably(volume.fs, path, data)
         assert volume.fs.read_bytes(path) == data
     assert volume.fs.list_dir(volume.root) == ["state"]
 
@@ -306,3 +307,31 @@ def test_reserved_bytes_use_disk_space(volume: Volume) -> None:
     volume.fs.reserve(path, 150_000)
     assert volume.fs.file_size(path) == 150_000, "the existing bytes count towards the size"
     volume.fs.unlink(path)
+
+
+@pytest.mark.parametrize(
+    ("system_call", "call"),
+    [
+        ("fstat", lambda fs, file: file.size()),
+        ("preadv", lambda fs, file: file.pread(1, 0)),
+        ("writev", lambda fs, file: file.append([b"x"])),
+        ("pwrite", lambda fs, file: file.overwrite(b"x")),
+        ("pwrite", lambda fs, file: file.write_at(0, b"x")),
+        ("ftruncate", lambda fs, file: file.truncate(0)),
+        ("read", lambda fs, file: fs.read_bytes(file.path)),
+        ("fstat", lambda fs, file: fs.map_read(file.path)),
+        ("_flush", lambda fs, file: file.sync()),
+        ("_flush", lambda fs, file: fs.sync_dir(str(Path(file.path).parent))),
+        ("_allocate", lambda fs, file: fs.reserve(file.path, 10)),
+    ],
+)
+def test_the_error_of_a_call_on_a_descriptor_names_the_file(tmp_path: Path, monkeypatch, system_call, call) -> None:
+    def fail(*arguments):
+        raise OSError(errno.EIO, "Input/output error")
+
+    fs, module = OsFileSystem(), "flyq.host.os_filesystem" if system_call.startswith("_") else "os"
+    file = fs.open_append(f"{tmp_path}/a")
+    with pytest.raises(OSError, match="Input/output") as failure, monkeypatch.context() as patch:
+        patch.setattr(f"{module}.{system_call}", fail)
+        call(fs, file)
+    assert str(tmp_path) in str(failure.value)

@@ -28,7 +28,7 @@ MUTANTS = {
     "S10-released-without-a-sync": (FlushRouter._write_group, "self._in_current_half[log] = None", "pass"),
     "S10-reused-before-the-release": (FlushRouter._write_group, " and space.may_switch", ""),
     "S10-both-halves-released": (JournalSpace.release, "self._first_in_half", "self._next_number"),
-    "S10-refused-group-acknowledged": (FlushRouter._written, "if stored:", "if True:"),
+    "S10-refused-group-acknowledged": (FlushRouter._written, "if stored:", "if stored := True:"),
     "S11-truncated-without-a-sync": (Log.truncate_to, "self.sync_journaled()", "pass"),
     "S11-closed-without-a-sync": (LogManager._close_log, "log.sync_journaled()", "pass"),
     "S11-generation-reused": (LogManager._close_log, "generation + 1", "generation"),
@@ -52,10 +52,11 @@ MUTANTS = {
 }
 FIRST_SEEDS = {
     "S10-refused-group-acknowledged": 64,
+    "S11-sealed-segment-replayed": 13,
     "S11-truncated-without-a-sync": 39,
     "S12-page-cache-trusted": 23,
     "S12-loss-stored-late": 13,
-    "S13-missing-file-ignored": 40,
+    "S13-missing-file-ignored": 51,
     "S13-size-ignored": 71,
 }
 """The first seed to try for mutants that few seeds detect."""

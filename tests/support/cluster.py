@@ -173,7 +173,7 @@ class Node:
         self.clock_file.write_text(str(seconds))
 
     def inject_disk_fault(self, fault: str = "") -> None:
-        """Inject `slow SECONDS` per flush, `read SECONDS`, `hang`, `sync ERRNO` or `write ERRNO`. Empty clears it."""
+        """Inject `slow SECONDS`, `rate BYTES`, `read SECONDS`, `hang`, `sync ERRNO` or `write ERRNO`; empty clears."""
         if fault:
             new = self.disk_file.with_suffix(".new")
             new.write_text(fault)

@@ -56,7 +56,7 @@ def check_free_space(fs: FileSystem, path: str, size: int) -> None:
 def replace(fs: FileSystem, path: str, data: bytes | list[bytes]) -> None:
     """Replace a file durably. Raises `StorageFull`, with nothing changed, if the disk is full."""
     try:
-        write_durably(fs, path, data, sync_bytes=MIB)
+        write_durably(fs, path, data)
     except NothingReplaced as error:
         raise _disk_full_error(path) from error
 

@@ -2,7 +2,8 @@
 
 The marker names the cluster and node that own the directory. A hint is a lower bound on the commit index.
 
-Every call blocks and must run in the writer thread. After any error but `StorageFull` a store must not be used again.
+Every call blocks and, unless it says otherwise, must run in the writer thread. After any error but `StorageFull` a
+store must not be used again.
 """
 
 from __future__ import annotations
@@ -128,6 +129,8 @@ class RaftStore(ABC):
         self._hints = Hints(fs, f"{directory}/hints", cluster_id)
         self._journal: Journal | None = None
         self._snapshot_index = 0
+        self._staged: dict[str, SnapshotData] = {}
+        """Snapshots in temporary files, by path. The thread that pops a path owns its file."""
 
     @property
     def journal(self) -> Journal:
@@ -150,6 +153,8 @@ class RaftStore(ABC):
         if index < self._snapshot_index:
             return
         with self._translate_os_errors():
+            if index > self._snapshot_index and self._rename_staged(SnapshotData(index, term, body, voters)):
+                self._snapshot_index = index
             if index > self._snapshot_index:
                 data = encode_snapshot(Snapshot(self._identity.cluster_id, index, term, body, voters))
                 check_free_space(self._fs, self._snapshot_path, sum(map(len, data)) + self.journal.size)
@@ -157,6 +162,39 @@ class RaftStore(ABC):
                 self._snapshot_index = index
             if index > self.journal.header.base_index:
                 self._journal = self.journal.rewritten(index, term, self._random_bytes(SALT_SIZE))
+
+    def stage_snapshot(self, snapshot: SnapshotData) -> None:
+        """Write a snapshot to a temporary file, which `save_snapshot` then only renames. Any thread may call this.
+
+        Raises `StorageFull`, with nothing written, or `StorageFailed`.
+        """
+        path = f"{self._snapshot_path}.{secrets.token_hex(4)}.tmp"
+        index, term, body, voters = snapshot.index, snapshot.term, snapshot.body, snapshot.voters
+        with self._translate_os_errors():
+            replace(self._fs, path, encode_snapshot(Snapshot(self._identity.cluster_id, index, term, body, voters)))
+        self._staged[path] = snapshot
+
+    def discard_staged(self) -> None:
+        """Remove the staged snapshots that were not saved. Any thread may call this at any time."""
+        for path in list(self._staged):
+            if self._staged.pop(path, None) is not None:
+                with contextlib.suppress(OSError):  # the next start removes the file
+                    self._fs.unlink(path)
+
+    def _rename_staged(self, snapshot: SnapshotData) -> bool:
+        """Make a staged snapshot the stored one. Return False if it must be written instead."""
+        for path, staged in self._staged.copy().items():
+            if staged.body is snapshot.body and staged == snapshot and self._staged.pop(path, None) is not None:
+                try:
+                    self._fs.rename(path, self._snapshot_path)
+                except OSError as error:
+                    if error.errno not in DISK_FULL_ERRNOS:
+                        raise
+                    self._fs.unlink(path)
+                    return False
+                self._fs.sync_dir(self._directory)
+                return True
+        return False
 
     def close(self) -> None:
         """Mark the journal's last write as complete (`seal`), and close the files. Raises `StorageFailed`."""

@@ -12,6 +12,7 @@ from flyq.host.tasks import report_failure
 from flyq.model.errors import FlyqError, StorageFailed, StorageFull
 from flyq.replica.context import MAINTENANCE_THREADS, ReplicaContext
 from flyq.replica.partition import Partition
+from flyq.storage.journal.router import MAINTAIN_SECONDS, FlushRouter
 
 _log = logging.getLogger("flyq.replica")
 
@@ -34,12 +35,17 @@ async def run_housekeeping(context: ReplicaContext, seconds: float, run_round: C
             async with asyncio.timeout(seconds):
                 await context.maintenance_requested.wait()
         context.maintenance_requested.clear()
-        if context.flush_router is not None:
-            context.flush_router.maintain()
         await run_round()
         if loop.time() >= checkpoint_due:
             checkpoint_due = loop.time() + CHECKPOINT_SECONDS
             await _checkpoint(context)
+
+
+async def maintain_journal(router: FlushRouter) -> None:
+    """Run until cancelled. The journal's time limit (S14) must not depend on the interval or duration of a round."""
+    while True:
+        await asyncio.sleep(MAINTAIN_SECONDS)
+        router.maintain()
 
 
 class LogMaintainer:

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from flyq.host.filesystem import Buffer, File, FileSystem
+from flyq.host.bulk_writes import BulkWriter
+from flyq.host.filesystem import Buffer, FileSystem
 from flyq.model.limits import MIB
 from flyq.storage.compaction.record_filter import OutputBatch
 from flyq.storage.compaction.swap import SWAP_SUFFIX, drop_swap_files, write_indexes
@@ -15,8 +16,6 @@ from flyq.storage.segment.active_index import ActiveIndex
 from flyq.storage.segment.segment import LOG_SUFFIX, Segment
 
 _CHUNK_BYTES = MIB
-_SYNC_INTERVAL_BYTES = 32 * MIB
-"""Sync in small steps, because one large sync would delay the syncs of newly produced records."""
 
 
 class SwapWriter:
@@ -40,10 +39,9 @@ class SwapWriter:
         """The source segment while the output is still identical to it, then None."""
         self._segment = target
         self._on_write = on_write
-        self._file: File | None = None
+        self._writer: BulkWriter | None = None
         self._buffers: list[Buffer] = []
         self._buffered_bytes = 0
-        self._unsynced = 0
 
     @property
     def size(self) -> int:
@@ -83,21 +81,16 @@ class SwapWriter:
             self._write()
 
     def _write(self) -> None:
-        if self._file is None:
+        if self._writer is None:
             path = self._segment.stem + LOG_SUFFIX + SWAP_SUFFIX
             self._fs.unlink(path)
-            self._file = self._fs.open_append(path, exclusive=True)
+            self._writer = BulkWriter(self._fs.open_append(path, exclusive=True))
         if not self._buffers:
             return
         data = b"".join(self._buffers)
-        if self._file.append([data]) != len(data):
-            raise OSError(28, "short write", self._file.path)
+        self._writer.write(data)
         self._buffers.clear()
         self._buffered_bytes = 0
-        self._unsynced += len(data)
-        if self._unsynced >= _SYNC_INTERVAL_BYTES:
-            self._file.sync()
-            self._unsynced = 0
         self._on_write(len(data))
 
     def finish(self) -> Segment | None:
@@ -105,9 +98,9 @@ class SwapWriter:
         if self._source is not None:
             return None
         self._write()
-        assert self._file is not None
-        self._file.sync()
-        self._file.close()
+        assert self._writer is not None
+        self._writer.file.sync()
+        self._writer.file.close()
         segment = self._segment
         index = segment.index
         assert isinstance(index, ActiveIndex)
@@ -120,6 +113,6 @@ class SwapWriter:
 
     def abandon(self) -> None:
         """Delete any files written so far."""
-        if self._file is not None:
-            self._file.close()
+        if self._writer is not None:
+            self._writer.file.close()
             drop_swap_files(self._fs, self._segment.stem)

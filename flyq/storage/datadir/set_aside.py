@@ -7,12 +7,12 @@ whether an operator has acknowledged the tail. The broker never deletes a tail.
 from __future__ import annotations
 
 import contextlib
-import errno
 import hashlib
 from typing import NamedTuple
 
 import msgspec
 
+from flyq.host.bulk_writes import BulkWriter
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState, FlyqError
 from flyq.records.header import parse_header
@@ -69,9 +69,9 @@ def copy_tail(fs: FileSystem, data_dir: str, log: Log, offset: int) -> None:
         fs.remove_tree(temporary)
         fs.make_dirs(temporary)
         with contextlib.closing(fs.open_append(stem_of(temporary, base_offset) + LOG_SUFFIX)) as file:
+            writer = BulkWriter(file)
             for chunk in log.stream_from_offset(offset):
-                if file.append([chunk]) != len(chunk):
-                    raise OSError(errno.ENOSPC, "short write", temporary)
+                writer.write(chunk)
                 digest.update(chunk)
             file.sync()
         write_note(fs, temporary, log, max(base_offset, log.log_start_offset))

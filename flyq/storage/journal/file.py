@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import errno
 import secrets
+from collections.abc import Iterator
 from contextlib import closing
 
+from flyq.host.bulk_writes import SliceSize
 from flyq.host.filesystem import FileSystem, OverwritableFile, write_durably
-from flyq.model.limits import KIB, MIB
+from flyq.model.limits import KIB
 from flyq.storage.datadir.directory import announce_journal, is_journal_announced
 from flyq.storage.files.failures import is_full
 from flyq.storage.files.log_types import JournalEntry
@@ -40,19 +42,27 @@ class JournalFile:
         self.pending_path = f"{data_dir}/{PENDING_FILE}"
         self._file: OverwritableFile | None = None
 
-    def create(self, size: int) -> JournalSpace | None:
-        """Create an empty journal of about `size` bytes, unless space is short. After an error, call `remove`."""
+    def create(self, size: int) -> Iterator[JournalSpace | None]:
+        """Create an empty journal of about `size` bytes, unless space is short. After an error, call `remove`.
+
+        Yields None after each slice of the file (S15), and finally the journal's space.
+        """
         affordable = self._fs.disk_usage(self.data_dir).free // _FREE_SPACE_DIVISOR
         if affordable < MIN_JOURNAL_BYTES:
-            return None
+            return
         size = max(MIN_JOURNAL_BYTES, min(size, affordable)) // BLOCK * BLOCK
         nonce = secrets.token_bytes(NONCE_BYTES)
         space = JournalSpace(nonce, size)
         file = self._file = self._fs.open_overwrite(self._temporary)
         file.truncate(0)
         # Unlike fallocate, written zeros leave no file system metadata for later flushes to update.
-        for position in range(0, size, MIB):
-            file.write_at(position, bytes(min(MIB, size - position)))
+        written, pace = 0, SliceSize()
+        while size - written > pace.bytes:
+            file.write_at(written, bytes(pace.bytes))
+            written += pace.bytes
+            pace.flush(file)
+            yield None
+        file.write_at(written, bytes(size - written))
         for position in (0, size - BLOCK):
             file.write_at(position, encode_header(nonce, size))
         file.write_at(*space.next_group(()))
@@ -63,12 +73,17 @@ class JournalFile:
         self._rename(self._temporary, self.path)
         file.close()
         self._file = self._fs.open_overwrite(self.path)  # so that errors have the final name
-        return space
+        yield space
 
-    def write(self, position: int, group: bytes) -> bool:
-        """Write and flush a group. Return False if the write found no space, as on a copy-on-write file system."""
+    def write(self, position: int, group: bytes, erase: tuple[int, int] = (0, 0)) -> bool:
+        """Write and flush a group, and zeros at the position and length in `erase`.
+
+        Returns False if a write found no space, as on a copy-on-write file system.
+        """
         assert self._file is not None
         try:
+            if erase[1]:
+                self._file.write_at(erase[0], bytes(erase[1]))
             self._file.write_at(position, group)
         except OSError as error:
             if not is_full(error):

@@ -21,6 +21,8 @@ class JournalSpace:
         self.max_group_bytes = min(_MAX_GROUP_BYTES, self._half_bytes // 4 // BLOCK * BLOCK)
         self.ends_with_entries = False
         self._half = self._used = 0
+        self._written = [0, 0]
+        """The bytes of each half that its last completed pass used."""
         self._next_number = self._first_in_half = 0
         self._needed_from = self._stored_needed_from = 0
 
@@ -39,9 +41,20 @@ class JournalSpace:
         """Whether the file itself says that the other half is not needed."""
         return self._stored_needed_from == self._first_in_half
 
-    def switch(self) -> None:
-        """Continue at the start of the other half."""
+    def switch(self) -> tuple[int, int]:
+        """Continue at the start of the other half.
+
+        Returns the position and length of the released groups that this pass has not overwritten. The caller must erase
+        them, because they may hold deleted records (S14).
+        """
+        stale = self._position, max(0, self._written[self._half] - self._used)
+        self._written[self._half] = self._used
         self._half, self._used, self._first_in_half = 1 - self._half, 0, self._next_number
+        return stale
+
+    @property
+    def _position(self) -> int:
+        return BLOCK + self._half * self._half_bytes + self._used
 
     def release(self) -> None:
         """Record that every log with an entry in the other half has been synced."""
@@ -50,7 +63,7 @@ class JournalSpace:
     def next_group(self, entries: Sequence[JournalEntry]) -> tuple[int, bytes]:
         """Return the position and bytes of the next group."""
         data = encode_group(self._nonce, self._next_number, self._needed_from, entries)
-        position = BLOCK + self._half * self._half_bytes + self._used
+        position = self._position
         self._used += len(data)
         self._next_number += 1
         self.ends_with_entries = bool(entries)

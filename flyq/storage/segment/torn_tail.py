@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from flyq.host.bulk_writes import BulkWriter
 from flyq.host.filesystem import File, FileSystem
 from flyq.model.errors import CorruptBatch
 from flyq.model.limits import MAX_BATCH_BYTES, MIB
@@ -117,12 +118,12 @@ def save_tail(fs: FileSystem, directory: str, segment: Segment, size: int) -> st
 def _copy(source: File, position: int, end: int, fs: FileSystem, path: str) -> None:
     target = fs.open_append(path, exclusive=True)
     try:
+        writer = BulkWriter(target)
         while position < end:
             chunk = source.pread(min(MIB, end - position), position)
             if not chunk:
                 raise OSError(errno.EIO, "the file was truncated while being read", source.path)
-            if target.append([chunk]) != len(chunk):
-                raise OSError(errno.ENOSPC, "short write", path)
+            writer.write(chunk)
             position += len(chunk)
         target.sync()
     finally:

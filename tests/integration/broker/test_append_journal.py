@@ -24,7 +24,7 @@ PARTITIONS = 8
 
 @contextlib.asynccontextmanager
 async def running(fs, journal_bytes=1):
-    storage = StorageSection(reserve_bytes=0, journal_bytes=journal_bytes)
+    storage = StorageSection(reserve_bytes=0, journal_bytes=journal_bytes, housekeeping_interval_ms=600_000)
     config = BrokerConfig(broker=BrokerSection(data_dir="/data"), listen=ListenSection(port=0), storage=storage)
     async with Broker(config, fs=fs) as broker, flyq.connect(broker.address, close_timeout_ms=100) as client:
         await client.admin.create_topics({"t": {"num_partitions": PARTITIONS}}, raise_errors=False)
@@ -92,9 +92,28 @@ async def test_a_hung_flush_is_a_stall_and_a_failed_one_stops_the_broker(monkeyp
     assert fs.exists(JOURNAL) and not fs.exists("/data/clean-shutdown")
 
 
-async def test_housekeeping_removes_an_unused_journal(monkeypatch):
+async def test_an_unused_journal_is_removed_whatever_the_housekeeping_interval(monkeypatch):
+    monkeypatch.setattr("flyq.replica.maintenance.housekeeping.MAINTAIN_SECONDS", 0.01)
     fs = SimFileSystem(1)
     async with running(fs) as (broker, client):
         await start_journal(broker, client)
         monkeypatch.setattr(router, "EXPIRY_SECONDS", 0)
-        await until(lambda: manager_of(broker).context.maintenance_requested.set() or not fs.exists(JOURNAL))
+        await until(lambda: not fs.exists(JOURNAL))
+
+
+@pytest.mark.parametrize("has_crashed", [False, True])
+async def test_a_start_that_is_stopped_early_says_that_the_journal_remains(has_crashed, caplog):
+    fs = SimFileSystem(1)
+    async with running(fs) as (broker, client):
+        await start_journal(broker, client)
+        crashed = fs.fork(2)
+    if has_crashed:
+        fs = crashed
+        fs.crash("lose")
+    gate = Gate(fs, "sync", "/data/raft/")
+    starting = asyncio.create_task(running(fs).__aenter__())
+    await gate.reached.wait()
+    starting.cancel()
+    gate.open()
+    await asyncio.wait([starting])
+    assert fs.exists(JOURNAL) == ("flyq log replay /data" in caplog.text) == has_crashed

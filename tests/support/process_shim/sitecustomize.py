@@ -3,7 +3,8 @@
 If the file SHIM_CLOCK_FILE exists, `time.time` and `time.time_ns` are offset by the number of seconds in it. Monotonic
 clocks are unaffected. If the file SHIM_DISK_FILE exists, it names a disk fault: `slow SECONDS` delays each flush,
 `hang` blocks flushes until the file is removed, `sync ERRNO` fails flushes, and `write ERRNO` fails writes to a
-partition's log. `read SECONDS` delays each read of a log, as if only its last 8 KiB were in the page cache. When a
+partition's log. `read SECONDS` delays each read of a log, as if only its last 8 KiB were in the page cache.
+`rate BYTES` makes flushes take turns, each for as long as its file's new data needs at BYTES per second. When a
 fault takes effect, a byte is appended to FILE.seen. SIGUSR2 blocks the main thread for SHIM_STALL_SECONDS.
 With SHIM_EAGER_JOURNAL, the first overlap of two flushes creates the append journal.
 
@@ -16,6 +17,7 @@ import errno
 import os
 import signal
 import sys
+import threading
 import time
 from collections.abc import Callable
 from types import FrameType
@@ -26,6 +28,8 @@ _disk = os.environ.get("SHIM_DISK_FILE", "")
 _stall = float(os.environ.get("SHIM_STALL_SECONDS", "1.0"))
 _time_ns, _sleep = time.time_ns, time.sleep
 _last_offset_text = ""
+_unflushed_by_inode: dict[int, int] = {}
+_queue_lock, _disk_busy_until = threading.Lock(), 0.0
 _CACHED_BYTES = 8192
 _DATA_FILES = (".log", "/space-test.0.tmp")
 """Logs, and the file with which a broker tests whether its disk accepts writes again."""
@@ -70,6 +74,20 @@ def _delay_read(seconds: float, fd: int, buffers: object, offset: int, flags: in
     _sleep(seconds)
 
 
+def _limit_rate(rate: float, call: Callable[..., Any], operation: str, fd: int, *arguments: Any) -> Any:
+    global _disk_busy_until
+    inode, result = os.fstat(fd).st_ino, call(fd, *arguments)
+    with _queue_lock:
+        if operation != "sync":
+            _unflushed_by_inode[inode] = _unflushed_by_inode.get(inode, 0) + result
+            return result
+        now = time.monotonic()
+        _disk_busy_until = done_at = max(_disk_busy_until, now) + _unflushed_by_inode.pop(inode, 0) / rate
+    _mark_seen(_disk)
+    _sleep(done_at - now)
+    return result
+
+
 def _with_faults(call: Callable[..., Any], operation: str) -> Callable[..., Any]:
     def wrapper(*arguments: Any) -> Any:
         try:
@@ -84,6 +102,8 @@ def _with_faults(call: Callable[..., Any], operation: str) -> Callable[..., Any]
                 _mark_seen(_disk)
                 raise OSError(int(value), os.strerror(int(value)))
             _delay_read(float(value), *arguments)
+        if fault == "rate" and operation != "read":
+            return _limit_rate(float(value), call, operation, *arguments)
         if fault == "slow" and operation == "sync":
             _mark_seen(_disk)
             _sleep(float(value))
@@ -101,7 +121,7 @@ if _clock:
     signal.signal(signal.SIGUSR2, _on_stall)
 if _disk:
     os.fsync, os.writev = _with_faults(os.fsync, "sync"), _with_faults(os.writev, "write")
-    os.preadv = _with_faults(os.preadv, "read")
+    os.preadv, os.pwrite = _with_faults(os.preadv, "read"), _with_faults(os.pwrite, "overwrite")
     if hasattr(os, "fdatasync"):
         os.fdatasync = _with_faults(os.fdatasync, "sync")
         if files := sys.modules.get("flyq.host.os_filesystem"):  # Once imported, it holds the original function.

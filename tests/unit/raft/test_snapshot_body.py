@@ -24,7 +24,7 @@ def test_parts_are_stored_without_a_copy(voters, tmp_path, monkeypatch):
     monkeypatch.setattr("flyq.raft.store.snapshot.MIB", 1)
     data, path = encode_snapshot(Snapshot("c", 5, 1, BODY, voters)), tmp_path / "snapshot"
     assert all(written is part for written, part in zip(data[1:], BODY.parts, strict=True))
-    write_durably(OsFileSystem(), str(path), data, sync_bytes=16)
+    write_durably(OsFileSystem(), str(path), data)
     assert decode_snapshot(path.read_bytes(), "snapshot") == Snapshot("c", 5, 1, JOINED, voters)
 
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from types import SimpleNamespace
 
+from flyq.host.bulk_writes import SliceSize
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.ids import PartitionId
 from flyq.replica.context import ReplicaContext
@@ -57,6 +59,28 @@ async def test_the_age_of_a_write_excludes_its_time_in_a_queue():
         flusher.close()
         context.close()
         assert runner.oldest_write_age() == 0
+
+
+async def test_the_age_of_a_paced_write_is_that_of_its_slice():
+    clock, log, done = ManualClock(), HeldLog(), asyncio.Queue()
+
+    def write_slices():
+        for _ in range(10):
+            SliceSize().flush(SimpleNamespace(sync=lambda: clock.advance(1)))
+        log.sync()
+
+    log.roll = write_slices
+    context = ReplicaContext(None, Flusher(None, "/d", 1, print), clock, print, workers=1)
+    runner = StepRunner(context, lambda _: log, lambda *result: done.put_nowait(result))
+    runner.start(PartitionId(1, 0), Roll())
+    assert await asyncio.to_thread(log.entered.wait, 30)
+    clock.advance(2)
+    age = runner.oldest_write_age()
+    log.released.set()
+    await done.get()
+    context.flusher.close()
+    context.close()
+    assert age == 2
 
 
 async def test_a_marker_that_found_the_disk_full_releases_the_reserve(tmp_path):

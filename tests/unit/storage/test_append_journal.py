@@ -13,6 +13,7 @@ import pytest
 from flyq.model.errors import DataFolderLocked, StorageFailed, StorageFull, UsageError
 from flyq.model.topic_config import TopicConfig
 from flyq.storage.datadir.directory import have_voters_changed, raise_directory_format, read_directory_meta
+from flyq.storage.datadir.disk_reserve import RESERVE_FILE
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.log_types import JournalEntry
 from flyq.storage.journal import router
@@ -131,6 +132,87 @@ def test_writes_continue_if_the_journal_cannot_be_created(idle, kind, path, code
     assert read_directory_meta(idle.fs, "/data").format_version == 1
 
 
+@pytest.fixture
+def creating(idle, monkeypatch):
+    """The creation of the journal, in eight slices, has been requested."""
+    monkeypatch.setattr("flyq.host.bulk_writes.MIN_SLICE_BYTES", 4 * BLOCK)
+    monkeypatch.setattr("flyq.host.bulk_writes.MAX_SLICE_BYTES", 4 * BLOCK)
+    for log in idle.logs.values():
+        put(log, batch())
+        idle.router.submit(log, log.mark_flushed)
+    return idle
+
+
+def test_logs_are_flushed_between_the_slices_of_a_new_journal(creating):
+    log, sizes = creating.logs[FIRST], []
+    while creating.jobs:
+        put(log, batch())
+        creating.router.submit(log, log.mark_flushed)
+        for _ in range(len(creating.jobs)):
+            creating.run_job()
+        creating.run_calls()
+        assert log.flushed_offset == log.log_end_offset
+        if not creating.fs.exists(JOURNAL):
+            assert not creating.fs.unsynced(f"{JOURNAL}.tmp")
+            sizes.append(creating.fs.file_size(f"{JOURNAL}.tmp"))
+    assert sizes == [number * 4 * BLOCK for number in range(1, 8)]
+    assert write(creating) == [JOURNAL]
+
+
+@pytest.mark.parametrize("how", ["power", "clean", "full"])
+def test_an_interrupted_creation_leaves_nothing(creating, how):
+    fs = creating.fs
+    while not fs.exists(f"{JOURNAL}.tmp") or fs.file_size(f"{JOURNAL}.tmp") < 16 * BLOCK:
+        creating.run_job()
+        creating.run_calls()
+    if how == "full":
+        fs.fail("write_at", error=errno.ENOSPC, path="journal")
+        creating.run_all()
+    elif how == "clean":
+        creating.manager.close_all(clean=True)
+    else:
+        fs.crash("keep")
+        assert not JournaledLogs(fs).lossy
+    assert not [name for name in fs.list_dir("/data") if "journal" in name]
+    fs.crash("lose")
+    assert ends(JournaledLogs(fs)) == [2, 2, 2]
+
+
+@pytest.mark.parametrize("before", range(3))
+def test_a_pass_with_smaller_groups_erases_the_whole_half(broker, before):
+    for _ in range(before):
+        write(broker)
+    for _ in range(12):
+        write(broker, batch(text=b"secret" * 600))
+    assert b"secret" in broker.fs.read_bytes(JOURNAL)
+    for _ in range(3 * 11):  # groups of one block, of which a half takes 12
+        write(broker)
+    broker.fs.crash("lose")
+    assert b"secret" not in broker.fs.read_bytes(JOURNAL)
+    again = JournaledLogs(broker.fs)
+    assert ends(again) == [4 + before + 12 + 33] * 3 and not again.lossy
+
+
+def test_a_journal_that_is_never_idle_expires_too(broker):
+    log = broker.logs[FIRST]
+    put(log, batch())
+    broker.router.submit(log, log.mark_flushed)
+    broker.run_calls()
+    broker.clock.advance(router.EXPIRY_SECONDS)
+    write(broker, partitions=PARTITIONS[1:])
+    assert not broker.fs.exists(JOURNAL)
+    broker.fs.crash("lose")
+    assert ends(JournaledLogs(broker.fs)) == [5, 5, 5]
+
+
+def test_a_failed_removal_is_repeated(broker):
+    broker.fs.fail("rename", error=errno.ENOSPC, path="journal")
+    expire(broker)
+    assert broker.fs.exists(JOURNAL)
+    expire(broker)
+    assert not [name for name in broker.fs.list_dir("/data") if "journal" in name]
+
+
 def test_a_replay_that_finds_the_disk_full_is_repeated(broker):
     broker.fs.crash("lose")
     broker.fs.fail("write_at", 2, errno.ENOSPC)
@@ -224,9 +306,28 @@ def test_offline_tools_find_and_complete_segments(broker):
     assert not incomplete_segments(fs, "/data", paths) and len(list(read_batches(fs, SEGMENT, 0))) == 4
 
 
+def test_an_offline_replay_uses_the_reserve_only_on_a_full_disk(broker):
+    fs, reserve = broker.fs, f"/data/{RESERVE_FILE}"
+    fs.reserve(reserve, 10_000)
+    fs.sync_all("/data")
+    fs.kill()
+    for partition in PARTITIONS:
+        fs.open_append(SEGMENT.replace("t-0", f"t-{partition.partition}")).truncate(2 * len(batch()))
+    roomy = fs.fork(1)
+    replay_offline(roomy, "/data")
+    assert roomy.exists(reserve)
+    fs.limit_space(0)
+    assert reserve in replay_offline(fs, "/data")[0]
+    assert read_directory_meta(fs, "/data").format_version == 1
+    assert ends(JournaledLogs(fs)) == [4, 4, 4]
+
+
+@pytest.mark.parametrize("is_full", [False, True])
 @pytest.mark.parametrize("kind", ["sync_all", "sync"])
-def test_a_failed_flush_of_an_offline_replay_is_recorded(broker, kind):
+def test_a_failed_flush_of_an_offline_replay_is_recorded(broker, kind, is_full):
+    broker.fs.reserve(f"/data/{RESERVE_FILE}", 10_000)
     broker.fs.kill()
+    broker.fs.limit_space(0 if is_full else None)
     broker.fs.fail(kind)
     with pytest.raises(StorageFailed):
         replay_offline(broker.fs, "/data")

@@ -702,6 +702,6 @@ def test_a_failed_flush_after_a_crash_is_reported_separately(call: str, path: st
     logs = manager(fs)
     logs.lock()
     fs.fail(call, error=errno.ENOSPC, path=path)
-    with pytest.raises(StorageFailed, match="/data cannot be flushed"):
+    with pytest.raises(StorageFailed, match=f"/data.*{path} cannot be flushed"):
         logs.open_logs(WANTED, threads=1)
     assert logs.flush_failed

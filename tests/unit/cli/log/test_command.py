@@ -58,7 +58,7 @@ def test_a_segment_that_lacks_journal_records_needs_a_replay(capfdbinary, direct
     Manifest.create(FS, data, {})
     journal, records = JournalFile(FS, data), last.read_bytes()
     entry = JournalEntry(PartitionId(7, 0), 0, int(last.stem), 0, bytearray(records), 0)
-    journal.write(*journal.create(1).next_group([entry]))
+    journal.write(*next(journal.create(1)).next_group([entry]))
     assert flyq(capfdbinary, "log", "verify", data)[0] == 0
     last.write_bytes(b"")
     for command in ("dump", "stat", "verify"):
@@ -80,7 +80,7 @@ def test_a_missing_or_truncated_journal_is_reported(capfdbinary, directory, size
     write_directory_meta(FS, data, "c", 1)
     Manifest.create(FS, data, {})
     journal = JournalFile(FS, data)
-    journal.create(1)
+    next(journal.create(1))
     journal.close()
     file = Path(journal.path)
     if size is None:
@@ -99,7 +99,7 @@ def test_a_replay_reports_records_for_a_missing_directory(capfdbinary, directory
     write_directory_meta(FS, data, "c", 1)
     Manifest.create(FS, data, {partition: "orders"})
     journal = JournalFile(FS, data)
-    journal.write(*journal.create(1).next_group([JournalEntry(partition, 0, 0, 0, bytearray(batch()), 0)]))
+    journal.write(*next(journal.create(1)).next_group([JournalEntry(partition, 0, 0, 0, bytearray(batch()), 0)]))
     journal.close()
     code, _, err = flyq(capfdbinary, "log", "replay", data)
     assert code == 10 and f"delete {journal.pending_path}" in err and "partition orders-1" in err
