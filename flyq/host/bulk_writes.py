@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import errno
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from flyq.host.clock import stopwatch
 from flyq.model.limits import KIB, MIB
-
-if TYPE_CHECKING:
-    from flyq.host.filesystem import Buffer, File, OverwritableFile
 
 MIN_SLICE_BYTES = 256 * KIB
 MAX_SLICE_BYTES = 8 * MIB
@@ -22,6 +19,20 @@ SLICE_SECONDS = 0.05
 slices would not reduce."""
 
 _progress_listener: ContextVar[Callable[[], None]] = ContextVar("progress_listener", default=lambda: None)
+
+
+class _Syncable(Protocol):
+    def sync(self) -> None: ...
+
+
+class _Appendable(_Syncable, Protocol):
+    """The part of `filesystem.File` that is used here. That module imports this one."""
+
+    path: str
+
+    def append(self, buffers: Sequence[memoryview]) -> int: ...
+
+    def close(self) -> None: ...
 
 
 class SliceSize:
@@ -41,7 +52,7 @@ class SliceSize:
         elif excess > SLICE_SECONDS:
             self.bytes = max(int(self.bytes * SLICE_SECONDS / excess), MIN_SLICE_BYTES)
 
-    def flush(self, file: File | OverwritableFile) -> None:
+    def flush(self, file: _Syncable) -> None:
         """Flush a whole slice, and adapt the size of the next one. Raises `OSError`."""
         started = stopwatch()
         file.sync()
@@ -52,12 +63,12 @@ class SliceSize:
 class BulkWriter:
     """Appends to a file, and flushes it in slices. The caller flushes the last slice and closes the file."""
 
-    def __init__(self, file: File) -> None:
+    def __init__(self, file: _Appendable) -> None:
         self.file = file
         self._slice = SliceSize()
         self._unflushed = 0
 
-    def write(self, data: Buffer) -> None:
+    def write(self, data: bytes | bytearray | memoryview) -> None:
         """Append all of `data`. Raises `OSError`, with ENOSPC after a short write."""
         position = 0
         while position < len(data):
