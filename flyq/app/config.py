@@ -331,7 +331,7 @@ KEYS: dict[str, Key] = {
     ),
     "client.bootstrap_servers": Key(text_list, "bootstrap servers for the CLI: host:port, ..."),
     "client.client_id": Key(text(255), "client ID of the CLI in broker logs and metrics"),
-    "client.timeout_ms": Key(_TIMEOUT, "timeout for each CLI request"),
+    "client.timeout_ms": Key(_TIMEOUT, "the CLI's timeout for connecting and for each request"),
     "client.tls": Key(boolean, "connect with TLS; implied by authority or certificate"),
     "client.authority": Key(text(), "CA file that verifies broker certificates (PEM); empty = the system trust store"),
     "client.certificate": Key(text(), "client certificate file (PEM)"),

@@ -105,7 +105,7 @@ async def consume(client: Client, topic: str, count: int | None, no_progress: bo
                 found = await consumer.getmany(timeout_ms=_POLL_MS)
                 idle_ms = 0 if found else idle_ms + _POLL_MS
                 if idle_ms >= _IDLE_TIMEOUT_MS:
-                    raise RequestTimedOut(f"no record arrived from {topic} for {_IDLE_TIMEOUT_MS // 1000} s")
+                    raise _idle_error(consumer, topic)
                 for records in found.values():
                     progress.add(len(records), sum(len(record.value or b"") for record in records))
                 if count is not None and progress.records >= count:
@@ -156,10 +156,18 @@ async def _round_trips(
         began = stopwatch()
         await producer.send_and_wait(tp.topic, value, partition=tp.partition)
         acked.append(stopwatch() - began)
-        async with asyncio.timeout(_IDLE_TIMEOUT_MS / 1000):
-            await receive
+        try:
+            async with asyncio.timeout(_IDLE_TIMEOUT_MS / 1000):
+                await receive
+        except TimeoutError:
+            raise _idle_error(consumer, tp.topic) from None
         end_to_end.append(stopwatch() - began)
     return acked, end_to_end
+
+
+def _idle_error(consumer: Consumer, topic: str) -> RequestTimedOut:
+    message = f"no record arrived from {topic} for {_IDLE_TIMEOUT_MS // 1000} s"
+    return RequestTimedOut(consumer._cluster.explain(message))
 
 
 def _percentiles(label: str, seconds: list[float]) -> dict[str, Any]:

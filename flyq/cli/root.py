@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 from flyq.cli.common.exit_codes import EXIT_CODES, FAILED, INTERRUPTED, OK, USAGE, exit_code_of
+from flyq.cli.common.file_errors import STANDARD_OUTPUT, naming_file
 from flyq.cli.common.lazy import LazyGroup
 from flyq.model.errors import FlyqError
 from flyq.model.names import terminal_text
@@ -72,7 +73,8 @@ def run(arguments: Sequence[str]) -> int:
     """Run a command line and return its exit code. An error is printed as one line, without a traceback."""
     try:
         result = _main(arguments)
-        sys.stdout.flush()
+        with naming_file(STANDARD_OUTPUT):
+            sys.stdout.flush()
     except (_PipeClosed, BrokenPipeError):
         _silence_stdout()
         return OK
@@ -85,6 +87,8 @@ def run(arguments: Sequence[str]) -> int:
     except FlyqError as error:
         return _fail(error.message, exit_code_of(error))
     except OSError as error:
+        if error.filename == STANDARD_OUTPUT:
+            _silence_stdout()
         where = f"{error.filename}: " if error.filename else ""
         return _fail(f"{where}{error.strerror or error}", FAILED)
     except Exception as error:

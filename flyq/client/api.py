@@ -47,6 +47,7 @@ from flyq.host.clock import SystemClock
 from flyq.model.errors import BrokerUnreachable, ClientClosed, ConfigError, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PAYLOAD, MIB
+from flyq.net.advice import PYTHON
 from flyq.records.type_variables import K, V
 from flyq.security.tls.port_tls import client_files, client_tls
 
@@ -70,6 +71,7 @@ class Client:
         self._bootstrap = bootstrap
         self._ssl = ssl or None
         self._login = login or Login()
+        self._advice = PYTHON
         self._connector = LoginBackoff(connector or self._open, SystemClock().monotonic)
         self._random = random
         self._cluster: Cluster | None = None
@@ -485,6 +487,7 @@ class Client:
             client_id=self.settings.client_id,
             ssl=self._ssl,
             timeout=self.settings.connect_timeout_ms / 1000,
+            advice=self._advice,
         )
 
 

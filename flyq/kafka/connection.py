@@ -20,7 +20,7 @@ from flyq.kafka.api import Api, Body, PendingReply, Result
 from flyq.kafka.apis import API_VERSIONS, APIS, supported_versions
 from flyq.kafka.codec import encode
 from flyq.kafka.errors import Code
-from flyq.kafka.framing import KafkaAssembler
+from flyq.kafka.framing import WRONG_PORT, KafkaAssembler
 from flyq.kafka.handlers import sasl
 from flyq.kafka.session import Call, KafkaBroker, Session
 from flyq.kafka.throttle import MutingThrottle
@@ -171,6 +171,13 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
     def _session_expired(self) -> None:
         """Note the expiry, but enforce it at the next request: Kafka clients reauthenticate only before they send."""
         self._expired_login = self.peer.session
+
+    def _report(self, error: FlyqError) -> None:
+        """Kafka's protocol cannot report an error here, but an HTTP client, such as FlyQ's, can be told its mistake."""
+        if error.message == WRONG_PORT:
+            body = msgspec.json.encode({"error": {"message": WRONG_PORT}})
+            head = b"HTTP/1.1 400 Bad Request\r\nContent-Type: application/json\r\nConnection: close\r\n"
+            self.send_buffers([b"%bContent-Length: %d\r\n\r\n%b" % (head, len(body), body)])
 
     def _is_acks0_write(self, frame: Frame) -> bool:
         """Whether the frame is a Produce request with acks=0."""

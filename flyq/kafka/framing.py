@@ -16,6 +16,8 @@ if accelerator.ENABLED:
 MAX_REQUEST = 8 * MIB
 """The size limit for all requests except Produce. It must allow for SyncGroup, which carries a group's assignments."""
 
+WRONG_PORT = "this is the Kafka port; FlyQ clients and browsers must connect to listen.port (7171 by default)"
+
 _SIZE_KEY_VERSION = struct.Struct(">ihh")
 _PRODUCE = 0
 _EMPTY = memoryview(b"")
@@ -62,7 +64,7 @@ def _invalid_size(start: bytes, size: int, limit: int) -> FlyqError:
     if start.startswith(b"\x16\x03"):
         return MalformedFrame("the client uses TLS, but the Kafka listener does not; check security.protocol")
     if start == b"GET ":
-        return MalformedFrame("this is the Kafka port; FlyQ clients and browsers must connect to listen.port")
+        return MalformedFrame(WRONG_PORT)
     if size > limit:
         return FrameTooLarge(f"this Kafka request can have at most {limit} bytes, not {size}")
     return MalformedFrame(f"invalid Kafka request size {size}")

@@ -19,6 +19,7 @@ from flyq.model.errors import (
     ConnectionLost,
     FlyqError,
     MalformedFrame,
+    NotAuthorized,
     NotReady,
     NotUpgraded,
     RequestTimedOut,
@@ -26,6 +27,7 @@ from flyq.model.errors import (
 from flyq.model.limits import GIB, KIB, MAX_FETCH_BYTES, MAX_PAYLOAD, MAX_RESPONSE_METADATA
 from flyq.model.messages.core import ApiVersionsRequest, ApiVersionsResponse, ErrorResponse, Message
 from flyq.model.names import terminal_text
+from flyq.net.advice import PYTHON, Advice
 from flyq.net.client_throttle import PROBE_SECONDS, ClientThrottle
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.dial import open_socket, try_addresses
@@ -43,6 +45,9 @@ _MAX_HANDSHAKE = 8 * KIB
 _JSON_TYPE = re.compile(rb"\r\ncontent-type: *application/json", re.IGNORECASE)
 _CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]{1,9})", re.IGNORECASE)
 _TLS_ALERT = b"\x15\x03"
+_UNKNOWN_ISSUER_CODES = range(18, 22)
+"""OpenSSL's verification errors for a self-signed certificate or a missing issuer."""
+_LOGIN_REQUIRED = "authentication required"
 _HEARTBEAT_SECONDS = 15.0
 """Seconds between heartbeats on an idle connection. It is closed if nothing arrives this long after a heartbeat."""
 
@@ -56,7 +61,7 @@ class ClientConnection(FrameConnection):
 
     hello: ApiVersionsResponse
 
-    def __init__(self, host: str, port: int) -> None:
+    def __init__(self, host: str, port: int, advice: Advice = PYTHON) -> None:
         loop = asyncio.get_running_loop()
         # The client's requests already limit the size of responses, so this budget only guards against a faulty broker.
         self._budget = ByteBudget(GIB)
@@ -70,6 +75,7 @@ class ClientConnection(FrameConnection):
         )
         self.host = host
         self.port = port
+        self._advice = advice
         self._calls: dict[int, tuple[apis.Api, asyncio.Future[Response], OnDone | None]] = {}
         self._ids = itertools.count(1)
         self._handshake: bytearray | None = bytearray()
@@ -97,6 +103,7 @@ class ClientConnection(FrameConnection):
         ssl: SSLContext | None = None,
         token: str = "",
         timeout: float = 10.0,
+        advice: Advice = PYTHON,
     ) -> ClientConnection:
         """Connect, upgrade and exchange ApiVersions within `timeout` seconds.
 
@@ -109,7 +116,10 @@ class ClientConnection(FrameConnection):
 
         async def connect(address: HostAddress) -> ClientConnection:
             _transport, connection = await asyncio.get_running_loop().create_connection(
-                lambda: cls(host, port), sock=await open_socket(address), ssl=ssl, server_hostname=host if ssl else None
+                lambda: cls(host, port, advice),
+                sock=await open_socket(address),
+                ssl=ssl,
+                server_hostname=host if ssl else None,
             )
             try:
                 await connection._upgrade(token)
@@ -118,10 +128,9 @@ class ClientConnection(FrameConnection):
                 response, _ = await connection.start_call(apis.API_VERSIONS, request)
             except BaseException as error:
                 connection.abort()
-                if isinstance(error, ConnectionLost) and ssl is None and not connection.has_received_data:
-                    raise ConnectionLost(
-                        f"{error.message}; it may require TLS: set client.tls or client.authority"
-                    ) from None
+                if isinstance(error, ConnectionLost) and not connection.has_received_data:
+                    tls = "" if ssl else f", or it may require TLS: {advice.tls}"
+                    raise ConnectionLost(f"{error.message}; it may be a Kafka port{tls}") from None
                 raise
             assert isinstance(response, ApiVersionsResponse)
             connection.hello = response
@@ -132,16 +141,21 @@ class ClientConnection(FrameConnection):
         try:
             return await try_addresses(host, port, connect, cls.abort, timeout=timeout)
         except TimeoutError:
-            reason = f"no response within {timeout:g} s"
+            reason = f"no response within {timeout:g} s while connecting"
+            details["timed_out"] = True
         except ConnectionRefusedError:
             reason = "connection refused"
         except SSLCertVerificationError as error:
             reason = f"certificate verification failed: {error.verify_message.rstrip('.')}"
+            if error.verify_code in _UNKNOWN_ISSUER_CODES:
+                reason += f"; {advice.authority}"
             details["certificate_rejected"] = True
         except SSLError as error:
             reason = f"TLS handshake failed ({error.reason or error}); check that this port uses TLS"
         except OSError as error:
             reason = error.strerror or str(error) or "closed by the broker during the TLS handshake"
+            if ssl and isinstance(error, ConnectionResetError):
+                reason += "; check that this port uses TLS and is not a Kafka port"
         except ConnectionLost as error:
             reason = error.message
         raise BrokerUnreachable(f"{_format_address(host, port)}: {reason}", details)
@@ -278,7 +292,7 @@ class ClientConnection(FrameConnection):
         call = self._calls.pop(header.correlation_id, None)
         if call is None:
             if header.kind == Kind.ERROR and header.correlation_id == 0:
-                self._fail(decode_error(frame.metadata))  # the broker's reason for closing the connection
+                self._fail(self._advised(decode_error(frame.metadata)))  # the broker's reason for closing
             elif header.kind == Kind.ERROR and self.on_refusal is not None:
                 self.on_refusal(decode_error(frame.metadata))
             return  # no caller is waiting for this frame
@@ -288,7 +302,7 @@ class ClientConnection(FrameConnection):
         try:
             if header.kind == Kind.ERROR:
                 error, throttling = decode_response(ErrorResponse, frame.metadata)
-                future.set_exception(error_of(error))
+                future.set_exception(self._advised(error_of(error)))
             elif header.kind == Kind.RESPONSE:
                 message, throttling = decode_response(api.response, frame.metadata)
                 future.set_result((message, frame.payload))
@@ -303,6 +317,12 @@ class ClientConnection(FrameConnection):
                 on_done(future)
             except Exception as bug:  # the other responses of this read must still be delivered
                 self._loop.call_exception_handler({"message": "a response callback failed", "exception": bug})
+
+    def _advised(self, error: FlyqError) -> FlyqError:
+        """Replace the broker's advice on logging in, because the broker cannot know how this client is configured."""
+        if isinstance(error, NotAuthorized) and error.message.startswith(_LOGIN_REQUIRED):
+            return NotAuthorized(f"{_LOGIN_REQUIRED}; {self._advice.login}", error.details)
+        return error
 
     def _on_throttling(self, key: int, throttling: Throttling) -> None:
         now = self._loop.time()
@@ -344,7 +364,7 @@ class ClientConnection(FrameConnection):
         end = received.find(b"\r\n\r\n")
         if end < 0:
             if received.startswith(_TLS_ALERT):
-                self._fail_upgrade("it requires TLS (set client.tls or client.authority)")
+                self._fail_upgrade(f"it requires TLS ({self._advice.tls})")
             elif len(received) > _MAX_HANDSHAKE or not b"HTTP/1.1 ".startswith(received[:9]):
                 self._fail_upgrade("its response is not HTTP")
             return

@@ -98,7 +98,8 @@ def publish_pending(client: sync.Client, store: Store) -> None:
                 result.set_exception(error)
         done.result()
     except queue.Empty:
-        raise TimeoutError("the call exceeded its flyq.sync.timeout") from None
+        message = "the call exceeded its flyq.sync.timeout while waiting for the FlyQ brokers"
+        raise TimeoutError(cluster.explain(message) if (cluster := client._inner._cluster) else message) from None
     finally:
         done.cancel()
 

@@ -19,6 +19,17 @@ MAX_ABANDONED_CALLS = 10
 """Each keeps its connection, so without a limit a locked table would use up those of the server."""
 
 
+def database_error(message: str) -> FlyqError:
+    """Return an error that is marked as the database's, because other `FlyqError`s come from the brokers."""
+    return FlyqError(message, {"source": "database"})
+
+
+def failed_side(error: Exception) -> str:
+    """Name what raised one of a relay's errors."""
+    is_brokers = isinstance(error, FlyqError) and error.details.get("source") != "database"
+    return "the FlyQ brokers" if is_brokers else "the database"
+
+
 class StoreCall(Protocol):
     def __call__(self, method: Callable[..., T], /, *arguments: Any) -> Awaitable[T]: ...
 
@@ -47,7 +58,7 @@ class Database:
         """Raises the store's errors, or `FlyqError` after a timeout."""
         async with self._lock:
             if self.failure is not None:
-                raise FlyqError(self.failure)
+                raise database_error(self.failure)
             if self._must_disconnect:
                 await self._run(TIMEOUT_SECONDS, self._store.disconnect)
             self._must_disconnect = True
@@ -77,7 +88,7 @@ class Database:
             if not future.done():
                 self._abandon(future)
         if not future.done():
-            raise FlyqError(f"the database did not respond within {seconds:g} s")
+            raise database_error(f"the database did not respond within {seconds:g} s")
         return future.result()
 
     def _abandon(self, future: asyncio.Future[Any]) -> None:

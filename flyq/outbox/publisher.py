@@ -34,7 +34,7 @@ from flyq.model.errors import (
 from flyq.outbox.batching import Batching
 from flyq.outbox.blocking import Blocking
 from flyq.outbox.checkpoint import MAX_LISTED_ROWS, Checkpoint, checkpoints, outbox_name
-from flyq.outbox.database import StoreCall
+from flyq.outbox.database import StoreCall, database_error
 from flyq.outbox.rows import Row, RowInfo
 from flyq.outbox.store import Scan, Store
 from flyq.outbox.writer import BatchWriter, PartitionsUnavailable
@@ -100,7 +100,7 @@ class Publisher:
         rows = await self._call(self._store.read, [info.id for info in batch])
         # Checked after the read, so that no row of the next identity, which has its own relays, is published.
         if outbox_name(await self._call(self._store.identity)) != self._name:
-            raise FlyqError(f"the table flyq_outbox_identity no longer holds {self._name}")
+            raise database_error(f"the table flyq_outbox_identity no longer holds {self._name}")
         rows = await self._admitted(rows)
         if not rows:
             return 0
@@ -190,7 +190,9 @@ class Publisher:
             return
         # Usually the previous relay has deleted them. But a row security policy or a trigger can silently keep rows.
         if kept := await self._call(self._store.count, ids, tokens):
-            raise FlyqError(f"the database did not delete {kept} published rows of flyq_outbox; check its policies")
+            raise database_error(
+                f"the database did not delete {kept} published rows of flyq_outbox; check its policies"
+            )
 
     def _log_blocked(self) -> None:
         for row in self.blocking.take_new():

@@ -20,7 +20,7 @@ from flyq.host.clock import SystemClock
 from flyq.model.errors import AuthenticationFailed, ClientClosed, ConfigError, FlyqError, NotAuthorized, UsageError
 from flyq.outbox.checkpoint import checkpoint_key, count_relays, create_topic, last_checkpoint, outbox_name
 from flyq.outbox.copies import MIN_ABSENCE_SECONDS, MoveDetector, copy_message
-from flyq.outbox.database import Database
+from flyq.outbox.database import Database, database_error, failed_side
 from flyq.outbox.publisher import Publisher
 from flyq.outbox.store import Backlog, Store
 from flyq.outbox.writer import BatchWriter
@@ -35,7 +35,7 @@ OLD_ROW_SECONDS = 60.0
 _REPEAT_LOG_SECONDS = 60.0
 _RESTART_SECONDS = 1.0
 _TAKEOVER_MS = 10_000
-_FATAL = (AuthenticationFailed, ClientClosed, ConfigError, NotAuthorized, UsageError)
+_FATAL = (ClientClosed, ConfigError, UsageError)
 
 
 class Relay:
@@ -81,11 +81,14 @@ class Relay:
         while task is not None and not task.cancelling():  # an error during clean-up can replace the cancellation
             try:
                 await step()
+            except (AuthenticationFailed, NotAuthorized) as error:  # the database has a login and permissions too
+                raise type(error)(f"the FlyQ brokers refused the relay: {error.message}", error.details) from error
             except _FATAL:
                 raise
             except temporary_errors as error:
                 self.errors += 1
-                _log.warning("the outbox relay will retry after %s: %s", type(error).__name__, error)
+                side, name = failed_side(error), type(error).__name__
+                _log.warning("the outbox relay will retry after %s from %s: %s", name, side, error)
             await asyncio.sleep(seconds)
 
     async def _identify(self) -> tuple[str, str]:
@@ -205,5 +208,5 @@ class Relay:
         if self._client is not None and any(record.key != key for batch in records.values() for record in batch):
             other = (await last_checkpoint(self._client, name)).location
             if other not in (None, location):
-                raise FlyqError(f"the database {other} has taken over {name}")
+                raise database_error(f"the database {other} has taken over {name}")
         return bool(member.assignment) and self._is_current(name, location)

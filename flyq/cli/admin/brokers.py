@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -10,6 +11,7 @@ import click
 from flyq.cli.admin.raft import current_voters, even_voters_warning
 from flyq.cli.admin.reassign import reassignment_options, run_plan
 from flyq.cli.common.exit_codes import EXIT_CODES
+from flyq.cli.common.file_errors import naming_file
 from flyq.cli.common.options import (
     change_options,
     confirm,
@@ -236,7 +238,8 @@ async def _write_directory(
         elif not dry_run:
             await client.admin.add_broker(broker_id)
     if not dry_run:
-        write_broker(fs, files)
+        with naming_file(os.path.dirname(files.file.path), replace=False):
+            write_broker(fs, files)
     if names_in_use := sorted({name for info in cluster.brokers for name, _ in listener_protocols(info.endpoints)}):
         sections = ", ".join(f"[listeners.{name}]" for name in names_in_use)
         note(f"flyq: warning: other brokers have {sections}; add the same to {files.file.path} before starting it")

@@ -13,6 +13,7 @@ from flyq.cli.admin.raft import current_voters, even_voters_warning, node_rows
 from flyq.cli.admin.reassign import rebalance
 from flyq.cli.admin.voters import RAISE_REPLICATION
 from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY
+from flyq.cli.common.file_errors import naming_file
 from flyq.cli.common.group_names import id_text
 from flyq.cli.common.leader_reports import leader_reports
 from flyq.cli.common.options import change_options, confirm, dry_run_option, format_option, with_client
@@ -236,7 +237,8 @@ def init(
     path, fs = os.path.abspath(directory), OsFileSystem()
     check_no_existing_files(fs, path, plan)
     if not dry_run:
-        write_cluster(fs, path, plan, utc_now())
+        with naming_file(path, replace=False):
+            write_cluster(fs, path, plan, utc_now())
     _print_plan(plan, path, form, dry_run=dry_run)
 
 

@@ -40,11 +40,13 @@ async def offset_ranges(
 
 async def preview_deletion(client: Client, topic: str, before: Mapping[TopicPartition, int] | None = None) -> None:
     """Print how many records would be deleted. Failing to count is not an error: offline topics can be deleted."""
+    cluster = client._require_open_cluster()
     try:
-        async with asyncio.timeout(_COUNT_TIMEOUT_SECONDS):
+        async with asyncio.timeout(cluster.short_wait(_COUNT_TIMEOUT_SECONDS)):
             ranges = await offset_ranges(client, topic, before)
     except (FlyqError, TimeoutError) as error:
-        note(f"{topic}: cannot count the records to delete: {str(error) or 'a partition leader did not respond'}")
+        reason = str(error) or cluster.explain("a partition leader did not respond")
+        note(f"{topic}: cannot count the records to delete: {reason}")
     else:
         show_deletion(topic, ranges, before)
 

@@ -12,6 +12,7 @@ import click
 from flyq.app.authority_files import has_current_certificate, read_authority_files, write_step
 from flyq.app.kubernetes.pod import SETTINGS_VARIABLE
 from flyq.cli.common.exit_codes import EXIT_CODES
+from flyq.cli.common.file_errors import naming_file
 from flyq.cli.common.options import change_options, confirm, target_options
 from flyq.cli.common.output import Column, emit, note
 from flyq.cli.common.runtime import Target, utc_now
@@ -159,7 +160,8 @@ def replace_ca(
         Identity(survey.cluster_id, broker): survey.certificates.get(broker, [])
         for broker in (*survey.certificates, *survey.silent, *survey.unregistered)
     }
-    write_step(fs, directory, before, after, brokers, utc_now())
+    with naming_file(directory, replace=False):
+        write_step(fs, directory, before, after, brokers, utc_now())
     # The client's own CA file may be a copy that lacks the new CA, so the brokers are not asked again.
     document = {"step": step, "trusted": subjects(after.trusted)}
     emit(form, document, [{"ca": name} for name in subjects(after.trusted)], (Column("TRUSTED CA", "ca"),))

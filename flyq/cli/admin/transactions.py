@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 _FirstOffsets: TypeAlias = dict[tuple[tuple[str, int], int], int]
 """The first offset of each transaction without a marker, by partition and producer id."""
-_LEADER_TIMEOUT_MS = 3_000
+_LEADER_TIMEOUT_SECONDS = 3.0
 """A missing leader is a common reason to run these commands, so they do not wait long for one."""
 _MAX_COMPARED_CHARS = 255
 
@@ -160,7 +160,7 @@ async def _error(client: Client, info: TransactionInfo) -> FlyqError | None:
 
 
 async def _first_offsets(client: Client, partitions: set[TopicPartition]) -> _FirstOffsets:
-    timeout_ms = min(_LEADER_TIMEOUT_MS, client.settings.request_timeout_ms)
+    timeout_ms = round(1000 * client._require_open_cluster().short_wait(_LEADER_TIMEOUT_SECONDS))
     found = await client.admin.describe_producers(partitions, timeout_ms=timeout_ms, raise_errors=False)
     if missing := partitions - found.keys():
         others = f" and {len(missing) - 1} more" if len(missing) > 1 else ""

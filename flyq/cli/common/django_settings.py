@@ -10,6 +10,7 @@ import msgspec
 from flyq.app.config import parse_value
 from flyq.cli.common.runtime import Target
 from flyq.model.errors import ConfigError
+from flyq.net.advice import DJANGO
 
 SETTING = "FLYQ_CONNECTION"
 
@@ -32,7 +33,8 @@ def apply_django_settings(target: Target) -> Target:
         key = f"client.{str(name).lower()}"
         if value is not None and key not in target.explicit_keys:
             values[key.removeprefix("client.")] = parse_value(origin, key, _as_in_toml(value))
-    return target._replace(settings=msgspec.structs.replace(target.settings, **values))
+    advice = DJANGO if given else target.advice
+    return target._replace(settings=msgspec.structs.replace(target.settings, **values), advice=advice)
 
 
 def _as_in_toml(value: object) -> object:

@@ -75,6 +75,7 @@ def _next_item(source: io.RawIOBase) -> bytes | OSError:
     try:
         return source.read(CHUNK) or b""
     except OSError as error:
+        error.filename = "standard input" if source is _raw_stdin() else getattr(source, "name", None)
         return error
 
 

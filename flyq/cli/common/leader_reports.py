@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING, NamedTuple
 
 from flyq.model.dead_letters import merge_waiting
-from flyq.model.errors import FlyqError, RequestTimedOut
+from flyq.model.errors import FlyqError
 from flyq.model.messages.history import DescribeHistoryRequest, DescribeHistoryResponse, GroupTrend, WaitingDeadLetters
 from flyq.protocol import apis
 
@@ -26,16 +25,12 @@ class LeaderReports(NamedTuple):
 
 
 async def leader_reports(client: Client, *, dead_letters: bool = False, queues: bool = False) -> LeaderReports:
+    cluster = client._require_open_cluster()
     request = DescribeHistoryRequest(samples=False, events=False, groups=queues, dead_letters=dead_letters)
 
     async def ask(connection: Connection) -> DescribeHistoryResponse:
-        try:
-            async with asyncio.timeout(_TIMEOUT_SECONDS):
-                response, _ = await connection.start_call(apis.DESCRIBE_HISTORY, request)
-        except TimeoutError:
-            raise RequestTimedOut(f"no response within {_TIMEOUT_SECONDS:g} s") from None
-        assert isinstance(response, DescribeHistoryResponse)
-        return response
+        seconds, api = cluster.short_wait(_TIMEOUT_SECONDS), apis.DESCRIBE_HISTORY
+        return (await cluster.request(connection, api, request, DescribeHistoryResponse, timeout=seconds))[0]
 
     results = await client.admin.ask_brokers(ask)
     responses = [result for result in results.values() if not isinstance(result, FlyqError)]

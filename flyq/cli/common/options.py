@@ -105,7 +105,7 @@ def target_options(function: Callable[..., Any]) -> Callable[..., Any]:
         help="Brokers for the initial connection.  [env var: FLYQ_BOOTSTRAP_SERVERS; default: localhost:7171]",
     )
     @config_file_option
-    @click.option("--timeout", metavar="DURATION", help="Request timeout.  [default: 30s]")
+    @click.option("--timeout", metavar="DURATION", help="Timeout for connecting and for each request.  [default: 30s]")
     @functools.wraps(function)
     def command(
         *args: Any, bootstrap_servers: str | None, config_file: str | None, timeout: str | None, **kwargs: Any

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from flyq.cli.common.file_errors import STANDARD_OUTPUT, naming_file
 from flyq.cli.common.terminal import escape_json
 from flyq.model.names import terminal_text
 from flyq.model.units import short_seconds as short_seconds
@@ -51,7 +52,8 @@ def emit(form: str, document: Mapping[str, Any], rows: Sequence[Mapping[str, Any
 
 def emit_json(document: Any) -> None:
     text = msgspec.json.format(msgspec.json.encode(document), indent=2).decode()
-    sys.stdout.write((escape_json(text) if sys.stdout.isatty() else text) + "\n")
+    with naming_file(STANDARD_OUTPUT):
+        sys.stdout.write((escape_json(text) if sys.stdout.isatty() else text) + "\n")
 
 
 def emit_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[Column]) -> None:
@@ -63,7 +65,8 @@ def emit_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[Column]) -> 
             raise BrokenPipeError  # rich would end the program with exit code 1
 
     table = make_table(rows, columns)
-    Output(width=None if sys.stdout.isatty() else 100_000, highlight=False).print(table)
+    with naming_file(STANDARD_OUTPUT):
+        Output(width=None if sys.stdout.isatty() else 100_000, highlight=False).print(table)
 
 
 def make_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[Column], *, one_line: bool = False) -> Table:

@@ -14,6 +14,7 @@ from flyq.app.config import ClientSection, load_settings, misspelled_variables
 from flyq.cli.common.output import note
 from flyq.host import threads
 from flyq.host.clock import SystemClock
+from flyq.net.advice import COMMAND, Advice
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 T = TypeVar("T")
 
+_CONNECT_TIMEOUT_MS = 10_000
 _WARNING_EVENTS = frozenset(
     {
         "fetch_failed", "fetch_recovered", "offset_reset", "log_truncated", "possible_duplicate",
@@ -70,6 +72,18 @@ class Target(NamedTuple):
     settings: ClientSection
     explicit_keys: frozenset[str] = frozenset()
     """The settings that a flag, variable or file has set."""
+    advice: Advice = COMMAND
+    is_polling: bool = False
+    """Whether the command reports continuously, so that one broker must not hold it up for the whole timeout."""
+
+    @property
+    def has_chosen_timeout(self) -> bool:
+        """Whether the user set the timeout. By default, a command waits less long for a broker that may be down."""
+        return self.settings.timeout_ms != ClientSection().timeout_ms or "client.timeout_ms" in self.explicit_keys
+
+    @property
+    def connect_timeout_ms(self) -> int:
+        return self.settings.timeout_ms if self.has_chosen_timeout else _CONNECT_TIMEOUT_MS
 
     def tls(self) -> SSLContext | None:
         """Load the TLS context from its files, or return None for plaintext. Raises `ConfigError`."""
@@ -86,7 +100,7 @@ class Target(NamedTuple):
         return {
             "client_id": settings.client_id,
             "request_timeout_ms": settings.timeout_ms,
-            "connect_timeout_ms": min(10_000, settings.timeout_ms),
+            "connect_timeout_ms": self.connect_timeout_ms,
             "ssl": self.tls(),
             "user": settings.user,
             "password": settings.password,
@@ -98,13 +112,16 @@ class Target(NamedTuple):
         """Yield a connected client. Raises `BrokerUnreachable` with the addresses that were tried."""
         silence_client_log()
         async with await self.client(_warn_of_event) as client:
+            client._require_open_cluster().waits_in_full = self.has_chosen_timeout and not self.is_polling
             yield client
 
     async def client(self, on_state: OnState) -> Client:
         """Return a client that is not started yet."""
         from flyq.client.api import connect
 
-        return connect(self.settings.bootstrap_servers, **await asyncio.to_thread(self.options), on_state=on_state)
+        client = connect(self.settings.bootstrap_servers, **await asyncio.to_thread(self.options), on_state=on_state)
+        client._advice = self.advice
+        return client
 
     def run(self, function: Callable[Concatenate[Client, P], Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Connect, await `function(client, *args, **kwargs)` on a new event loop, and disconnect."""

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from flyq.cli.common.file_errors import STANDARD_OUTPUT, naming_file
 from flyq.cli.common.group_names import id_text
 from flyq.cli.common.record_format import Formatter, formatter, record_document
 from flyq.cli.common.terminal import json_line
@@ -42,8 +43,9 @@ class RecordPrinter:
 
     async def print_records(self, client: Client, records: Sequence[ConsumerRecord]) -> None:
         await self.fetch_topic_names(client, records)
-        sys.stdout.buffer.write(b"".join(map(self.format_record, records)))
-        sys.stdout.buffer.flush()
+        with naming_file(STANDARD_OUTPUT):
+            sys.stdout.buffer.write(b"".join(map(self.format_record, records)))
+            sys.stdout.buffer.flush()
 
     def format_record(self, record: ConsumerRecord) -> bytes:
         if record.topic != OFFSETS_TOPIC or self._form not in ("value", "json"):

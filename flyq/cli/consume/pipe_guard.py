@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 
+from flyq.cli.common.file_errors import STANDARD_OUTPUT, naming_file
 from flyq.cli.common.output import note
 from flyq.host import pipes
 
@@ -29,8 +30,9 @@ class PipeGuard:
     async def write(self, data: bytes) -> None:
         """Return when the records in `data` may be committed. Raises `BrokenPipeError`."""
         try:
-            sys.stdout.buffer.write(data)
-            sys.stdout.buffer.flush()
+            with naming_file(STANDARD_OUTPUT):
+                sys.stdout.buffer.write(data)
+                sys.stdout.buffer.flush()
         except BrokenPipeError:
             if self._active and self._has_written:
                 note("flyq: warning: the pipe was closed; its reader may not have processed all committed records")

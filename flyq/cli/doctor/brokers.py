@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from flyq.broker.monitoring.health import LOW_DISK_FRACTION
 from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import BrokerFacts, Facts, Probe
-from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviate
+from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviate, unknown
 from flyq.model import reasons as codes
 from flyq.model.disk_health import disk_reasons
 from flyq.model.feature_levels import KAFKA_LEVEL
@@ -29,6 +29,7 @@ CERTIFICATE_WARNING_DAYS = 30
 DAY_MS = 86_400_000
 MEMORY_FILESYSTEMS = ("tmpfs", "ramfs")
 NETWORK_FILESYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "fuse.sshfs", "9p")
+_CHECK_PROCESS = "check the broker's process and log"
 
 
 def bootstrap(facts: Facts) -> Iterator[Finding]:
@@ -46,7 +47,10 @@ def bootstrap(facts: Facts) -> Iterator[Finding]:
         else:
             advice = "start the broker, or check the address and firewall"
             severity = WARNING if responded else ERROR
-            yield Finding(severity, codes.BOOTSTRAP_UNREACHABLE, subject, probe.error, advice)
+            if probe.timed_out:
+                yield unknown(codes.BOOTSTRAP_UNREACHABLE, subject, probe.error, advice)._replace(severity=severity)
+            else:
+                yield Finding(severity, codes.BOOTSTRAP_UNREACHABLE, subject, probe.error, advice)
 
 
 def advertised(facts: Facts) -> Iterator[Finding]:
@@ -60,7 +64,10 @@ def advertised(facts: Facts) -> Iterator[Finding]:
         advice = "start the broker; if it is running, set its listen.advertise to an address that clients can reach"
         if probe.broker_id is not None:
             advice = "two brokers advertise the same address: correct listen.advertise"
-        yield Finding(ERROR, codes.ADVERTISED_UNREACHABLE, subject, observation, advice)
+        if probe.timed_out and facts.may_be_running(probe.expected):
+            yield unknown(codes.ADVERTISED_UNREACHABLE, subject, observation, advice)
+        else:
+            yield Finding(ERROR, codes.ADVERTISED_UNREACHABLE, subject, observation, advice)
 
 
 def listeners(facts: Facts) -> Iterator[Finding]:
@@ -176,9 +183,10 @@ def brokers(facts: Facts) -> Iterator[Finding]:
                 yield Finding(
                     INFO, codes.DIAGNOSTICS_UNAVAILABLE, subject, "the broker is too old to report diagnostics", advice
                 )
+            elif broker.timed_out and facts.may_be_running(broker_id):
+                yield unknown(codes.BROKER_UNREACHABLE, subject, broker.error, _CHECK_PROCESS)
             else:
-                advice = "check the broker's process and log"
-                yield Finding(ERROR, codes.BROKER_UNREACHABLE, subject, broker.error, advice)
+                yield Finding(ERROR, codes.BROKER_UNREACHABLE, subject, broker.error, _CHECK_PROCESS)
             continue
         problems = [finding for check in _CHECKS for finding in check(subject, broker, broker.about, facts.now_ms)]
         yield from problems

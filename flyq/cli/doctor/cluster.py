@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from flyq.cli.admin.raft import current_voters, even_voters_warning
 from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviate
+from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviate, unknown
 from flyq.model import reasons as codes
 from flyq.model.dead_letters import describe_waiting
 from flyq.model.group_lag import QUEUE_LIMIT_TEXT, is_lagging
@@ -44,15 +44,20 @@ def raft(facts: Facts) -> Iterator[Finding]:
     if warning := even_voters_warning(voters):
         yield Finding(WARNING, codes.EVEN_VOTERS, "raft", warning, "name 1, 3 or 5 with flyq admin raft voters set")
     leaders = sorted(node for node, status in facts.raft.items() if status.role == "leader" and status.has_lease)
-    if facts.cluster.controller is None or not leaders:
+    controller = facts.cluster.controller
+    if controller is not None and not leaders and (controller in facts.raft_timed_out or "raft" in facts.failed_checks):
+        observation = f"broker {controller} is named as the controller, but has not confirmed that"
+        yield unknown(codes.DIAGNOSTICS_UNAVAILABLE, "raft", observation, "check the broker's process and log")
+    elif controller is None or not leaders:
         observation = "no controller is elected: metadata changes and leader elections are unavailable"
         yield Finding(ERROR, codes.NO_CONTROLLER, "raft", observation, "start a majority of the voters")
     unresponsive = [voter for voter in voters if voter not in facts.raft]
-    if unresponsive:
-        responding = len(voters) - len(unresponsive)
-        tolerated = responding - (len(voters) // 2 + 1)
-        brokers = f"broker{'s' if len(unresponsive) > 1 else ''} {', '.join(map(str, unresponsive))}"
-        who_did_not_respond = f"{brokers} (of {len(voters)} voters) did not respond"
+    slow = [voter for voter in unresponsive if voter in facts.raft_timed_out and facts.may_be_running(voter)]
+    if slow:
+        yield unknown(codes.VOTER_MISSING, "raft", _did_not_respond(slow, voters), "start them")
+    if down := [voter for voter in unresponsive if voter not in slow]:
+        tolerated = len(voters) - len(down) - (len(voters) // 2 + 1)
+        who_did_not_respond = _did_not_respond(down, voters)
         if tolerated < 0:
             yield Finding(
                 ERROR, codes.QUORUM, "raft", f"{who_did_not_respond}: fewer than a majority are left", "start them"
@@ -72,6 +77,11 @@ def raft(facts: Facts) -> Iterator[Finding]:
     if leaders and not unresponsive:
         observation = f"broker {leaders[0]} leads term {facts.raft[leaders[0]].term}, all {len(voters)} voters respond"
         yield Finding(OK, codes.QUORUM, "raft", observation)
+
+
+def _did_not_respond(brokers: Sequence[int], voters: Sequence[int]) -> str:
+    names = f"broker{'s' if len(brokers) > 1 else ''} {', '.join(map(str, brokers))}"
+    return f"{names} (of {len(voters)} voters) did not respond"
 
 
 def partitions(facts: Facts) -> Iterator[Finding]:

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY, UNREACHABLE
+from flyq.cli.common.file_errors import naming_file
 from flyq.cli.common.options import format_option, target_options
 from flyq.cli.common.output import Column, emit, note
 from flyq.cli.common.runtime import Target, run_async
@@ -69,7 +70,8 @@ def doctor(target: Target, bundle: str | None, ignore: str | None, form: str) ->
     emit(form, document, [{**row, "entry": row["code"] if row["runbook"] else "-"} for row in rows], COLUMNS)
     if bundle is not None:
         data = pack(files(facts, found))
-        write_durably(OsFileSystem(), bundle if "/" in bundle else f"./{bundle}", data)
+        with naming_file(bundle):
+            write_durably(OsFileSystem(), bundle if "/" in bundle else f"./{bundle}", data)
         note(f"{bundle}: {format_size(len(data))}")
     if not any(probe.broker_id is not None for probe in facts.bootstrap):
         return UNREACHABLE

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from flyq.cli.common.leader_reports import LeaderReports, leader_reports
 from flyq.cli.common.runtime import Target
+from flyq.cli.doctor.finding import abbreviate
 from flyq.cli.exporter.snapshot import ClusterPoller, Position, compile_name_filter
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.host import accelerator
 from flyq.host.clock import SystemClock
-from flyq.model.errors import BrokerUnreachable, FlyqError, NotAvailable, UnknownApi
+from flyq.model.errors import BrokerUnreachable, FlyqError, NotAvailable, RequestTimedOut, UnknownApi
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages.compaction import CompactionInfo
@@ -23,6 +25,7 @@ from flyq.model.messages.history import GroupTrend, WaitingDeadLetters
 from flyq.model.messages.index import IndexInfo
 from flyq.model.messages.offset import GroupListing
 from flyq.model.messages.transaction import TransactionInfo
+from flyq.net.advice import COMMAND, Advice
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from flyq.version import __version__
@@ -32,17 +35,19 @@ if TYPE_CHECKING:
 
     from flyq.client.admin.indexes import BrokerIndex
     from flyq.client.api import Client
+    from flyq.client.cluster.cluster import Cluster
     from flyq.client.cluster.connection import Connection
 
 _PROBE_TIMEOUT_SECONDS = 5.0
-_REQUEST_TIMEOUT_SECONDS = 12.0
-"""Timeout for a request with its retries. Some requests never complete in a cluster without a controller."""
+_STEP_SECONDS, _STEPS = 3.0, 4
+"""A check may wait for several brokers in turn, but not forever: some never complete without a controller."""
 
 
 class Probe(msgspec.Struct):
     """The result of connecting to an address: the broker's identity, or an error message and its class name.
 
-    `expected` is the ID of the broker that should respond, or None for any broker.
+    `expected` is the ID of the broker that should respond, or None for any broker. `timed_out` means that there was no
+    response, so the broker may only be slow.
     """
 
     address: str
@@ -53,6 +58,7 @@ class Probe(msgspec.Struct):
     took_ms: float = 0.0
     error: str = ""
     error_name: str = ""
+    timed_out: bool = False
 
 
 class BrokerFacts(msgspec.Struct):
@@ -67,6 +73,7 @@ class BrokerFacts(msgspec.Struct):
     unsure_ms: float = 0.0
     error: str = ""
     error_name: str = ""
+    timed_out: bool = False
 
 
 class Facts(msgspec.Struct):
@@ -99,20 +106,29 @@ class Facts(msgspec.Struct):
     accelerator_problem: str | None = None
     transactions: list[TransactionInfo] = []
     """Only transactions that are open or wait for markers."""
+    raft_timed_out: list[int] = []
+    """The brokers that did not report their Raft status in time."""
+
+    def may_be_running(self, broker_id: int | None) -> bool:
+        """Whether the cluster still counts a broker as running. Only a controller fences brokers."""
+        if self.cluster is None or self.cluster.controller is None:
+            return False
+        return not any(info.fenced for info in self.cluster.brokers if info.broker_id == broker_id)
 
 
 async def collect(target: Target, *, metrics: bool) -> Facts:
     """Collect diagnostics, recording failed requests in the result. Raises `UsageError` for an invalid address."""
     facts = Facts(now_ms=SystemClock().wall_ms(), accelerator_problem=accelerator.UNAVAILABLE)
-    seconds = min(_PROBE_TIMEOUT_SECONDS, target.settings.timeout_ms / 1000)
+    seconds = target.connect_timeout_ms / 1000
     addresses = parse_bootstrap(target.settings.bootstrap_servers)
     tls = await asyncio.to_thread(target.tls)
-    facts.bootstrap = list(await asyncio.gather(*(probe(address, seconds, ssl=tls) for address in addresses)))
+    probes = (probe(address, seconds, ssl=tls, advice=target.advice) for address in addresses)
+    facts.bootstrap = list(await asyncio.gather(*probes))
     if not any(item.broker_id is not None for item in facts.bootstrap):
         return facts
     try:
         async with target.connect() as client:
-            await _query_cluster(client, facts, seconds, tls)
+            await _query_cluster(client, facts, tls, target.advice)
             if metrics:
                 await _read_metrics(client, facts)
     except FlyqError as error:
@@ -120,16 +136,22 @@ async def collect(target: Target, *, metrics: bool) -> Facts:
     return facts
 
 
-async def probe(address: Address, seconds: float, expected: int | None = None, ssl: SSLContext | None = None) -> Probe:
+async def probe(
+    address: Address,
+    seconds: float,
+    expected: int | None = None,
+    ssl: SSLContext | None = None,
+    advice: Advice = COMMAND,
+) -> Probe:
     """Connect, complete the handshake and disconnect."""
     loop = asyncio.get_running_loop()
     result, began = Probe(str(address), expected), loop.time()
     try:
         connection = await ClientConnection.open(
-            address.host, address.port, client_id="flyq-doctor", ssl=ssl, timeout=seconds
+            address.host, address.port, client_id="flyq-doctor", ssl=ssl, timeout=seconds, advice=advice
         )
     except FlyqError as error:
-        result.error, result.error_name = error.message, type(error).__name__
+        result.error, result.error_name, result.timed_out = error.message, type(error).__name__, _timed_out(error)
     else:
         hello = connection.hello
         result.broker_id, result.cluster_id, result.version = hello.broker_id, hello.cluster_id, hello.broker_version
@@ -138,18 +160,26 @@ async def probe(address: Address, seconds: float, expected: int | None = None, s
     return result
 
 
-async def _query_cluster(client: Client, facts: Facts, seconds: float, tls: SSLContext | None) -> None:
-    admin = client.admin
-    facts.cluster = await _request_or_default(facts, "cluster", admin.describe_cluster())
+def _timed_out(error: FlyqError) -> bool:
+    return isinstance(error, RequestTimedOut) or "timed_out" in error.details
+
+
+async def _query_cluster(client: Client, facts: Facts, tls: SSLContext | None, advice: Advice) -> None:
+    admin, cluster = client.admin, client._require_open_cluster()
+    seconds, request_or_default = (
+        cluster.short_wait(_PROBE_TIMEOUT_SECONDS),
+        partial(_request_or_default, cluster, facts),
+    )
+    facts.cluster = await request_or_default("cluster", admin.describe_cluster())
     requests: dict[str, tuple[Awaitable[Any], Any]] = {
         "raft": (admin.describe_raft(), {}),
         # `ask_brokers` calls `_describe_broker` once per broker, with a connection to that broker.
-        "brokers": (admin.ask_brokers(_describe_broker), {}),
+        "brokers": (admin.ask_brokers(partial(_describe_broker, seconds=seconds)), {}),
         "partitions": (admin.describe_partitions(unhealthy_only=True), []),
         "topics": (admin.describe_topics(raise_errors=False), {}),
         "configurations": (admin.describe_cluster_configs(), {}),
         "groups": (admin.list_groups(), []),
-        "lag of groups": (_lagging_positions(client), []),
+        "lag of groups": (_lagging_positions(client, facts), []),
         "compaction": (admin.compaction_by_broker(compacted_only=True), {}),
         "indexes": (_indexes(client), []),
     }
@@ -157,12 +187,12 @@ async def _query_cluster(client: Client, facts: Facts, seconds: float, tls: SSLC
     registered_brokers = [info for info in facts.cluster.brokers if info.port] if facts.cluster is not None else []
     reports = leader_reports(client, dead_letters=True, queues=True)
     responses, facts.advertised, facts.transactions, (facts.dead_letters, facts.queues, errors) = await asyncio.gather(
-        asyncio.gather(*(_request_or_default(facts, name, *request) for name, request in requests.items())),
+        asyncio.gather(*(request_or_default(name, *request) for name, request in requests.items())),
         asyncio.gather(
-            *(probe(Address(info.host, info.port), seconds, info.broker_id, tls) for info in registered_brokers)
+            *(probe(Address(info.host, info.port), seconds, info.broker_id, tls, advice) for info in registered_brokers)
         ),
-        _request_or_default(facts, "transactions", _transactions(client, facts.cluster), []),
-        _request_or_default(facts, "queues and dead letters", reports, LeaderReports([], [], {})),
+        request_or_default("transactions", _transactions(client, facts.cluster), []),
+        request_or_default("queues and dead letters", reports, LeaderReports([], [], {})),
     )
     for broker, error in errors.items():
         if not isinstance(error, UnknownApi):
@@ -175,32 +205,52 @@ async def _query_cluster(client: Client, facts: Facts, seconds: float, tls: SSLC
     for node, status in raft.items():
         if isinstance(status, FlyqError):
             facts.failed_checks[f"raft of broker {node}"] = status.message
+            facts.raft_timed_out += [node] if _timed_out(status) else []
         else:
             facts.raft[node] = status
     for broker, response in brokers.items():
         if isinstance(response, FlyqError):
-            response = BrokerFacts(error=response.message, error_name=type(response).__name__)
+            response = BrokerFacts(
+                error=response.message, error_name=type(response).__name__, timed_out=_timed_out(response)
+            )
         facts.brokers[broker] = response
     for broker, replicas in compaction.items():
-        facts.compaction += [] if isinstance(replicas, FlyqError) else [(broker, item.info) for item in replicas]
+        if not isinstance(replicas, FlyqError):
+            facts.compaction += [(broker, item.info) for item in replicas]
+        elif _timed_out(replicas):
+            facts.failed_checks[f"compaction of broker {broker}"] = replicas.message
 
 
-async def _request_or_default(facts: Facts, name: str, request: Awaitable[Any], default: Any = None) -> Any:
+def _check_seconds(cluster: Cluster) -> float:
+    return _STEPS * max(_STEP_SECONDS, cluster.short_wait(_STEP_SECONDS))
+
+
+async def _request_or_default(
+    cluster: Cluster, facts: Facts, name: str, request: Awaitable[Any], default: Any = None
+) -> Any:
+    seconds = _check_seconds(cluster)
     try:
-        async with asyncio.timeout(_REQUEST_TIMEOUT_SECONDS):
+        async with asyncio.timeout(seconds):
             return await request
     except FlyqError as error:
         facts.failed_checks[name] = error.message
     except TimeoutError:
-        facts.failed_checks[name] = f"no response within {_REQUEST_TIMEOUT_SECONDS:g} s"
+        facts.failed_checks[name] = cluster.explain(f"no response within {seconds:g} s")
     return default
 
 
-async def _lagging_positions(client: Client) -> list[Position]:
+async def _lagging_positions(client: Client, facts: Facts) -> list[Position]:
     """Return every committed offset that has lag, for all topics and groups, measured as `flyq exporter` does."""
-    snapshot = await ClusterPoller(compile_name_filter(".*", "", ".*", "")).poll(client)
+    poller = ClusterPoller(compile_name_filter(".*", "", ".*", ""))
+    snapshot = await poller.poll(client)
     if snapshot.sample.errors:
         raise NotAvailable("; ".join(snapshot.sample.errors))
+    unknown = {
+        f"{it.topic}-{it.partition}": "no leader reported its end" for it in snapshot.positions if it.lag is None
+    }
+    unknown |= {str(tp): reason for tp, reason in poller.unread.items()}
+    if unknown:
+        facts.failed_checks["lag of groups"] = f"{abbreviate(list(unknown))}: {next(iter(unknown.values()))}"
     return [position for position in snapshot.positions if position.lag]
 
 
@@ -215,31 +265,32 @@ async def _indexes(client: Client) -> list[BrokerIndex]:
     return await client.admin.describe_indexes(await client.admin.describe_partitions())
 
 
-async def _describe_broker(connection: Connection) -> BrokerFacts:
+async def _describe_broker(connection: Connection, seconds: float = _PROBE_TIMEOUT_SECONDS) -> BrokerFacts:
     clock = SystemClock()
     before = clock.wall_ms()
     try:
-        async with asyncio.timeout(_PROBE_TIMEOUT_SECONDS):
+        async with asyncio.timeout(seconds):
             response, _ = await connection.start_call(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest())
     except TimeoutError:
-        raise BrokerUnreachable(f"no response within {_PROBE_TIMEOUT_SECONDS:g} s") from None
+        raise BrokerUnreachable(f"no diagnostics arrived within {seconds:g} s", {"timed_out": True}) from None
     after = clock.wall_ms()
     assert isinstance(response, b.DescribeBrokerResponse)
     return BrokerFacts(response, response.wall_ms - (before + after) / 2, (after - before) / 2)
 
 
 async def _read_metrics(client: Client, facts: Facts) -> None:
-    for broker, text in (await client.admin.ask_brokers(_metrics)).items():
+    seconds = _check_seconds(client._require_open_cluster())
+    for broker, text in (await client.admin.ask_brokers(partial(_metrics, seconds=seconds))).items():
         if isinstance(text, FlyqError):
             facts.failed_checks[f"metrics of broker {broker}"] = text.message
         else:
             facts.metrics[broker] = text
 
 
-async def _metrics(connection: Connection) -> str:
+async def _metrics(connection: Connection, seconds: float) -> str:
     try:
-        async with asyncio.timeout(_REQUEST_TIMEOUT_SECONDS):
+        async with asyncio.timeout(seconds):
             _, payload = await connection.start_call(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(metrics=True))
     except TimeoutError:
-        raise BrokerUnreachable(f"no response within {_REQUEST_TIMEOUT_SECONDS:g} s") from None
+        raise BrokerUnreachable(f"no metrics arrived within {seconds:g} s") from None
     return bytes(payload).decode("utf-8", "replace")

@@ -31,6 +31,11 @@ class Finding(NamedTuple):
         return {**self._asdict(), "runbook": "" if self.severity == OK else runbook(self.code)}
 
 
+def unknown(code: str, what: str, seen: str, advice: str) -> Finding:
+    """Report a missing response, which does not show whether the subject is down or only slow."""
+    return Finding(WARNING, code, what, f"unknown: {seen}", f"on a slow link, raise --timeout; otherwise {advice}")
+
+
 def by_severity(findings: Iterable[Finding]) -> list[Finding]:
     return sorted(findings, key=lambda finding: SEVERITIES.index(finding.severity))
 

@@ -134,7 +134,7 @@ class Exporter:
         if self._client is None or self._last_error:
             stack = AsyncExitStack()
             try:
-                client = await stack.enter_async_context(self._target.connect())
+                client = await stack.enter_async_context(self._target._replace(is_polling=True).connect())
             except FlyqError:
                 if self._client is None:
                     raise

@@ -12,9 +12,8 @@ import msgspec
 from flyq.cli.admin.groups.view import split_lag_requests
 from flyq.cli.common.group_names import id_text
 from flyq.cli.top.sample import MAX_GROUPS, Sample, SampleRequest, take_sample
-from flyq.client.consumer.lag import OffsetLag
 from flyq.host.name_pattern import NamePattern
-from flyq.model.errors import RequestTimedOut, UsageError
+from flyq.model.errors import FlyqError, UsageError
 from flyq.model.group_lag import backlog, lag_seconds, offsets_behind, queue_state
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.history import JobCounts
@@ -30,7 +29,6 @@ MAX_POSITIONS = 20_000
 """Maximum number of exported committed offsets."""
 MAX_TIMESTAMP_READS = 2_000
 """Maximum number of record timestamps read per poll. Later polls read the rest."""
-_POLL_TIMEOUT_SECONDS = 15.0
 _READ_TIMEOUT_SECONDS = 5.0
 
 
@@ -101,14 +99,12 @@ class ClusterPoller:
         """Record timestamps by topic ID, partition and offset."""
         self._skipped: dict[tuple[int, int, int], int] = {}
         """By topic ID, partition and offset: the end of the range from that offset that holds no committed records."""
+        self.unread: dict[TopicPartition, str] = {}
+        """Why the latest poll could not read a partition's timestamps."""
 
     async def poll(self, client: Client) -> ClusterSnapshot:
         """Take a snapshot. Raises `FlyqError` if no broker responds in time."""
-        try:
-            async with asyncio.timeout(_POLL_TIMEOUT_SECONDS):
-                sample = await take_sample(client, SampleRequest(groups=self._name_filter.select_groups))
-        except TimeoutError:
-            raise RequestTimedOut(f"the brokers did not respond within {_POLL_TIMEOUT_SECONDS:g} s") from None
+        sample = await take_sample(client, SampleRequest(groups=self._name_filter.select_groups))
         topics = await asyncio.to_thread(self._name_filter.select_topics, {state.topic for state in sample.states})
         states = [state for state in sample.states if state.topic in topics]
         positions, left_out = await self._positions(client, sample, states)
@@ -180,13 +176,16 @@ class ClusterPoller:
         missing = [record_key for record_key in lagging if record_key not in self._timestamps][:MAX_TIMESTAMP_READS]
         ids = {lagging[record_key]: record_key[:2] for record_key in missing}
         group_admin, loop = client.admin._groups, asyncio.get_running_loop()
-        deadline = loop.time() + _READ_TIMEOUT_SECONDS
+        seconds = client._require_open_cluster().short_wait(_READ_TIMEOUT_SECONDS)
+        deadline, self.unread = loop.time() + seconds, {}
         for request in split_lag_requests(_offsets(lagging, missing)):
             seconds_left = deadline - loop.time()
             if seconds_left <= 0:
-                return
+                self.unread = dict.fromkeys(request, f"not read within {seconds:g} s") | self.unread
+                continue
             for tp, found in (await group_admin.measure_lag(request, timeout=seconds_left)).items():
-                if not isinstance(found, OffsetLag):
+                if isinstance(found, FlyqError):
+                    self.unread[tp] = found.message
                     continue
                 if found.next_timestamp_ms is not None:
                     self._timestamps[*ids[tp], request[tp]] = found.next_timestamp_ms

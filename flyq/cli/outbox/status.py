@@ -37,7 +37,7 @@ async def show_status(client: Client, store: Store, form: str) -> int:
     except FlyqError:
         raise
     except store.errors as error:
-        raise FlyqError(f"cannot read the outbox: {error}") from error
+        raise FlyqError(f"cannot read the outbox from the database: {error}") from error
     if form == JSON:
         emit_json(status)
     else:

@@ -18,7 +18,7 @@ from flyq.cli.top.sample import Sample, SampleRequest, take_sample
 from flyq.cli.top.screen import allocate_rows, print_once, screen
 from flyq.cli.top.view import SORTS, THROUGHPUT, truncate_tables, view
 from flyq.host.clock import SystemClock
-from flyq.model.errors import FlyqError, RequestTimedOut
+from flyq.model.errors import FlyqError
 from flyq.model.units import parse_duration_ms
 
 if TYPE_CHECKING:
@@ -28,7 +28,6 @@ _DEFAULT_ROWS = 20
 _MIN_INTERVAL_MS = 200
 _MAX_POSITIONS = 500
 """Maximum number of group offsets whose time lag is looked up per poll."""
-_SAMPLE_TIMEOUT_SECONDS = 15.0
 
 
 @click.command(epilog=EXIT_CODES)
@@ -67,7 +66,7 @@ def top(
         else:
             print_once(document)
     else:
-        target.run(_live, watch, interval_seconds)
+        target._replace(is_polling=True).run(_live, watch, interval_seconds)
 
 
 class _Watch:
@@ -84,11 +83,7 @@ class _Watch:
 
         The first poll reports no throughput. `height` is the number of terminal lines to fit, or None for a snapshot.
         """
-        try:
-            async with asyncio.timeout(_SAMPLE_TIMEOUT_SECONDS):
-                sample = await take_sample(client, self._request)
-        except TimeoutError:
-            raise RequestTimedOut(f"the brokers did not respond within {_SAMPLE_TIMEOUT_SECONDS:g} s") from None
+        sample = await take_sample(client, self._request)
         full_view = view(self._last, sample, sort=self._sort, topics_selected=bool(self._request.topics))
         if height is None or self.rows is not None:
             row_limits = dict.fromkeys(("topics", "partitions", "groups"), self.rows or _DEFAULT_ROWS)

@@ -14,7 +14,7 @@ import msgspec
 from flyq.cli.common.topic_names import select_topics
 from flyq.host.clock import SystemClock
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
-from flyq.model.errors import FlyqError
+from flyq.model.errors import FlyqError, RequestTimedOut
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
@@ -26,6 +26,8 @@ MAX_GROUPS = 1_000
 """Maximum number of groups described per sample. Groups with members take priority."""
 _GROUPS_TIMEOUT_SECONDS = 3.0
 """Timeout for reading group offsets. The read needs a Raft quorum, and would otherwise hang without one."""
+_SAMPLE_STEPS = 5
+"""A sample may take this many such timeouts, because its requests depend on each other."""
 
 
 class SampleRequest(NamedTuple):
@@ -58,7 +60,18 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 async def take_sample(client: Client, request: SampleRequest) -> Sample:
-    """Poll the cluster. Raises `UnknownTopic`, or another `FlyqError` if no broker responds."""
+    """Poll the cluster. Raises `UnknownTopic`, or another `FlyqError` if no broker responds in time."""
+    cluster = client._require_open_cluster()
+    seconds = _SAMPLE_STEPS * max(_GROUPS_TIMEOUT_SECONDS, cluster.short_wait(_GROUPS_TIMEOUT_SECONDS))
+    try:
+        async with asyncio.timeout(seconds):
+            return await _sample(client, request)
+    except TimeoutError:
+        message = f"the brokers did not describe the cluster within {seconds:g} s"
+        raise RequestTimedOut(cluster.explain(message)) from None
+
+
+async def _sample(client: Client, request: SampleRequest) -> Sample:
     clock = SystemClock()
     names: list[str] | None = list(request.topics) or None
     if names is not None and request.regex:
@@ -82,8 +95,10 @@ async def _groups(
     client: Client, group_filter: Callable[[Sequence[bytes]], set[bytes]] | None, errors: list[str]
 ) -> tuple[list[GroupListing], dict[bytes, GroupInfo]]:
     listings: list[GroupListing] = []
+    cluster = client._require_open_cluster()
+    seconds = max(_GROUPS_TIMEOUT_SECONDS, cluster.short_wait(_GROUPS_TIMEOUT_SECONDS))
     try:
-        async with asyncio.timeout(_GROUPS_TIMEOUT_SECONDS):
+        async with asyncio.timeout(seconds):
             all_groups = [entry for entry in await client.admin.list_groups() if entry.group != DEAD_LETTER_GROUP]
             selected = (
                 None
@@ -96,7 +111,7 @@ async def _groups(
             offset_counts = {listing.group: listing.partitions for listing in wanted}
             return listings, await client.admin._groups.describe(offset_counts)
     except TimeoutError:
-        errors.append(f"groups: the brokers did not return offsets within {_GROUPS_TIMEOUT_SECONDS:g} s")
+        errors.append(cluster.explain(f"groups: the brokers did not return offsets within {seconds:g} s"))
     except FlyqError as error:
         errors.append(f"groups: {error.message}")
     return listings, {}

@@ -156,7 +156,8 @@ class CompactionAdmin:
         while pending:
             if deadline is not None and loop.time() >= deadline:
                 for outcome in pending.values():
-                    outcome.error = RequestTimedOut("compaction has not finished; it continues in the background")
+                    message = "compaction has not finished; it continues in the background"
+                    outcome.error = RequestTimedOut(self._executor.cluster.explain(message))
                 return
             await asyncio.sleep(delay)
             delay = min(_MAX_POLL_SECONDS, delay * 1.5)

@@ -33,8 +33,11 @@ _BROKER_TIMEOUT_SECONDS = 3.0
 class RequestExecutor:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self.broker_timeout = min(_BROKER_TIMEOUT_SECONDS, cluster.settings.request_timeout_ms / 1000)
         self._confirmed_at = float("-inf")
+
+    @property
+    def broker_timeout(self) -> float:
+        return self.cluster.short_wait(_BROKER_TIMEOUT_SECONDS)
 
     async def read(self, api: Api[Q, R], request: Q) -> R:
         """Send a read-only request to any broker, retrying on retriable errors."""
@@ -75,6 +78,8 @@ class RequestExecutor:
     async def _wait_until_hung(self, connection: Connection) -> None:
         """Return once a metadata request to the broker times out and another broker has become the controller."""
         broker = connection.hello.broker_id
+        # Not `broker_timeout`: the new controller is the evidence, and a long timeout would only delay the report.
+        seconds = min(_BROKER_TIMEOUT_SECONDS, self.broker_timeout)
         while True:
             await asyncio.sleep(_IDLE_SECONDS)
             if len(self.cluster.cache.brokers) < 2:
@@ -82,7 +87,8 @@ class RequestExecutor:
             previous_receive = connection.last_received
             with contextlib.suppress(FlyqError):
                 try:
-                    await self.send(connection, METADATA, m.MetadataRequest(topics=[]))
+                    probe = m.MetadataRequest(topics=[])
+                    await self.cluster.request(connection, METADATA, probe, m.MetadataResponse, timeout=seconds)
                 except RequestTimedOut:
                     await self.cluster.refresh((), avoid=(broker,))
                     if connection.last_received == previous_receive and self.cluster.cache.controller not in (
@@ -131,12 +137,14 @@ class RequestExecutor:
             brokers = sorted(self.cluster.cache.brokers)
 
         async def query_broker(broker: int) -> T | FlyqError:
+            seconds = self.broker_timeout
             try:
-                async with asyncio.timeout(self.broker_timeout):
+                async with asyncio.timeout(seconds):
                     connection = await self.cluster.connection(broker)
                 return await query(connection)
             except TimeoutError:
-                return BrokerUnreachable(f"could not connect to broker {broker} within {self.broker_timeout:g} s")
+                message = f"could not connect to broker {broker} within {seconds:g} s"
+                return BrokerUnreachable(self.cluster.explain(message), {"timed_out": True})
             except FlyqError as error:
                 return error
 

@@ -279,7 +279,8 @@ class ReassignmentAdmin:
                             raise
                     await asyncio.sleep(_POLL_SECONDS)
         except TimeoutError:
-            raise RequestTimedOut(f"the reassignments did not end within {timeout} s; they continue") from None
+            message = f"the reassignments did not end within {timeout} s; they continue"
+            raise RequestTimedOut(self._executor.cluster.explain(message)) from None
 
     async def _with_progress(self, assignments: list[r.Assignment]) -> list[Reassignment]:
         return [_progress(status) for status in await self._fetch_statuses(assignments)]

@@ -84,7 +84,7 @@ class Remote:
         async def ask(broker_id: int) -> b.Lineage | None:
             request = b.ExportMetadataRequest(lineage_only=True)
             try:
-                async with asyncio.timeout(_BROKER_SECONDS):
+                async with asyncio.timeout(max(_BROKER_SECONDS, self._cluster.short_wait(_BROKER_SECONDS))):
                     connection = await self._cluster.connection(broker_id)
                     return (await self._request(connection, apis.EXPORT_METADATA, request))[0].lineage
             except (FlyqError, TimeoutError):

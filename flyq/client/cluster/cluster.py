@@ -32,6 +32,7 @@ from flyq.model.errors import (
     FlyqError,
     InvalidName,
     MetadataError,
+    NotUpgraded,
     OutcomeUnknown,
     RequestTimedOut,
     UnknownTopic,
@@ -47,6 +48,8 @@ M = TypeVar("M", bound=Message)
 T = TypeVar("T")
 
 _MAX_CAUSES = 3
+_WAIT_PER_CONNECT_TIME = 3
+"""Connecting takes three to eight round trips, so a wait that is this much longer leaves room for several requests."""
 
 
 class _BrokerLink:
@@ -88,6 +91,8 @@ class Cluster:
         child used its parent's, brokers would discard new batches as duplicates."""
         self.on_replaced: set[Callable[[FlyqError], None]] = set()
         """Callbacks for when a different cluster is found at this cluster's addresses."""
+        self.waits_in_full = False
+        """Whether `short_wait` is always `request_timeout_ms`, because the user of a command chose that timeout."""
         self._main_cache = main_cache
         self._bootstrap = tuple(bootstrap)
         self._connector = connector
@@ -98,6 +103,7 @@ class Cluster:
         self._refresher = Refresher(self)
         self.watch = LeaderWatch(self, settings.request_timeout_ms / 1000)
         self._causes = Causes()
+        self._connect_seconds: dict[Address, float] = {}
         self._connecting: list[tuple[Address, float]] = []
         self._unreachable = False
         self._replaced = False
@@ -177,6 +183,13 @@ class Cluster:
         """Add the cause to a timeout's message: the caller's own last `error`, or else `last_error`. Thread-safe."""
         cause = self.last_error if error is None else error.message
         return f"{message}; last error: {cause}" if cause else message
+
+    def short_wait(self, seconds: float) -> float:
+        """Return how long to wait for a broker that may be down: `seconds` nearby, and longer over a slow link."""
+        limit = self.settings.request_timeout_ms / 1000
+        # The fastest address shows the link's speed; a slow one may be an overloaded broker.
+        for_link = round(_WAIT_PER_CONNECT_TIME * min(self._connect_seconds.values(), default=0.0), 1)
+        return limit if self.waits_in_full else min(limit, max(seconds, for_link))
 
     # -- connections --------------------------------------------------------------------------------------
 
@@ -270,9 +283,9 @@ class Cluster:
             details: dict[str, object] = {"tried": tried[:50]}
             if any(error.details.get("certificate_rejected") for error in failed.errors):
                 details["certificate_rejected"] = True
-            raise BrokerUnreachable(
-                f"{message}. Is the broker running, and is this its client port (default 7171)?", details
-            ) from None
+            if not all(isinstance(it, NotUpgraded) or "certificate_rejected" in it.details for it in failed.errors):
+                message += ". Is the broker running, and is this its client port (default 7171)?"
+            raise BrokerUnreachable(message, details) from None
         self._unreachable = self._replaced = False
         return result
 
@@ -341,6 +354,7 @@ class Cluster:
         finally:
             self._connecting.remove(attempt)
         self._causes.clear(str(address))
+        self._connect_seconds[address] = self._loop.time() - attempt[1]
         return connection
 
     async def _connect_and_verify(self, address: Address, broker_id: int | None) -> Connection:

@@ -151,7 +151,7 @@ async def _send_to_broker(
                 for ref, result in zip(chunk, await send(connection, chunk), strict=True):
                     outcome[ref.tp] = _result_or_error(cluster, ref, result)
     except TimeoutError:
-        timeout_error = RequestTimedOut(f"broker {broker} did not respond in time")
+        timeout_error = RequestTimedOut(cluster.explain(f"the leader, broker {broker}, did not respond in time"))
         return {**{ref.tp: timeout_error for ref in partitions}, **outcome}
     except FlyqError as error:
         return {**{ref.tp: error for ref in partitions}, **outcome}

@@ -19,6 +19,7 @@ from flyq.client.cluster.connection import Connection, Connector
 from flyq.host.tasks import start_loop
 from flyq.model.errors import AuthenticationFailed, ConnectionLost, FlyqError, UsageError
 from flyq.model.messages.authenticate import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
+from flyq.net.advice import PYTHON, Advice
 from flyq.net.client import ClientConnection
 from flyq.protocol.apis import AUTHENTICATE
 from flyq.security.authn.scram import ScramClient
@@ -49,14 +50,14 @@ class Login:
 
 
 async def open_connection(
-    address: Address, login: Login, *, client_id: str, ssl: SSLContext | None, timeout: float
+    address: Address, login: Login, *, client_id: str, ssl: SSLContext | None, timeout: float, advice: Advice = PYTHON
 ) -> ClientConnection:
     """Connect and authenticate, allowing `timeout` seconds for each step, plus the broker's delay of a failed login.
 
     Raises `AuthenticationFailed` and the errors of `ClientConnection.open`.
     """
     connection = await ClientConnection.open(
-        address.host, address.port, client_id=client_id, ssl=ssl, token=login.token, timeout=timeout
+        address.host, address.port, client_id=client_id, ssl=ssl, token=login.token, timeout=timeout, advice=advice
     )
     if not login.user:
         return connection

@@ -938,11 +938,8 @@ class Consumer(Generic[K, V]):
             if not waiting:
                 return
             if not await fetcher.wait(deadline):
-                last_error = waiting[0].last_retriable_error
-                raise RequestTimedOut(
-                    f"timed out looking up the position of {waiting[0].tp}"
-                    + (f": {last_error.message}" if last_error is not None else "")
-                )
+                message = f"timed out looking up the position of {waiting[0].tp}"
+                raise RequestTimedOut(self._cluster.explain(message, waiting[0].last_retriable_error))
             self._require_fetcher()
 
     async def lag(self) -> dict[TopicPartition, Lag]:

@@ -209,8 +209,8 @@ class _Driver:
         try:
             done, _ = await asyncio.wait([request_task], timeout=OVERDUE_SECONDS)
             if not done:
-                timeout_error = RequestTimedOut(f"the group coordinator has not responded for {OVERDUE_SECONDS:g} s")
-                self._execute(self.membership.failed(request, timeout_error))
+                message = self._cluster.explain(f"the group coordinator has not responded for {OVERDUE_SECONDS:g} s")
+                self._execute(self.membership.failed(request, RequestTimedOut(message)))
                 self.wake()
             await self._handle_response(request, request_task)
         finally:
@@ -246,7 +246,7 @@ class _Driver:
                 raise RequestTimedOut("the group coordinator was not found in time")
         broker = self._coordinator
         if broker is None:
-            raise NotAvailable("the group coordinator is unknown")
+            raise NotAvailable(self._cluster.explain("the group coordinator is unknown"))
         connection = await self._cluster.connection(broker)
         api = apis.SHARE_HEARTBEAT if isinstance(request, ShareHeartbeatRequest) else apis.GROUP_HEARTBEAT
         response, _ = await self._cluster.request(

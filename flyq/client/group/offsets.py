@@ -106,7 +106,7 @@ async def send_commit(
     loop = asyncio.get_running_loop()
     outcome: dict[PartitionKey, OffsetCommitResult | FlyqError] = {}
     remaining, attempts = {(p.topic_id, p.partition): p for p in request.partitions}, 0
-    last_error: FlyqError = RequestTimedOut("the offset commit timed out; it may have been applied")
+    last_error: FlyqError | None = None
     while remaining:
         attempts += 1
         pending_request = OffsetCommitRequest(
@@ -132,7 +132,8 @@ async def send_commit(
                 last_error = partition_error
         pause = min(RETRY_SECONDS, cluster.backoff.delay(attempts))
         if remaining and loop.time() + pause >= deadline:
-            return outcome | dict.fromkeys(remaining, last_error)
+            timed_out = RequestTimedOut(cluster.explain("the offset commit timed out; it may have been applied"))
+            return outcome | dict.fromkeys(remaining, last_error or timed_out)
         if remaining:
             await asyncio.sleep(pause)
     return outcome
@@ -207,7 +208,7 @@ async def refresh_after_barrier(cluster: Cluster, group: bytes, topics: Collecti
             async with asyncio.timeout_at(min(deadline, loop.time() + timeout)):
                 await refresh()
         except TimeoutError:
-            raise RequestTimedOut("no broker returned current metadata in time") from None
+            raise RequestTimedOut(cluster.explain("no broker returned current metadata in time")) from None
 
     await cluster.retrying(attempt, timeout=deadline - loop.time())
 

@@ -401,7 +401,7 @@ class Rebalance:
                     await self._call_listener("on_partitions_revoked", fetching)
                 await self.commit_processed()
         except TimeoutError:
-            self._emit("commit_failed", "the consumer closed before its final commit was confirmed",
-                       error="TimeoutError")  # fmt: skip
+            message = self._cluster.explain("the consumer closed before its final commit was confirmed")
+            self._emit("commit_failed", message, error="TimeoutError")
         self.stop()
         self._assignments.remove(list(self._assignments.by_key.values()), lost=False)

@@ -185,7 +185,8 @@ class GroupSession:
                     self._cluster, self.group_id, keys, self._fallback_starts, self._settings.read_uncommitted
                 )
         except TimeoutError:
-            self._report_unstored_start("some partitions", RequestTimedOut("closing the consumer timed out"))
+            message = self._cluster.explain("closing the consumer timed out")
+            self._report_unstored_start("some partitions", RequestTimedOut(message))
         except FlyqError as error:
             self._report_unstored_start("some partitions", error)
 
@@ -430,10 +431,8 @@ class GroupSession:
                         await self.commit_processed()
                 await self._retry_start_offsets({tp.topic for tp in self.assignments.by_tp}, deadline)
         except TimeoutError:
-            self._cluster.events.emit(
-                "group_trouble", "the consumer closed before the coordinator confirmed that it left the group",
-                error="TimeoutError",
-            )  # fmt: skip
+            message = "the consumer closed before the coordinator confirmed that it left the group"
+            self._cluster.events.emit("group_trouble", self._cluster.explain(message), error="TimeoutError")
         finally:
             self.committer.stop()
             if self.membership is not None and self._sends_heartbeats:

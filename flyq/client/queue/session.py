@@ -57,12 +57,15 @@ class WorkerSession:
         self.shared.jobs.pause()
         if self._driving is None:
             return
+        seconds = self._cluster.settings.close_timeout_ms / 1000
         with suppress(TimeoutError):
-            async with asyncio.timeout(self._cluster.settings.close_timeout_ms / 1000):
+            async with asyncio.timeout(seconds):
                 await self._driver.drain()
         if count := self.shared.jobs.unsettled:
-            message = f"the outcomes of {count} jobs were not confirmed within close_timeout_ms, so they may run again"
-            self._cluster.events.emit("commit_failed", message, error="RequestTimedOut", jobs=count)
+            message = f"the outcomes of {count} jobs were not confirmed within {seconds:g} s, so they may run again"
+            self._cluster.events.emit(
+                "commit_failed", self._cluster.explain(message), error="RequestTimedOut", jobs=count
+            )
 
     async def leave(self) -> None:
         self._has_response.set()

@@ -302,11 +302,13 @@ class Worker(Generic[K, V]):
             raise UsageError(f"{name_of(job.record)} was already acknowledged")
         self._warn_if_unacknowledged = False
         self._confirmations.add(confirmation)
+        seconds = self._cluster.settings.request_timeout_ms / 1000
         try:
-            async with asyncio.timeout(self._cluster.settings.request_timeout_ms / 1000):
+            async with asyncio.timeout(seconds):
                 error = await confirmation
         except TimeoutError:
-            error = RequestTimedOut("the outcome was not confirmed within request_timeout_ms, but may still be stored")
+            message = f"the outcome was not confirmed within {seconds:g} s, but may still be stored"
+            error = RequestTimedOut(self._cluster.explain(message))
         finally:
             self._confirmations.discard(confirmation)
         if error is not None:

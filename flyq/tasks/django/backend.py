@@ -77,7 +77,8 @@ class Backend(BaseTaskBackend):
             InvalidTask: A worker could not find the task, or its queue would not retain it until `run_after`.
             TypeError: An argument cannot be represented in JSON.
             FlyqError: The brokers are unreachable, or refused the task.
-            RequestTimedOut: The brokers did not confirm the task within `TIMEOUT`. It may still run.
+            RequestTimedOut: The brokers did not confirm the task within `TIMEOUT`. It may still run, unless
+                `details["outcome"]` is `"not written"`.
         """
         self.validate_task(task)
         find_task(task.module_path)

@@ -17,7 +17,8 @@ from flyq.cli.common.django_settings import SETTING, apply_django_settings
 from flyq.cli.common.runtime import Target, make_target
 from flyq.client.events import StateEvent
 from flyq.host.threads import ModuleLock
-from flyq.model.errors import DeliveryTimeout, RequestTimedOut, TopicExists, UnknownTopic
+from flyq.model.errors import DeliveryTimeout, FlyqError, RequestTimedOut, TopicExists, UnknownTopic
+from flyq.net.advice import DJANGO, PYTHON
 from flyq.tasks.django.options import Options
 
 T = TypeVar("T")
@@ -41,8 +42,10 @@ class Connection:
     def send(self, options: Options, topic: str, value: bytes, key: str, headers: Any = None) -> None:
         """Write a record, and wait until it is stored."""
         if (producer := self._producers.get(options.timeout)) is None:
-            # Without this limit, a task could be delivered minutes after its `enqueue` had failed.
-            producer = self.client.producer(delivery_timeout_ms=round(options.timeout * 1000))
+            # Without this limit, a task could be delivered minutes after its `enqueue` had failed. It ends shortly
+            # before the call's own limit, because only the producer's error says that the task will never be written.
+            seconds = options.timeout - min(options.timeout / 10, 0.25)
+            producer = self.client.producer(delivery_timeout_ms=max(1, round(seconds * 1000)))
             producer = self._producers.setdefault(options.timeout, producer)
         if topic not in self._topics:  # a send to a missing topic would log a failed delivery
             self.with_topic(options, topic, lambda: self.client.admin.describe_topics([topic]))
@@ -81,7 +84,12 @@ def with_connection(function: Callable[[Connection], T], seconds: float) -> T:
         with sync.timeout(seconds):
             return function(connection)
     except (TimeoutError, DeliveryTimeout) as error:
-        raise RequestTimedOut(f"FlyQ's brokers did not complete the request within {seconds:g} s: {error}") from error
+        message = f"FlyQ's brokers did not complete the request within {seconds:g} s: {error}"
+        raise RequestTimedOut(PYTHON.reword(message, DJANGO), getattr(error, "details", None)) from error
+    except FlyqError as error:
+        if (message := PYTHON.reword(error.message, DJANGO)) != error.message:
+            raise type(error)(message, error.details) from None
+        raise
 
 
 def _on_setting_changed(setting: str, **_: object) -> None:

@@ -170,3 +170,26 @@ def test_partitions_without_a_leader(flyq: Flyq, brokers: AdminBrokers) -> None:
         brokers.metadata.fence(broker)
     wrong = look(flyq, brokers, codes=(10,))
     assert "orders-0" in wrong["leaderless"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("limit", "subject"),
+    [
+        ("flyq.cli.doctor.facts._PROBE_TIMEOUT_SECONDS", "broker 1"),
+        ("flyq.client.admin.executor._BROKER_TIMEOUT_SECONDS", "raft"),
+        ("flyq.cli.exporter.snapshot._READ_TIMEOUT_SECONDS", "lag of groups"),
+    ],
+)
+def test_a_late_response_is_unknown_and_the_timeout_option_waits_for_it(
+    flyq: Flyq, topic: str, monkeypatch: pytest.MonkeyPatch, limit: str, subject: str
+) -> None:
+    assert flyq("produce", topic, "-p", 0, stdin=b"a\nb\n").code == 0
+    assert flyq("consume", topic, "-g", topic, "-o", "earliest", "-n", 1).code == 0
+    monkeypatch.setattr(limit, 0.0)
+    monkeypatch.setattr("flyq.client.cluster.cluster._WAIT_PER_CONNECT_TIME", 0)
+    rows = found_by(flyq, "--ignore", MACHINE, codes=(10,))
+    assert not [row for row in rows if row["severity"] == "error"]
+    [row] = [row for row in rows if row["what"] == subject and row["severity"] == "warning"]
+    assert row["seen"].startswith(("unknown: ", "could not be checked: "))
+    found_by(flyq, "--ignore", MACHINE, "--timeout", "1m", codes=(0,))

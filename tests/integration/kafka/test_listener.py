@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+import flyq
 from flyq.app.config import KafkaSection, LimitsSection
 from flyq.host.ports import free_ports
 from flyq.kafka.codec import decode
@@ -53,12 +54,20 @@ async def test_automatic_creation_can_be_disabled(tmp_path: Path) -> None:
         assert [topic.error_code for topic in response.topics] == [3] * 1500
 
 
+async def test_a_flyq_client_is_told_that_this_is_the_kafka_port(tmp_path: Path) -> None:
+    async with kafka_broker(tmp_path) as broker:
+        with pytest.raises(BrokerUnreachable, match="this is the Kafka port") as raised:
+            await flyq.connect(broker.kafka_address).start()
+        assert "TLS" not in raised.value.message
+        with pytest.raises(BrokerUnreachable, match="uses TLS and is not a Kafka port"):
+            await flyq.connect(broker.kafka_address, ssl=True).start()
+
+
 async def test_invalid_requests_close_the_connection(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     cases = {
         struct.pack(">ihh", 2**31 - 1, 0, 3): "at most 33554432 bytes",
         struct.pack(">ihh", 9 << 20, 3, 1): "at most 8388608 bytes",
         struct.pack(">ihh", -1, 0, 3): "invalid Kafka request size",
-        b"GET /v1/binary": "this is the Kafka port",
         b"\x16\x03\x01\x02\x00\x01\x00\x01": "the client uses TLS",
         sized(struct.pack(">hhih", 999, 0, 1, -1)): "API 999 is not supported",
         sized(struct.pack(">hhih", 3, 99, 1, -1)): "version 99 of Kafka API Metadata",

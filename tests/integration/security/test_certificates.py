@@ -101,8 +101,11 @@ async def test_invalid_certificate_files_change_nothing(secure: Any, caplog: pyt
 
 
 async def test_a_plaintext_client_gets_a_clear_error(secure: Any) -> None:
-    with pytest.raises(BrokerUnreachable, match="it may require TLS"):
+    with pytest.raises(BrokerUnreachable, match="it may require TLS: pass ssl="):
         async with secure.connect(Login(), ssl=None):
+            pass
+    with pytest.raises(BrokerUnreachable, match=r"verification failed: .*CA file as ssl="):
+        async with secure.connect(Login(), ssl=True):
             pass
     assert secure.broker._tls.current.context.minimum_version == ssl.TLSVersion.TLSv1_2
     old = secure.tls

@@ -63,3 +63,39 @@ def test_the_cases_of_a_project_on_postgres(build_once, tmp_path):
         assert subprocess.run(command, cwd=project, env=env).returncode == 0
     finally:
         postgres.stop()
+
+
+OUTAGE = """
+import time
+from flyq.errors import NotAuthorized, RequestTimedOut
+from flyq.net.advice import PYTHON
+from flyq.tasks.django import connection
+from flyq.tasks.django.options import Options
+from flyq.testing import FlyqBroker
+from django.conf import settings
+
+def fail(_):
+    raise NotAuthorized(PYTHON.login)
+
+def send(each):
+    each.send(Options(timeout=3), "tasks.default", b"{}", "id")
+
+with FlyqBroker() as broker:
+    settings.configure(FLYQ_CONNECTION={"BOOTSTRAP_SERVERS": broker.bootstrap_servers})
+    connection.with_connection(send, 60)
+while connection._current.client._inner._cluster.ready_connection(1):
+    time.sleep(0.01)
+for function in (send, fail):
+    try:
+        connection.with_connection(function, 60)
+    except (NotAuthorized, RequestTimedOut) as error:
+        print(type(error).__name__, error.details.get("outcome"), error)
+"""
+
+
+@pytest.mark.privileged
+def test_errors_name_their_cause_and_the_settings_of_django(build_once, tmp_path):
+    command, env = [newest_python.interpreter(build_once), "-c", OUTAGE], environment(PYTHONPATH="")
+    outage, login = subprocess.check_output(command, cwd=tmp_path, env=env, text=True).splitlines()
+    assert outage.startswith("RequestTimedOut not written") and "connection refused" in outage
+    assert login.startswith("NotAuthorized") and login.endswith("in FLYQ_CONNECTION")

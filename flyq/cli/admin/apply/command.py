@@ -30,6 +30,7 @@ from flyq.cli.admin.reassign import reassignment_options, wait_with_progress
 from flyq.cli.admin.users import password_from_environment, password_from_file
 from flyq.cli.common.documents import read_file
 from flyq.cli.common.exit_codes import EXIT_CODES
+from flyq.cli.common.file_errors import STANDARD_OUTPUT, naming_file
 from flyq.cli.common.options import change_options, confirm, target_options
 from flyq.cli.common.output import JSON, emit_json, note
 from flyq.cli.common.runtime import Target
@@ -188,7 +189,8 @@ def export(target: Target, path: str, form: str | None) -> None:
         elif skipped := sorted(topic.configs.keys() - managed_configs(topic.configs).keys()):
             note(f"flyq: warning: topic {topic.name}: Kafka-only settings are not included: {', '.join(skipped)}")
     if path == "-":
-        print(text, end="")
+        with naming_file(STANDARD_OUTPUT):
+            print(text, end="")
         return
     if os.path.exists(path) and not os.path.isfile(path):  # it would be replaced, not written to
         raise UsageError(f"{path} is not a regular file; omit FILE to write to standard output")

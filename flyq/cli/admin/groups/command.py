@@ -30,6 +30,7 @@ from flyq.cli.admin.groups.view import (
 )
 from flyq.cli.admin.previews import describe_time
 from flyq.cli.common.exit_codes import EXIT_CODES
+from flyq.cli.common.file_errors import STANDARD_OUTPUT, naming_file
 from flyq.cli.common.group_names import (
     group_bytes,
     id_text,
@@ -549,7 +550,8 @@ async def export_offsets(client: Client, names: tuple[str, ...], regex: bool, fo
     if form == JSON:
         emit_json(json_document(offsets))
     else:
-        sys.stdout.write(csv_text(offsets))
+        with naming_file(STANDARD_OUTPUT):
+            sys.stdout.write(csv_text(offsets))
     return results.report_errors()
 
 

@@ -17,7 +17,7 @@ from flyq.model.queue_jobs import LISTED_STATES, jobs_document
 if TYPE_CHECKING:
     from flyq.client.api import Client
 
-_LEADER_TIMEOUT_MS = 5_000
+_LEADER_TIMEOUT_SECONDS = 5.0
 """An offline partition must not delay the list of the others for long."""
 _COLUMNS = (
     *PARTITION_ID_COLUMNS,
@@ -49,8 +49,9 @@ async def jobs(client: Client, name: str, state: str | None, limit: int, form: s
 
     AGE is the time in that state, and > marks a lower bound. A retrying job shows its last attempt and worker.
     """
+    timeout_ms = round(1000 * client._require_open_cluster().short_wait(_LEADER_TIMEOUT_SECONDS))
     found = await client.admin.queue_jobs(
-        group_bytes(name), state=state, limit=limit, timeout_ms=_LEADER_TIMEOUT_MS, raise_errors=False
+        group_bytes(name), state=state, limit=limit, timeout_ms=timeout_ms, raise_errors=False
     )
     document, results = jobs_document(found), Results()
     rows = [

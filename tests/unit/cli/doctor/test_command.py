@@ -224,6 +224,25 @@ def test_consensus() -> None:
     assert list(doctor_cluster.raft(Facts())) == []
 
 
+def test_a_missing_response_is_unknown_until_the_cluster_confirms_the_failure() -> None:
+    def check(timed_out: list[int], *, controller: int | None = 1, fenced: int = 0) -> list[Finding]:
+        facts = Facts(
+            cluster=cluster(*(at(n, fenced=n == fenced) for n in (1, 2, 3)), controller=controller),
+            raft={n: node(n, "leader" if n == controller else "follower") for n in (1, 2, 3) if n not in timed_out},
+            raft_timed_out=timed_out,
+            advertised=[Probe("h:1", n, error="no response", timed_out=True) for n in timed_out],
+            brokers={n: BrokerFacts(error="no response", timed_out=True) for n in timed_out},
+        )
+        return [finding for finding in findings(facts) if finding.is_problem]
+
+    for timed_out in ([1], [3], [1, 2], [2, 3], [1, 2, 3]):
+        found = check(timed_out)
+        assert found and all(f.severity == WARNING and f.seen.startswith("unknown: ") for f in found), found
+        assert all("--timeout" in finding.advice for finding in found)
+    assert {(ERROR, codes.BROKER_UNREACHABLE), (ERROR, codes.ADVERTISED_UNREACHABLE)} <= {*wrong(check([3], fenced=3))}
+    assert {(ERROR, codes.NO_CONTROLLER), (ERROR, codes.QUORUM)} <= {*wrong(check([1, 2], controller=None))}
+
+
 def partition(number: int, *problems: str) -> c.PartitionDescription:
     make_facts = [c.Problem(kind, f"why {kind}") for kind in problems]
     return c.PartitionDescription("t", 1, number, None, 1, 1, [1], [1], problems=make_facts)
