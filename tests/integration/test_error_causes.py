@@ -64,9 +64,8 @@ async def test_a_send_without_a_response_may_be_in_the_log(broker, action):
         await broker.until(lambda: broker.seen(apis.PRODUCE))
         assert "it may be in the log" in producer._writer.explain_pending("timed out", delivery)
         await producer.aclose(0)
-        with pytest.raises(e.ClientClosed, match="may or may not be in the log") as raised:
+        with pytest.raises(e.ClientClosed, match="may or may not be in the log"):
             await delivery
-        assert raised.value.details["outcome"] == "unknown"
 
 
 async def test_a_delivery_timeout_names_the_refused_producer_id(broker):

@@ -599,8 +599,7 @@ class Accumulator:
         unknown = batch.unknown or batch in queue.in_flight
         outcome = "may or may not be in the log" if unknown else "were not written"
         return ClientClosed(
-            self._explain(f"the producer closed before the acknowledgement; the records {outcome}", [queue]),
-            {"outcome": "unknown" if unknown else "not written"},
+            self._explain(f"the producer closed before the acknowledgement; the records {outcome}", [queue])
         )
 
     def _timeout_error(self, queue: PartitionQueue, batch: Batch) -> DeliveryTimeout:
