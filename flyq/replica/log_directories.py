@@ -24,6 +24,7 @@ from flyq.model.errors import (
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.replica.context import ReplicaContext
+from flyq.replica.partition import Partition
 from flyq.storage.files.failures import is_disk_failure
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.flush_policy import needs_unflushed_marker
@@ -164,6 +165,14 @@ class LogDirectories:
             await self.quarantine(())
         if self._context.logs.unacknowledged_tails:
             await self._context.run(self._context.logs.refresh_tails)
+
+    async def clear_redundant_tails(self, replicas: Iterable[Partition]) -> None:
+        """Stop reporting the tails whose batches are all in their partitions (F10). Raises `StorageFailed`."""
+        manager = self._context.logs
+        if manager.unacknowledged_tails:
+            logs = [partition.log for partition in replicas if partition.replica.agrees_with_leader]
+            for tail in await self._context.run_maintenance(manager.clear_redundant_tails, logs):
+                _log.info("%s-%d has every record in %s, which can be deleted", tail.topic, tail.partition, tail.path)
 
     async def record_creation_times(self, created_ms: Mapping[int, int]) -> None:
         """Add the topic's creation time to each `partition.meta` that lacks it. `created_ms` is keyed by topic id.

@@ -526,6 +526,7 @@ class PartitionManager:
         await self.compactor.maybe_start_round(list(self.partitions))
         try:
             await self._log_dirs.retry()
+            await self._log_dirs.clear_redundant_tails(self.directory.online.values())
             await self.removed_replicas.compare_held()
             await self._retry_creation(sorted(self._creation_failed))
         except StorageFailed as error:

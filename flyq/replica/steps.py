@@ -10,6 +10,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader, parse_header
 from flyq.records.markers import is_marker
+from flyq.replica.core.messages import NONE
 from flyq.replica.core.outputs import (
     ApplyConfig,
     BeginEpoch,
@@ -120,6 +121,8 @@ def _reset(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
 
 def _move_start(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> int:
     """Advance the log start offset and return the number of segments deleted."""
+    if step.fingerprint != NONE and step.fingerprint != log.fingerprint_for_start(step.offset):
+        return 0
     log.advance_log_start(step.offset, step.leader_epoch)
     return log.delete_segments(log.deletable_segments()).count
 

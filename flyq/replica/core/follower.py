@@ -1,4 +1,4 @@
-"""The follower state machine for one partition and leader epoch (F1 to F9, L10, L14).
+"""The follower state machine for one partition and leader epoch (F1 to F9, L10, L14, L16).
 
 Unlike in Kafka, the leader sends batches without being asked, in messages called pushes. The follower replies with an
 ack or a rejection. Both echo the push's `round`, which counts how often the leader has gone back to an earlier offset.
@@ -36,6 +36,7 @@ from flyq.model.errors import (
     StorageFull,
 )
 from flyq.records.builder import clip_hole
+from flyq.records.fingerprints import start_fingerprint
 from flyq.records.header import BatchHeader, parse_header
 from flyq.records.markers import is_marker
 from flyq.replica.core.comparison import compares_logs, is_ahead, supersedes
@@ -98,7 +99,7 @@ class Follower:
         self._doubts_leader = bool(restarted)
         """Whether a restart may have left the leader without acknowledged records that this log has (F8)."""
         self._may_take_over = restarted is not False
-        self._reported_ahead = self._end_matches = self._content_differs = False
+        self._reported_ahead = self._end_matches = self._content_differs = self._start_compared = False
         self._compared_to = self._epoch_start = NONE
         self._diverged_at = NONE
         """Where the log that was set aside diverges, while its report also covers the earlier records (F5)."""
@@ -167,7 +168,7 @@ class Follower:
             self._narrow_report()
 
     def _try_apply_push(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
-        """Validate and apply a push. Returns True when it is finished, or False if a step must run first."""
+        """Validate and apply a push. Returns True when it is finished, or False if it must be validated again."""
         if self._continues_log(push):
             return self._append_new(push, batches, 0, NONE, now)
         log = self._store.log
@@ -177,6 +178,8 @@ class Follower:
             self._may_take_over = False
         if self._content_differs or self._log_start_is_stale(push, batches):
             return self._set_aside(log.log_start_offset)
+        if self._must_compare_start(push):
+            return self._compare_start(push, batches)
         start = batches[0][1].base_offset if batches else push.prev_offset + 1
         if self._must_reset(push, start):
             return self._check_end_and_reset(push, batches, start)
@@ -212,6 +215,23 @@ class Follower:
         """Return whether equal epochs may hide different records (F9), as they can after a takeover too."""
         return not self._store.settled and self.matched < self._store.log.log_end_offset
 
+    def _must_compare_start(self, push: PartitionPush) -> bool:
+        """Return whether the leader has records below the local log start that may not be the deleted ones (F9)."""
+        if self._store.settled or self._start_compared or self.matched != NONE:
+            return False
+        start, fingerprint = self._store.log.fingerprinted_start
+        return fingerprint != NONE and push.log_start < start <= max(push.epoch_start, push.prev_offset + 1)
+
+    def _compare_start(self, push: PartitionPush, batches: Batches) -> bool:
+        """Compare the last deleted batch with the leader's. As a leader, this replica would otherwise delete that."""
+        start, fingerprint = self._store.log.fingerprinted_start
+        position = next((at for at, header in batches if header.base_offset < start <= header.next_offset), None)
+        if position is None:
+            return self._nack(self._leader(), push, GAP, start - 1)
+        self._start_compared = True
+        self._content_differs = start_fingerprint(memoryview(push.data)[position:], start) not in (fingerprint, NONE)
+        return False
+
     def _is_electable(self) -> bool:
         return self._shared.me in self.state.isr + self.state.elr
 
@@ -232,13 +252,15 @@ class Follower:
             store.exclusive(MoveStart(push.log_start, self.leader_epoch))
             return False
         self._reported_ahead = True
+        log_start, fingerprint = log.fingerprinted_start
         ack = PartitionAck(
             *store.id,
             self.leader_epoch,
             push.round,
             AHEAD,
             matched=push.epoch_start if supersedes(log, push) else NONE,
-            log_start=log.log_start_offset,
+            flushed=fingerprint,
+            log_start=log_start,
             hint=log.log_end_offset,
             epoch=store.epoch_of(log.log_end_offset - 1),
             rejected_offset=push.prev_offset,
@@ -365,11 +387,13 @@ class Follower:
 
     def _handle_divergence(self, push: PartitionPush, start: int) -> bool:
         """Report the diverging epoch and its start (F3), or reset if the leader cannot rewind any further (L10)."""
-        if start <= push.log_start:
-            first = max(self._store.log.log_start_offset, push.log_start)
-            return self._set_aside(first) if self._may_be_acknowledged(first) else self._reset(push, start)
         epochs = self._store.log.leader_epochs
         epoch_start_at = max(epochs.epoch_start_at(push.prev_offset), self._store.log.log_start_offset)
+        if start <= push.log_start:
+            first = max(self._store.log.log_start_offset, push.log_start)
+            if self._doubts_leader and push.prev_epoch != NONE:
+                first = epoch_start_at  # the leader has deleted other records than these (F8)
+            return self._set_aside(first) if self._may_be_acknowledged(first) else self._reset(push, start)
         return self._nack(self._leader(), push, DIVERGED, epoch_start_at, epochs.epoch_at(push.prev_offset))
 
     # -- the log ------------------------------------------------------------------------------------------------
@@ -470,9 +494,13 @@ class Follower:
             return True
         self.matched, self._content_differs = NONE, False
         # Until the earlier records are replicated again, the leader could lose them too without anyone noticing.
-        start = log.log_start_offset
+        start, push = log.log_start_offset, self._queue[0][0]
+        if start > push.log_start and log.fingerprinted_start[1] != NONE:
+            self._nack(self._leader(), push, GAP, _FROM_LEADER_START)  # the new log will not know what was deleted
         self._diverged_at = offset if start < offset else NONE
-        store.exclusive(SetAside(start if start < log.log_end_offset else None))
+        # An empty log is reported if the leader may be serving what this replica deleted (L16).
+        revived = start > push.log_start and log.log_start_advanced_in_epoch >= self._recovery_epoch
+        store.exclusive(SetAside(start if start < log.log_end_offset or revived else None))
         return False
 
     def _narrow_report(self) -> None:
@@ -508,20 +536,26 @@ class Follower:
             return
         flushed = min(self.matched, log.flushed_offset)
         matched = flushed if self._store.policy == "group" else self.matched
-        offsets = (matched, flushed, log.log_start_offset)
+        log_start, fingerprint = log.fingerprinted_start
+        offsets = (matched, flushed, log_start)
         if not always and offsets == self._last_ack:
             return
         self._last_ack = offsets
-        ack = PartitionAck(*self._store.id, self.leader_epoch, self._round, OK, *offsets, log.high_watermark)
+        ack = PartitionAck(
+            *self._store.id, self.leader_epoch, self._round, OK, *offsets, log.high_watermark, fingerprint
+        )
         self._store.out.ack(self.leader, ack)
 
     def _nack(self, sender: int, push: PartitionPush, code: int, hint: int, epoch: int = NONE) -> bool:
+        log_start, fingerprint = (NONE, NONE) if code in (FENCED, NOT_READY) else self._store.log.fingerprinted_start
         ack = PartitionAck(
             push.topic_id,
             push.partition,
             push.leader_epoch,
             push.round,
             code,
+            flushed=fingerprint,
+            log_start=log_start,
             hint=hint,
             epoch=epoch,
             rejected_offset=push.prev_offset,

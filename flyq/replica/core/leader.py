@@ -1,4 +1,4 @@
-"""The leader state machine for one partition and leader epoch (L1, L2, L5 to L15, C1 to C3, T4, T7).
+"""The leader state machine for one partition and leader epoch (L1, L2, L5 to L16, C1 to C3, T4, T7).
 
 Invariants: the high watermark never exceeds what every quorum member has acknowledged in this epoch (L5), and only the
 leader advances it. `epoch_start` is the leader epoch start offset: the log end offset when the epoch began.
@@ -31,6 +31,7 @@ from flyq.model.errors import (
 )
 from flyq.replica.core.backup_cuts import BackupCuts
 from flyq.replica.core.comparison import REVIEW_SECONDS, LogComparison
+from flyq.replica.core.follower_starts import FollowerStarts
 from flyq.replica.core.isr import (
     LAG_SECONDS,
     NEARLY_CAUGHT_UP_SECONDS,
@@ -89,6 +90,7 @@ class Leader:
         self._members = quorum(state.isr, None)
         self._pending_deletes: list[tuple[int, Any]] = []
         self._target_log_start = NONE
+        self._follower_starts = FollowerStarts(store, state.leader_epoch)
         self._resigned_at = float("-inf")
         self._comparison: LogComparison | None = None
         self._has_served = False
@@ -184,9 +186,12 @@ class Leader:
             return
         if proposer.held_until is not None:
             proposer.withdraw(now.seconds)
-        if proposer.proposal is None:
+        if proposer.proposal is None and not isinstance(self._store.busy, MoveStart):
             successor = comparison.successor(self.state, self._store.log.log_start_offset)
             if successor is None:
+                self._follower_starts.adopt(now.seconds)
+                if self._follower_starts.is_adopting:
+                    return  # deleted records must not be served (L16)
                 self._comparison = None
                 self.update(self.state, self.min_insync, now)
                 self.pusher.restart_probing()
@@ -329,7 +334,7 @@ class Leader:
         return min_position(position, self._shared.me, self._members, self.pusher.position)
 
     def _may_join(self, broker: int, high_watermark: int) -> bool:
-        return may_join(
+        return not self._follower_starts.is_adopting and may_join(
             self.pusher.followers[broker],
             self.pusher.position(broker),
             fenced=self._shared.is_fenced(broker),
@@ -415,10 +420,15 @@ class Leader:
         """Handle a follower's ack. Acks from other leader epochs are ignored (L4)."""
         if ack.leader_epoch != self.leader_epoch:
             return
+        has_later_start = ack.log_start > self._store.log.log_start_offset
+        if has_later_start and sender in self.pusher.followers and incarnation == self._shared.incarnation_of(sender):
+            self._follower_starts.reported(sender, ack)
         if self._comparison is not None or (ack.code == AHEAD and self.serving):
             self._compare(sender, incarnation, ack, now)
         if not self.serving:
             return
+        if has_later_start:
+            self._follower_starts.adopt(now.seconds)
         if self.pusher.acknowledged(sender, incarnation, ack, now):
             self.reevaluate(now)
         self._schedule_push_if_needed(now)
@@ -437,12 +447,18 @@ class Leader:
     def resume(self, step: Step | None, now: Now) -> None:
         """Continue after an exclusive step has completed."""
         self.pusher.tail.clear()  # the cache of recent appends may be stale, because some steps change the log
+        if isinstance(step, MoveStart):
+            self._follower_starts.step_done(step)
+            if step.fingerprint != NONE:
+                self._store.out.advanced.append(self._store.id)  # the high watermark is at least the log start offset
+            self._review_comparison(now)
         if isinstance(step, FlushAll):
             self._serve(now)
         if not self.serving:
             return
         if isinstance(step, ReleaseReserve) and now.seconds < self.markers.retry_at:
             self.resign(now)  # releasing the disk reserve did not make room for a marker; another replica may have room
+        self._follower_starts.adopt(now.seconds)
         self._maybe_move_log_start()
         self._drain_and_reevaluate(now)
         self._schedule_push()
@@ -452,6 +468,7 @@ class Leader:
         if isinstance(step, FlushAll):
             return
         if isinstance(step, MoveStart):
+            self._follower_starts.step_failed(now.seconds)
             deletes, self._pending_deletes = self._pending_deletes, []
             self._target_log_start = NONE
             for _, request in deletes:
@@ -473,6 +490,7 @@ class Leader:
         if not self.serving:
             self._review_comparison(now)
             return
+        self._follower_starts.adopt(now.seconds)
         self.pusher.tick(now)
         self.markers.resend_reports(now)
         self._drain_and_reevaluate(now)
@@ -482,7 +500,11 @@ class Leader:
         if not self.serving:
             return FOREVER if self._comparison is None else self._comparison.review_at
         return min(
-            self.pusher.next_due(), self.isr_proposer.next_due(), self.markers.next_due(), self.produce_queue.next_due()
+            self.pusher.next_due(),
+            self.isr_proposer.next_due(),
+            self.markers.next_due(),
+            self.produce_queue.next_due(),
+            self._follower_starts.next_due(),
         )
 
     def resign(self, now: Now) -> None:

@@ -81,8 +81,11 @@ class PartitionAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     - `GAP`: the follower's log end offset, or 0 to resume from the leader's log start.
     - `DIVERGED`: the first offset of `epoch`, which is the epoch of `rejected_offset` in the follower's log.
     - `FENCED`, `NOT_READY`: the follower's leader epoch.
-    - `AHEAD`: the follower's log end offset. `epoch` is that of its last record, and `log_start` is set. `matched` is
-      the leader's log end offset if the follower's log supersedes the leader's, and otherwise -1.
+    - `AHEAD`: the follower's log end offset. `epoch` is that of its last record. `matched` is the leader's log end
+      offset if the follower's log supersedes the leader's, and otherwise -1.
+
+    A rejection from the leader's own epoch carries `log_start` too. Its fingerprint is in a field that the code does
+    not otherwise use, so releases up to 0.5.0 ignore it, and send -1.
     """
 
     topic_id: int
@@ -97,6 +100,11 @@ class PartitionAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     hint: int = NONE
     epoch: int = NONE
     rejected_offset: int = NONE
+
+    @property
+    def start_fingerprint(self) -> int:
+        """The fingerprint of `log_start` (L16), or -1."""
+        return self.hint if self.code == OK else self.flushed
 
     @property
     def id(self) -> PartitionId:

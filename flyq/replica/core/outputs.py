@@ -143,11 +143,13 @@ class NarrowReport(Step, frozen=True):
 class MoveStart(Step, frozen=True):
     """Durably advance the log start offset (L10). Result: the number of segments deleted below it.
 
-    `leader_epoch` is the current leader epoch.
+    `leader_epoch` is the current leader epoch. With a follower's `fingerprint`, nothing changes unless the local log
+    has the same one for `offset` (L16).
     """
 
     offset: int
     leader_epoch: int
+    fingerprint: int = NONE
 
 
 class Swap(Step, frozen=True):

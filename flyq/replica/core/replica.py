@@ -214,6 +214,11 @@ class Replica:
         """Whether this replica is in the ISR and another broker leads."""
         return self.state.leader not in (None, self._shared.me) and self._shared.me in self.state.isr
 
+    @property
+    def agrees_with_leader(self) -> bool:
+        """Whether the leader has every record below this log's high watermark (F10)."""
+        return self.store.settled and self.damage is None and self._shared.me in self.state.isr
+
     # -- damage -------------------------------------------------------------------------------------------------
 
     def damaged(self, error: CorruptLog, now: Now) -> None:

@@ -68,6 +68,8 @@ class ReplicaLog(Protocol):
     @property
     def log_start_advanced_in_epoch(self) -> int: ...
     @property
+    def fingerprinted_start(self) -> tuple[int, int]: ...
+    @property
     def tombstone_horizon(self) -> int: ...  # compaction may have removed tombstones below this offset
     @property
     def reset_epoch_and_generation(

@@ -1,7 +1,8 @@
 """Log tails in `set-aside/` that may hold acknowledged records which the partition's leader lacks (F8).
 
 A tail is a directory with segment files and a note that names its partition and offsets. The note's file name says
-whether an operator has acknowledged the tail. The broker never deletes a tail.
+whether an operator has acknowledged the tail, or the partition turned out to have all of it (F10). The broker never
+deletes a tail.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from flyq.storage.files.directory_names import NEW_SUFFIX, qualified_name, with_
 from flyq.storage.log.log import Log
 from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
 
-_UNACKNOWLEDGED, _ACKNOWLEDGED = "unacknowledged", "acknowledged"
+_UNACKNOWLEDGED, _ACKNOWLEDGED, _REDUNDANT = "unacknowledged", "acknowledged", "redundant"
 _KIND = b"FQSA"
 
 
@@ -38,6 +39,11 @@ class SetAsideTail(NamedTuple):
 
     def describe(self) -> str:
         """Return a description for operators."""
+        if self.topic and self.first_offset >= self.end_offset:
+            return (
+                f"records of {self.topic}-{self.partition} below offset {self.end_offset} were deleted in {self.path}, "
+                "but a leader with a different log may serve some again"
+            )
         offsets = f"offsets {self.first_offset} to {self.end_offset - 1} of {self.topic}-{self.partition}"
         return f"{offsets if self.topic else 'records'} may have been acknowledged, but are kept only in {self.path}"
 
@@ -78,6 +84,8 @@ def copy_tail(fs: FileSystem, data_dir: str, log: Log, offset: int) -> None:
         target = f"{parent}/" + with_suffix(qualified_name(log.identity), f".{digest.hexdigest()}")
         if fs.exists(target):
             fs.remove_tree(temporary)
+            if fs.exists(f"{target}/{_REDUNDANT}"):  # the log is about to lose the batches that made it redundant
+                _rename_note(fs, target, _REDUNDANT, _UNACKNOWLEDGED)
         else:
             fs.rename(temporary, target)
     except (OSError, FlyqError):
@@ -108,5 +116,14 @@ def find_tails(fs: FileSystem, data_dir: str) -> list[SetAsideTail]:
 
 def acknowledge_tail(fs: FileSystem, tail: SetAsideTail) -> None:
     """Stop reporting an unacknowledged tail, and keep its records. Raises `OSError`."""
-    fs.rename(f"{tail.path}/{_UNACKNOWLEDGED}", f"{tail.path}/{_ACKNOWLEDGED}")
-    fs.sync_dir(tail.path)
+    _rename_note(fs, tail.path, _UNACKNOWLEDGED, _ACKNOWLEDGED)
+
+
+def mark_redundant(fs: FileSystem, tail: SetAsideTail) -> None:
+    """Stop reporting and listing a tail whose batches are all in the partition (F10). Raises `OSError`."""
+    _rename_note(fs, tail.path, _UNACKNOWLEDGED, _REDUNDANT)
+
+
+def _rename_note(fs: FileSystem, directory: str, old: str, new: str) -> None:
+    fs.rename(f"{directory}/{old}", f"{directory}/{new}")
+    fs.sync_dir(directory)

@@ -40,6 +40,7 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import KIB, MIB
 from flyq.model.topic_config import FOREVER, TopicConfig
+from flyq.records.fingerprints import NO_FINGERPRINT, start_fingerprint
 from flyq.records.header import CONTROL, TRANSACTIONAL, BatchHeader, stamp
 from flyq.records.isolation.transactions import OpenTransaction
 from flyq.storage.compaction.cleaner import PreparedSwap
@@ -381,6 +382,12 @@ class Log:
     def log_start_advanced_in_epoch(self) -> int:
         """Leader epoch in which the log start offset last advanced (F5), or 0 if unknown."""
         return self._state.start_learned
+
+    @property
+    def fingerprinted_start(self) -> tuple[int, int]:
+        """The log start offset, and its fingerprint (L16) or `NO_FINGERPRINT`."""
+        start, state = self._range.start, self._state
+        return start, state.start_fingerprint if state.log_start_offset == start else NO_FINGERPRINT
 
     @property
     def tombstone_horizon(self) -> int:
@@ -1184,6 +1191,14 @@ class Log:
             with self._status.guard("advancing the log start offset"):
                 self._save_log_start(offset, leader_epoch)
 
+    def fingerprint_for_start(self, offset: int) -> int:
+        """Return the fingerprint of `offset` as a log start offset (L16), or `NO_FINGERPRINT`. Blocks on disk I/O."""
+        try:
+            batch = next(self.stream_from_offset(offset - 1, chunk_bytes=1), None)
+        except (CorruptLog, OffsetOutOfRange, StorageFailed):
+            return NO_FINGERPRINT  # an unreadable batch must not prevent its own deletion
+        return NO_FINGERPRINT if batch is None else start_fingerprint(batch, offset)
+
     def _save_log_start(self, offset: int, leader_epoch: int) -> None:
         epoch = self.leader_epochs.epoch_at(offset - 1)
         watermark = max(self._high_watermark, offset)
@@ -1192,6 +1207,7 @@ class Log:
                 self._current_state(),
                 log_start_offset=offset,
                 start_epoch=epoch,
+                start_fingerprint=self.fingerprint_for_start(offset),
                 high_watermark=watermark,
                 start_learned=max(self._state.start_learned, leader_epoch),
             )

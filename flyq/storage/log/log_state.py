@@ -10,6 +10,7 @@ import msgspec
 
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState
+from flyq.records.fingerprints import NO_FINGERPRINT
 from flyq.storage.files.checked_file import encode_checked, read_checked, write_checked
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.segment.epochs import EpochEntry
@@ -42,6 +43,7 @@ class LogState(msgspec.Struct, frozen=True):
         transactions_from: The offset from which recovery rebuilds the transaction state (T8). No earlier batch depends
             on a transaction marker for its outcome. The value `NO_TRANSACTIONS` is omitted from the file, and means
             that no transactional batch precedes the newest producer snapshot.
+        start_fingerprint: Identifies the last deleted batch (L16). The value `NO_FINGERPRINT` is omitted from the file.
     """
 
     log_start_offset: int = 0
@@ -62,6 +64,7 @@ class LogState(msgspec.Struct, frozen=True):
     marks: tuple[tuple[int, int], ...] = ()
     swap_base: int = 0
     transactions_from: int = NO_TRANSACTIONS
+    start_fingerprint: int = NO_FINGERPRINT
 
     def flushed_to(self, point: RecoveryPoint) -> int:
         """Return the offset below which an invalid batch is corruption rather than a torn tail (S4).
@@ -79,6 +82,8 @@ def _content(state: LogState) -> dict[str, object]:
     content: dict[str, object] = msgspec.to_builtins(state)
     if state.transactions_from == NO_TRANSACTIONS:
         del content["transactions_from"]
+    if state.start_fingerprint == NO_FINGERPRINT:
+        del content["start_fingerprint"]
     return content
 
 

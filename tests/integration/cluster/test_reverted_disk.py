@@ -1,4 +1,7 @@
-"""A broker boots from a disk snapshot. Acknowledged records are served, or else kept and reported (I23)."""
+"""A broker boots from a disk snapshot. Acknowledged records are served, or else kept and reported (I23).
+
+Deleted records stay deleted (I24).
+"""
 
 from __future__ import annotations
 
@@ -84,6 +87,28 @@ async def test_the_intact_replicas_lead_after_an_outage(cluster):
     assert await served(cluster) == written
     for node in (one, two, three):
         await until_health(cluster, node, "")
+
+
+async def test_a_tail_that_its_producer_sent_again_is_not_reported(cluster):
+    late, two, three = cluster.nodes.values()
+    client = await cluster.client()
+    await client.admin.create_topics({"orders": {"num_partitions": PARTITIONS}})
+    await cluster.in_sync()
+    async with client.producer() as producer:
+        await asyncio.gather(*(producer.send_and_wait("orders", b"early", partition=p) for p in range(PARTITIONS)))
+        await asyncio.gather(two.kill(), three.kill())
+        sends = [await producer.send("orders", b"resent", partition=p) for p in range(PARTITIONS)]
+
+        def is_appended():
+            return any(b"resent" in path.read_bytes() for path in late.data.glob("orders-*/*.log"))
+
+        await cluster.until(is_appended, "the leader has appended a batch")
+        await late.kill()
+        await cluster.start([two, three])
+        await asyncio.gather(*sends)
+    await late.start()
+    await cluster.until(lambda: list(late.data.glob("set-aside/*/redundant")), "a tail is found in the partition")
+    await until_health(cluster, late, "")
 
 
 async def test_a_quorum_of_a_reverted_and_a_stale_broker_is_reported(cluster):

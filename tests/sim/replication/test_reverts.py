@@ -1,4 +1,4 @@
-"""Reverted disks (I23): scripted outages in every order of restart, random faults, and mutants of the rules."""
+"""Reverted disks (I23, I24): scripted outages in every order of restart, random faults, and mutants of the rules."""
 
 from __future__ import annotations
 
@@ -8,11 +8,13 @@ from itertools import permutations
 import pytest
 
 from flyq.metadata.commands.commands import CreateTopic, FenceBroker, SetFeatureLevel
+from flyq.records import fingerprints
 from flyq.replica import reconcile, steps
 from flyq.replica.core import comparison
 from flyq.replica.core.follower import Follower
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.replica import Replica
+from flyq.storage import tail_search
 from flyq.storage.manager import LogManager
 from tests.sim.replication.node import UP
 from tests.sim.replication.producers import Request
@@ -73,6 +75,18 @@ class Script:
         for _ in range(int(seconds / 0.1)):
             self.send()
             self.wait(0.1)
+
+    def delete_all(self):
+        for partition in self.world.partitions():
+            leader = self.nodes[self.world.consensus.image.partition(partition).leader]
+            self.world.clients.delete_at(leader, partition, everything=True)
+        self.wait(0.5)
+
+    def starts(self):
+        return {node.log(p).log_start_offset for p in self.world.partitions() for node in self.world.all_nodes}
+
+    def reports(self):
+        return [text for node in self.world.all_nodes for text in node.manager.unacknowledged_tails]
 
     def checkpoint(self):
         self.wait(0.2)
@@ -258,6 +272,104 @@ def test_a_report_covers_shared_records_until_they_are_replicated_again():
     script.assert_loss_reported()
 
 
+@pytest.mark.parametrize("away", [0.5, LATE + 3])
+@pytest.mark.parametrize("writes", [False, True])
+def test_deleted_records_stay_deleted(away, writes):
+    script = Script()
+    world = script.world
+    snapshots = {node: world.snapshot(node) for node in world.all_nodes if node.id != 3}
+    script.delete_all()
+    world.stop_all({1: 0.1, 2: 0.1, 3: away})
+    for node, snapshot in snapshots.items():
+        world.revert(node, snapshot)
+    script.send_for(away + 1) if writes else script.wait(away + 1)
+    script.assert_all_served()
+    script.faults.check_final_state()
+    assert script.starts() == {1}
+
+
+@pytest.mark.parametrize("forget", [False, True], ids=["new epoch", "reused epoch"])
+def test_a_diverged_follower_deletes_nothing(forget):
+    """The same offsets are written twice, and broker 3 has deleted the first records."""
+    script = Script()
+    world = script.world
+
+    def restart_without_broker_3(snapshots=()):
+        world.stop_all({1: 0.1, 2: 0.1, 3: 1000})
+        if snapshots and forget:
+            world.forget_metadata(snapshots[0].applied)
+        for node, snapshot in zip(world.all_nodes, snapshots, strict=False):
+            world.revert(node, snapshot)
+        script.wait(LATE + 2)
+
+    snapshots = [world.snapshot(script.nodes[broker]) for broker in (1, 2)]
+    if forget:  # the same elections happen twice
+        restart_without_broker_3()
+    script.write()
+    world.begin(script.nodes[3])
+    script.converge()
+    script.delete_all()
+    restart_without_broker_3(snapshots)
+    earlier = set(world.oracle.expected)
+    script.write()
+    restart_without_broker_3()  # a leader considers only deletions from before its epoch
+    world.begin(script.nodes[3])
+    script.converge()
+    assert world.counts["log start refused"]
+    kept = world.oracle.reported()  # if broker 3 has a later epoch, it takes over
+    for value in set(world.oracle.expected) - earlier - kept:
+        partition, offset = world.oracle.expected[value]
+        assert all(node.log(partition).log_start_offset <= offset for node in world.all_nodes), f"{value} is deleted"
+
+
+def test_a_deletion_that_cannot_be_verified_is_reported():
+    script = Script()
+    world = script.world
+    snapshots = {node: world.snapshot(node) for node in world.all_nodes if node.id != 3}
+    script.write()
+    script.delete_all()
+    world.stop_all({1: 0.1, 2: 0.1, 3: LATE + 3})
+    for node, snapshot in snapshots.items():
+        world.revert(node, snapshot)
+    script.send_for(LATE + 2)
+    script.wait(2)
+    script.faults.check_final_state()
+    assert script.starts() == {0}
+    assert sum("below offset 2 were deleted" in text for text in script.reports()) == 3
+
+
+def outage_with_a_late_boot(attempts):
+    """Broker 1 has a batch of each partition that it leads, which was never replicated."""
+    script = Script()
+    world = script.world
+    for broker in (2, 3):
+        world.die(script.nodes[broker], power=True, back_in=0.5)
+    for partition in world.partitions():
+        world.clients.send_idempotent(partition, attempts)
+    script.wait(0.2)
+    world.die(script.nodes[1], power=True, back_in=1000)
+    script.wait(LATE + 2)
+    script.write()
+    world.begin(script.nodes[1])
+    script.converge()
+    script.faults.check_final_state()
+    assert script.nodes[1].fs.exists("/data/set-aside")
+    return script
+
+
+def test_a_tail_that_its_producer_sent_again_is_not_reported():
+    script = outage_with_a_late_boot(attempts=20)
+    assert not script.reports()
+    script.delete_all()
+    script.world.stop_all({1: 0.1, 2: 0.1, 3: 0.1})
+    script.converge()
+    assert not script.reports()
+
+
+def test_a_tail_that_was_not_sent_again_is_reported():
+    assert outage_with_a_late_boot(attempts=1).reports()
+
+
 def random_faults():
     for seed in range(100_000, 100_100):
         run_reverts(seed)
@@ -277,6 +389,30 @@ MUTANTS = {
         FunctionEdit(comparison.is_ahead, "return epoch >=", "return False and epoch >="),
         partial(test_a_late_follower_takes_over_if_nothing_was_written, ORDERS[0], False),
     ),
+    "L16: a leader ignores its followers' log start offsets": (
+        Edit(Leader, "acknowledged", "if has_later_start and sender", "if False and sender"),
+        random_faults,
+    ),
+    "L16: a leader trusts any log start offset": (
+        FunctionEdit(steps._move_start, "if step.fingerprint != NONE and", "if False and"),
+        partial(test_a_diverged_follower_deletes_nothing, False),
+    ),
+    "L16: a fingerprint covers only offsets and the leader epoch": (
+        FunctionEdit(fingerprints.start_fingerprint, '_digest(header, batch, b"%d" % log_start)[:7]', "batch[12:16]"),
+        partial(test_a_diverged_follower_deletes_nothing, True),
+    ),
+    "F8: a diverged log is discarded below the leader's log start": (
+        Edit(Follower, "_handle_divergence", "if self._doubts_leader and", "if False and"),
+        partial(test_a_diverged_follower_deletes_nothing, True),
+    ),
+    "F9: deleted records are not compared": (
+        Edit(Follower, "_must_compare_start", "if self._store.settled or", "if True or"),
+        partial(test_a_diverged_follower_deletes_nothing, True),
+    ),
+    "F10: any batch counts as the tail's": (
+        Edit(tail_search.TailSearch, "advance", "discard(retry_fingerprint(batch))", "clear()"),
+        partial(_overwritten, checkpoint=False),
+    ),
     "F5: a report starts at the stale tail": (
         Edit(Follower, "_try_apply_push", " and stale_offset >= log.high_watermark", ""),
         test_a_report_starts_where_the_logs_diverge_even_before_the_leaders_epoch,
@@ -285,7 +421,10 @@ MUTANTS = {
         Edit(Follower, "_set_aside", "SetAside(start if", "SetAside(offset if"),
         test_a_report_covers_shared_records_until_they_are_replicated_again,
     ),
-    "F8: tails are not kept": (FunctionEdit(steps._truncate, "if step.keep", "if False"), random_faults),
+    "F8: tails are not kept": (
+        FunctionEdit(steps._truncate, "if step.keep", "if False"),
+        partial(_overwritten, checkpoint=False),
+    ),
     "F8: a whole log is not reported": (
         Edit(LogManager, "set_aside", "report_from is not None", "False"),
         partial(_overwritten, checkpoint=True),
