@@ -548,14 +548,14 @@ def connect(
         user: The user name for SCRAM authentication.
         password: The user's password.
         token: An API token, instead of `user` and `password`.
-        on_state: Called with a `StateEvent` for connection, fetch and delivery events. It must not block. `flyq.sync`
-            calls it in a background thread.
+        on_state: Called with a `StateEvent` for connection, fetch and delivery events. With asyncio, it must not
+            block. `flyq.sync` calls it in the callback thread.
 
     Returns:
         The client.
 
     Raises:
-        UsageError: An argument is invalid, or `flyq.sync.connect` was called inside an event loop.
+        UsageError: An argument is invalid.
     """
     settings = ClientSettings(
         client_id=client_id,

@@ -8,6 +8,9 @@ from typing import Any, Literal, TypeAlias, get_args
 
 import msgspec
 
+from flyq.client.repeats import INTERVAL_SECONDS, Repeats
+from flyq.host.clock import boot_time
+
 log = logging.getLogger("flyq.client")
 
 EventKind: TypeAlias = Literal[
@@ -77,6 +80,7 @@ class Notifier:
     def __init__(self, hook: OnState | None = None) -> None:
         self._callback = hook
         self.counts: dict[str, int] = dict.fromkeys(KINDS, 0)
+        self._repeats = Repeats()
 
     def emit(
         self,
@@ -93,7 +97,11 @@ class Notifier:
         """
         self.counts[kind] += 1
         level = logging.WARNING if kind in _WARNING_KINDS and not quiet else _LEVELS.get(kind, logging.DEBUG)
-        if exception is None:
+        if kind == "closed":
+            self._log_omitted()
+        if exception is None and level == logging.WARNING:
+            self._warn(kind, message, facts)
+        elif exception is None:
             log.log(level, "%s: %s", kind, message)
         elif isinstance(exception, str):
             log.log(level, "%s: %s\n%s", kind, message, exception, extra=facts)
@@ -105,3 +113,20 @@ class Notifier:
             self._callback(StateEvent(kind, message, facts))
         except Exception:
             log.exception("the on_state callback failed")
+
+    def _warn(self, kind: EventKind, message: str, facts: dict[str, Any]) -> None:
+        """Limit repeated warnings, which a logging handler that sends to FlyQ would otherwise cause without end."""
+        is_about_sends = kind in ("delivery_failed", "possible_duplicate")  # their texts differ in numbers only
+        subject = f"topic {facts.get('topic')} {facts.get('error', '')}".rstrip() if is_about_sends else message
+        if (admitted := self._repeats.admit((kind, subject), boot_time())) is None:
+            return
+        if admitted.omitted:
+            message += f" ({admitted.omitted} similar warnings were omitted)"
+        if admitted.is_last:
+            message += f" (further ones are omitted for up to {INTERVAL_SECONDS:g} s)"
+        log.warning("%s: %s", kind, message)
+
+    def _log_omitted(self) -> None:
+        for (kind, subject), count in self._repeats.take_omitted().items():
+            if kind in ("delivery_failed", "possible_duplicate"):  # the others would repeat after each failed start
+                log.warning("%s: %d further warnings for %s were omitted", kind, count, subject)

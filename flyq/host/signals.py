@@ -9,7 +9,8 @@ from __future__ import annotations
 import os
 import signal
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from types import FrameType
 from typing import TYPE_CHECKING
 
@@ -65,6 +66,21 @@ class SignalHandler:
 
     def _restore_default(self) -> None:
         signal.signal(self._number, signal.default_int_handler if self._number == signal.SIGINT else signal.SIG_DFL)
+
+
+@contextmanager
+def on_sigterm(stop: Callable[[], None], *, active: bool = True) -> Iterator[None]:
+    """Make SIGTERM call `stop` within the block, if in the main thread and no other handler is installed."""
+    in_main = threading.current_thread() is threading.main_thread()
+    if not active or not in_main or signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
+        yield
+        return
+    try:
+        SignalHandler(signal.SIGTERM, stop)
+        yield
+    finally:
+        if isinstance(handler := signal.getsignal(signal.SIGTERM), SignalHandler):
+            handler.remove()
 
 
 _installed: dict[int, SignalHandler] = {}

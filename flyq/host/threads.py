@@ -6,6 +6,11 @@ import asyncio
 import os
 import sys
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+_loop_threads: dict[int, int] = {}
+"""The process id by thread id, because a forked child reuses the ids of its parent's threads."""
 
 
 def are_greenlets() -> bool:
@@ -21,6 +26,30 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     from flyq.host.green_loop import GreenLoop
 
     return GreenLoop()
+
+
+@contextmanager
+def loop_thread() -> Iterator[None]:
+    """Mark this thread as one that runs an event loop of the client, and so must never wait for the application."""
+    _loop_threads[threading.get_ident()] = os.getpid()
+    try:
+        yield
+    finally:
+        _loop_threads.pop(threading.get_ident(), None)
+
+
+def in_loop_thread() -> bool:
+    """Whether the caller runs inside `loop_thread`, as any finalizer may."""
+    pid = _loop_threads.get(threading.get_ident())
+    return pid is not None and pid == os.getpid()
+
+
+def forward_to_main_greenlet(error: BaseException) -> bool:
+    """Pass on a signal handler's exit, because gevent runs handlers in any greenlet. Return whether it was one."""
+    if not are_greenlets() or not isinstance(error, KeyboardInterrupt | SystemExit):
+        return False
+    sys.modules["gevent"].get_hub().handle_system_error(type(error), error, error.__traceback__)
+    return True
 
 
 class ModuleLock:

@@ -22,6 +22,7 @@ from flyq.outbox.relay import Relay
 from flyq.outbox.store import Store
 from flyq.outbox.writer import BatchWriter
 from flyq.sync.background import current
+from flyq.sync.boundary import Call
 from flyq.sync.deadline import seconds_left
 
 T = TypeVar("T")
@@ -63,7 +64,7 @@ def run_relay(client: sync.Client, store: Store, *, poll_ms: int = 100, stop: th
         if not task.cancelled():
             task.result()
 
-    current().run(run)
+    Call(current(), run, "run_relay()").run()
 
 
 def publish_pending(client: sync.Client, store: Store) -> None:
@@ -86,7 +87,7 @@ def publish_pending(client: sync.Client, store: Store) -> None:
         calls.put((partial(method, *arguments), result))
         return await asyncio.wrap_future(result)
 
-    loop = client._ensure_connected().loop
+    loop = client._ensure_connected().background.loop
     done = asyncio.run_coroutine_threadsafe(_publish_pending(client._inner, store, call), loop)
     done.add_done_callback(lambda _: calls.put(None))
     try:

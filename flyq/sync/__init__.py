@@ -10,6 +10,7 @@ All clients of a process share one background thread; they may be used from any 
 from __future__ import annotations
 
 from flyq._aliases import forward_released_names
+from flyq.host import import_at_exit  # noqa: F401
 from flyq.sync.admin import Admin
 from flyq.sync.client import Client, connect
 from flyq.sync.consumer import Consumer, ConsumerBatch

@@ -2,28 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from typing import Any
 
 from flyq.client.admin.admin import Admin as AsyncAdmin
-from flyq.sync.background import Background
+from flyq.sync.connection import Connection
 from flyq.sync.wrappers import blocking
 
 
 class Admin:
     """The methods of `flyq.Admin` as blocking calls. Get one from `client.admin`."""
 
-    def __init__(self, connect: Callable[[], Background], get_inner: Callable[[], AsyncAdmin]) -> None:
-        # Both are called for each request, because the client reconnects after a fork.
-        self._connect = connect
-        self._get_inner = get_inner
+    def __init__(self, connect: Callable[[], Connection]) -> None:
+        self._connect = connect  # called for each request, because the client reconnects after a fork
 
     @property
     def _inner(self) -> AsyncAdmin:
-        return self._get_inner()
+        return self._connect().inner.admin
 
-    def _run(self, call: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
-        return self._connect().run(call)
+    def _run(self, what: str, function: Callable[[], Any]) -> Any:
+        return self._connect().run(what, function)
 
     abort_transaction = blocking(AsyncAdmin.abort_transaction)
     acknowledge_loss = blocking(AsyncAdmin.acknowledge_loss)

@@ -1,217 +1,128 @@
-"""The event loop thread that a process's synchronous clients share, with its fork and exit handling.
-
-Callers submit a coroutine function and wait on a lock; only the loop touches asyncio objects. A forked child has no
-loop thread: its clients reconnect on a new one. Under gevent, the thread is a greenlet; see `host/green_loop.py`.
-"""
+"""Starts a process's background threads on first use, again after a fork, and stops them when the process exits."""
 
 from __future__ import annotations
 
 import asyncio
 import atexit
+import logging
 import os
 import sys
 import threading
-from asyncio import _get_running_loop
-from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
-from functools import partial
-from typing import Any, ParamSpec, Protocol, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import Any
 
 from flyq.client.events import log
 from flyq.host import threads
-from flyq.host.daemon_executor import DaemonExecutor
-from flyq.model.errors import ClientClosed, ClientForked, UsageError
-from flyq.sync.call import Call
+from flyq.model.errors import ClientClosed
+from flyq.sync.boundary import STOP_SECONDS, Background, Call
+from flyq.sync.callbacks import divert_logging
 from flyq.sync.child_exit import at_child_exit
-from flyq.sync.deadline import timeout
+from flyq.sync.connection import Connection, open_connections
+from flyq.sync.deadline import Waiter
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
-_EXIT_GRACE_SECONDS = 2.0
-"""Seconds that interpreter exit may take beyond the longest `close_seconds` of the open clients."""
 _UWSGI_HOOKS = "py-call-uwsgi-fork-hooks"
 
-
-class Closable(Protocol):
-    """An object that is closed at interpreter exit."""
-
-    @property
-    def close_seconds(self) -> float: ...  # how long `finish` may take
-
-    async def finish(self) -> None: ...  # flushes and closes the object
-
-
-class Background:
-    """The background event loop and its thread. `current()` returns the process's instance.
-
-    Any thread may call `run`, `run_function` and `call_soon`.
-    """
-
-    def __init__(self) -> None:
-        self.fork_noticed = False
-        """A cheaper `forked` for per-record code. It may miss a fork by C code."""
-        self._pid = os.getpid()
-        self.stopped = False
-        self.open_clients: set[Closable] = set()
-        self._gevent_thread = threading.get_native_id() if threads.are_greenlets() else None
-        created: Future[asyncio.AbstractEventLoop] = Future()
-        self._thread = threading.Thread(target=self._run_loop, args=(created,), name="flyq-sync", daemon=True)
-        self._thread.start()
-        self.loop = created.result()
-
-    @property
-    def forked(self) -> bool:
-        """Whether the loop belongs to a parent process. C code, such as uWSGI, forks without running Python's hooks."""
-        return self.fork_noticed or self._pid != os.getpid()
-
-    # -- calls --------------------------------------------------------------------------------------------
-
-    def check(self) -> None:
-        """Check that this thread may block on the loop.
-
-        Raises `ClientClosed` at interpreter exit, `ClientForked` after a fork, and `UsageError` inside an event loop.
-        """
-        if self.forked:
-            raise ClientForked(
-                "consumers, transactions and pending deliveries belong to the process that created them; create new "
-                "ones after the fork"
-            )
-        self.check_thread()
-
-    def check_thread(self) -> None:
-        """Like `check`, for a caller that has just checked `forked`, which makes a system call."""
-        if self.stopped:
-            raise ClientClosed("the interpreter is shutting down")
-        if _get_running_loop() is not None:
-            raise_blocking_in_loop()
-        if self._gevent_thread is not None and self._gevent_thread != threading.get_native_id():
-            raise UsageError("under gevent, use flyq.sync from greenlets only, not from gevent's native thread pool")
-
-    def run(self, call: Callable[P, Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Run `call(...)` in the loop and wait for its result. Raises `TimeoutError` if `flyq.sync.timeout` expires."""
-        return self.run_cancellable(partial(call, *args, **kwargs), None)
-
-    def run_cancellable(
-        self, factory: Callable[[], Coroutine[Any, Any, T]], on_late_result: Callable[[T], None] | None
-    ) -> T:
-        """Like `run`. A result that arrives after the caller stopped waiting goes to `on_late_result`, in the loop."""
-        self.check()
-        pending = Call(factory, on_late_result)
-        self.call_soon(pending.begin)
-        return pending.wait(self.call_soon)
-
-    def run_function(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Call a plain function in the loop."""
-
-        async def call() -> T:
-            return function(*args, **kwargs)
-
-        return self.run_cancellable(call, None)
-
-    def call_soon(self, function: Callable[[], object]) -> None:
-        """Schedule a function in the loop, without waiting. Raises `ClientClosed` if the loop is closed."""
-        try:
-            self.loop.call_soon_threadsafe(function)
-        except RuntimeError:
-            raise ClientClosed("the interpreter is shutting down; FlyQ's background thread has stopped") from None
-
-    # -- lifecycle ----------------------------------------------------------------------------------------
-
-    def _run_loop(self, created: Future[asyncio.AbstractEventLoop]) -> None:
-        try:
-            self.loop = threads.new_event_loop()
-        except Exception as error:  # for example, no file descriptor is left
-            created.set_exception(error)
-            return
-        self.loop.set_default_executor(DaemonExecutor())
-        created.set_result(self.loop)
-        try:
-            self.loop.run_forever()
-            remaining = asyncio.all_tasks(self.loop)
-            for task in remaining:
-                task.cancel()
-            if remaining:
-                self.loop.run_until_complete(asyncio.wait(remaining, timeout=_EXIT_GRACE_SECONDS / 2))
-        finally:
-            self.loop.close()
-
-    def shut_down(self) -> None:
-        """Flush and close all clients at interpreter exit, then stop the loop.
-
-        Takes at most the longest `close_seconds` plus `_EXIT_GRACE_SECONDS`.
-        """
-        clients = list(self.open_clients)
-        if clients:
-            limit = max(client.close_seconds for client in clients)
-
-            async def finish_all() -> None:
-                await asyncio.gather(*(client.finish() for client in clients), return_exceptions=True)
-
-            try:
-                with timeout(limit + _EXIT_GRACE_SECONDS / 2):
-                    self.run(finish_all)
-            except TimeoutError:
-                pass
-        self.stopped = True
-        self.call_soon(self.loop.stop)
-        self._thread.join(_EXIT_GRACE_SECONDS / 2)
-
-
-_current: Background | None = None
-_start_lock = threads.ModuleLock()
+_by_process: dict[int, Background] = {}
 _inherited: list[Background] = []
-"""Loops inherited through forks. This list prevents their garbage collection, which is unsafe while the parent
-process still runs them."""
+"""The loops of parent processes. Their finalizers must not run while a parent still uses their connections."""
 
 
 def current() -> Background:
     """Return the process's background loop, starting it on first use."""
-    global _current
-    with _start_lock.get():
-        if _current is not None and _current.forked:
-            _after_fork()
-        if _current is None:
-            _current = Background()
-            at_child_exit(_at_exit)
-            _warn_in_uwsgi_master()
-        if _current.stopped:
-            raise ClientClosed("the interpreter is shutting down")
-        return _current
+    if os.getpid() not in _by_process:
+        # Registered first, because an interrupted call may leave the thread running.
+        atexit.register(_ExitHandler())
+        at_child_exit(_shut_down)
+        started, errors = Waiter(), list[Exception]()
+        threading.Thread(target=_run, args=(started, errors), name="flyq-sync", daemon=True).start()
+        started.wait(-1)
+        if errors:
+            raise errors.pop()
+        _warn_in_uwsgi_master()
+    if (background := _by_process[os.getpid()]).stopped:
+        raise ClientClosed("the interpreter is shutting down")
+    return background
+
+
+def _run(started: Waiter, errors: list[Exception]) -> None:
+    with threads.loop_thread():
+        try:
+            background = Background()
+            background.callbacks.thread.start()
+            is_first = _by_process.setdefault(os.getpid(), background) is background
+        except Exception as error:  # for example, no file descriptor is left
+            errors.append(error)
+            return
+        finally:
+            started.wake()
+        if is_first:
+            background.serve()
+        else:
+            background.callbacks.stop()
+        background.loop.close()
+
+
+def running() -> Background | None:
+    """Return the process's background loop, if it has started and not stopped."""
+    background = _by_process.get(os.getpid())
+    return None if background is None or background.stopped else background
 
 
 def _warn_in_uwsgi_master() -> None:
     """By default, uWSGI copies the GIL as it is. A child hangs if another thread held or awaited it during the fork."""
     uwsgi: Any = sys.modules.get("uwsgi")
     if hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == uwsgi.mule_id() == 0 and _UWSGI_HOOKS not in uwsgi.opt:
-        log.warning(
-            "a client connected before uWSGI forked its workers, which can make them hang; set %s or lazy-apps",
-            _UWSGI_HOOKS,
-        )
+        message = "a client connected before uWSGI forked its workers, which can make them hang; set %s or lazy-apps"
+        log.warning(message, _UWSGI_HOOKS)
 
 
-def raise_blocking_in_loop() -> None:
-    """Raise the `UsageError` for a blocking call inside an event loop."""
-    raise UsageError(
-        "flyq.sync would block the event loop running in this thread; use the asyncio client here: "
-        "`async with flyq.connect(...) as client`, or call from a worker thread (asyncio.to_thread)"
-    )
+class _ExitHandler:
+    """Flushes in its turn among the exit handlers, and closes after the last one, so that all of them can send.
+
+    `atexit` drops its handlers once it has called them, including any that were registered too late to be called.
+    Daemon threads still run at that point.
+    """
+
+    def __init__(self) -> None:
+        self._pid = os.getpid()
+
+    def __call__(self) -> None:
+        if self._pid == os.getpid():
+            _for_all_clients(Connection.flush_at_exit)
+
+    def __del__(self) -> None:
+        if self._pid == os.getpid():
+            _shut_down()
 
 
-def _at_exit() -> None:
-    if _current is not None and not _current.stopped and not _current.forked and _get_running_loop() is None:
-        _current.shut_down()
+def _for_all_clients(method: Callable[[Connection], Awaitable[None]]) -> None:
+    async def call() -> None:
+        await asyncio.gather(*map(method, clients), return_exceptions=True)
+
+    background = running()
+    if background and (clients := [each for each in open_connections.copy() if each.background is background]):
+        Call(background, call, "exit").run(max(client.close_seconds for client in clients) + STOP_SECONDS)
+        background.callbacks.wait(max(client.close_timeout for client in clients))
+
+
+def _shut_down() -> None:
+    """Flush and close all clients, then stop the threads."""
+    _for_all_clients(Connection.finish)
+    if (background := running()) is not None:
+        background.stopped = True
+        background.loop.call_soon_threadsafe(background.loop.stop)
+        background.callbacks.stop()
+        for thread in (background.thread, background.callbacks.thread):
+            thread.join(STOP_SECONDS)
 
 
 def _after_fork() -> None:
-    """Reset the state in a forked child, in which the loop does not run."""
-    global _current
-    if _current is not None:
-        _current.fork_noticed = True
-        _inherited.append(_current)
-        _current = None
+    while _by_process:
+        _inherited.append(_by_process.popitem()[1])
+        _inherited[-1].fork_noticed = True
 
 
-atexit.register(_at_exit)
+for _name in ("flyq.client", "flyq.backup", "flyq.tasks", "asyncio"):
+    divert_logging(logging.getLogger(_name), lambda: getattr(running(), "callbacks", None))
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)

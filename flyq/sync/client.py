@@ -5,13 +5,8 @@ It wraps an asyncio client, which runs on an event loop in a background thread.
 
 from __future__ import annotations
 
-import asyncio
-import copy
-import os
 import re
-import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextvars import Context
 from datetime import datetime, timedelta
 from functools import partial
 from ssl import SSLContext
@@ -19,32 +14,26 @@ from types import TracebackType
 
 from flyq.client import api
 from flyq.client.arguments import checked, topic_names
-from flyq.client.consumer.consumer import Consumer as AsyncConsumer
-from flyq.client.events import Notifier, OnState
-from flyq.client.group.consumer import GroupConsumer
+from flyq.client.events import Notifier, OnState, StateEvent
 from flyq.client.listener import Listener
 from flyq.client.options import Acks, AutoOffsetReset, Compression, IsolationLevel
 from flyq.client.periodic.schedule import Schedule
-from flyq.client.producer.producer import Producer as AsyncProducer
-from flyq.client.queue.worker import Worker as AsyncWorker
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Deserializer, RecordSerializer, Serializer
-from flyq.client.settings import ClientSettings, ProducerSettings
-from flyq.host.threads import ModuleLock
-from flyq.model.errors import ClientClosed, UsageError
+from flyq.client.settings import ClientSettings
+from flyq.host.threads import in_loop_thread
+from flyq.model.errors import ClientClosed
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB
 from flyq.records.type_variables import K, V
 from flyq.sync.admin import Admin
-from flyq.sync.background import Background, current, raise_blocking_in_loop
-from flyq.sync.consumer import Consumer, ThreadListener
-from flyq.sync.delivery import Inbox
+from flyq.sync.background import current, running
+from flyq.sync.boundary import Background
+from flyq.sync.connection import Connection
+from flyq.sync.consumer import Consumer, ThreadListener, in_chunks
 from flyq.sync.producer import Producer
 from flyq.sync.worker import Worker
-from flyq.sync.wrappers import same_doc
-
-_RECORDS_PER_CALL = 500
-"""The number of records that `lookup` fetches per call into the background event loop."""
+from flyq.sync.wrappers import arguments, same_doc
 
 
 class Client:
@@ -54,14 +43,18 @@ class Client:
     """
 
     def __init__(self, factory: Callable[[], api.Client]) -> None:
-        self._factory = factory
-        self._inner = factory()
-        self._background: Background | None = None
-        self._closer: ClientCloser | None = None
-        self._connecting: asyncio.Task[Exception | None] | None = None
+        first = factory()
+        self._settings = first.settings
+        self._events = events = first.events
+
+        def with_same_events() -> api.Client:
+            client = factory()
+            client.events = events  # so that repeated attempts to connect share one rate limit
+            return client
+
+        self._factory = with_same_events
+        self._connections: dict[Background | None, Connection] = {}  # those of parent processes stay unused
         self._closed = False
-        self._pid = os.getpid()
-        _clients.add(self)
 
     def __enter__(self) -> Client:
         self.start()
@@ -75,12 +68,12 @@ class Client:
     @property
     def settings(self) -> ClientSettings:
         """The effective settings."""
-        return self._inner.settings
+        return self._settings
 
     @property
     def events(self) -> Notifier:
         """The source of the events passed to `on_state`. Its `counts` holds the number of events of each kind."""
-        return self._inner.events
+        return self._events
 
     def start(self) -> None:
         """Connect to the cluster, unless already connected. A failed attempt can be repeated.
@@ -91,55 +84,30 @@ class Client:
         """
         self._ensure_connected()
 
-    def _ensure_connected(self) -> Background:
-        self._notice_fork()
-        background = self._background
-        if background is not None:
-            background.check()
+    @property
+    def _connection(self) -> Connection:
+        """This process's connection, which may not be connected yet."""
+        if (connection := self._connections.get(background := current())) is None:
+            new = Connection(background, self._factory)
+            new.close_when_dropped(self, lambda: new.start.is_done and not new.is_closed, new.finish)
+            connection = self._connections.setdefault(background, new)
+        return connection
+
+    @property
+    def _own_connection(self) -> Connection | None:
+        return self._connections.get(running())
+
+    @property
+    def _inner(self) -> api.Client:
+        return self._connection.inner
+
+    def _ensure_connected(self) -> Connection:
+        connection = self._connection
         if self._closed:
             raise ClientClosed("the client is closed")
-        if background is None:
-            background = current()
-            background.run(self._connect, background)
-        return background
-
-    async def _connect(self, background: Background) -> None:
-        """Connect, unless connected. Concurrent callers share one attempt, which continues if they time out."""
-        self._notice_fork()
-        if self._connecting is None:
-            self._connecting = background.loop.create_task(self._try_to_connect(background), context=Context())
-        if (error := await asyncio.shield(self._connecting)) is not None:
-            raise copy.copy(error).with_traceback(error.__traceback__) from error.__cause__
-
-    async def _try_to_connect(self, background: Background) -> Exception | None:
-        try:
-            await self._inner.start()
-        except Exception as error:
-            self._inner, self._connecting = self._factory(), None  # an asyncio client can be started only once
-            return error
-        self._closer = ClientCloser(self, self._inner, background)
-        background.open_clients.add(self._closer)
-        weakref.finalize(self, _close_after_collection, background, self._closer).atexit = False
-        self._background = background
-        if self._closed:  # by another thread, during the attempt
-            await self._closer.finish()
-            return ClientClosed("the client is closed")
-        return None
-
-    def _notice_fork(self) -> None:
-        """Handle a fork by C code, after which `_after_fork` does not run."""
-        if self._pid != os.getpid():
-            with _fork_lock.get():
-                if self._pid != os.getpid():
-                    self._forget_connection()
-
-    def _forget_connection(self) -> None:
-        """In a forked child, leave the connections and the undelivered records to the parent."""
-        if self._connecting is not None:
-            _inherited.append((self._inner, self._connecting))
-            self._inner = self._factory()
-            self._background = self._closer = self._connecting = None
-        self._pid = os.getpid()
+        if not connection.start.is_done:
+            connection.run("connecting", connection.connect)
+        return connection
 
     def close(self) -> None:
         """Flush and close producers, close consumers, then disconnect. Each step may take `close_timeout_ms`.
@@ -147,17 +115,15 @@ class Client:
         Workers, and consumers in `run`, close first, so that their handlers can still send.
         A forked child closes only the connections that it opened.
         """
-        self._notice_fork()
-        if self._background is None:
-            self._closed = True
-        if self._background is not None and self._closer is not None:  # an attempt may just have succeeded
-            self._background.run(self._closer.finish)
+        self._closed = True
+        if (connection := self._own_connection) is not None:
+            connection.close_part(connection.finish)
 
     @property
     def admin(self) -> Admin:
         """The admin client."""
         self._ensure_connected()
-        return Admin(self._ensure_connected, lambda: self._inner.admin)
+        return Admin(self._ensure_connected)
 
     @same_doc(api.Client.producer)
     @checked
@@ -179,39 +145,13 @@ class Client:
         key_serializer: Serializer[K] | None = None,
         value_serializer: Serializer[V] | None = None,
     ) -> Producer[K, V]:
-        settings = api.producer_settings(
-            acks=acks,
-            enable_idempotence=enable_idempotence,
-            linger_ms=linger_ms,
-            batch_size=batch_size,
-            buffer_memory=buffer_memory,
-            max_in_flight=max_in_flight,
-            max_request_bytes=max_request_bytes,
-            compression=compression,
-            delivery_timeout_ms=delivery_timeout_ms,
-            partitioner=partitioner,
-            transactional_id=transactional_id,
-            transaction_timeout_ms=transaction_timeout_ms,
-        )
+        settings = api.producer_settings(**arguments(locals(), "key_serializer", "value_serializer"))
         if self._closed:
             raise ClientClosed("the client is closed")
         producer: Producer[K, V] = Producer(self, settings, RecordSerializer.of(key_serializer, value_serializer))
-        self._notice_fork()
-        if self._background is not None:
-            self._background.run_function(producer._open)  # so that not even the first `send_nowait` blocks
+        if (connection := self._own_connection) is not None and connection.start.is_done and not in_loop_thread():
+            connection.run("producer()", producer._open, connection)  # so that not even the first `send_nowait` blocks
         return producer
-
-    def _open_producer(self, settings: ProducerSettings) -> tuple[AsyncProducer, Inbox]:
-        """Runs in the background loop."""
-        self._notice_fork()
-        if self._closed:
-            raise ClientClosed("the client is closed")
-        if self._background is None or self._closer is None:
-            raise UsageError("a callback cannot connect a client; call client.start() first")
-        inner = self._inner._producer(settings, None)
-        inbox = Inbox(self._background, inner._writer, self.settings.close_timeout_ms)
-        self._closer.add(inbox)
-        return inner, inbox
 
     @same_doc(api.Client.consumer)
     @checked
@@ -241,35 +181,10 @@ class Client:
         key_deserializer: Deserializer[K] | None = None,
         value_deserializer: Deserializer[V] | None = None,
     ) -> Consumer[K, V]:
-        background = self._ensure_connected()
-        factory: Callable[..., AsyncConsumer[K, V]] = self._inner.consumer
-        inner = background.run_function(
-            factory,
-            topic_names(topics),
-            pattern=pattern,
-            wait_for_topics=wait_for_topics,
-            partitions=list(partitions or ()),
-            group_id=group_id,
-            group_instance_id=group_instance_id,
-            partition_assignment_strategy=partition_assignment_strategy,
-            max_poll_interval_ms=max_poll_interval_ms,
-            enable_auto_commit=enable_auto_commit,
-            auto_commit_interval_ms=auto_commit_interval_ms,
-            listener=None if listener is None else ThreadListener(listener),
-            auto_offset_reset=auto_offset_reset,
-            fetch_max_wait_ms=fetch_max_wait_ms,
-            fetch_min_bytes=fetch_min_bytes,
-            fetch_max_bytes=fetch_max_bytes,
-            max_partition_fetch_bytes=max_partition_fetch_bytes,
-            prefetch_bytes=prefetch_bytes,
-            max_poll_records=max_poll_records,
-            max_decompressed_bytes=max_decompressed_bytes,
-            check_crcs=check_crcs,
-            isolation_level=isolation_level,
-            key_deserializer=key_deserializer,
-            value_deserializer=value_deserializer,
-        )
-        return Consumer(self, background, inner)
+        partitions, listener = list(partitions or ()), None if listener is None else ThreadListener(listener)
+        options, connection = arguments(locals(), "topics"), self._ensure_connected()
+        inner = connection.run("consumer()", connection.inner.consumer, topic_names(topics), **options)
+        return Consumer(self, connection, inner)
 
     @same_doc(api.Client.worker)
     @checked
@@ -283,24 +198,16 @@ class Client:
         value_deserializer: Deserializer[V] | None = None,
         schedules: Iterable[Schedule] = (),
     ) -> Worker[K, V]:
-        background = self._ensure_connected()
-        factory: Callable[..., AsyncWorker[K, V]] = self._inner.worker
-        inner = background.run_function(
-            factory,
-            topic_names(topics),
-            group_id=group_id,
-            job_timeout_ms=job_timeout_ms,
-            max_decompressed_bytes=max_decompressed_bytes,
-            key_deserializer=key_deserializer,
-            value_deserializer=value_deserializer,
-            schedules=list(schedules or ()),
-        )
-        return Worker(self, background, inner)
+        schedules = list(schedules or ())
+        options, connection = arguments(locals(), "topics"), self._ensure_connected()
+        inner = connection.run("worker()", connection.inner.worker, topic_names(topics), **options)
+        return Worker(self, connection, inner)
 
     @same_doc(api.Client.not_before)
     @checked
     def not_before(self, topic: str, when: datetime | timedelta | float) -> dict[str, bytes]:
-        return self._ensure_connected().run(self._inner.not_before, topic, when)
+        connection = self._ensure_connected()
+        return connection.call("not_before()", lambda: connection.inner.not_before(topic, when)).get()
 
     @same_doc(api.Client.lookup)
     @checked
@@ -318,106 +225,14 @@ class Client:
         max_decompressed_bytes: int = 32 * MIB,
         isolation_level: IsolationLevel = "read_committed",
     ) -> Iterator[ConsumerRecord]:
-        background = self._ensure_connected()
-        inner = self._inner.lookup(
-            topic,
-            field,
-            value,
-            prefix=prefix,
-            newest_first=newest_first,
-            limit=limit,
-            partitions=None if partitions is None else list(partitions),
-            start=None if start is None else dict(start),
-            max_decompressed_bytes=max_decompressed_bytes,
-            isolation_level=isolation_level,
-        )
-
-        async def next_chunk() -> list[ConsumerRecord]:
-            chunk: list[ConsumerRecord] = []
-            async for record in inner:
-                chunk.append(record)
-                if len(chunk) == _RECORDS_PER_CALL:
-                    break
-            return chunk
-
-        async def close_iterator() -> None:
-            await inner.aclose()  # type: ignore[attr-defined]
-
-        try:
-            while chunk := background.run(next_chunk):
-                yield from chunk
-        finally:
-            if not background.forked:
-                background.call_soon(lambda: background.loop.create_task(close_iterator()))
+        partitions, start = None if partitions is None else list(partitions), None if start is None else dict(start)
+        options, connection = arguments(locals()), self._ensure_connected()
+        yield from in_chunks(connection, "lookup()", connection.inner.lookup(**options))
 
 
-class ClientCloser:
-    """Closes a connected client on `close()`, at exit or after garbage collection."""
-
-    def __init__(self, client: Client, inner: api.Client, background: Background) -> None:
-        self._client = weakref.ref(client)
-        self._inner = inner
-        self._background = background
-        self._inboxes: list[Inbox] = []
-        self._closing: asyncio.Task[None] | None = None
-
-    def add(self, inbox: Inbox) -> None:
-        """Register a new producer's inbox (its queue of records), and drop the inboxes that have closed."""
-        self._inboxes = [*(existing for existing in self._inboxes if not existing.has_ended), inbox]
-
-    @property
-    def close_seconds(self) -> float:
-        """The time to allow at exit: one `close_timeout_ms` to close all producers, then another for all consumers.
-
-        Closing the connections needs no time of its own, because the end of the process closes them.
-        """
-        first = self._with_handlers()
-        steps = 4 if first else 2  # these also wait for confirmation, and leave their groups
-        handlers = max((runner.shutdown_seconds for each in first if (runner := each._runner) is not None), default=0)
-        return handlers + steps * self._inner.settings.close_timeout_ms / 1000
-
-    def _with_handlers(self) -> list[AsyncWorker | GroupConsumer]:
-        """Return the workers, and the consumers in `run`."""
-        in_groups = (each for each in self._inner._consumers if isinstance(each, GroupConsumer))
-        return [*self._inner._workers, *(each for each in in_groups if each._runner is not None)]
-
-    async def finish(self) -> None:
-        """Close the producers and the client. Runs in the background event loop; repeated calls are harmless."""
-        client = self._client()
-        if client is not None:
-            client._closed = True
-        if self._closing is None or self._closing.done():
-            self._closing = asyncio.create_task(self._close())
-        await asyncio.shield(self._closing)  # Ctrl-C or a timeout must not skip the flush
-
-    async def _close(self) -> None:
-        try:
-            # Running handlers may still send records. Other consumers close last, to commit after the flush.
-            await asyncio.gather(*(each.aclose() for each in self._with_handlers()))
-            await asyncio.gather(*(inbox.finish() for inbox in self._inboxes))
-            await self._inner.aclose()
-        finally:
-            self._background.open_clients.discard(self)
-
-
-def _close_after_collection(background: Background, closer: ClientCloser) -> None:
-    if not background.forked and closer in background.open_clients:
-        background.call_soon(lambda: background.loop.create_task(closer.finish()))
-
-
-_clients: weakref.WeakSet[Client] = weakref.WeakSet()
-_fork_lock = ModuleLock()
-_inherited: list[object] = []
-"""The parent's asyncio objects, whose finalizers must not run in a forked child."""
-
-
-def _after_fork() -> None:
-    for client in list(_clients):
-        client._forget_connection()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+def _queue_event(on_state: OnState, event: StateEvent) -> None:
+    if (background := running()) is not None:
+        background.callbacks.submit(partial(on_state, event), is_report=True)
 
 
 @same_doc(api.connect)
@@ -438,23 +253,6 @@ def connect(
     token: str = "",
     on_state: OnState | None = None,
 ) -> Client:
-    if asyncio._get_running_loop() is not None:
-        raise_blocking_in_loop()
-    return Client(
-        partial(
-            api.connect,
-            bootstrap if isinstance(bootstrap, str) else list(bootstrap),
-            client_id=client_id,
-            request_timeout_ms=request_timeout_ms,
-            connect_timeout_ms=connect_timeout_ms,
-            retry_backoff_ms=retry_backoff_ms,
-            retry_backoff_max_ms=retry_backoff_max_ms,
-            metadata_max_age_ms=metadata_max_age_ms,
-            close_timeout_ms=close_timeout_ms,
-            ssl=ssl,
-            user=user,
-            password=password,
-            token=token,
-            on_state=on_state,
-        )
-    )
+    bootstrap = bootstrap if isinstance(bootstrap, str) else list(bootstrap)
+    on_state = None if on_state is None else partial(_queue_event, on_state)
+    return Client(partial(api.connect, **arguments(locals())))

@@ -1,7 +1,8 @@
-"""Time limits for blocking calls, as `asyncio.timeout` is for awaits: `with flyq.sync.timeout(5): ...`."""
+"""How a thread waits, and its time limit: `with flyq.sync.timeout(5): ...`, as `asyncio.timeout` is for awaits."""
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 from collections.abc import Iterator
@@ -16,6 +17,32 @@ _clock = SystemClock()
 _deadlines: dict[int, float] = {}
 """By thread or greenlet. All greenlets would share a `threading.local` that is older than gevent's patches, and
 background tasks would inherit a context variable."""
+_SIGNAL_CHECK_SECONDS = 1.0
+"""Python runs signal handlers in the main thread, but does not wake it if the kernel gave the signal to another."""
+
+
+class Waiter:
+    """The only way to wait in this package: a bare lock, which one thread waits on and another releases once.
+
+    An exception can leave the inner lock of a `threading.Event` held, and `set` would then block the event loop.
+    """
+
+    __slots__ = ("__weakref__", "_lock")
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._lock.acquire()
+
+    def wake(self) -> None:
+        self._lock.release()
+
+    def wait(self, seconds: float) -> bool:
+        """Return whether `wake` was called within `seconds`. -1 means no limit."""
+        deadline = math.inf if seconds < 0 else _clock.monotonic() + seconds
+        while not self._lock.acquire(timeout=max(0.0, min(deadline - _clock.monotonic(), _SIGNAL_CHECK_SECONDS))):
+            if _clock.monotonic() >= deadline:
+                return False
+        return True
 
 
 @contextmanager
@@ -38,14 +65,14 @@ def timeout(seconds: float | timedelta) -> Iterator[None]:
     thread = threading.get_ident()
     outer_deadline = _deadlines.get(thread)
     deadline = _clock.monotonic() + seconds
-    _deadlines[thread] = deadline if outer_deadline is None else min(outer_deadline, deadline)
     try:
+        _deadlines[thread] = deadline if outer_deadline is None else min(outer_deadline, deadline)
         yield
     finally:
-        if outer_deadline is None:
-            _deadlines.pop(thread, None)
-        else:
+        if outer_deadline is not None:
             _deadlines[thread] = outer_deadline
+        elif thread in _deadlines:
+            del _deadlines[thread]
 
 
 def seconds_left(maximum: float | None = None) -> float:

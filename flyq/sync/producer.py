@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import weakref
 from asyncio import _get_running_loop
 from collections.abc import Sequence
 from datetime import datetime, timedelta
-from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Protocol
+from typing import TYPE_CHECKING, Generic, Protocol
 
 from flyq.client.arguments import checked, to_ms
 from flyq.client.producer.producer import NOT_TRANSACTIONAL
@@ -19,11 +17,10 @@ from flyq.client.producer.send_tracing import SendTracing
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import RecordSerializer, as_sequence
 from flyq.client.settings import ClientSettings, ProducerSettings
-from flyq.model.errors import ClientClosed, ClientForked, DeliveryTimeout, FlyqError, UsageError
+from flyq.model.errors import ClientClosed, ClientForked, DeliveryTimeout, UsageError
 from flyq.records.message import HeadersLike, Message
 from flyq.records.type_variables import K, V
-from flyq.sync.background import Background, current
-from flyq.sync.call import Call
+from flyq.sync.connection import Connection
 from flyq.sync.delivery import Delivery, Inbox
 from flyq.sync.transaction import Transaction
 from flyq.sync.transactional import BlockingTransactionalWriter
@@ -42,9 +39,8 @@ class ProducerOwner(Protocol):
     @property
     def settings(self) -> ClientSettings: ...
 
-    async def _connect(self, background: Background) -> None: ...
-
-    def _open_producer(self, settings: ProducerSettings) -> tuple[AsyncProducer[Any, Any], Inbox]: ...
+    @property
+    def _connection(self) -> Connection: ...
 
 
 class Producer(Generic[K, V]):
@@ -75,8 +71,8 @@ class Producer(Generic[K, V]):
         writer = self._writer
         return None if writer is None or writer.background.forked else writer
 
-    def _connected(self, *, in_any_loop: bool = False) -> BlockingWriter:
-        """Return this process's writer. With `in_any_loop`, connecting may block the application's event loop."""
+    def _connected(self) -> BlockingWriter:
+        """Return this process's writer, connecting if necessary."""
         writer = self._writer
         if writer is not None and not writer.background.forked:
             return writer
@@ -87,41 +83,36 @@ class Producer(Generic[K, V]):
                 "the parent process has used this transactional producer, and the child would fence it; create a "
                 "producer with another transactional_id in the child"
             )
-        background = current()
-        if _get_running_loop() is background.loop:  # in a callback
-            return self._open()
-        if not in_any_loop:
-            background.check()
-        call = Call(partial(self._connect, background))
-        background.call_soon(call.begin)
-        return call.wait(background.call_soon)
+        connection, limit_ms = self._client._connection, self._settings.delivery_timeout_ms
+        if connection.start.is_done and _get_running_loop() is connection.background.loop:  # in a finalizer
+            return self._open(connection)
 
-    async def _connect(self, background: Background) -> BlockingWriter:
-        limit_ms = self._settings.delivery_timeout_ms
-        try:
-            async with asyncio.timeout(limit_ms / 1000):
-                await self._client._connect(background)
-        except FlyqError:
-            raise
-        except TimeoutError:
-            raise DeliveryTimeout(
-                f"no broker responded within delivery_timeout_ms={limit_ms}; nothing was sent",
-                {"outcome": "not written", "attempts": 0},
-            ) from None
-        return self._open()
+        async def connect() -> BlockingWriter:
+            await connection.connect()
+            return self._open(connection)
 
-    def _open(self) -> BlockingWriter:
+        if not (call := connection.call("connecting", connect)).run(limit_ms / 1000):
+            message = connection.explain(f"no broker responded within delivery_timeout_ms={limit_ms}")
+            raise DeliveryTimeout(f"{message}; nothing was sent", {"outcome": "not written", "attempts": 0})
+        return call.result[0]
+
+    def _open(self, connection: Connection) -> BlockingWriter:
         """Create this process's writer. Only the background loop calls this, so concurrent callers get the same one."""
         if (writer := self._own_writer) is None:
-            inner, inbox = self._client._open_producer(self._settings)
+            if self._client._closed or connection.is_closed:
+                raise ClientClosed("the client is closed")
+            inner = connection.inner._producer(self._settings, None)
+            inbox = Inbox(connection.background, inner._writer)
+            connection.inboxes = [*(other for other in connection.inboxes if not other.has_ended), inbox]
             if self._settings.transactional_id is None:
-                writer = BlockingWriter(inbox)
+                writer = BlockingWriter(connection, inbox)
             else:
-                writer = BlockingTransactionalWriter(inbox, self._transaction_serializer, inner)
+                writer = BlockingTransactionalWriter(connection, inbox, self._transaction_serializer, inner)
+            connection.close_when_dropped(self, lambda: not inbox.closed, writer.close_dropped)
             self._handoff = inbox.handoff
             self._writer = writer
             if self._closed:  # by another thread, while this was connecting
-                inbox.closed = True
+                writer.close(None)
         return writer
 
     def _transactional(self) -> BlockingTransactionalWriter:
@@ -137,9 +128,8 @@ class Producer(Generic[K, V]):
 
     def __enter__(self) -> Producer[K, V]:
         writer = self._connected()
-        writer.background.check()
         if isinstance(writer, BlockingTransactionalWriter):
-            writer.background.run(writer.claim().__aenter__)
+            writer._connection.run("starting the producer", writer.claim().__aenter__)
         return self
 
     def __exit__(
@@ -161,7 +151,7 @@ class Producer(Generic[K, V]):
             UsageError: The producer has no `transactional_id`, a transaction is open, or the brokers are too old.
             TimeoutError: An enclosing `flyq.sync.timeout` expired. The transaction's `state` gives the outcome.
         """
-        return self._transactional().transaction()
+        return self._transactional().transaction(self)
 
     def send_nowait(
         self,
@@ -199,7 +189,7 @@ class Producer(Generic[K, V]):
             if delivery is not None:
                 return delivery
         record = (topic, value, key, headers, partition, timestamp)
-        writer = self._connected(in_any_loop=True)
+        writer = self._connected()
         if (trace := self._tracing.start()) is not None:
             return trace.call(writer.send_nowait, trace.add_to(record))
         return writer.send_nowait(record)
@@ -230,13 +220,12 @@ class Producer(Generic[K, V]):
         Raises:
             InvalidRecord: A field has an invalid type or value.
             ClientClosed: The producer is closed.
-            TimeoutError: The time limit of an enclosing `flyq.sync.timeout` block expired. The record was not sent,
-                unless the error message says that it may still be delivered.
+            TimeoutError: The time limit of an enclosing `flyq.sync.timeout` block expired. The record was not sent.
         """
         if self._serializer is not None:
             key, value = self._serializer.key(key), self._serializer.value(value)
         handoff = self._handoff
-        if handoff is not None and _get_running_loop() is None:
+        if handoff is not None:
             delivery = handoff.put(topic, value, key, headers, partition, timestamp)
             if delivery is not None:
                 return delivery
@@ -308,7 +297,7 @@ class Producer(Generic[K, V]):
 
     @checked
     def close(self, timeout_ms: int | timedelta | None = None) -> None:
-        """Flush and close. Records that are not acknowledged in time fail with `ClientClosed`.
+        """Flush and close, and wait for the callbacks. Records not acknowledged in time fail with `ClientClosed`.
 
         Closing in a forked child does not affect the parent's producer.
 
@@ -329,4 +318,4 @@ class Producer(Generic[K, V]):
     @property
     def buffered_bytes(self) -> int:
         """The size of the undelivered records."""
-        return 0 if (writer := self._own_writer) is None else writer.buffered_bytes
+        return 0 if (writer := self._own_writer) is None else writer._inbox.buffered_bytes

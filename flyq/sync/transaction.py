@@ -4,70 +4,81 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import weakref
 from collections.abc import Callable
 from functools import partial
 from types import TracebackType
-from typing import Literal
+from typing import TYPE_CHECKING, Literal, TypeVar
 
 from flyq.client.arguments import wrong_type
 from flyq.client.producer.misuse import ALREADY_OPEN, misuse
 from flyq.client.producer.transaction import ChosenOffsets, enclosing_sync_block
 from flyq.client.producer.transaction import Transaction as AsyncTransaction
+from flyq.host import threads
 from flyq.model.errors import BufferFull, FlyqError, TransactionAborted
-from flyq.sync.deadline import seconds_left
+from flyq.sync.connection import Connection
+from flyq.sync.deadline import Waiter
 from flyq.sync.delivery import Inbox
 from flyq.sync.wrappers import same_doc
 
+T = TypeVar("T")
+
 
 class SendGate:
-    """Allows sends from any thread only while a transaction is open, and counts the send calls in progress.
+    """Allows sends from any thread only while a transaction is open, and knows the send calls in progress.
 
     Records are queued for the asyncio producer, so without this gate a record could reach it in a later transaction.
     """
 
-    def __init__(self, refuse: Callable[[], FlyqError]) -> None:
+    def __init__(self, inbox: Inbox, refuse: Callable[[], FlyqError]) -> None:
+        self.inbox = inbox
+        self.block: dict[None, object] = {}
+        """A token of the `with` block that is running, from the start of its entry to the end of its exit."""
+        self.open: AsyncTransaction | None = None
         self.is_aborted = False
         """Whether the block is still running after its `abort()`."""
         self._refuse = refuse
-        self.in_use = threading.Lock()
-        """Held from the start of a transaction's block to its end."""
-        self._changed = threading.Condition()
-        self._on_failure: Callable[[BaseException], None] | None = None
-        self._is_open = False
-        self._calls = 0
+        self._sending_threads: dict[object, int] = {}
 
-    def open(self, on_failure: Callable[[BaseException], None]) -> None:
-        self._on_failure, self._is_open, self.is_aborted = on_failure, True, False
-
-    def close(self) -> None:
-        with self._changed:
-            self._is_open = False
-
-    def wait_for_sends(self) -> None:
-        limit = seconds_left()
-        with self._changed:
-            if not self._changed.wait_for(lambda: not self._calls, None if limit < 0 else limit):
-                raise TimeoutError("another thread's send did not return within the flyq.sync.timeout")
-
-    def __enter__(self) -> None:
-        with self._changed:
+    def send(self, send: Callable[[], T]) -> T:
+        token, thread, transaction = object(), threading.get_ident(), None
+        try:
+            self._sending_threads[token] = thread
             if self.is_aborted:
                 raise TransactionAborted("abort() was called, so the rest of the transaction's block cannot send")
-            if not self._is_open:
+            if (transaction := self.open) is None:
                 raise self._refuse()
-            self._calls += 1
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        try:
-            if error is not None and not isinstance(error, BufferFull) and self._on_failure is not None:
-                self._on_failure(error)
+            return send()
+        except BaseException as error:
+            if transaction is not None and not isinstance(error, BufferFull):
+                self.inbox.background.call_soon(partial(transaction._fail, error))
+            raise
         finally:
-            with self._changed:
-                self._calls -= 1
-                if not self._is_open:
-                    self._changed.notify_all()
+            del self._sending_threads[token]
+
+    async def wait_for_sends(self, thread: int) -> None:
+        """Wait for the records sent so far. A send of the waiting `thread` is suspended under a signal handler."""
+        while set(self._sending_threads.copy().values()) - {thread}:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+        await asyncio.sleep(0)  # a failed send may have queued its error meanwhile
+        await self.inbox.drain()
+
+
+class _WatchedExit:
+    """Notices a `with` statement that ends without running `__exit__`, because a signal handler raised at its start.
+
+    The statement looks the method up before it calls `__enter__`, and drops it when it ends.
+    """
+
+    def __init__(self, method: Callable[..., None]) -> None:
+        self._method = method
+
+    def __get__(self, transaction: Transaction | None, _: type) -> Callable[..., None]:
+        if transaction is None:
+            return self._method
+        bound = partial(self._method, transaction)
+        transaction._statement = weakref.ref(bound)
+        return bound
 
 
 class Transaction:
@@ -77,12 +88,14 @@ class Transaction:
     rewinds its consumers to their first uncommitted records.
     """
 
-    def __init__(self, inner: AsyncTransaction, inbox: Inbox, gate: SendGate) -> None:
+    def __init__(self, producer: object, connection: Connection, inner: AsyncTransaction, gate: SendGate) -> None:
+        self._producer = producer  # keeps it alive, because it closes when it is garbage collected
+        self._connection = connection
         self._inner = inner
-        self._inbox = inbox
-        self._background = inbox.background
         self._gate = gate
-        self._is_entered = False
+        self._token: object = None
+        self._statement: Callable[[], object] = lambda: None
+        self._watcher: object = None
         self._outer_block: AsyncTransaction | None = None
 
     @property
@@ -96,7 +109,7 @@ class Transaction:
         if inner is None or start is None or not hasattr(inner, "_offset_source"):
             raise wrong_type("consumer", "a flyq.sync.Consumer", consumer)
         start()
-        self._background.run_function(self._inner.add_offsets, inner, offsets)
+        self._connection.run("add_offsets()", self._inner.add_offsets, inner, offsets)
 
     def abort(self) -> None:
         """Abort the transaction and rewind its consumers. Leaving the block then commits nothing and raises nothing.
@@ -110,70 +123,70 @@ class Transaction:
         async def abort() -> None:
             await self._inner.abort()
 
-        if self._is_entered:
+        if self._gate.open is self._inner:
             self._gate.is_aborted = True
-        self._background.run(abort)
+        self._connection.run("abort()", abort)
 
     def __enter__(self) -> Transaction:
-        if not self._gate.in_use.acquire(blocking=False):
-            raise misuse(ALREADY_OPEN)
-        try:
-            self._gate.wait_for_sends()  # sends of an earlier, aborted transaction may still be in progress
-            self._background.run_cancellable(self._begin, lambda _: self._inner._abort(TimeoutError()))
-        except BaseException:
-            try:
-                self._call_after_interruption(self._inner._not_begun)
-            finally:
-                self._gate.in_use.release()
-            raise
-        self._gate.open(lambda error: self._background.call_soon(partial(self._inner._fail, error)))
-        self._is_entered, self._outer_block = True, enclosing_sync_block.get()
-        enclosing_sync_block.set(self._inner)
-        return self
+        async def begin() -> None:
+            await self._gate.wait_for_sends(thread)  # sends of an earlier, aborted transaction may still be in progress
+            await self._inner.__aenter__()
 
-    async def _begin(self) -> None:
-        await self._inbox.drain()
-        await self._inner.__aenter__()
+        token, thread = object(), threading.get_ident()
+        try:
+            if self._gate.block.setdefault(None, token) is not token:
+                raise misuse(ALREADY_OPEN)
+            self._token, self._outer_block = token, enclosing_sync_block.get()
+            if (statement := self._statement()) is not None:
+                self._watcher = weakref.ref(statement, lambda _: self._abandon(token, KeyboardInterrupt()))
+            self._connection.run("beginning the transaction", begin)
+            enclosing_sync_block.set(self._inner)
+            self._gate.open = self._inner
+        except BaseException as error:
+            self._abandon(token, error)
+            raise
+        return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._gate.close()
-        aborted, self._gate.is_aborted, self._is_entered = self._gate.is_aborted, False, False
-        enclosing_sync_block.set(self._outer_block)
-        self._outer_block = None
+        async def commit(thread: int) -> None:
+            await gate.wait_for_sends(thread)
+            await self._inner.__aexit__(None, None, None)
+
+        gate = self._gate
         try:
-            if error is None and aborted:  # `abort` may have been interrupted before it reached the loop
-                self._abort(TransactionAborted("abort() was called"))
-            elif error is None:
-                self._gate.wait_for_sends()
-                self._background.run(self._commit)
+            aborted, gate.open, gate.is_aborted = gate.is_aborted, None, False
+            enclosing_sync_block.set(self._outer_block)
+            if error is None and not aborted:
+                self._connection.run("committing the transaction", commit, threading.get_ident())
             elif isinstance(error, Exception):
-                self._background.run(self._inner.__aexit__, kind, error, trace)
-            else:
-                self._abort(error)
+                self._connection.run("aborting the transaction", self._inner.__aexit__, kind, error, trace)
+            else:  # `abort` may have been interrupted before it reached the loop
+                self._abandon(self._token, error or TransactionAborted("abort() was called"))
+                return
+            self._watcher = self._outer_block = None
+            del gate.block[None]
         except BaseException as failure:
-            self._abort(failure)  # if interrupted, the commit or abort above may not have started
+            self._abandon(self._token, failure)
             raise
-        finally:
-            self._gate.in_use.release()
 
-    async def _commit(self) -> None:
-        await self._inbox.drain()
-        await self._inner.__aexit__(None, None, None)
+    if not TYPE_CHECKING:
+        __exit__ = _WatchedExit(__exit__)
 
-    def _abort(self, error: BaseException) -> None:
-        self._call_after_interruption(partial(self._inner._abort, error))
+    def _abandon(self, token: object, error: BaseException) -> None:
+        """End the block of `token`, if it is running, and abort the transaction unless it has ended."""
+        gate, background, waiter = self._gate, self._connection.background, Waiter()
 
-    def _call_after_interruption(self, function: Callable[[], None]) -> None:
-        """Call a function that may rewind consumers in the loop, even if the `flyq.sync.timeout` has expired.
+        def abort() -> None:
+            self._inner._abort(error)
+            self._inner._not_begun()
+            waiter.wake()
 
-        This waits for the call, because a consumer returns buffered records without the loop.
-        """
-        if self._background.forked:
-            return
-        called = threading.Event()
-        self._background.call_soon(function)
-        self._background.call_soon(called.set)
-        if asyncio._get_running_loop() is not self._background.loop:
-            called.wait(self._inner._owner.cluster.settings.close_timeout_ms / 1000)
+        if gate.block.get(None) is token:
+            background.call_soon(abort)
+            gate.open, gate.is_aborted, self._watcher = None, False, None
+            del gate.block[None]
+            # Wait even after a `flyq.sync.timeout`, because a consumer returns buffered records without the loop.
+            if not (background.forked or background.stopped or threads.in_loop_thread()):
+                waiter.wait(self._connection.close_timeout)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from flyq.client.producer.producer import Producer as AsyncProducer
@@ -11,6 +12,7 @@ from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record, RecordSerializer
 from flyq.model.errors import ClientClosed
+from flyq.sync.connection import Connection
 from flyq.sync.delivery import Delivery, Inbox
 from flyq.sync.transaction import SendGate, Transaction
 from flyq.sync.writer import BlockingWriter
@@ -26,12 +28,14 @@ class BlockingTransactionalWriter(BlockingWriter):
 
     _inner: TransactionalWriter
 
-    def __init__(self, inbox: Inbox, serializer: RecordSerializer | None, producer: AsyncProducer) -> None:
-        super().__init__(inbox)
+    def __init__(
+        self, connection: Connection, inbox: Inbox, serializer: RecordSerializer | None, producer: AsyncProducer
+    ) -> None:
+        super().__init__(connection, inbox)
         self._serializer = serializer
         self.is_claimed = False
         self._producer = producer
-        self._gate = SendGate(self._inner.refuse_send)
+        self._gate = SendGate(inbox, self._inner.refuse_send)
 
     def claim(self) -> AsyncProducer:
         """Return the asyncio producer and mark it as used, so that a forked child cannot reconnect and fence it."""
@@ -39,8 +43,8 @@ class BlockingTransactionalWriter(BlockingWriter):
         self.is_claimed = True
         return self._producer
 
-    def transaction(self) -> Transaction:
-        return Transaction(self.claim().transaction(), self._inbox, self._gate)
+    def transaction(self, producer: object) -> Transaction:
+        return Transaction(producer, self._connection, self.claim().transaction(), self._gate)
 
     def send_nowait(self, record: Record) -> Delivery:
         return self._hold(record) or self._send(super().send_nowait, record)
@@ -56,14 +60,12 @@ class BlockingTransactionalWriter(BlockingWriter):
         if (attempt := self._inner.attempt()) is not None:
             return self._inner.hold_many(attempt, topic, records, partition, prepare)
         self._check_open()
-        with self._gate:
-            return super().send_many(topic, records, partition, prepare)
+        return self._gate.send(partial(super().send_many, topic, records, partition, prepare))
 
     def _send(self, send: Callable[[Record], T], record: Record) -> T:
         if self._inbox.closed:
             raise ClientClosed("the producer is closed")
-        with self._gate:
-            return send(record if self._serializer is None else self._serializer.serialize(record))
+        return self._gate.send(lambda: send(record if self._serializer is None else self._serializer.serialize(record)))
 
     def _hold(self, record: Record) -> Delivery | None:
         """Buffer the record until the calling handler succeeds. Return None outside an exactly-once handler."""

@@ -5,27 +5,28 @@ from __future__ import annotations
 from collections.abc import Iterator
 from concurrent.futures import Executor
 from datetime import timedelta
+from functools import partial
 from types import TracebackType
 from typing import Any, Generic
 
 from flyq.client.arguments import checked
-from flyq.client.handlers.settings import RunSettings
 from flyq.client.queue.job import Job as AsyncJob
 from flyq.client.queue.worker import Worker as AsyncWorker
 from flyq.client.records import ConsumerRecord, Handler, ProducingHandler
 from flyq.client.retry import Retry
 from flyq.records.type_variables import K, V
-from flyq.sync.background import Background
-from flyq.sync.consumer import handler_threads, on_sigterm
+from flyq.sync.connection import Connection, Start
+from flyq.sync.consumer import run_handler
 from flyq.sync.producer import Producer
-from flyq.sync.wrappers import blocking, in_loop, same_doc
+from flyq.sync.wrappers import arguments, blocking, in_loop, same_doc
 
 
 class Job(Generic[K, V]):
     """A record from iterating over a `Worker`. Any thread may acknowledge it."""
 
-    def __init__(self, background: Background, inner: AsyncJob[K, V]) -> None:
-        self._run = background.run
+    def __init__(self, worker: Worker[K, V], inner: AsyncJob[K, V]) -> None:
+        self._worker = worker  # keeps it alive, because it closes when it is garbage collected
+        self._run = worker._run
         self._inner = inner
 
     @property
@@ -46,23 +47,29 @@ class Job(Generic[K, V]):
 class Worker(Generic[K, V]):
     """A blocking, thread-safe worker. Create it with `client.worker(...)` and use it in `with`."""
 
-    def __init__(self, client: object, background: Background, inner: AsyncWorker[K, V]) -> None:
+    def __init__(self, client: object, connection: Connection, inner: AsyncWorker[K, V]) -> None:
         self._client = client  # keeps the client alive, because a client closes when it is garbage collected
-        self._background = background
-        self._run = background.run
+        self._connection = connection
+        self._run = connection.run
         self._inner = inner
+        self._start = Start(connection.background)
+        connection.close_when_dropped(self, lambda: not inner.is_closed, inner.aclose)
 
     def __enter__(self) -> Worker[K, V]:
-        self.start()
+        self._connection.enter(self.start, self._inner.aclose)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if not self._background.forked and not self._inner._has_ended:
-            self._run(self._inner.__aexit__, kind, None, None)
+        if not self._inner._has_ended:
+            self._connection.close_part(partial(self._inner.__aexit__, kind, None, None))
 
-    start = blocking(AsyncWorker.start)
+    @same_doc(AsyncWorker.start)
+    def start(self) -> None:
+        self._run("starting the worker", self._start.join, self._inner.start)
+        self._inner._check_open()
+
     stats = in_loop(AsyncWorker.stats)
 
     @same_doc(AsyncWorker.aclose)
@@ -77,8 +84,18 @@ class Worker(Generic[K, V]):
     @same_doc(AsyncWorker.__aiter__)
     def __iter__(self) -> Iterator[Job[K, V]]:
         self.start()
-        while (job := self._background.run_cancellable(self._inner._next_job, self._inner._return_unseen)) is not None:
-            yield Job(self._background, job)
+        while True:
+            call = self._connection.call("iteration", self._inner._next_job, self._inner._return_unseen)
+            call.run()
+            for found in call.result[:]:
+                if found is None:
+                    return
+                job = Job(self, found)
+                try:
+                    del call.result[0]  # see `Call`
+                except IndexError:
+                    continue
+                yield job
 
     @same_doc(AsyncWorker.run)
     @checked
@@ -94,12 +111,4 @@ class Worker(Generic[K, V]):
         executor: Executor | None = None,
         producer: Producer[Any, Any] | None = None,
     ) -> None:
-        with handler_threads(handler, concurrency, executor) as options:
-            options.update(retry=retry, dead_letter_topic=dead_letter_topic, shutdown_timeout_ms=shutdown_timeout_ms)
-            self.start()
-            with on_sigterm(self._stop_running, active=handle_sigterm):
-                self._run(self._inner._run_handler, handler, RunSettings.of(producer=producer, **options))
-
-    def _stop_running(self) -> None:
-        if (runner := self._inner._runner) is not None:
-            self._background.call_soon(runner._stopping.set)
+        run_handler(self._connection, self._inner, self.start, **arguments(locals()))

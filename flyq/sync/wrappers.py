@@ -11,11 +11,7 @@ T = TypeVar("T")
 
 
 def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
-    """Make a blocking method from a coroutine method.
-
-    The class that gets the new method must have `_inner`, the asyncio object, and `_run`, which runs a coroutine
-    function in the background event loop and returns its result.
-    """
+    """Make a blocking method from a coroutine method. Its class needs `_inner`, and a `_run` like `Connection.run`."""
     return _wrap(method)
 
 
@@ -34,16 +30,16 @@ def same_doc(source: object) -> Callable[[T], T]:
     return decorate
 
 
+def arguments(variables: dict[str, Any], *omitted: str) -> dict[str, Any]:
+    """Return a method's arguments from its `locals()`, to pass them to the asyncio method with the same signature."""
+    return {name: value for name, value in variables.items() if name not in ("self", *omitted)}
+
+
 def _wrap(method: Callable[..., Any]) -> Callable[..., Any]:
-    name, is_coroutine = method.__name__, inspect.iscoroutinefunction(method)
+    name = method.__name__
 
     def wrapper(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        # Arguments are bound inside the task, so that a TypeError reaches the caller.
-        async def call() -> Any:
-            result = getattr(self._inner, name)(*args, **kwargs)
-            return await result if is_coroutine else result
-
-        return self._run(call)
+        return self._run(f"{name}()", lambda: getattr(self._inner, name)(*args, **kwargs))
 
     # Not functools.wraps: tools that follow `__wrapped__` would see a coroutine function.
     wrapper.__name__, wrapper.__qualname__, wrapper.__doc__ = name, method.__qualname__, method.__doc__

@@ -6,10 +6,10 @@ They pass through a thread-safe queue, the `Inbox`, to an asyncio writer that ru
 from __future__ import annotations
 
 import asyncio
-import threading
 import time
-from asyncio import _get_running_loop
 from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from flyq.client.producer.batch import EMPTY_SIZE
@@ -17,74 +17,74 @@ from flyq.client.producer.columns import encode_headers
 from flyq.client.producer.results import SendResults
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record, as_sequence
+from flyq.host import threads
 from flyq.host.clock import SystemClock
-from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout, FlyqError
+from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout
 from flyq.model.limits import MIB
 from flyq.records.builder import check_timestamp, record_size
+from flyq.sync.boundary import Call
+from flyq.sync.connection import Connection
 from flyq.sync.deadline import seconds_left
 from flyq.sync.delivery import Delivery, Inbox
 
-_wall_ms = SystemClock().wall_ms
+_clock = SystemClock()
+_wall_ms = _clock.wall_ms
 _INBOX_THROTTLE_BYTES = MIB
 """Above this many bytes in the inbox, `send` sleeps briefly once per millisecond to release the GIL. Otherwise the
 event loop's thread would wait 5 ms for the GIL after each system call."""
 _PAUSE_SECONDS = 0.00005
+_FLUSH_GRACE_SECONDS, _CLOSE_GRACE_SECONDS = 0.5, 5.0
+"""How long after its `timeout_ms` a call waits for the loop, which reports that timeout with more detail."""
 
 
 class BlockingWriter:
     """The implementation of a connected `Producer` without transactions, which documents the methods."""
 
-    def __init__(self, inbox: Inbox) -> None:
+    def __init__(self, connection: Connection, inbox: Inbox) -> None:
+        self._connection = connection
         self._inbox = inbox
         self.background = inbox.background
         self._inner = inbox.writer
+        # At least as many as the buffer holds records, so that the completion of one backlog refuses no send.
+        self._max_callbacks = max(10_000, self._inner.settings.buffer_memory // EMPTY_SIZE)
 
     def send_nowait(self, record: Record) -> Delivery:
-        # `handoff` is the compiled fast path. Its `put` returns None if the Python code below must handle the record,
-        # which is always the case once the clock has moved past the millisecond `handoff.now_ms`.
-        handoff = self._inbox.handoff
-        if handoff is not None:
-            delivery = handoff.put(*record)
-            if delivery is not None:
-                return delivery
-            handoff.now_ms = _wall_ms()
+        if (waiting := len(self.background.callbacks.pending)) > self._max_callbacks:
+            raise BufferFull(f"{waiting} delivery callbacks are waiting to run; use send(), or make them faster")
+        if (delivery := self._put_compiled(record)) is not None:
+            return delivery
         delivery = self._delivery(record)
-        if not self._inbox.try_put(delivery):
+        if not self._inbox.put(delivery):
             raise BufferFull(
-                f"{self.buffered_bytes} of buffer_memory={self._inner.settings.buffer_memory} bytes are in use, with "
-                f"no room for {delivery._size} more; use send() or room() to wait, or increase buffer_memory"
+                f"{self._inbox.buffered_bytes} of buffer_memory={self._inner.settings.buffer_memory} bytes are in use, "
+                f"with no room for {delivery._size} more; use send() or room() to wait, or increase buffer_memory"
             )
         return delivery
 
     def send(self, record: Record) -> Delivery:
-        # `handoff` is the compiled fast path; see `send_nowait`.
-        handoff = self._inbox.handoff
-        if handoff is not None and _get_running_loop() is None:
-            delivery = handoff.put(*record)
-            if delivery is not None:
-                return delivery
-            if _wall_ms() != handoff.now_ms and self._inbox.waiting_bytes > _INBOX_THROTTLE_BYTES:
-                time.sleep(_PAUSE_SECONDS)
-            handoff.now_ms = _wall_ms()
-        self.background.check_thread()
+        callbacks, inbox = self.background.callbacks, self._inbox
+        if len(callbacks.pending) > self._max_callbacks and not callbacks.wait(seconds_left()):
+            raise TimeoutError("earlier delivery callbacks were still waiting to run; the record was not sent")
+        if (handoff := inbox.handoff) and _wall_ms() != handoff.now_ms and inbox.waiting_bytes > _INBOX_THROTTLE_BYTES:
+            time.sleep(0 if threads.in_loop_thread() else _PAUSE_SECONDS)
+        if (delivery := self._put_compiled(record)) is not None:
+            return delivery
         delivery = self._delivery(record)
-        if not self._inbox.try_put(delivery):
-            delivery._put_and_wait()
+        # A finalizer in a loop thread cannot wait, and could not handle an error, so its record may exceed the limit.
+        if not inbox.put(delivery, if_fits=not threads.in_loop_thread()):
+            inbox.put_and_wait(delivery, for_result=False)
         return delivery
 
+    def _put_compiled(self, record: Record) -> Delivery | None:
+        """Try the compiled fast path. It refuses all records once the clock has passed the millisecond `now_ms`."""
+        if (handoff := self._inbox.handoff) is None:
+            return None
+        handoff.now_ms = _wall_ms()
+        return handoff.put(*record)
+
     def send_and_wait(self, record: Record) -> RecordMetadata:
-        self.background.check_thread()
         delivery = self._delivery(record)
-        done = threading.Lock()
-        done.acquire()
-        delivery._set_waiter(done.release)
-        self._inbox.put(delivery)
-        limit = seconds_left()
-        if not done.acquire(timeout=limit):
-            self.background.call_soon(delivery._withdraw)
-            raise TimeoutError(
-                f"the record for {record[0]} was not acknowledged within {limit:g} s; it may be in the log"
-            )
+        self._inbox.put_and_wait(delivery, for_result=True)
         return delivery.result()
 
     def _delivery(self, record: Record) -> Delivery:
@@ -100,14 +100,12 @@ class BlockingWriter:
             await self._inbox.drain()
             return await self._inner.send_many(topic, prepared, partition, as_sequence)
 
+        def explain(message: str) -> str:
+            return self._inner.explain_pending(f"{message}; some of the records for {topic} may still be delivered")
+
         self._check_open()
         prepared = prepare(records)
-        try:
-            return self.background.run(send)
-        except TimeoutError as error:
-            if isinstance(error, FlyqError):
-                raise
-            raise TimeoutError(f"{error}; some of the records for {topic} may still be delivered") from None
+        return Call(self.background, send, "send_many()", explain).get()
 
     def room(self, size: int) -> None:
         async def wait() -> None:
@@ -115,38 +113,46 @@ class BlockingWriter:
             await self._inner.room(size)
 
         self._check_open()
-        self.background.run(wait)
+        Call(self.background, wait, "room()", self._inner.explain_pending).run()
 
     def flush(self, timeout_ms: int | None) -> None:
-        self.background.run(self._flush, timeout_ms)
+        async def flush() -> bool:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    await self._inbox.flush()
+                    return True
+            return False
 
-    async def _flush(self, timeout_ms: int | None) -> None:
-        deadline = None if timeout_ms is None else self.background.loop.time() + timeout_ms / 1000
-        try:
-            async with asyncio.timeout_at(deadline):
-                await self._inbox.drain()
-        except TimeoutError:
-            raise DeliveryTimeout(
-                f"{self.buffered_bytes} bytes were still not delivered after {timeout_ms} ms"
-            ) from None
-        remaining_ms = None if deadline is None else max(0, round((deadline - self.background.loop.time()) * 1000))
-        await self._inner.flush(remaining_ms)
+        if self._inbox.has_ended or (threads.in_loop_thread() and not self._inbox.buffered_bytes):
+            return
+        seconds = None if timeout_ms is None else timeout_ms / 1000
+        limit, started = None if seconds is None else seconds + _FLUSH_GRACE_SECONDS, _clock.monotonic()
+        call = Call(self.background, flush, "flush()", self._inner.explain_pending)
+        if not call.run(limit) or not call.result[0]:
+            message = f"flush timed out with {self._inbox.buffered_bytes} bytes undelivered after {timeout_ms} ms"
+            raise DeliveryTimeout(self._inner.explain_pending(message))
+        callbacks, limit = self.background.callbacks, limit and limit - (_clock.monotonic() - started)
+        if callbacks.pending and not callbacks.wait(seconds_left(limit)):
+            kind = TimeoutError if seconds_left() == 0 else DeliveryTimeout
+            raise kind("flush timed out: its records are acknowledged or have failed, but callbacks are still running")
 
     def close(self, timeout_ms: int | None) -> None:
+        seconds = self._connection.close_timeout if timeout_ms is None else timeout_ms / 1000
         if not self._inbox.has_ended:
-            self.background.run(self._inbox.finish, timeout_ms)
+            # An earlier call may have a longer timeout.
+            limit = None if self._inbox.closed else seconds + _CLOSE_GRACE_SECONDS
+            self._connection.close_part(partial(self._inbox.finish, seconds * 1000), limit)
+
+    async def close_dropped(self) -> None:
+        """Close after garbage collection. The application set no time limit, so the records keep theirs."""
+        await self._inbox.flush()
+        await self._inbox.finish(self._connection.close_timeout * 1000)
 
     def _check_open(self) -> None:
-        self.background.check()
+        self.background.check_process()
         if self._inbox.closed:
             raise ClientClosed("the producer is closed")
 
     @property
     def is_closed(self) -> bool:
-        """Whether the producer is closed."""
         return self._inbox.closed or self._inner.is_closed
-
-    @property
-    def buffered_bytes(self) -> int:
-        """The size of the undelivered records."""
-        return self._inbox.buffered_bytes

@@ -39,7 +39,8 @@ def public(cls: type[Any]) -> dict[str, Any]:
     """Methods and properties of a class and its bases that users see."""
     found: dict[str, Any] = {}
     for base in reversed(cls.__mro__):
-        for name, member in vars(base).items():
+        for name in vars(base):
+            member = getattr(base, name, None)
             if not base.__module__.startswith("flyq.") or not (
                 inspect.isfunction(member) or isinstance(member, property)
             ):

@@ -12,6 +12,8 @@ import flyq
 from flyq.model.messages.cluster import BrokerDescription, PartitionDescription
 from flyq.model.security import Operation, ResourceKind
 
+pytestmark = pytest.mark.filterwarnings("ignore:unclosed flyq.sync")  # most objects here are used for one call
+
 TP = flyq.TopicPartition("t", 0)
 SECOND = timedelta(seconds=1)
 # A valid argument for each annotation prefix.

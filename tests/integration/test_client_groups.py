@@ -917,6 +917,30 @@ async def test_closing_stores_the_start_offsets_that_are_still_missing(broker, g
         assert [await consumer.position(tp) for tp in PLACES] == [5] * PARTITIONS
 
 
+async def test_closing_repeats_a_failed_barrier(broker, groups, client, events):
+    plain, logs, is_down = broker.handle, broker.topics["t"].logs, True
+
+    async def handle(api, message, payload):
+        is_barrier = api is apis.OFFSET_FETCH and message.partitions == []
+        if is_barrier and len(logs) == PARTITIONS:
+            logs.append(FakeLog())
+            groups.do(AddPartitions(broker.topics["t"].topic_id, PARTITIONS + 1, PARTITIONS))
+            broker.index += 1
+        if is_down and (is_barrier or api is apis.FIND_COORDINATOR):
+            raise e.NotAvailable("no quorum")
+        return await plain(api, message, payload)
+
+    broker.handle = handle
+    first = flyq.connect(broker.address, request_timeout_ms=2_000, close_timeout_ms=LONG_MS, on_state=events)
+    async with first, first.consumer("t", group_id="g"):
+        assert any("recently added partitions" in event.message for event in events.of("group_trouble"))
+        fill(logs[-1], 5)
+        is_down = False
+    async with client.consumer(group_id="g") as consumer:
+        await consumer.assign([added := TopicPartition("t", PARTITIONS)])
+        assert await consumer.position(added) == 0
+
+
 async def test_lag(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
     fill(broker.topics["t"].logs[0], 10)
     async with member(client) as consumer:

@@ -70,9 +70,10 @@ def test_the_sync_client(flyq_broker) -> None:
         flyq.sync.connect(flyq_broker.bootstrap_servers) as client,
         client.consumer(pattern=re.compile("T", re.I)) as matching,
         client.consumer("t", wait_for_topics=True) as waiting,
+        client.producer() as producer,
     ):
         flyq_broker.create_topic("t")
-        client.producer().send_and_wait("t", b"1")
+        producer.send_and_wait("t", b"1")
         assert matching.getone().value == waiting.getone().value == b"1"
 
 

@@ -166,8 +166,9 @@ async def test_a_record_is_not_skipped_before_its_error_is_raised(client, group)
 def test_sync_backwards_returns_the_records_before_an_error(flyq_broker) -> None:
     flyq_broker.create_topic("t")
     with flyq.sync.connect(flyq_broker.bootstrap_servers) as client:
-        client.producer().send_many("t", [b"?", b"1"])
-        records = client.consumer("t", **READ).backwards(2)
+        producer, consumer = client.producer(), client.consumer("t", **READ)
+        producer.send_many("t", [b"?", b"1"])
+        records = consumer.backwards(2)
         assert next(records).value == 1
         with pytest.raises(UndecodableRecord, match="offset 0"):
             next(records)

@@ -663,7 +663,10 @@ class Consumer(Generic[K, V]):
         exactly_once: Producer[Any, Any] | None = None,
         producer: Producer[Any, Any] | None = None,
     ) -> None:
-        """Call `handler(record)` for every record until `aclose()`, SIGTERM or cancellation.
+        """Call `handler(record)` for every record until the consumer is closed, SIGTERM or cancellation.
+
+        `flyq.sync` takes only plain functions, and calls them in `concurrency` threads or in `executor`. Ctrl-C
+        interrupts its call at once, and the records in flight finish in the background.
 
         Commits every `auto_commit_interval_ms`, never past an unfinished record. A record's handler never starts
         before the earlier records of its key (or partition) are finished, even while the run is stopping or failing.
@@ -671,9 +674,9 @@ class Consumer(Generic[K, V]):
         Requires a `group_id`; otherwise it raises `UsageError`.
 
         Args:
-            handler: A coroutine function or a plain function. Without `executor`, a plain function blocks the event
-                loop and handles one record at a time. If a coroutine function returns a coroutine, that is awaited
-                too; a task or future that it returns is not.
+            handler: A coroutine function or a plain function. With asyncio and no `executor`, a plain function blocks
+                the event loop and handles one record at a time. If a coroutine function returns a coroutine, that is
+                awaited too; a task or future that it returns is not.
             concurrency: The maximum number of records in flight.
             ordering: `"key"` or `"partition"`: which records are handled one at a time, in order.
             retry: When to call a handler again after it raised. The default is `Retry()`.
@@ -767,7 +770,8 @@ class Consumer(Generic[K, V]):
 
     def _rewind_undelivered(self, tp: TopicPartition, offset: int) -> None:
         """Rewind to `offset`, so that records that were fetched but never reached the application are read again."""
-        if tp in self.assignment:
+        # An abort or a seek may have rewound the partition further since then.
+        if tp in self.assignment and self._state(tp).position > offset:
             self.seek(tp, offset)
 
     def _is_partly_consumed(self, state: PartitionState) -> bool:

@@ -16,7 +16,7 @@ from flyq.client.events import Notifier
 from flyq.client.group.member import FindCoordinator, Send
 from flyq.client.group.membership import Membership
 from flyq.host.tasks import start_loop
-from flyq.host.threads import new_event_loop
+from flyq.host.threads import loop_thread, new_event_loop
 from flyq.model.errors import (
     BrokerUnreachable,
     FlyqError,
@@ -116,7 +116,7 @@ class Heartbeats:
 
     def _run(self) -> None:
         try:
-            with asyncio.Runner(loop_factory=new_event_loop) as runner:
+            with loop_thread(), asyncio.Runner(loop_factory=new_event_loop) as runner:
                 runner.run(self._main())
         finally:
             self._started.set()  # unblocks `add` if startup failed

@@ -80,6 +80,8 @@ class GroupSession:
         """Partitions whose start offset could not be stored, each with a timestamp or offset to start reading from."""
         self._starts_to_retry: dict[TopicPartition, PartitionKey] = {}
         """Those whose failure was temporary. `close` stores their start offsets, unless an owner has done so."""
+        self._without_barrier: dict[str, TopicView] = {}
+        """The topics that may have had more partitions than these, because the barrier failed. `close` repeats it."""
         self._cluster = cluster
         self._fetcher = fetcher
         self._settings = settings
@@ -161,6 +163,8 @@ class GroupSession:
                 await refresh_after_barrier(self._cluster, self._group.group_id, topics, deadline)
             except FlyqError as error:
                 self._report_unstored_start("recently added partitions", error)
+                if error.retriable:
+                    self._without_barrier = views | self._without_barrier
             views = {name: self._cluster.cache.topics.get(name, view) for name, view in views.items()}
         return views
 
@@ -177,18 +181,32 @@ class GroupSession:
             self._report_unstored_start(f"{len(fallbacks)} of {len(topic_ids)} partitions", error)
 
     async def _retry_start_offsets(self, topics: Collection[str], deadline: float) -> None:
-        if not (keys := {tp: key for tp, key in self._starts_to_retry.items() if tp.topic in topics}):
-            return
+        async def store(keys: dict[TopicPartition, PartitionKey], starts: Mapping[PartitionKey, Reset | int]) -> None:
+            if keys:
+                await store_fallback_starts(self._cluster, self.group_id, keys, starts, self._settings.read_uncommitted)
+
         try:
             async with asyncio.timeout_at(deadline):
-                await store_fallback_starts(
-                    self._cluster, self.group_id, keys, self._fallback_starts, self._settings.read_uncommitted
-                )
+                keys = {tp: key for tp, key in self._starts_to_retry.items() if tp.topic in topics}
+                await store(keys, self._fallback_starts)
+                added = await self._added_without_barrier(topics, deadline)
+                await store(added, dict.fromkeys(added.values(), 0))  # from their beginning, as a member reads them
         except TimeoutError:
             message = self._cluster.explain("closing the consumer timed out")
             self._report_unstored_start("some partitions", RequestTimedOut(message))
         except FlyqError as error:
             self._report_unstored_start("some partitions", error)
+
+    async def _added_without_barrier(
+        self, topics: Collection[str], deadline: float
+    ) -> dict[TopicPartition, PartitionKey]:
+        """Repeat a failed barrier, and return the partitions that the subscription did not know."""
+        if not (known := {name: view for name, view in self._without_barrier.items() if name in topics}):
+            return {}
+        await refresh_after_barrier(self._cluster, self.group_id, known, deadline)
+        current = {name: self._cluster.cache.topics.get(name, view) for name, view in known.items()}
+        added = _partitions_not_in(_partitions_not_in({}, known), current)
+        return {tp: (topic_id, tp.partition) for tp, topic_id in added.items()}
 
     def _report_unstored_start(self, partitions: str, error: FlyqError) -> None:
         if not error.retriable:  # a rejection is raised by the next request, or means that the group keeps no starts

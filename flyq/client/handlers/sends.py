@@ -159,15 +159,16 @@ async def _confirm(result: Any) -> None:
             raise error
     elif hasattr(result, "__await__"):
         await result
-    else:  # a delivery of `flyq.sync`, whose callbacks may run in another thread
+    else:  # a delivery of `flyq.sync`, whose loop may be another one
         if not result.done:
             done = asyncio.Event()
-            result.add_done_callback(partial(_set_from_thread, asyncio.get_running_loop(), done))
+            # Not `add_done_callback`, which would wait behind the application's callbacks.
+            result._notify(partial(_set_from_thread, asyncio.get_running_loop(), done))
             await done.wait()
         result.result()
 
 
-def _set_from_thread(loop: asyncio.AbstractEventLoop, event: asyncio.Event, _: object) -> None:
+def _set_from_thread(loop: asyncio.AbstractEventLoop, event: asyncio.Event) -> None:
     with suppress(RuntimeError):  # the loop is closed
         loop.call_soon_threadsafe(event.set)
 

@@ -708,21 +708,23 @@ cdef class Handoff:
     cdef readonly Py_ssize_t in_blocks  # the number of records
     cdef int fork_depth  # in a child, `put` leaves every record to the Python code, which reconnects
     cdef object inbox, entries, push, popleft
+    cdef dict put_bytes  # its only key is 0, because this module needs the GIL
     cdef Appender appender
-    cdef Slot put_bytes, taken_bytes, awake, closed
+    cdef Slot taken_bytes, idle_period, woken_period, closed
     # The slots of the synchronous `Delivery`: `owner` is `_inbox`, and `tell` is its list of completion callbacks.
-    cdef Slot owner, size, topic, value, key, headers, partition, timestamp, inner, error, event, tell, urgent
+    cdef Slot owner, size, topic, value, key, headers, partition, timestamp, inner, error, waiters, tell, claim
 
     def __cinit__(self, inbox, type delivery not None, Appender appender not None):
         self.inbox, self.appender, self.entries = inbox, appender, inbox._entries
         self.fork_depth = fork_depth
         self.push, self.popleft = self.entries.append, self.entries.popleft
-        self.put_bytes, self.taken_bytes = slots(type(inbox), "_put_bytes _taken_bytes")
-        self.awake, self.closed = slots(type(inbox), "_awake closed")
+        self.put_bytes = inbox._put_bytes
+        self.taken_bytes, self.closed = slots(type(inbox), "_taken_bytes closed")
+        self.idle_period, self.woken_period = slots(type(inbox), "_idle_period _woken_period")
         self.owner, self.size, self.topic, self.value = slots(delivery, "_inbox _size _topic _value")
         self.key, self.headers, self.partition, self.timestamp = slots(delivery, "_key _headers _partition _timestamp")
-        self.inner, self.error, self.event, self.tell = slots(delivery, "_inner _error _event _tell")
-        self.urgent = Slot(delivery, "_urgent")
+        self.inner, self.error, self.waiters, self.tell = slots(delivery, "_inner _error _waiters _tell")
+        self.claim = Slot(delivery, "_claim")
 
     cdef object new_delivery(self):
         made = ALLOCATE(self.owner.owner)
@@ -730,9 +732,9 @@ cdef class Handoff:
         self.owner.set(made, self.inbox)
         self.inner.set(made, None)
         self.error.set(made, None)
-        self.event.set(made, None)
+        self.waiters.set(made, None)
         self.tell.set(made, None)
-        self.urgent.set(made, False)
+        self.claim.set(made, None)
         return made
 
     cdef inline Block last_block(self):
@@ -746,7 +748,7 @@ cdef class Handoff:
             if block.records[i].delivery != NULL:
                 delivery = <object>block.records[i].delivery
                 # The two references are the block's and this variable.
-                if Py_REFCNT(delivery) == 2 and self.tell.get(delivery) is None and self.event.get(delivery) is None:
+                if Py_REFCNT(delivery) == 2 and self.tell.get(delivery) is None:
                     block.records[i].delivery = NULL
                     Py_XDECREF(<PyObject*>delivery)
                     return delivery
@@ -770,10 +772,12 @@ cdef class Handoff:
             self.topic.set(made, topic)  # for error messages; `unpack` sets the other fields if they are needed
             block = self.last_block()  # a finalizer may have run, and so other threads
         # No Python code runs from here on, so the GIL makes the checks and the append one step.
-        cdef int64_t waiting = self.put_bytes.number(self.inbox) - self.taken_bytes.number(self.inbox) + size
-        if waiting > self.appender.buffer_memory - BUFFERED.number(self.appender.machine):
+        cdef int64_t put_bytes = <int64_t>self.put_bytes[0] + size
+        if put_bytes - self.taken_bytes.number(self.inbox) > self.appender.buffer_memory - BUFFERED.number(self.appender.machine):
             return None
-        if self.closed.get(self.inbox) is not False or self.awake.get(self.inbox) is not True:
+        if self.closed.get(self.inbox) is not False:
+            return None
+        if self.woken_period.get(self.inbox) is not self.idle_period.get(self.inbox):
             return None
         if block is None or block.stop == BLOCK_RECORDS or block.headers_size + record.used > HEADER_SPACE:
             block = Block.__new__(Block)
@@ -786,13 +790,8 @@ cdef class Handoff:
         block.headers_size += record.used
         block.stop += 1
         self.in_blocks += 1
-        self.put_bytes.add(self.inbox, size)
+        self.put_bytes[0] = put_bytes
         return made
-
-    def push_delivery(self, delivery, /):
-        """Queue a delivery that Python code made, without racing with `put`."""
-        self.push(delivery)
-        self.put_bytes.add(self.inbox, self.size.number(delivery))
 
     cdef inline int remove_first(self, Block block) except -1:
         block.start += 1

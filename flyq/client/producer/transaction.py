@@ -25,8 +25,8 @@ ChosenOffsets = Mapping[TopicPartition, int | OffsetAndMetadata]
 enclosing_transactions: ContextVar[tuple[Transaction, ...]] = ContextVar("flyq_transactions", default=())
 """For each producer, the transaction in whose block the caller runs or its task was started."""
 enclosing_sync_block: ContextVar[Transaction | None] = ContextVar("flyq_sync_transaction", default=None)
-"""The transaction in whose `flyq.sync` block the calling thread runs. Callbacks that serve every thread inherit this,
-so it must not decide whether a send is accepted."""
+"""The transaction in whose `flyq.sync` block the calling thread runs. Tasks that outlive the block inherit this, so it
+must not decide whether a send is accepted."""
 
 _TEMPORARY_CAUSES = (
     errors.CommitFailed,

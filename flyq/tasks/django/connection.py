@@ -45,8 +45,9 @@ class Connection:
             # Without this limit, a task could be delivered minutes after its `enqueue` had failed. It ends shortly
             # before the call's own limit, because only the producer's error says that the task will never be written.
             seconds = options.timeout - min(options.timeout / 10, 0.25)
-            producer = self.client.producer(delivery_timeout_ms=max(1, round(seconds * 1000)))
-            producer = self._producers.setdefault(options.timeout, producer)
+            new = self.client.producer(delivery_timeout_ms=max(1, round(seconds * 1000)))
+            if (producer := self._producers.setdefault(options.timeout, new)) is not new:
+                new.close()
         if topic not in self._topics:  # a send to a missing topic would log a failed delivery
             self.with_topic(options, topic, lambda: self.client.admin.describe_topics([topic]))
             self._topics.add(topic)
@@ -71,7 +72,7 @@ _lock = ModuleLock()
 
 
 def with_connection(function: Callable[[Connection], T], seconds: float) -> T:
-    """Call the function with a time limit. Django allows that in a coroutine, where `flyq.sync` refuses to block."""
+    """Call the function with a time limit. Django allows that in a coroutine, where `flyq.sync` would warn."""
     global _current
     if asyncio._get_running_loop() is not None:
         with ThreadPoolExecutor(1) as thread:

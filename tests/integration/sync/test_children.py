@@ -132,7 +132,7 @@ def refused():
 # Pause the background thread: the child would hang if that thread were waiting for the GIL during the fork.
 sys.setswitchinterval(60)
 paused, resume = threading.Event(), threading.Event()
-client._background.call_soon(lambda: (paused.set(), resume.wait()))
+client._connection.background.call_soon(lambda: (paused.set(), resume.wait()))
 paused.wait()
 producer.send(topic, b"pending")
 

@@ -5,14 +5,11 @@ from __future__ import annotations
 import itertools
 import threading
 import time
-from collections.abc import Callable
-from typing import Any
 
 import pytest
 
 from flyq import TopicPartition, sync
 from flyq.model import errors as e
-from flyq.sync.call import Call
 from tests.support.timeouts import HANG_SECONDS
 
 
@@ -89,7 +86,7 @@ def test_a_slow_loop_reports_its_position(client: sync.Client, filled: str) -> N
         for _ in itertools.islice(consumer, 20):
             time.sleep(0.01)  # the work
         inner = consumer._inner
-        known = consumer._background.run_function(lambda: inner._state(TopicPartition(filled, 0)).position)
+        known = consumer._connection.run("test", lambda: inner._state(TopicPartition(filled, 0)).position)
         assert 5 <= known <= 20
 
 
@@ -98,7 +95,8 @@ def test_started_by_its_first_use(client: sync.Client, filled: str) -> None:
     assert consumer.getone().offset == 0
     consumer.close()
     assert consumer.is_closed
-    assert next(iter(client.consumer(filled, auto_offset_reset="earliest"))).offset == 0
+    with pytest.warns(ResourceWarning):
+        assert next(iter(client.consumer(filled, auto_offset_reset="earliest"))).offset == 0
     with pytest.raises(e.UnknownTopic):
         next(iter(client.consumer("nowhere")))
     with pytest.raises(e.UsageError):
@@ -117,7 +115,7 @@ def test_one_thread_at_a_time(client: sync.Client, topic: str) -> None:
     with client.consumer(topic) as consumer:
         thread = threading.Thread(target=work)
         thread.start()
-        while not consumer._polling.locked():
+        while not (consumer._latest_read and consumer._latest_read.is_waiting):
             thread.join(0.001)
         for read_call in (consumer.getone, consumer.getmany, lambda: next(consumer.batches())):
             with pytest.raises(e.UsageError, match="another thread"):
@@ -142,27 +140,6 @@ def test_waiting_has_a_timeout(client: sync.Client, topic: str) -> None:
         producer.send_many(topic, [b"0", b"1"])
         with sync.timeout(10):
             assert [consumer.getone().value, consumer.getone().value] == [b"0", b"1"]
-
-
-@pytest.mark.parametrize("how", ["getmany", "batches"])
-def test_a_result_that_arrives_during_an_interrupt_is_returned_later(
-    client: sync.Client, filled: str, monkeypatch: pytest.MonkeyPatch, how: str
-) -> None:
-    """A result that came when its thread had gone is handed out again."""
-    tp = TopicPartition(filled, 0)
-
-    def gone(call: Call[Any], notify: Callable[[Callable[[], None]], None]) -> None:
-        assert call._done.acquire(timeout=10)  # the result has come
-        notify(call.abandon)
-        raise KeyboardInterrupt
-
-    with client.consumer(filled, auto_offset_reset="earliest") as consumer:
-        assert consumer.getone().offset == 0
-        with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-            patch.setattr(Call, "wait", gone)
-            consumer.getmany(timeout_ms=1000, max_records=10) if how == "getmany" else next(consumer.batches())
-        assert consumer.position(tp) == 1
-        assert consumer.getone().offset == 1
 
 
 def test_lookups(client: sync.Client, topic: str) -> None:

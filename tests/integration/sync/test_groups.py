@@ -15,7 +15,6 @@ import pytest
 from flyq import OffsetAndMetadata, RebalanceListener, Retry, TopicPartition, sync
 from flyq.client.group.consumer import GroupConsumer
 from flyq.model import errors as e
-from flyq.sync.call import Call
 from tests.integration.sync.conftest import Program
 from tests.support.timeouts import HANG_SECONDS
 
@@ -41,21 +40,24 @@ def committed(client: sync.Client, topic: str, group: str) -> int:
 def test_records_of_an_interrupted_call_are_not_committed_after_a_revocation(
     client: sync.Client, filled: str, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
-    tp, other, wait = TopicPartition(filled, 0), f"{filled}-other", Call.wait
+    tp, other = TopicPartition(filled, 0), f"{filled}-other"
     client.admin.create_topics([other])
 
-    def interrupted(call: Call[Any], notify: Any) -> None:
-        monkeypatch.setattr(Call, "wait", wait)
-        assert call._done.acquire(timeout=HANG_SECONDS) and call._result[0]
+    def revoke() -> None:
         consumer.subscribe(other)
         with sync.timeout(HANG_SECONDS):
             while tp in consumer.assignment:
                 time.sleep(0.01)
-        notify(call.abandon)
+
+    def interrupted() -> None:
+        monkeypatch.undo()
+        assert consumer._latest_read.result[0]
+        with concurrent.futures.ThreadPoolExecutor(1) as pool:  # a call of this thread would take the result back
+            pool.submit(revoke).result()
         raise KeyboardInterrupt
 
     with client.consumer(filled, group_id=f"{filled}-g", **QUICK) as consumer:
-        monkeypatch.setattr(Call, "wait", interrupted)
+        monkeypatch.setattr(consumer._background.callbacks, "catch_up", interrupted)  # runs once the result is there
         with pytest.raises(KeyboardInterrupt):
             consumer.getone() if how == "getone" else consumer.getmany(timeout_ms=HANG_SECONDS * 1000)
     assert committed(client, filled, f"{filled}-g") <= 0
@@ -118,7 +120,7 @@ def test_the_record_in_progress_is_tracked_at_once(client: sync.Client, filled: 
             inner = consumer._inner
             assert isinstance(inner, GroupConsumer)
             [owned] = inner._session.assignments.by_tp.values()
-            delivered = consumer._background.run_function(lambda of=owned: of.delivered)  # type: ignore[misc]
+            delivered = consumer._connection.run("test", lambda of=owned: of.delivered)  # type: ignore[misc]
             assert delivered is not None and delivered.offset == turn + 1
             if turn == 0:
                 consumer.position(TopicPartition(filled, 0))
@@ -133,7 +135,7 @@ def test_records_of_a_partition_being_revoked_are_not_returned(client: sync.Clie
         inner = consumer._inner
         assert isinstance(inner, GroupConsumer)
         [owned] = inner._session.assignments.by_tp.values()
-        consumer._background.run_function(owned.revoke)
+        consumer._connection.run("test", owned.revoke)
         with pytest.raises(TimeoutError), sync.timeout(0.2):
             consumer.getone()
         owned.revoked = False
@@ -200,7 +202,7 @@ def test_a_conflict_is_raised_in_the_middle_of_a_batch(client: sync.Client, fill
         with client.consumer(partitions=[place], **settings) as two:
             two.commit({place: 2})
         assert one.getone().offset == 1
-        one._background.run(one._inner._group_session.commit_processed)  # type: ignore[attr-defined]
+        one._connection.run("test", one._inner._group_session.commit_processed)  # type: ignore[attr-defined]
         with pytest.raises(e.OffsetConflict):
             one.getone()
         assert one.getone().offset == 2

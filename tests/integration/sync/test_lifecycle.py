@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-import gc
 import os
 import re
 import signal
 import socket
+import sys
 import threading
 import time
 import traceback
@@ -83,32 +82,17 @@ def test_many_threads_use_a_client_first(address: str) -> None:
     client.close()
 
 
-async def test_refused_inside_an_event_loop(address: str) -> None:
-    """Every call that waits, also of a client that was connected elsewhere, names the asyncio client."""
-
-    def make() -> tuple[sync.Client, sync.Producer, sync.Consumer]:
-        client = sync.connect(address)
-        client.admin.create_topics({"loop": None})
-        return client, client.producer(linger_ms=60_000), client.consumer("loop")
-
-    with pytest.raises(e.UsageError, match=r"async with flyq.connect"):
-        sync.connect(address)
-    client, producer, consumer = await asyncio.to_thread(make)
-    calls = (
-        client.start, client.close, client.producer, lambda: client.admin, lambda: producer.send("loop", b"v"),
-        lambda: producer.send_and_wait("loop", b"v"), producer.flush, producer.close, producer.__enter__,
-        lambda: producer.send_many("loop", [b"v"]), producer.room, consumer.start, consumer.getone, consumer.getmany,
-        lambda: next(iter(consumer)), lambda: next(consumer.batches()), lambda: next(consumer.backwards(1)),
-    )  # fmt: skip
-    for call in calls:
-        with pytest.raises(e.UsageError, match=r"async with flyq.connect"):
-            call()
-    delivery = producer.send_nowait("loop", b"v")  # that waits for nothing
-    with pytest.raises(e.UsageError, match=r"async with flyq.connect"):
-        delivery.result()
-    await asyncio.to_thread(producer.flush)
-    assert (await asyncio.to_thread(delivery.result, 10)).offset == 0
-    await asyncio.to_thread(client.close)
+async def test_calls_work_inside_an_event_loop(address: str, topic: str, caplog, monkeypatch) -> None:
+    """As in a notebook. Elsewhere, the first call that blocks the loop names the asyncio client."""
+    monkeypatch.setattr(background.current(), "_has_warned", False)
+    for in_notebook in (True, False):
+        with monkeypatch.context() as patch:
+            if in_notebook:
+                patch.setitem(sys.modules, "ipykernel", None)
+            with sync.connect(address) as client, client.producer() as producer, client.consumer(topic) as consumer:
+                offset = producer.send_and_wait(topic, b"v").offset
+                assert consumer.getone().offset == offset
+        assert caplog.text.count("async with flyq.connect") == (0 if in_notebook else 1)
 
 
 def test_tracebacks_show_the_caller_and_the_origin(client: sync.Client) -> None:
@@ -121,22 +105,68 @@ def test_tracebacks_show_the_caller_and_the_origin(client: sync.Client) -> None:
     assert text.index("test_tracebacks") < text.index("flyq/client/admin/admin.py")
 
 
+def eventually(condition) -> None:
+    deadline = time.monotonic() + HANG_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
 def test_an_unreferenced_client_is_closed(address: str) -> None:
     client = sync.connect(address)
     client.admin.create_topics(["forgotten"])
     producer = client.producer(linger_ms=60_000)
     deliveries = [producer.send("forgotten", b"%d" % i) for i in range(3000)]
-    end = client._closer
-    del client, producer
-    gc.collect()
+    connection = client._connection
+    with pytest.warns(ResourceWarning, match="unclosed flyq.sync") as caught:
+        del client, producer
+    assert len(caught) == 2
     assert [delivery.result(30).offset for delivery in deliveries] == list(range(3000))
-    current = background.current()
-    for _ in range(1000):
-        if end not in current.open_clients:
-            break
-        current.run_function(lambda: None)
-        time.sleep(0.01)
-    assert end not in current.open_clients
+    eventually(lambda: connection not in sync.connection.open_connections)
+
+
+def test_an_unreferenced_producer_is_flushed_and_closed(client: sync.Client, topic: str) -> None:
+    with pytest.warns(ResourceWarning, match="unclosed flyq.sync.Producer"):
+        delivery = client.producer(linger_ms=60_000).send(topic, b"v")
+    eventually(lambda: delivery._inbox.has_ended)
+    assert delivery.result().offset == 0
+
+
+def test_records_of_an_unreferenced_producer_keep_their_delivery_timeout(silent: sync.Client) -> None:
+    with pytest.warns(ResourceWarning):
+        delivery = silent.producer(delivery_timeout_ms=1500).send("t", b"v")  # the close timeout is 300 ms
+    assert isinstance(delivery.exception(HANG_SECONDS), e.DeliveryTimeout)
+
+
+@pytest.mark.parametrize("kind", ["consumer", "worker"])
+def test_an_unreferenced_member_leaves_its_group(client: sync.Client, topic: str, kind: str) -> None:
+    member = getattr(client, kind)(topic, group_id=topic)
+    member.start()
+    with client.producer() as producer:
+        producer.send(topic, b"v")
+    received = next(member.batches() if kind == "consumer" else iter(member))
+    del member
+    received.commit() if kind == "consumer" else received.accept()  # it keeps the member alive
+    assert client.admin.describe_groups([topic])[topic.encode()].members
+    with pytest.warns(ResourceWarning, match=f"unclosed flyq.sync.{kind.title()}"):
+        del received
+    eventually(lambda: not client.admin.describe_groups([topic])[topic.encode()].members)
+
+
+def test_a_finalizer_in_the_background_thread_can_send_and_close(client: sync.Client, topic: str) -> None:
+    producer, consumer = client.producer(buffer_memory=4096), client.consumer(topic)
+
+    def finalize() -> list[sync.Delivery]:
+        producer.flush()  # nothing to wait for
+        deliveries = [producer.send(topic, bytes(3000)) for _ in range(3)]
+        with pytest.raises(e.UsageError, match="background thread"):
+            producer.flush()
+        producer.close()
+        consumer.close()
+        return deliveries
+
+    assert [delivery.result(HANG_SECONDS).offset for delivery in client._connection.run("test", finalize)] == [0, 1, 2]
+    eventually(lambda: producer.is_closed and consumer.is_closed)
 
 
 # -- forks ------------------------------------------------------------------------------------------------
@@ -261,7 +291,7 @@ def test_a_used_client_reconnects_in_a_child(client: sync.Client, topic: str, me
 
     with client.producer(transactional_id=topic) as transactional:
         assert in_child(work) == "None"
-    producer.flush()
+    producer.close()
     assert end_of(client, topic) == 102
     assert sorted(record.value for record in read(client, topic, 102)) == [b"child"] * 2 + [b"parent"] * 100
 
@@ -358,6 +388,28 @@ atexit.register(at_exit)
     )
     assert (*running.communicate(timeout=60), running.returncode) == ("", "", 0)
     assert end_of(client, topic) == 1
+
+
+@pytest.mark.parametrize("first_use", ["", "producer().send(argv[0], b'v')"], ids=["at exit", "earlier"])
+def test_every_exit_handler_can_send(client: sync.Client, topic: str, program: Program, first_use: str) -> None:
+    """Whenever it was registered, and even if it is the first to import `flyq.sync`."""
+    running = program(
+        f"""
+import atexit, functools, logging.handlers
+producer = functools.cache(lambda: flyq.sync.connect(address).producer(linger_ms=60_000))
+class Shipper(logging.Handler):
+    def emit(self, record):
+        producer().send(argv[0], b"v")
+logging.getLogger("audit").addHandler(logging.handlers.MemoryHandler(100, target=Shipper()))
+logging.getLogger("audit").warning("sent by logging.shutdown")
+atexit.register(lambda: producer().send(argv[0], b"v"))
+{first_use}
+atexit.register(lambda: producer().send(argv[0], b"v").add_done_callback(lambda _: print("delivered")))
+""",
+        topic,
+    )
+    assert (*running.communicate(timeout=60), running.returncode) == ("delivered\n", "", 0)
+    assert end_of(client, topic) == 3 + bool(first_use)
 
 
 def test_exit_time_is_bounded(program: Program, silent: sync.Client) -> None:

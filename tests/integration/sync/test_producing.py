@@ -15,7 +15,7 @@ from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.writer import Writer
 from flyq.model import errors as e
 from flyq.records.partitioner import PARTITIONERS, KeyHash
-from flyq.sync.background import Background, current
+from flyq.sync.background import current
 from flyq.sync.delivery import Inbox
 from tests.support.timeouts import HANG_SECONDS, LONG_MS, LONG_SECONDS
 
@@ -124,7 +124,7 @@ def test_records_that_leave_the_inbox_during_a_call_count_once(silent: sync.Clie
         def after_the_transfer(writer: Writer) -> int:
             if threading.current_thread() is caller:
                 resume.set()
-                background.run(inbox.drain)
+                silent._connection.run("test", inbox.drain)
             return original(writer)
 
         background.call_soon(lambda: resume.wait(HANG_SECONDS))
@@ -158,38 +158,20 @@ def test_records_keep_their_buffer_space_while_they_are_routed(silent: sync.Clie
 
 
 def test_concurrent_sends_cannot_take_the_same_buffer_space(silent: sync.Client, monkeypatch) -> None:
-    original = Inbox.put
+    original = Inbox.buffered_bytes
     with silent.producer(buffer_memory=4096) as producer:
 
-        def after_another_send(*arguments: Any) -> bool:
-            monkeypatch.setattr(Inbox, "put", original)
+        def before_another_send(inbox: Inbox) -> int:
+            monkeypatch.setattr(Inbox, "buffered_bytes", original)
+            outdated = inbox.buffered_bytes
             producer.send_nowait("t", bytes(3000))
-            return original(*arguments)
+            return outdated
 
-        monkeypatch.setattr(Inbox, "put", after_another_send)
+        monkeypatch.setattr(Inbox, "buffered_bytes", property(before_another_send))
+        monkeypatch.setattr(producer._writer._inbox, "handoff", None)  # the compiled path makes no calls
         with pytest.raises(e.BufferFull):
             producer.send_nowait("t", bytes(3000))
         assert producer.buffered_bytes > 3000
-
-
-@pytest.mark.parametrize("call", ["send", "send_nowait", "send_and_wait", "result"])
-def test_ctrl_c_before_the_loop_is_woken(client: sync.Client, topic: str, monkeypatch, call: str) -> None:
-    original = Background.call_soon
-
-    def interrupt(*_: Any) -> None:
-        monkeypatch.setattr(Background, "call_soon", original)
-        raise KeyboardInterrupt
-
-    with sync.timeout(HANG_SECONDS), client.producer() as producer:
-        resume = threading.Event()
-        current().call_soon(lambda: resume.wait(HANG_SECONDS))
-        first = producer.send(topic, b"first") if call == "result" else None
-        monkeypatch.setattr(Background, "call_soon", interrupt)
-        with pytest.raises(KeyboardInterrupt):
-            first.result() if first else getattr(producer, call)(topic, b"first")
-        resume.set()
-        assert first is None or first.result().offset == 0
-        assert producer.send_and_wait(topic, b"later").offset == 1
 
 
 @pytest.mark.parametrize("error", [ValueError, asyncio.CancelledError])
@@ -230,6 +212,7 @@ def test_a_full_buffer(silent: sync.Client) -> None:
         inbox = producer._writer._inbox
         with pytest.raises(TimeoutError), sync.timeout(0.1):
             producer.send("t", bytes(3000))
+        assert inbox.waiting_bytes == 0
         with pytest.raises(TimeoutError), sync.timeout(0.1):
             producer.room(3000)
         ended: list[BaseException] = []
@@ -242,7 +225,7 @@ def test_a_full_buffer(silent: sync.Client) -> None:
 
         thread = threading.Thread(target=wait)
         thread.start()
-        while inbox._put_bytes < 3 * 3000:
+        while not inbox.waiting_bytes:
             thread.join(0.001)
     thread.join(10)
     assert len(ended) == 1
@@ -328,21 +311,6 @@ def test_callbacks(client: sync.Client, topic: str) -> None:
         assert {d for d, _ in callbacks} == set(deliveries)
         deliveries[0].add_done_callback(call_soon)
         assert callbacks[-1] == (deliveries[0], threading.current_thread().name)
-
-
-def test_a_callback_can_neither_break_nor_block_the_producer(
-    client: sync.Client, topic: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    """It runs in the loop, where a waiting call would wait for itself: that is refused."""
-    with client.producer(linger_ms=60_000) as producer:
-        first = producer.send(topic, b"v")
-        other = producer.send(topic, b"v")
-        first.add_done_callback(lambda _: producer.flush())
-        producer.flush()
-        assert other.result(10).offset == 1
-        producer.flush()
-    assert "callback failed" in caplog.text
-    assert "UsageError" in caplog.text
 
 
 def test_waiting_has_a_timeout(silent: sync.Client) -> None:

@@ -119,7 +119,7 @@ def test_an_exactly_once_run_in_threads(flyq_broker: FlyqBroker, client: sync.Cl
 
 
 def test_a_transaction_that_cannot_begin_rewinds_too(client: sync.Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    def time_out() -> None:
+    def time_out(_: int) -> None:
         raise TimeoutError
 
     consumer = client.consumer("in", group_id="g", enable_auto_commit=False, auto_offset_reset="earliest")

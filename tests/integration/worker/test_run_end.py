@@ -74,7 +74,7 @@ async def test_closing_a_sync_client_writes_no_dead_letter(
     def work() -> None:
         def handle(record: ConsumerRecord) -> None:
             closing.start()
-            blocking._background.run(reader._inner._runner._stopping.wait)
+            blocking._connection.run("test", reader._inner._runner._stopping.wait)
             (blocking.producer() if new_producer else producer).send_and_wait("out", b"v")
 
         with flyq.sync.connect(flyq_broker.bootstrap_servers, close_timeout_ms=HANG_SECONDS * 1000) as blocking:
@@ -100,7 +100,8 @@ async def test_an_interrupted_sync_close_still_flushes(client: Client, flyq_brok
 
         started, interrupted = threading.Event(), threading.Event()
         with flyq.sync.connect(flyq_broker.bootstrap_servers, close_timeout_ms=HANG_SECONDS * 1000) as blocking:
-            delivery = blocking.producer(linger_ms=60_000, delivery_timeout_ms=LONG_MS).send("out", b"v")
+            producer = blocking.producer(linger_ms=60_000, delivery_timeout_ms=LONG_MS)
+            delivery = producer.send("out", b"v")
             consumer = blocking.consumer("jobs", **GROUP)
             running = threading.Thread(target=lambda: consumer.run(handle, shutdown_timeout_ms=LONG_MS))
             running.start()

@@ -1,0 +1,115 @@
+"""The thread that runs delivery callbacks, `on_state` and logging, in order, so that they may block."""
+
+from __future__ import annotations
+
+import logging
+import os
+import queue
+import sys
+import threading
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from traceback import print_exception, walk_stack
+
+from flyq.client.events import log
+from flyq.host import threads
+from flyq.sync.deadline import Waiter, seconds_left
+
+_MAX_REPORTS = 10_000
+"""Further log records and events are counted and dropped. Delivery callbacks never are; they slow the producer."""
+_CATCH_UP_SECONDS = 0.1
+
+
+class Callbacks:
+    """Runs application code in one thread. Any thread may call the methods."""
+
+    def __init__(self) -> None:
+        # One item for each callback, or report, that has not returned. Unlike a number, a deque needs no lock.
+        self.pending: deque[None] = deque()
+        self._reports: deque[None] = deque()
+        self._queue: queue.SimpleQueue[tuple[Callable[[], object], list[deque[None]]] | None] = queue.SimpleQueue()
+        self._dropped = 0
+        self._is_slow = False
+        self.thread = threading.Thread(target=self._serve, args=(os.getpid(),), name="flyq-callbacks", daemon=True)
+
+    def submit(self, function: Callable[[], object], *, is_callback: bool = True, is_report: bool = False) -> None:
+        """Queue a function. `flush` waits for callbacks, and reports may be dropped. An `on_state` call is both."""
+        if is_report and len(self._reports) >= _MAX_REPORTS:
+            self._dropped += 1
+            return
+        counters = [self.pending] * is_callback + [self._reports] * is_report
+        for counter in counters:
+            counter.append(None)
+        self._queue.put((function, counters))
+
+    def stop(self) -> None:
+        self._queue.put(None)
+
+    def _serve(self, pid: int) -> None:
+        while (item := self._queue.get()) is not None and os.getpid() == pid:  # a greenlet continues after a fork
+            try:
+                item[0]()
+                if self._dropped and len(self._reports) <= 1:
+                    dropped, self._dropped = self._dropped, 0
+                    log.warning("%d log records and events were dropped behind a slow handler or callback", dropped)
+            except BaseException as error:
+                _report(error)
+            for counter in item[1]:
+                counter.pop()
+            item = None  # so that it keeps no producer alive
+
+    def wait(self, seconds: float) -> bool:
+        """Wait for the queued functions, unless they may be waiting for the caller. Return False on a timeout."""
+        if threads.in_loop_thread() or threading.get_ident() == self.thread.ident or _is_in_logging():
+            return True
+        waiter = Waiter()
+        self._queue.put((partial(self._reached, waiter), []))
+        return waiter.wait(seconds)
+
+    def _reached(self, waiter: Waiter) -> None:
+        self._is_slow = False
+        waiter.wake()
+
+    def catch_up(self) -> None:
+        """Let quick callbacks run before the call that caused them returns. Slow ones delay only one call."""
+        if (self.pending or self._reports) and not self._is_slow and not self.wait(seconds_left(_CATCH_UP_SECONDS)):
+            self._is_slow = True
+
+
+def _report(error: BaseException) -> None:
+    if not threads.forward_to_main_greenlet(error):
+        try:
+            log.error("a callback failed", exc_info=error)
+        except Exception:  # a logging handler failed, and perhaps not for the first time
+            with suppress(Exception):
+                print_exception(error)
+
+
+def _is_in_logging() -> bool:
+    """Whether this thread may hold a lock of `logging`, which it keeps while it calls, creates or closes a handler."""
+    modules = {frame.f_globals.get("__name__") for frame, _ in walk_stack(sys._getframe())}
+    return "logging" in modules or "logging.config" in modules
+
+
+def divert_logging(logger: logging.Logger, callbacks: Callable[[], Callbacks | None]) -> None:
+    """Keep FlyQ's event loops from taking the locks of `logging`, which a thread that waits for them may hold."""
+    is_enabled_for = logger.isEnabledFor
+
+    def is_enabled(level: int) -> bool:
+        if not threads.in_loop_thread():
+            return is_enabled_for(level)
+        return level > logger.manager.disable and level >= logger.getEffectiveLevel()  # without the cache's lock
+
+    def handle_here(record: logging.LogRecord) -> bool:
+        if not threads.in_loop_thread():
+            return True
+        if (target := callbacks()) is None:  # this is another loop than that of `flyq.sync`, or that one is starting
+            return record.levelno > logging.DEBUG
+        target.submit(partial(copy_context().run, logger.handle, record), is_callback=False, is_report=True)
+        return False
+
+    vars(logger)["isEnabledFor"] = is_enabled
+    logger.filters.insert(0, handle_here)

@@ -1,0 +1,197 @@
+"""Callbacks and logging run outside the event loop, so they may block and use the client."""
+
+from __future__ import annotations
+
+import logging
+import re
+import socket
+import threading
+
+import pytest
+
+from flyq import sync
+from flyq.model import errors as e
+from flyq.sync.background import current
+from tests.integration.sync.test_lifecycle import end_of
+from tests.integration.sync.test_producing import read
+from tests.support.commands import ROOT
+from tests.support.timeouts import HANG_SECONDS
+
+
+@pytest.fixture
+def blocked():
+    """Blocks the callback thread until the event is set."""
+    started, resume = threading.Event(), threading.Event()
+    current().callbacks.submit(lambda: (started.set(), resume.wait(HANG_SECONDS)))
+    started.wait()
+    yield resume
+    resume.set()
+    assert current().callbacks.wait(HANG_SECONDS)
+
+
+def test_callbacks_may_block_and_fail_and_have_run_after_flush(client, topic, caplog):
+    calls = []
+
+    def callback(delivery):
+        producer.flush()
+        other.send_and_wait(topic, b"from a callback")
+        calls.append((delivery.result().offset, threading.current_thread().name))
+        raise SystemExit
+
+    with sync.timeout(HANG_SECONDS), client.producer(linger_ms=60_000) as producer, client.producer() as other:
+        for _ in range(20):
+            producer.send(topic, b"v").add_done_callback(callback)
+        producer.flush()
+        assert calls == [(offset, "flyq-callbacks") for offset in range(20)]
+    assert caplog.text.count("a callback failed") == 20
+
+
+def test_failures_have_been_reported_after_flush(address):
+    events = []
+
+    def on_state(event):
+        client.admin.list_topics()
+        events.append(event.kind)
+
+    client = sync.connect(address, on_state=on_state)
+    with client, client.producer() as producer:
+        producer.send("missing", b"v")
+        producer.flush()
+        assert events[-1] == "delivery_failed"
+
+
+def test_a_blocked_callback_stops_neither_records_nor_time_limits(client, topic, blocked):
+    with client.producer() as producer:
+        assert producer.send_and_wait(topic, b"v").offset == 0
+        with pytest.raises(e.DeliveryTimeout, match="callbacks are still running"):
+            producer.flush(2000)
+        with pytest.raises(TimeoutError), sync.timeout(0.05):
+            producer.flush()
+        blocked.set()
+
+
+def test_waiting_callbacks_slow_the_producer_and_none_is_dropped(client, topic, blocked):
+    called = []
+    with client.producer(linger_ms=60_000) as producer:
+        producer._writer._max_callbacks = 10
+        for _ in range(11):
+            producer.send_nowait(topic, b"v").add_done_callback(called.append)
+        producer.send_many(topic, [b"v"])
+        with pytest.raises(e.BufferFull, match="callbacks"):
+            for _ in range(100_000):  # the compiled path checks once a millisecond
+                producer.send_nowait(topic, b"v")
+        with pytest.raises(TimeoutError, match="was not sent"), sync.timeout(0.05):
+            producer.send(topic, b"v")
+        blocked.set()
+    assert len(called) == 11
+
+
+def test_log_records_beyond_the_limit_are_counted(client, caplog, monkeypatch, blocked):
+    monkeypatch.setattr("flyq.sync.callbacks._MAX_REPORTS", 10)
+    log = logging.getLogger("flyq.client")
+    client._connection.run("test", lambda: [log.warning("line %d", number) for number in range(25)])
+    blocked.set()
+    assert current().callbacks.wait(HANG_SECONDS)
+    assert caplog.messages[:10] == [f"line {number}" for number in range(10)]
+    assert caplog.messages[10].startswith("15 log records and events were dropped")
+
+
+def test_time_limits_hold_while_a_deserializer_blocks_the_loop(client, topic):
+    started, resume = threading.Event(), threading.Event()
+    with client.producer() as producer:
+        producer.send_and_wait(topic, b"first")
+        consumer = client.consumer(
+            topic, auto_offset_reset="earliest", value_deserializer=lambda _: (started.set(), resume.wait())
+        )
+        reader = threading.Thread(target=consumer.getone)
+        reader.start()
+        try:
+            assert started.wait(HANG_SECONDS)
+            with pytest.raises(TimeoutError, match="was not sent"), sync.timeout(0.05):
+                producer.send_and_wait(topic, b"withdrawn")
+            assert producer.buffered_bytes == 0
+            with pytest.raises(e.DeliveryTimeout):
+                producer.flush(50)
+        finally:
+            resume.set()
+        reader.join()
+        consumer.close()
+    assert end_of(client, topic) == 1
+
+
+def run(program, text, *arguments):
+    running = program(text, *arguments)
+    out, err = running.communicate(timeout=2 * HANG_SECONDS)
+    assert running.returncode == 0, err
+    return out, err
+
+
+@pytest.mark.slow
+def test_the_guides_logging_handler(client, address, program):
+    [example] = re.findall(r"```python\n(import logging.*?)```", (ROOT / "docs/guides/client.md").read_text(), re.S)
+    example += "\nfor number in range(50):\n    logging.warning('line %d', number)"
+    client.admin.create_topics(["logs"])
+    assert run(program, example.replace("localhost:7171", address)) == ("", "")
+    assert [record.value for record in read(client, "logs", 50)] == [b"line %d" % number for number in range(50)]
+
+
+SHIPPER = """
+import logging, logging.config, threading
+calls = 0
+class Shipper(logging.Handler):
+    def __init__(self):
+        super().__init__()
+        self.client = flyq.sync.connect(argv[1] if argv[1:] else address)
+        self.producer = self.client.producer()
+    def emit(self, record):
+        global calls
+        calls += 1
+        try:
+            delivery = self.producer.send(argv[0], record.name.encode())
+            delivery.add_done_callback(lambda _: self.acquire() or self.release())
+            self.producer.flush()
+        except flyq.FlyqError:
+            pass
+    def close(self):
+        self.client.close()
+        super().close()
+CONFIG = {
+    "version": 1,
+    "disable_existing_loggers": False,
+    "handlers": {"ship": {"()": Shipper}},
+    "root": {"handlers": ["ship"], "level": "DEBUG"},
+}
+"""
+
+
+@pytest.mark.slow
+def test_a_handler_may_connect_flush_and_close_under_the_locks_of_logging(client, topic, program):
+    """Its callback needs the handler's lock too, and the heartbeat thread starts while that is held."""
+    text = """
+for _ in range(3):
+    logging.config.dictConfig(CONFIG)
+    logging.getLogger("app").info("line")
+with logging.root.handlers[0].lock, logging._lock:
+    logging.root.manager._clear_cache()
+    consumer = logging.root.handlers[0].client.consumer(argv[0], group_id=argv[0])
+    consumer.start()
+"""
+    assert run(program, SHIPPER + text, topic) == ("", "")
+    assert [record.value for record in read(client, topic, end_of(client, topic))].count(b"app") == 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["missing topic", "no broker"])
+def test_a_handler_does_not_feed_itself(program, address, fault):
+    text = """
+logging.config.dictConfig(CONFIG | {"root": {"handlers": ["ship"], "level": "WARNING"}})
+logging.warning("one line")
+callbacks = flyq.sync.background.current().callbacks
+while callbacks._reports and calls < 100:
+    callbacks.wait(-1)
+print(calls)
+"""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        target = address if fault == "missing topic" else f"127.0.0.1:{reserved.getsockname()[1]}"
+        assert 1 < int(run(program, SHIPPER + text, "missing", target)[0]) < 20
