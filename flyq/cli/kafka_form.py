@@ -54,6 +54,9 @@ def _untranslatable(path: Sequence[str], arguments: Sequence[str]) -> str | None
     if path[-1] == "reset-offsets":
         if words.count("--group") > 1 or "--all-groups" in words:
             return "it takes one GROUP, or a pattern with -r"
+        # Kafka refuses this line, so the user may have forgotten the topic.
+        if {"--group", "--execute"} <= set(words) and not {"--topic", "--all-topics", "--from-file"} & set(words):
+            return "without a TOPIC, it resets all of the group's topics"
         if len(topics) > 1 and any(":" in topic for topic in topics):
             return "-p applies to every TOPIC, so reset one topic at a time"
     if path[1:2] == ["configs"] and ("--broker" in words or {"brokers", "--entity-name"} <= set(words)):

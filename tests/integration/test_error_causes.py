@@ -116,7 +116,10 @@ async def test_short_waits_grow_with_the_time_that_connecting_took(broker):
 async def test_a_chosen_timeout_governs_connecting_and_each_broker(broker, timeout, connect_ms, wait):
     target = make_target(None, broker.address, timeout)
     async with target.connect() as client:
+        assert client._cluster.link_wait(25) == 25
         assert (client.settings.connect_timeout_ms, client._cluster.short_wait(25)) == (connect_ms, wait)
+        client._cluster.cache.controller = None
+        assert client._cluster.short_wait(25) == 25
     async with target._replace(is_polling=True).connect() as client:
         assert client._cluster.short_wait(25) == 25
 

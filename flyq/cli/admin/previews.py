@@ -42,7 +42,7 @@ async def preview_deletion(client: Client, topic: str, before: Mapping[TopicPart
     """Print how many records would be deleted. Failing to count is not an error: offline topics can be deleted."""
     cluster = client._require_open_cluster()
     try:
-        async with asyncio.timeout(cluster.short_wait(_COUNT_TIMEOUT_SECONDS)):
+        async with asyncio.timeout(cluster.link_wait(_COUNT_TIMEOUT_SECONDS)):
             ranges = await offset_ranges(client, topic, before)
     except (FlyqError, TimeoutError) as error:
         reason = str(error) or cluster.explain("a partition leader did not respond")

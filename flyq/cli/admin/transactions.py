@@ -160,7 +160,7 @@ async def _error(client: Client, info: TransactionInfo) -> FlyqError | None:
 
 
 async def _first_offsets(client: Client, partitions: set[TopicPartition]) -> _FirstOffsets:
-    timeout_ms = round(1000 * client._require_open_cluster().short_wait(_LEADER_TIMEOUT_SECONDS))
+    timeout_ms = round(1000 * client._require_open_cluster().link_wait(_LEADER_TIMEOUT_SECONDS))
     found = await client.admin.describe_producers(partitions, timeout_ms=timeout_ms, raise_errors=False)
     if missing := partitions - found.keys():
         others = f" and {len(missing) - 1} more" if len(missing) > 1 else ""

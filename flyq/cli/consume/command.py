@@ -228,7 +228,7 @@ async def _read_in_group(
         end = None
         if job.until_end:
             uncommitted = consumer.settings.read_uncommitted
-            seconds = client._require_open_cluster().short_wait(_LAG_SECONDS)
+            seconds = client._require_open_cluster().link_wait(_LAG_SECONDS)
             measure_lag = partial(client.admin._groups.measure_lag, timeout=seconds, read_uncommitted=uncommitted)
             end = GroupEnd(
                 consumer, await consumer.beginning_offsets(tps), await consumer.end_offsets(tps), measure_lag

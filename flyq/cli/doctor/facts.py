@@ -166,11 +166,11 @@ def _timed_out(error: FlyqError) -> bool:
 
 async def _query_cluster(client: Client, facts: Facts, tls: SSLContext | None, advice: Advice) -> None:
     admin, cluster = client.admin, client._require_open_cluster()
-    seconds, request_or_default = (
-        cluster.short_wait(_PROBE_TIMEOUT_SECONDS),
-        partial(_request_or_default, cluster, facts),
-    )
+    request_or_default = partial(_request_or_default, cluster, facts)
     facts.cluster = await request_or_default("cluster", admin.describe_cluster())
+    if facts.cluster is not None and any(info.fenced for info in facts.cluster.brokers):
+        cluster.waits_in_full = False  # that broker is down, so the checks that need it would use up the timeout
+    seconds = cluster.short_wait(_PROBE_TIMEOUT_SECONDS)
     requests: dict[str, tuple[Awaitable[Any], Any]] = {
         "raft": (admin.describe_raft(), {}),
         # `ask_brokers` calls `_describe_broker` once per broker, with a connection to that broker.

@@ -92,7 +92,7 @@ class Cluster:
         self.on_replaced: set[Callable[[FlyqError], None]] = set()
         """Callbacks for when a different cluster is found at this cluster's addresses."""
         self.waits_in_full = False
-        """Whether `short_wait` is always `request_timeout_ms`, because the user of a command chose that timeout."""
+        """Whether `short_wait` is `request_timeout_ms`, because the user of a command chose that timeout."""
         self._main_cache = main_cache
         self._bootstrap = tuple(bootstrap)
         self._connector = connector
@@ -185,11 +185,16 @@ class Cluster:
         return f"{message}; last error: {cause}" if cause else message
 
     def short_wait(self, seconds: float) -> float:
-        """Return how long to wait for a broker that may be down: `seconds` nearby, and longer over a slow link."""
-        limit = self.settings.request_timeout_ms / 1000
+        """Return how long to wait for a broker that may be down or only slow."""
+        if self.waits_in_full and self.cache.controller is not None:  # without one, some requests never complete
+            return self.settings.request_timeout_ms / 1000
+        return self.link_wait(seconds)
+
+    def link_wait(self, seconds: float) -> float:
+        """Return `seconds`, or more over a slow link. For waits that an offline partition would use up."""
         # The fastest address shows the link's speed; a slow one may be an overloaded broker.
         for_link = round(_WAIT_PER_CONNECT_TIME * min(self._connect_seconds.values(), default=0.0), 1)
-        return limit if self.waits_in_full else min(limit, max(seconds, for_link))
+        return min(self.settings.request_timeout_ms / 1000, max(seconds, for_link))
 
     # -- connections --------------------------------------------------------------------------------------
 

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from flyq.cli.doctor.facts import probe
 from flyq.host import accelerator
 from flyq.model.reasons import CODES
 from tests.support.admin_brokers import AdminBrokers
@@ -162,6 +163,21 @@ def test_a_broker_is_down(flyq: Flyq, brokers: AdminBrokers) -> None:
     wrong = look(flyq, brokers, codes=(10,))
     assert "broker 3 is fenced" in wrong["under-replicated"]
     assert "fenced" in wrong["broker-fenced"]
+
+
+def test_a_long_timeout_is_not_spent_on_a_fenced_broker(
+    flyq: Flyq, brokers: AdminBrokers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    waits = {}
+
+    def recording_probe(address: Any, seconds: float, expected: int | None = None, *args: Any, **options: Any) -> Any:
+        waits[expected] = seconds
+        return probe(address, seconds, expected, *args, **options)
+
+    monkeypatch.setattr("flyq.cli.doctor.facts.probe", recording_probe)
+    brokers.metadata.fence(3)
+    found_by(flyq, "-b", brokers.address, "--timeout", "10m", codes=(10,))
+    assert waits[3] < waits[None] == 600
 
 
 def test_partitions_without_a_leader(flyq: Flyq, brokers: AdminBrokers) -> None:

@@ -59,6 +59,7 @@ WITHOUT_FORM = {
     "topics": "admin topics --help`",
     "groups --delete-offsets --group g --topic t": "deletes all of a group's offsets",
     "groups --reset-offsets --group a --group b --topic t --to-latest": "it takes one GROUP",
+    "groups --reset-offsets --group g --to-latest --execute": "it resets all of the group's topics",
     "groups --reset-offsets --all-groups --topic t --to-latest": "it takes one GROUP",
     "groups --reset-offsets --group g --topic a:0 --topic b --to-latest": "one topic at a time",
     "configs --alter --entity-type brokers --entity-name 1 --add-config a=secret": "configuration file",

@@ -49,7 +49,7 @@ async def jobs(client: Client, name: str, state: str | None, limit: int, form: s
 
     AGE is the time in that state, and > marks a lower bound. A retrying job shows its last attempt and worker.
     """
-    timeout_ms = round(1000 * client._require_open_cluster().short_wait(_LEADER_TIMEOUT_SECONDS))
+    timeout_ms = round(1000 * client._require_open_cluster().link_wait(_LEADER_TIMEOUT_SECONDS))
     found = await client.admin.queue_jobs(
         group_bytes(name), state=state, limit=limit, timeout_ms=timeout_ms, raise_errors=False
     )

@@ -49,7 +49,7 @@ async def measure_group_lags(
 ) -> dict[tuple[bytes, TopicPartition], OffsetLag | FlyqError]:
     """Measure each group's lag per partition. Groups at the same offset of a partition share one measurement."""
     group_admin, semaphore = client.admin._groups, asyncio.Semaphore(4)
-    seconds = client._require_open_cluster().short_wait(_LAG_TIMEOUT_SECONDS)
+    seconds = client._require_open_cluster().link_wait(_LAG_TIMEOUT_SECONDS)
     wanted = {info.group: positions(info, names) for info in infos}
 
     async def measure(request: dict[TopicPartition, int]) -> list[tuple[TopicPartition, int, OffsetLag | FlyqError]]:
