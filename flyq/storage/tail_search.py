@@ -12,7 +12,7 @@ from flyq.records.header import iter_headers
 from flyq.records.markers import is_transactional_data
 from flyq.storage.datadir.set_aside import SetAsideTail
 from flyq.storage.log.log import Log
-from flyq.storage.tools.offline import read_batches
+from flyq.storage.tools.offline import load_state, read_batches
 
 ROUND_BYTES = 32 * MIB
 """How much of the logs one round reads, for all tails together."""
@@ -28,10 +28,13 @@ class TailSearch:
         self.log = log
         self._offset = tail.first_offset
         self._missing = _fingerprints(fs, tail)
+        state = None if self._missing is None else load_state(fs, tail.path)  # only a whole log has one
+        self._deleted_to = 0 if state is None else state.log_start_offset
 
     def advance(self, max_bytes: int) -> bool:
         """Read on, and return whether the log has every batch, committed and flushed. Raises `StorageFailed`."""
-        if self._missing is None:
+        # The report is also the only sign that the partition serves offsets which the old log had deleted (L16).
+        if self._missing is None or self.log.log_start_offset < self._deleted_to:
             return False
         try:
             for batch in self._committed_batches(max_bytes):
@@ -70,8 +73,7 @@ def _fingerprints(fs: FileSystem, tail: SetAsideTail) -> set[bytes] | None:
             if batch.header.base_offset > offset or size > MAX_TAIL_BYTES or len(found) >= MAX_TAIL_BATCHES:
                 return None
             offset = batch.header.next_offset
-            if not batch.header.is_hole:
-                found.add(retry_fingerprint(batch.data))
+            found.add(retry_fingerprint(batch.data))
     except (OSError, CorruptLog, UnknownPartition):
         return None
     return found if tail.first_offset < tail.end_offset <= offset else None

@@ -133,8 +133,13 @@ def iter_batches(fs: FileSystem, segment: SegmentFile, *, verify: bool = True) -
 
 
 def read_batches(fs: FileSystem, path: str, from_offset: int) -> Iterator[FoundBatch]:
-    """Yield the batches that end at or after `from_offset`. Raises `CorruptLog` at the first corruption."""
-    for segment in find_segments(fs, path):
+    """Yield the batches that end at or after `from_offset`. Raises `CorruptLog` at the first corruption.
+
+    Segments that end before that offset are not read.
+    """
+    segments = find_segments(fs, path)
+    first = sum(segment.base_offset <= from_offset for segment in segments[1:])
+    for segment in segments[first:]:
         try:
             for batch in iter_batches(fs, segment):
                 if batch.header.last_offset >= from_offset:

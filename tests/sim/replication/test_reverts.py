@@ -338,6 +338,29 @@ def test_a_deletion_that_cannot_be_verified_is_reported():
     assert sum("below offset 2 were deleted" in text for text in script.reports()) == 3
 
 
+def test_a_resent_tail_does_not_end_the_report_of_a_deletion():
+    script = Script(replicas=[[3, 1, 2]] * 3)
+    world = script.world
+    snapshots = {node: world.snapshot(node) for node in world.all_nodes if node.id != 3}
+    script.write()
+    script.delete_all()
+    for node in snapshots:
+        world.die(node, power=True, back_in=1000)
+    for partition in world.partitions():
+        world.clients.send_idempotent(partition, attempts=30)
+    script.wait(0.2)
+    world.die(script.nodes[3], power=True, back_in=1000)
+    for node, snapshot in snapshots.items():
+        world.revert(node, snapshot)
+        world.begin(node)
+    script.send_for(LATE + 2)
+    world.begin(script.nodes[3])
+    script.converge()
+    script.faults.check_final_state()
+    assert script.starts() == {0}
+    assert len(script.reports()) == 3
+
+
 def outage_with_a_late_boot(attempts):
     """Broker 1 has a batch of each partition that it leads, which was never replicated."""
     script = Script()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flyq.model.topic_config import TopicConfig
-from flyq.records.builder import encode_batch
+from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.header import TRANSACTIONAL, parse_header, seal
 from flyq.records.markers import marker_batch
 from flyq.records.rewriting.stored_form import rewrite
@@ -122,6 +122,31 @@ def test_a_tail_that_is_not_read_completely_stays_reported(fault, monkeypatch):
         if fault == "short":
             fs.open_append(path).append([first])
     assert partition.is_reported()
+
+
+def test_a_hole_stays_reported_because_it_may_have_been_a_tombstone():
+    partition = Partition([], [])
+    log, hole = partition.log, hole_batch(0, 0, 1)
+    log.begin_epoch(1)
+    log.prepare_append(len(hole), 0)
+    log.append_stamped(memoryview(hole), [(0, parse_header(hole))], 0)
+    partition.manager.keep_tail(log, 0)
+    log.truncate_to(0)
+    partition.append([plain()], 2)
+    assert partition.is_reported()
+
+
+def test_segments_before_a_narrowed_tail_are_not_read():
+    partition = Partition([], [plain()], epoch=1)
+    manager, log = partition.manager, partition.log
+    log.roll()
+    partition.append([data()], 1)
+    path = manager.set_aside(log.identity.partition_id, 0)
+    manager.narrow_report(log.identity.partition_id, 1)
+    partition.fs.flip_bit(f"{path}/{0:020}.log", 30)
+    partition.log = manager.create(log.identity, log.config)
+    partition.append([plain(), plain(), data()], 2)
+    assert not partition.is_reported()
 
 
 def test_a_redundant_tail_is_reported_again_when_it_leaves_the_log():
