@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import atexit
-import logging
+import math
 import os
 import sys
 import threading
@@ -15,50 +15,52 @@ from flyq.client.events import log
 from flyq.host import threads
 from flyq.model.errors import ClientClosed
 from flyq.sync.boundary import STOP_SECONDS, Background, Call
-from flyq.sync.callbacks import divert_logging
+from flyq.sync.callbacks import Callbacks, divert_logging
 from flyq.sync.child_exit import at_child_exit
 from flyq.sync.connection import Connection, open_connections
-from flyq.sync.deadline import Waiter
+from flyq.sync.deadline import Waiter, limit_each_wait
 
+_DEFAULT_CLOSE_SECONDS = 5.0
 _UWSGI_HOOKS = "py-call-uwsgi-fork-hooks"
 
 _by_process: dict[int, Background] = {}
+_starting: dict[int, Callbacks] = {}
+"""Takes the log records of a loop that is not in `_by_process` yet."""
 _inherited: list[Background] = []
 """The loops of parent processes. Their finalizers must not run while a parent still uses their connections."""
 
 
 def current() -> Background:
     """Return the process's background loop, starting it on first use."""
-    if os.getpid() not in _by_process:
+    if os.getpid() not in _by_process and not sys.is_finalizing():
         # Registered first, because an interrupted call may leave the thread running.
-        atexit.register(_ExitHandler())
+        atexit.register(_ExitHandler(closes=bool(vars(threading).get("_SHUTTING_DOWN"))))
         at_child_exit(_shut_down)
         started, errors = Waiter(), list[Exception]()
-        threading.Thread(target=_run, args=(started, errors), name="flyq-sync", daemon=True).start()
+        callbacks = _starting[os.getpid()] = Callbacks()
+        threading.Thread(target=_run, args=(callbacks, started, errors), name="flyq-sync", daemon=True).start()
         started.wait(-1)
         if errors:
             raise errors.pop()
         _warn_in_uwsgi_master()
-    if (background := _by_process[os.getpid()]).stopped:
+    if (background := running()) is None:
         raise ClientClosed("the interpreter is shutting down")
     return background
 
 
-def _run(started: Waiter, errors: list[Exception]) -> None:
+def _run(callbacks: Callbacks, started: Waiter, errors: list[Exception]) -> None:
     with threads.loop_thread():
         try:
-            background = Background()
-            background.callbacks.thread.start()
+            background = Background(callbacks)
+            callbacks.thread.start()
             is_first = _by_process.setdefault(os.getpid(), background) is background
         except Exception as error:  # for example, no file descriptor is left
             errors.append(error)
             return
         finally:
+            _starting.pop(os.getpid(), None)
             started.wake()
-        if is_first:
-            background.serve()
-        else:
-            background.callbacks.stop()
+        background.serve() if is_first else callbacks.stop()
         background.loop.close()
 
 
@@ -79,34 +81,41 @@ def _warn_in_uwsgi_master() -> None:
 class _ExitHandler:
     """Flushes in its turn among the exit handlers, and closes after the last one, so that all of them can send.
 
-    `atexit` drops its handlers once it has called them, including any that were registered too late to be called.
-    Daemon threads still run at that point.
+    `atexit` does not call a handler that is registered during the exit. It drops it after calling the others, while
+    daemon threads still run. Only such a handler closes, because `multiprocessing` also drops those of a new child.
     """
 
-    def __init__(self) -> None:
-        self._pid = os.getpid()
+    def __init__(self, *, closes: bool) -> None:
+        self._pid, self._closes = os.getpid(), closes
 
     def __call__(self) -> None:
         if self._pid == os.getpid():
-            _for_all_clients(Connection.flush_at_exit)
+            atexit.register(_ExitHandler(closes=True))
+            limit_each_wait(_for_all_clients(Connection.flush_at_exit))
 
     def __del__(self) -> None:
-        if self._pid == os.getpid():
+        if self._closes and self._pid == os.getpid():
             _shut_down()
 
 
-def _for_all_clients(method: Callable[[Connection], Awaitable[None]]) -> None:
+def _for_all_clients(method: Callable[[Connection], Awaitable[None]]) -> float:
+    """Call the method, and wait for the callbacks. Return the longest `close_timeout`."""
+
     async def call() -> None:
         await asyncio.gather(*map(method, clients), return_exceptions=True)
 
     background = running()
-    if background and (clients := [each for each in open_connections.copy() if each.background is background]):
-        Call(background, call, "exit").run(max(client.close_seconds for client in clients) + STOP_SECONDS)
-        background.callbacks.wait(max(client.close_timeout for client in clients))
+    clients = [each for each in open_connections.copy() if each.background is background]
+    seconds = max((client.close_timeout for client in clients), default=_DEFAULT_CLOSE_SECONDS)
+    if background is not None:
+        Call(background, call, "exit").run(max((each.close_seconds for each in clients), default=0) + STOP_SECONDS)
+        background.callbacks.wait(-1, patience=seconds)
+    return seconds
 
 
 def _shut_down() -> None:
     """Flush and close all clients, then stop the threads."""
+    limit_each_wait(math.inf)
     _for_all_clients(Connection.finish)
     if (background := running()) is not None:
         background.stopped = True
@@ -114,6 +123,8 @@ def _shut_down() -> None:
         background.callbacks.stop()
         for thread in (background.thread, background.callbacks.thread):
             thread.join(STOP_SECONDS)
+        if count := len(background.callbacks.pending):  # not logged, because the blocked thread may hold a handler
+            print(f"flyq.sync: {count} callbacks did not finish, because one of them is blocked", file=sys.stderr)
 
 
 def _after_fork() -> None:
@@ -122,7 +133,6 @@ def _after_fork() -> None:
         _inherited[-1].fork_noticed = True
 
 
-for _name in ("flyq.client", "flyq.backup", "flyq.tasks", "asyncio"):
-    divert_logging(logging.getLogger(_name), lambda: getattr(running(), "callbacks", None))
+divert_logging(lambda: getattr(running(), "callbacks", None) or _starting.get(os.getpid()))
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)

@@ -42,10 +42,10 @@ STOP_SECONDS = 1.0
 class Background:
     """A process's loop. Create it in the thread that will `serve` it. Under gevent, that thread is a greenlet."""
 
-    def __init__(self) -> None:
+    def __init__(self, callbacks: Callbacks) -> None:
         self.loop = threads.new_event_loop()
         self.loop.set_default_executor(DaemonExecutor())
-        self.callbacks = Callbacks()
+        self.callbacks = callbacks
         self.queue: deque[Callable[[], object]] = deque()
         self.offered: set[Call[Any]] = set()
         """The completed reads whose results may not have been taken. Only the loop uses this."""
@@ -164,10 +164,10 @@ class Call(Generic[T]):
         try:
             self.is_waiting = True
             background.call_soon(self._start)
-            if not self._done.wait(seconds_left(seconds)):
+            if not self._done.wait(limit := seconds_left(seconds)):
                 background.call_soon(self._expire)
                 if not self._done.wait(_CANCEL_SECONDS) or isinstance(self._error, asyncio.CancelledError):
-                    if seconds_left() == 0:
+                    if seconds is None or limit < seconds:
                         raise TimeoutError(self._explain(f"{self._what} exceeded its flyq.sync.timeout"))
                     return False
             background.callbacks.catch_up()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import os
 import queue
 import sys
@@ -16,11 +17,13 @@ from traceback import print_exception, walk_stack
 
 from flyq.client.events import log
 from flyq.host import threads
+from flyq.host.clock import boot_time
 from flyq.sync.deadline import Waiter, seconds_left
 
 _MAX_REPORTS = 10_000
 """Further log records and events are counted and dropped. Delivery callbacks never are; they slow the producer."""
 _CATCH_UP_SECONDS = 0.1
+_CLIENT_THREADS = ("flyq-sync", "flyq-heartbeats", "flyq-names", "flyq-compress")
 
 
 class Callbacks:
@@ -31,7 +34,7 @@ class Callbacks:
         self.pending: deque[None] = deque()
         self._reports: deque[None] = deque()
         self._queue: queue.SimpleQueue[tuple[Callable[[], object], list[deque[None]]] | None] = queue.SimpleQueue()
-        self._dropped = 0
+        self._dropped = self._completed = 0
         self._is_slow = False
         self.thread = threading.Thread(target=self._serve, args=(os.getpid(),), name="flyq-callbacks", daemon=True)
 
@@ -59,15 +62,22 @@ class Callbacks:
                 _report(error)
             for counter in item[1]:
                 counter.pop()
+            self._completed += 1
             item = None  # so that it keeps no producer alive
 
-    def wait(self, seconds: float) -> bool:
-        """Wait for the queued functions, unless they may be waiting for the caller. Return False on a timeout."""
+    def wait(self, seconds: float, patience: float = math.inf) -> bool:
+        """Wait for the queued functions, unless they may be waiting for the caller.
+
+        Returns False after `seconds` (-1 means never), or once no function has returned for `patience` seconds.
+        """
         if threads.in_loop_thread() or threading.get_ident() == self.thread.ident or _is_in_logging():
             return True
-        waiter = Waiter()
+        waiter, deadline, completed = Waiter(), math.inf if seconds < 0 else boot_time() + seconds, self._completed
         self._queue.put((partial(self._reached, waiter), []))
-        return waiter.wait(seconds)
+        while not waiter.wait(max(0.0, min(deadline - boot_time(), patience))):
+            if completed == (completed := self._completed) or boot_time() >= deadline:
+                return False
+        return True
 
     def _reached(self, waiter: Waiter) -> None:
         self._is_slow = False
@@ -94,22 +104,24 @@ def _is_in_logging() -> bool:
     return "logging" in modules or "logging.config" in modules
 
 
-def divert_logging(logger: logging.Logger, callbacks: Callable[[], Callbacks | None]) -> None:
-    """Keep FlyQ's event loops from taking the locks of `logging`, which a thread that waits for them may hold."""
-    is_enabled_for = logger.isEnabledFor
+def divert_logging(callbacks: Callable[[], Callbacks | None]) -> None:
+    """Keep the client's threads from taking the locks of `logging`, which a thread that waits for them may hold.
 
-    def is_enabled(level: int) -> bool:
+    This covers every logger, because the garbage collector runs the application's finalizers in those threads too.
+    """
+    handle = logging.Logger.handle
+
+    def handle_or_queue(logger: logging.Logger, record: logging.LogRecord) -> None:
+        if threading.current_thread().name.startswith(_CLIENT_THREADS) and (target := callbacks()) is not None:
+            target.submit(partial(copy_context().run, handle, logger, record), is_callback=False, is_report=True)
+        else:
+            handle(logger, record)
+
+    def is_enabled_for(logger: logging.Logger, level: int) -> bool:
         if not threads.in_loop_thread():
-            return is_enabled_for(level)
+            return type(logger).isEnabledFor(logger, level)
         return level > logger.manager.disable and level >= logger.getEffectiveLevel()  # without the cache's lock
 
-    def handle_here(record: logging.LogRecord) -> bool:
-        if not threads.in_loop_thread():
-            return True
-        if (target := callbacks()) is None:  # this is another loop than that of `flyq.sync`, or that one is starting
-            return record.levelno > logging.DEBUG
-        target.submit(partial(copy_context().run, logger.handle, record), is_callback=False, is_report=True)
-        return False
-
-    vars(logger)["isEnabledFor"] = is_enabled
-    logger.filters.insert(0, handle_here)
+    logging.Logger.handle = handle_or_queue  # type: ignore[method-assign, assignment]
+    for logger in map(logging.getLogger, ("flyq.client", "flyq.backup", "flyq.tasks", "asyncio")):
+        vars(logger)["isEnabledFor"] = partial(is_enabled_for, logger)

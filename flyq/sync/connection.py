@@ -108,7 +108,7 @@ class Connection:
         if threads.in_loop_thread():
             self._close_later(close)
         elif self.call("close()", shielded).run(seconds):
-            background.callbacks.wait(seconds_left(self.close_timeout))
+            background.callbacks.wait(seconds_left(), patience=self.close_timeout)
         else:
             raise TimeoutError("close() continues in FlyQ's background thread, which is blocked or overloaded")
 

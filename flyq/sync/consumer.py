@@ -248,8 +248,14 @@ class Consumer(Generic[K, V]):
     # -- internals ----------------------------------------------------------------------------------------
 
     def _run(self, what: str, function: Callable[[], Any]) -> Any:
+        def call() -> Any:
+            # These two count all returned records as processed, whichever thread calls them.
+            if what in ("commit()", "assign()") and (read := self._latest_read) is not None and read.result:
+                read.take_back()
+            return function()
+
         self.start()
-        return self._connection.run(what, function)
+        return self._connection.run(what, call)
 
     def _prepare_read(self) -> None:
         self.start()

@@ -17,6 +17,7 @@ _clock = SystemClock()
 _deadlines: dict[int, float] = {}
 """By thread or greenlet. All greenlets would share a `threading.local` that is older than gevent's patches, and
 background tasks would inherit a context variable."""
+_wait_limits: dict[int, float] = {}
 _SIGNAL_CHECK_SECONDS = 1.0
 """Python runs signal handlers in the main thread, but does not wake it if the kernel gave the signal to another."""
 
@@ -75,17 +76,22 @@ def timeout(seconds: float | timedelta) -> Iterator[None]:
             del _deadlines[thread]
 
 
+def limit_each_wait(seconds: float) -> None:
+    """Limit each further wait of this thread, so that an unresponsive broker cannot delay the exit for minutes."""
+    _wait_limits[threading.get_ident()] = seconds
+
+
 def seconds_left(maximum: float | None = None) -> float:
     """Return the seconds until this thread's deadline, capped at `maximum`. -1 means no limit, as in `Lock.acquire`."""
-    deadline = _deadlines.get(threading.get_ident())
-    if deadline is None:
-        return -1 if maximum is None else max(0.0, maximum)
-    remaining = deadline - _clock.monotonic()
-    return max(0.0, remaining if maximum is None else min(remaining, maximum))
+    thread = threading.get_ident()
+    remaining = min(_deadlines.get(thread, math.inf) - _clock.monotonic(), _wait_limits.get(thread, math.inf))
+    remaining = remaining if maximum is None else min(remaining, maximum)
+    return -1 if remaining == math.inf else max(0.0, remaining)
 
 
 def _after_fork() -> None:
     """Drop the deadlines of the parent's other threads, whose identifiers the child reuses."""
+    _wait_limits.clear()
     for thread in _deadlines.keys() - {threading.get_ident()}:
         del _deadlines[thread]
 

@@ -17,7 +17,7 @@ from flyq.client.producer.transaction import Transaction as AsyncTransaction
 from flyq.host import threads
 from flyq.model.errors import BufferFull, FlyqError, TransactionAborted
 from flyq.sync.connection import Connection
-from flyq.sync.deadline import Waiter
+from flyq.sync.deadline import Waiter, seconds_left
 from flyq.sync.delivery import Inbox
 from flyq.sync.wrappers import same_doc
 
@@ -170,6 +170,8 @@ class Transaction:
         except BaseException as failure:
             self._abandon(self._token, failure)
             raise
+        if (callbacks := self._connection.background.callbacks).pending:
+            callbacks.wait(seconds_left(), patience=self._connection.close_timeout)
 
     if not TYPE_CHECKING:
         __exit__ = _WatchedExit(__exit__)

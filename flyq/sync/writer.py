@@ -50,7 +50,7 @@ class BlockingWriter:
 
     def send_nowait(self, record: Record) -> Delivery:
         if (waiting := len(self.background.callbacks.pending)) > self._max_callbacks:
-            raise BufferFull(f"{waiting} delivery callbacks are waiting to run; use send(), or make them faster")
+            raise BufferFull(f"{waiting} delivery callbacks are waiting to run; use send() or room() to wait")
         if (delivery := self._put_compiled(record)) is not None:
             return delivery
         delivery = self._delivery(record)
@@ -114,6 +114,8 @@ class BlockingWriter:
 
         self._check_open()
         Call(self.background, wait, "room()", self._inner.explain_pending).run()
+        if (callbacks := self.background.callbacks).pending and not callbacks.wait(seconds_left()):
+            raise TimeoutError("room() timed out waiting for delivery callbacks")
 
     def flush(self, timeout_ms: int | None) -> None:
         async def flush() -> bool:
@@ -133,7 +135,7 @@ class BlockingWriter:
             raise DeliveryTimeout(self._inner.explain_pending(message))
         callbacks, limit = self.background.callbacks, limit and limit - (_clock.monotonic() - started)
         if callbacks.pending and not callbacks.wait(seconds_left(limit)):
-            kind = TimeoutError if seconds_left() == 0 else DeliveryTimeout
+            kind = TimeoutError if limit is None or seconds_left() == 0 else DeliveryTimeout
             raise kind("flush timed out: its records are acknowledged or have failed, but callbacks are still running")
 
     def close(self, timeout_ms: int | None) -> None:

@@ -82,8 +82,23 @@ def test_waiting_callbacks_slow_the_producer_and_none_is_dropped(client, topic, 
                 producer.send_nowait(topic, b"v")
         with pytest.raises(TimeoutError, match="was not sent"), sync.timeout(0.05):
             producer.send(topic, b"v")
+        with pytest.raises(TimeoutError), sync.timeout(0.3):
+            producer.room()
         blocked.set()
+        producer.room()
+        producer.send_nowait(topic, b"v")
     assert len(called) == 11
+
+
+@pytest.mark.slow
+def test_callbacks_that_make_progress_are_waited_for(address, topic):
+    called = []
+    with sync.connect(address, close_timeout_ms=2000) as client, client.producer(transactional_id=topic) as producer:
+        with producer.transaction():
+            delivery = producer.send(topic, b"v")
+            for _ in range(30):  # longer than the close timeout in all
+                current().callbacks.submit(lambda: (threading.Event().wait(0.1), called.append(delivery)))
+        assert len(called) == 30
 
 
 def test_log_records_beyond_the_limit_are_counted(client, caplog, monkeypatch, blocked):
@@ -178,6 +193,44 @@ with logging.root.handlers[0].lock, logging._lock:
 """
     assert run(program, SHIPPER + text, topic) == ("", "")
     assert [record.value for record in read(client, topic, end_of(client, topic))].count(b"app") == 3
+
+
+@pytest.mark.slow
+def test_a_finalizer_may_log_in_the_background_thread_while_a_handler_waits(client, topic, program):
+    text = """
+import gc
+class Garbage:
+    def __del__(self):
+        logging.getLogger("finalizer").warning("collected")
+class Collecting(Shipper):
+    def emit(self, record):
+        if record.name == "app":
+            gc.disable()
+            garbage = Garbage()
+            garbage.cycle = garbage
+            del garbage
+            self.client._connection.run("test", gc.collect)
+        super().emit(record)
+logging.getLogger().addHandler(Collecting())
+logging.getLogger("app").warning("line")
+"""
+    assert run(program, SHIPPER + text, topic) == ("", "")
+    assert [record.value for record in read(client, topic, 2)] == [b"app", b"finalizer"]
+
+
+@pytest.mark.slow
+def test_the_exit_waits_for_slow_callbacks_and_reports_a_blocked_one(topic, program):
+    text = """
+import threading
+producer = flyq.sync.connect(address, close_timeout_ms=2000).producer(linger_ms=60_000)
+for seconds in [0.1] * 50 + [600, 0]:
+    delivery = producer.send(argv[0], b"v")
+    delivery.add_done_callback(lambda _, s=seconds: (threading.Event().wait(s), print(s, flush=True)))
+"""
+    assert run(program, text, topic) == (
+        "0.1\n" * 50,
+        "flyq.sync: 2 callbacks did not finish, because one of them is blocked\n",
+    )
 
 
 @pytest.mark.slow

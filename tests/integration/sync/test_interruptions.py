@@ -6,6 +6,7 @@ import gc
 import itertools
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -282,6 +283,22 @@ def test_queues(client, topic, then):
             assert worker.stats()["running"] == 0, "a job that the application never received is still locked"
     offsets = [job.record.offset for job in taken]
     assert len(set(offsets)) == len(offsets) and {job.attempt for job in taken} == {1}
+
+
+def test_another_threads_commit_omits_records_that_the_reader_has_not_taken(client, topic, monkeypatch):
+    fill(client, topic, 10)
+    with client.consumer(topic, group_id=topic, **GROUP) as consumer, ThreadPoolExecutor(1) as pool:
+        consumer.getone()
+
+        def once_the_result_is_there():
+            monkeypatch.undo()
+            pool.submit(consumer.commit).result()
+            interrupt()
+
+        monkeypatch.setattr(current().callbacks, "catch_up", once_the_result_is_there)
+        with pytest.raises(Interrupt):
+            consumer.getmany(timeout_ms=LONG_MS)
+        assert [offset.offset for offset in consumer.committed().values()] == [1]
 
 
 def test_a_time_limit_ends_with_its_block(then):

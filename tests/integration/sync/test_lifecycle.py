@@ -412,11 +412,28 @@ atexit.register(lambda: producer().send(argv[0], b"v").add_done_callback(lambda 
     assert end_of(client, topic) == 3 + bool(first_use)
 
 
+def test_clearing_the_exit_handlers_closes_nothing(topic: str, program: Program) -> None:
+    """`multiprocessing` does that in a new child, where a fork hook may already have sent."""
+    text = """
+import atexit
+with flyq.sync.connect(address) as client, client.producer() as producer:
+    atexit._clear()
+    print(producer.send_and_wait(argv[0], b"v").offset)
+"""
+    assert program(text, topic).communicate(timeout=60) == ("0\n", "")
+
+
 def test_exit_time_is_bounded(program: Program, silent: sync.Client) -> None:
     """A broker that never responds: exit takes about close_timeout_ms."""
     running = program(
         f"""
 import atexit, time
+@atexit.register
+def flush_after_the_clients_own_handler():
+    try:
+        producer.flush()
+    except TimeoutError:
+        pass
 client = flyq.sync.connect(argv[0], close_timeout_ms=300, request_timeout_ms={LONG_MS})
 producer = client.producer(delivery_timeout_ms={LONG_MS})
 producer.send("t", b"v")
