@@ -94,10 +94,6 @@ class Client:
         return connection
 
     @property
-    def _own_connection(self) -> Connection | None:
-        return self._connections.get(running())
-
-    @property
     def _inner(self) -> api.Client:
         return self._connection.inner
 
@@ -116,7 +112,7 @@ class Client:
         A forked child closes only the connections that it opened.
         """
         self._closed = True
-        if (connection := self._own_connection) is not None:
+        if (connection := self._connections.get(running())) is not None:
             connection.close_part(connection.finish)
 
     @property
@@ -149,7 +145,7 @@ class Client:
         if self._closed:
             raise ClientClosed("the client is closed")
         producer: Producer[K, V] = Producer(self, settings, RecordSerializer.of(key_serializer, value_serializer))
-        if (connection := self._own_connection) is not None and connection.start.is_done and not in_loop_thread():
+        if (connection := self._connections.get(running())) and connection.start.is_done and not in_loop_thread():
             connection.run("producer()", producer._open, connection)  # so that not even the first `send_nowait` blocks
         return producer
 

@@ -24,7 +24,6 @@ from flyq.sync.delivery import Inbox
 T = TypeVar("T")
 Work = Callable[[], Coroutine[Any, Any, None]]
 
-
 open_connections: set[Connection] = set()
 """They are flushed and closed at exit. Those of a parent process stay here, unused."""
 

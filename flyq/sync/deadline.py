@@ -28,14 +28,12 @@ class Waiter:
     An exception can leave the inner lock of a `threading.Event` held, and `set` would then block the event loop.
     """
 
-    __slots__ = ("__weakref__", "_lock")
+    __slots__ = ("__weakref__", "_lock", "wake")
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._lock.acquire()
-
-    def wake(self) -> None:
-        self._lock.release()
+        self.wake = self._lock.release
 
     def wait(self, seconds: float) -> bool:
         """Return whether `wake` was called within `seconds`. -1 means no limit."""

@@ -105,9 +105,9 @@ class Delivery:
         if not self.done:
             self._wait(to_seconds(timeout))
         self._inbox.background.callbacks.catch_up()
-        inner = self._inner
-        error = self._error if inner is None else inner.exception()
-        return None if error is None else _copy_error(error)
+        if self._inner is not None:
+            return self._inner.exception()
+        return None if self._error is None else batch.copy_without_traceback(self._error)  # each caller gets its own
 
     def add_done_callback(self, callback: Callable[[Delivery], None]) -> None:
         """Register a completion callback. If the delivery is already complete, call it now in this thread.
@@ -185,7 +185,7 @@ class Delivery:
     def _fail(self, error: FlyqError) -> None:
         """Fail a record that never reached the producer."""
         self._value, self._key, self._headers = None, None, b""
-        self._error = _copy_error(error).with_traceback(None)  # a traceback would form a cycle with this object
+        self._error = batch.copy_without_traceback(error)  # a traceback would form a cycle with this object
         callbacks, self._tell = self._tell, None
         for callback in callbacks or ():
             callback()
@@ -197,13 +197,6 @@ class Delivery:
             callback()
         else:
             self._tell = [*(self._tell or ()), callback]
-
-
-def _copy_error(error: FlyqError) -> FlyqError:
-    """Copy an error, because the records of a batch share one error object and each caller needs its own traceback."""
-    copy = type(error)(error.message, error.details)
-    copy.__cause__ = error.__cause__
-    return copy.with_traceback(error.__traceback__)
 
 
 _MAX_RECORDS_PER_ITERATION = 30_000 if accelerator.ENABLED else 5_000

@@ -26,8 +26,7 @@ class Job(Generic[K, V]):
 
     def __init__(self, worker: Worker[K, V], inner: AsyncJob[K, V]) -> None:
         self._worker = worker  # keeps it alive, because it closes when it is garbage collected
-        self._run = worker._run
-        self._inner = inner
+        self._run, self._inner = worker._run, inner
 
     @property
     @same_doc(AsyncJob.record)

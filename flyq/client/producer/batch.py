@@ -204,7 +204,7 @@ class Batch:
     def finish(self, base_offset: int, error: FlyqError | None) -> None:
         """Record the outcome, free the records and notify the waiters."""
         self.base_offset = base_offset
-        self.error = None if error is None else _copy_without_traceback(error)
+        self.error = None if error is None else copy_without_traceback(error)
         self.count = self.count or len(self.values)
         self.done = True  # set after the results, because `flyq.sync` reads it from other threads
         self.sealed = None
@@ -219,7 +219,7 @@ class Batch:
         """Return the error of a record, as a copy that may be raised."""
         if self.moved:
             return self.moved[index].exception()
-        return None if self.error is None else _copy_without_traceback(self.error)
+        return None if self.error is None else copy_without_traceback(self.error)
 
     def metadata(self, index: int) -> RecordMetadata:
         """Return the metadata of a record in a completed batch, or raise its delivery error."""
@@ -314,7 +314,7 @@ class Delivery(msgspec.Struct, gc=False, eq=False):  # `asyncio.gather` needs a 
         return self._batch.metadata(self._index)
 
 
-def _copy_without_traceback(error: FlyqError) -> FlyqError:
+def copy_without_traceback(error: FlyqError) -> FlyqError:
     """Copy an error without its traceback.
 
     Raising the batch's own error would create a cycle (error, traceback, `Delivery`, batch) that is never collected,
