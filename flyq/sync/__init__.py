@@ -4,7 +4,7 @@
         with client.producer() as producer:
             producer.send_and_wait("orders", b"v", key=b"k")
 
-All clients of a process share one background thread; they may be used from any number of threads.
+All clients of a process share one background thread, and any thread may use them; `boundary.py` has the rules.
 """
 
 from __future__ import annotations

@@ -106,7 +106,7 @@ def _for_all_clients(method: Callable[[Connection], Awaitable[None]]) -> float:
 
     background = running()
     clients = [each for each in open_connections.copy() if each.background is background]
-    seconds = max((client.close_timeout for client in clients), default=_DEFAULT_CLOSE_SECONDS)
+    seconds = max(STOP_SECONDS, *([client.close_timeout for client in clients] or [_DEFAULT_CLOSE_SECONDS]))
     if background is not None:
         Call(background, call, "exit").run(max((each.close_seconds for each in clients), default=0) + STOP_SECONDS)
         background.callbacks.wait(-1, patience=seconds)

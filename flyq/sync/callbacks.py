@@ -21,7 +21,7 @@ from flyq.host.clock import boot_time
 from flyq.sync.deadline import Waiter, seconds_left
 
 _MAX_REPORTS = 10_000
-"""Further log records and events are counted and dropped. Delivery callbacks never are; they slow the producer."""
+"""Further log records and events are counted and dropped. The outcomes of sends never are; they slow the producer."""
 _CATCH_UP_SECONDS = 0.1
 _CLIENT_THREADS = ("flyq-sync", "flyq-heartbeats", "flyq-names", "flyq-compress")
 
@@ -68,13 +68,13 @@ class Callbacks:
     def wait(self, seconds: float, patience: float = math.inf) -> bool:
         """Wait for the queued functions, unless they may be waiting for the caller.
 
-        Returns False after `seconds` (-1 means never), or once no function has returned for `patience` seconds.
+        Returns False after `seconds` (-1 means never), or if none has returned for `patience` seconds (at least 1).
         """
         if threads.in_loop_thread() or threading.get_ident() == self.thread.ident or _is_in_logging():
             return True
         waiter, deadline, completed = Waiter(), math.inf if seconds < 0 else boot_time() + seconds, self._completed
         self._queue.put((partial(self._reached, waiter), []))
-        while not waiter.wait(max(0.0, min(deadline - boot_time(), patience))):
+        while not waiter.wait(max(0.0, min(deadline - boot_time(), max(patience, 1.0)))):
             if completed == (completed := self._completed) or boot_time() >= deadline:
                 return False
         return True

@@ -228,7 +228,7 @@ class Client:
 
 def _queue_event(on_state: OnState, event: StateEvent) -> None:
     if (background := running()) is not None:
-        background.callbacks.submit(partial(on_state, event), is_report=True)
+        background.callbacks.submit(partial(on_state, event), is_report=event.kind != "delivery_failed")
 
 
 @same_doc(api.connect)

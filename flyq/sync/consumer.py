@@ -50,8 +50,7 @@ class Consumer(Generic[K, V]):
 
     def __init__(self, client: object, connection: Connection, inner: AsyncConsumer[K, V]) -> None:
         self._client = client  # keeps the client alive, because a client closes when it is garbage collected
-        self._connection = connection
-        self._background = connection.background
+        self._connection, self._background = connection, connection.background
         self._inner = inner
         self._start = Start(connection.background)
         self._latest_read: Call[Any] | None = None

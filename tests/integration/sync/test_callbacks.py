@@ -111,6 +111,17 @@ def test_log_records_beyond_the_limit_are_counted(client, caplog, monkeypatch, b
     assert caplog.messages[10].startswith("15 log records and events were dropped")
 
 
+def test_failed_deliveries_are_reported_beyond_the_limit(address, topic, monkeypatch, blocked):
+    monkeypatch.setattr("flyq.sync.callbacks._MAX_REPORTS", 0)
+    events = []
+    with sync.connect(address, on_state=events.append) as client, client.producer(max_request_bytes=10_000) as producer:
+        for _ in range(20):
+            producer.send(topic, bytes(20_000))
+        blocked.set()
+        producer.flush()
+        assert sum(event.facts["records"] for event in events) == 20
+
+
 def test_time_limits_hold_while_a_deserializer_blocks_the_loop(client, topic):
     started, resume = threading.Event(), threading.Event()
     with client.producer() as producer:
