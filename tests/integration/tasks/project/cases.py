@@ -31,7 +31,7 @@ from shop import settings, tasks
 import flyq
 from flyq.outbox import publish_pending
 from flyq.outbox.django import DjangoStore
-from flyq.sync import background
+from flyq.sync.connection import open_connections
 from flyq.tasks.messages import Event
 
 ADDRESS = settings.FLYQ_CONNECTION["BOOTSTRAP_SERVERS"]
@@ -143,7 +143,7 @@ def test_coroutines_and_threads_share_one_client():
 
     with ThreadPoolExecutor(4) as threads:
         assert list(threads.map(asyncio.run, map(view, range(4)))) == [1, 2, 3, 4]
-    assert len(background.current().open_clients) == 1
+    assert len(open_connections) == 1
 
 
 def enqueue_sum(number):
