@@ -14,9 +14,8 @@ from tests.chaos import reports
 from tests.chaos.context import RECOVERY_SECONDS, NoEffect
 from tests.chaos.scaling import retried
 from tests.chaos.service import repeated
-from tests.chaos.transactions.journal import COMPACTED
 from tests.chaos.transactions.loss import across_loss
-from tests.support.replica_logs import difference
+from tests.support.replica_logs import compacted_topics, difference
 
 IDLE_CORES = 0.2
 """An idle broker uses about a tenth of this. Load on the machine can only lower a process's share."""
@@ -77,7 +76,8 @@ async def _divergence(context, emptied):
         same = len(ranges) == len({partition for partition, _, _ in ranges})
         return "" if same else f"replicas of {emptied} differ in (partition, start, end): {sorted(ranges)}"
     data_dirs = {number: node.data for number, node in context.cluster.brokers.items()}
-    return difference(data_dirs, {str(tp): state.replicas for tp, state in partitions.items()}, compacted=COMPACTED)
+    compacted = compacted_topics(await retried(context, lambda admin: admin.describe_topics()))
+    return difference(data_dirs, {str(tp): state.replicas for tp, state in partitions.items()}, compacted)
 
 
 async def create_topic(context, step, replication_factor):

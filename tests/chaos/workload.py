@@ -16,7 +16,6 @@ from tests.chaos.outbox.workload import OutboxWorkload, open_outbox_workload
 from tests.chaos.queues.worker import GROUPS
 from tests.chaos.queues.workload import QueueWorkload, open_queues
 from tests.chaos.topic_changes import TopicChanges
-from tests.chaos.transactions.journal import COMPACTED
 from tests.chaos.transactions.takeover import TakeoverWorkload, open_takeovers
 from tests.chaos.transactions.worker import KINDS
 from tests.chaos.transactions.workload import TransactionWorkload, open_transactions
@@ -25,6 +24,7 @@ from tests.support.cluster import NodeExited, ProcessCluster
 from tests.support.group_workload import GroupWorkload
 from tests.support.history import AnyEvent, Info, Ok
 from tests.support.history_check import Report, check
+from tests.support.replica_logs import compacted_topics
 from tests.support.traffic import Traffic
 
 _ADMIN_SECONDS = 0.5
@@ -221,7 +221,8 @@ class Workload:
     async def _check_replicas(self, timeout: float) -> list[str]:
         partitions = await self.cluster.partitions()
         replicas = {str(tp): state.replicas for tp, state in partitions.items()}
-        await self.traffics[0][1].identical(timeout, replicas, compacted=COMPACTED)
+        client = await self.cluster.client()
+        await self.traffics[0][1].identical(timeout, replicas, compacted_topics(await client.admin.describe_topics()))
         return []
 
 

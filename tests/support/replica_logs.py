@@ -9,6 +9,7 @@ from pathlib import Path
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.model.errors import UnknownPartition
+from flyq.model.messages.core import TopicDescription
 from flyq.records.markers import commits, is_marker, is_transactional_data
 from flyq.storage.datadir.directory import partition_directories
 from flyq.storage.segment.scan import Damage
@@ -59,6 +60,11 @@ def read_committed(directory: Path) -> Log:
 def directories(data: Path) -> dict[str, Path]:
     """Return the partition directories of a data directory by name. The names are the same on every broker."""
     return {name: data / name for name in partition_directories(_FS, str(data))}
+
+
+def compacted_topics(topics: Mapping[str, TopicDescription]) -> list[str]:
+    """Return the names of the topics whose cleanup policy includes compaction."""
+    return [name for name, topic in topics.items() if "compact" in topic.configs["cleanup.policy"].value]
 
 
 def difference(

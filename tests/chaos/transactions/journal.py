@@ -11,7 +11,6 @@ from tests.chaos.transactions.check import Attempt, Outcome, Write
 
 INPUT, OUTPUT, STATE = "txn-input", "txn-output", "txn-state"
 CHECKPOINTS = "txn-checkpoints"
-COMPACTED = (STATE, CHECKPOINTS)
 PARTITIONS = {INPUT: 2, OUTPUT: 3, STATE: 2}
 _INPUTS_PER_KEY = 4
 """A key is replaced a few times and then stays, so that later writes do not hide a loss."""
