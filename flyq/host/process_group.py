@@ -13,9 +13,9 @@ _WATCHDOG = "trap '' TERM INT HUP; read end; kill -9 0"
 
 
 class ProcessGroup:
-    """Runs `command`, which inherits `descriptor` and the output streams. Raises `OSError`."""
+    """Runs `command`, which inherits `descriptors` and the output streams. Raises `OSError`."""
 
-    def __init__(self, command: Sequence[str], environment: Mapping[str, str], descriptor: int) -> None:
+    def __init__(self, command: Sequence[str], environment: Mapping[str, str], descriptors: Sequence[int]) -> None:
         # The watchdog leads the group and is reaped last, so the group's ID cannot be reused before `kill`.
         self._watchdog = subprocess.Popen(["/bin/sh", "-c", _WATCHDOG], stdin=subprocess.PIPE, process_group=0)
         try:
@@ -23,7 +23,7 @@ class ProcessGroup:
                 command,
                 env=environment,
                 stdin=subprocess.DEVNULL,
-                pass_fds=[descriptor],
+                pass_fds=descriptors,
                 process_group=self._watchdog.pid,
             )
         except BaseException:

@@ -1,4 +1,4 @@
-"""The program of each child of `flyq worker --isolate`. Its argument is the descriptor of its socket."""
+"""The program of each child of `flyq worker --isolate`. Its argument holds the descriptors of its sockets."""
 
 from __future__ import annotations
 
@@ -38,5 +38,5 @@ def main(channel: Channel) -> None:
 
 
 if __name__ == "__main__":
-    with closing(Channel(int(sys.argv.pop()))) as _channel, suppress(EOFError, ConnectionError):
+    with closing(Channel(sys.argv.pop())) as _channel, suppress(EOFError, ConnectionError):
         main(_channel)

@@ -35,11 +35,12 @@ from flyq.records.message import Message
 
 
 class Channel:
-    """The connection to the parent."""
+    """The connection to the parent. `descriptors` is the argument that `ChildPool` adds to its command."""
 
-    def __init__(self, descriptor: int) -> None:
-        os.set_inheritable(descriptor, False)
-        self._socket = socket.socket(fileno=descriptor)
+    def __init__(self, descriptors: str) -> None:
+        self._socket, self._starts = (socket.socket(fileno=int(each)) for each in descriptors.split(","))
+        self._socket.set_inheritable(False)
+        self._starts.set_inheritable(False)
         self._incoming = self._socket.makefile("rb")
         self.pid = os.getpid()
         self.is_intact = True
@@ -51,6 +52,12 @@ class Channel:
     def receive(self) -> Any:
         """Raises `EOFError` once the parent has closed the connection."""
         return pickle.loads(self._incoming.read(int.from_bytes(self._incoming.read(LENGTH_BYTES))))  # noqa: S301
+
+    def receive_call(self) -> Any:
+        """Like `receive`, but report the start first, because a record can be too large for this process."""
+        if self._incoming.peek(1):
+            self._starts.send(b"s")
+        return self.receive()
 
     def exchange(self, message: object) -> Any:
         if not self.is_intact:
@@ -64,6 +71,7 @@ class Channel:
     def close(self) -> None:
         self._incoming.close()
         self._socket.close()
+        self._starts.close()
 
 
 class ChildServer:
@@ -93,7 +101,7 @@ class ChildServer:
         channel.send(Ready(self._takes_producer, known, extra))
         with closing(self._runner):
             while channel.is_intact:
-                record, number = channel.receive()
+                record, number = channel.receive_call()
                 with self._spans.process(record, number):
                     failure = copy_context().run(self._attempt, Call(record, number, self._retry.attempts))
                     if failure is not None:

@@ -39,7 +39,7 @@ class ProcessDied(Exception):
 
 
 class PoolSettings(NamedTuple):
-    """`command` gets the number of its socket's descriptor as another argument, and `options` as its first message."""
+    """`command` gets the descriptors of its sockets as another argument, and `options` as its first message."""
 
     command: Sequence[str]
     environment: Mapping[str, str]
@@ -50,10 +50,15 @@ class PoolSettings(NamedTuple):
 
 
 class _Child:
-    def __init__(self, process: ProcessGroup, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def __init__(
+        self, process: ProcessGroup, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, starts: socket.socket
+    ) -> None:
         self.process = process
         self._reader = reader
         self._writer = writer
+        self._starts = starts
+        starts.setblocking(False)
+        self.ended_in_call = False
         self.calls = 0
         self.idle_memory = 0
         self.is_busy = False
@@ -63,12 +68,19 @@ class _Child:
         self.replaced = asyncio.Event()
 
     async def exchange(self, message: object) -> Any:
-        """Raises `ConnectionError` if the child ended before it read the message, and `EOFError` if it ended later."""
+        """Raises `ConnectionError` or `EOFError` if the child has ended."""
         if self._writer.is_closing():
             raise ConnectionResetError
         self._writer.write(frame(message))
         size = int.from_bytes(await self._reader.readexactly(LENGTH_BYTES))
         return pickle.loads(await self._reader.readexactly(size))  # noqa: S301
+
+    def take_start(self) -> bool:
+        """Return whether the child has begun a call since the previous use of this method."""
+        try:
+            return bool(self._starts.recv(1))
+        except OSError:
+            return False
 
     async def stop(self) -> None:
         self.retired.set()
@@ -82,6 +94,8 @@ class _Child:
             self.ending = self.ending or describe_exit(code)
         finally:
             self.process.close()
+            self.ended_in_call = self.take_start()
+            self._starts.close()
             self.ended.set()
 
 
@@ -124,15 +138,15 @@ class ChildPool:
         while finished is None:
             call.started = inf  # the time limit does not pay for an import
             child = await self._idle.get()
-            if not child.retired.is_set() and child.process.poll() is None:
+            if not child.retired.is_set():
                 call.started = boot_time()
                 finished = await self._call_in(child, call)
         if finished.failure is not None:
             raise Failed(finished.failure)
 
     async def _call_in(self, child: _Child, call: Call) -> Finished | None:
-        """Return None if the child died before it received the record, which costs no attempt."""
-        child.is_busy, message = True, None
+        """Return None if the child died or hung before it began the call, which costs no attempt."""
+        child.is_busy = True
         try:
             message = await child.exchange((call.record, call.number))
             if call.sends is not None:
@@ -143,15 +157,18 @@ class ChildPool:
             if not (has_died := isinstance(error, EOFError | ConnectionError)):
                 child.process.kill()
             child.retired.set()
-            call.replacement = child.replaced
             await child.ended.wait()  # a retry must not run beside it
+            if not child.ended_in_call and (has_died or _undo_timeout(call)):
+                ending = child.ending if has_died else "was killed, because it did not respond"
+                log.warning("idle process %d %s; starting another", child.process.pid, ending)
+                return None
+            call.replacement = child.replaced
             if not has_died:
                 raise
-            if message is None and isinstance(error, ConnectionError) and child.calls:
-                return None
             failure = describe(ProcessDied(f"the handler's process {child.ending}"))
             return Finished(failure._replace(is_retriable=call.number < call.limit), False)
         assert isinstance(message, Finished)
+        child.take_start()
         child.is_busy, child.calls = False, child.calls + 1
         if message.is_reusable and child.calls != self._settings.max_jobs and not self._is_too_large(child):
             self._idle.put_nowait(child)
@@ -195,11 +212,12 @@ class ChildPool:
             await asyncio.sleep(_RESTART_SECONDS * failed_starts)
 
     async def _spawn(self) -> _Child:
-        ours, theirs = socket.socketpair()
-        with theirs:
+        (ours, theirs), (starts, their_starts) = socket.socketpair(), socket.socketpair()
+        with theirs, their_starts:
             reader, writer = await asyncio.open_connection(sock=ours)
-            command = [*self._settings.command, str(theirs.fileno())]
-            child = _Child(ProcessGroup(command, self._settings.environment, theirs.fileno()), reader, writer)
+            descriptors = theirs.fileno(), their_starts.fileno()
+            command = [*self._settings.command, ",".join(map(str, descriptors))]
+            child = _Child(ProcessGroup(command, self._settings.environment, descriptors), reader, writer, starts)
         self._children.add(child)
         return child
 
@@ -243,6 +261,16 @@ class ChildPool:
         finally:
             await child.stop()
             self._children.remove(child)
+
+
+def _undo_timeout(call: Call) -> bool:
+    """Let the call continue if only its time limit has cancelled it."""
+    assert call.task is not None
+    if call.timed_out_at is None or call.is_abandoned or call.task.cancelling() != 1:
+        return False
+    call.task.uncancel()
+    call.timed_out_at = None
+    return True
 
 
 async def _finish(watcher: asyncio.Task[None]) -> None:

@@ -126,6 +126,11 @@ def misbehave(kind):
             if not os.fork():
                 time.sleep(600)
             os._exit(1)
+        case "dies_slowly":  # like a killed process that has closed its files, but cannot be reaped yet
+            signal.signal(signal.SIGUSR1, lambda *_: (os.closerange(3, 256), signal.raise_signal(signal.SIGSTOP)))
+        case "leaves_fork":
+            if not os.fork():
+                time.sleep(600)
         case "holds_gil":
             ctypes.PyDLL(None).sleep(600)
         case "spins":

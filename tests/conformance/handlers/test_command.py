@@ -1,6 +1,7 @@
 """What `flyq worker` adds to the contract: it replaces processes, and keeps records without stopping."""
 
 import os
+import re
 import signal
 import subprocess
 import urllib.error
@@ -19,13 +20,17 @@ ISOLATED = RunPath("command", "queue", "child")
 OVERSIZED = "raises" + "\0" * 20_000
 
 
+def state(pid):
+    return subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True).stdout[:1]
+
+
 def is_running(pid):
-    return subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True).stdout[:1] not in (b"", b"Z")
+    return state(pid) not in (b"", b"Z")
 
 
-def liveness(port):
+def probe(port, path="livez"):
     try:
-        response = urllib.request.urlopen(f"http://127.0.0.1:{port}/livez")
+        response = urllib.request.urlopen(f"http://127.0.0.1:{port}/{path}")
     except urllib.error.HTTPError as error:
         response = error
     with response:
@@ -112,12 +117,12 @@ def test_a_kept_record_pauses_only_its_partition(start):
     run.until(lambda: len(run.calls("behind")) >= 1_000)
     run.send(*["later"] * 1_500, partition=1)
     run.until(lambda: run.finished() == 1_500)
-    assert liveness(port) == "ok\n"
+    assert probe(port) == "ok\n"
     run.send(OVERSIZED, *["behind"] * 1_500, partition=1)
-    run.until(lambda: "every partition waits for a dead letter" in liveness(port))
+    run.until(lambda: "every partition waits for a dead letter" in probe(port))
     run.client.admin.alter_configs(f"{run.name}.dlq", {"max.message.bytes": 100_000})
     run.until(lambda: run.finished() == 4_502)
-    assert (len(run.calls("behind")), liveness(port)) == (3_000, "ok\n")
+    assert (len(run.calls("behind")), probe(port)) == (3_000, "ok\n")
 
 
 @pytest.mark.parametrize("source", SOURCES)
@@ -141,6 +146,27 @@ def test_max_jobs_and_the_death_of_an_idle_child(start):
     os.kill(third, signal.SIGKILL)
     run.send("later")
     assert run.until(lambda: run.calls("later"))[0][0] == 1
+
+
+@pytest.mark.parametrize(
+    ("earlier", "is_killed"), [([], True), (["dies_slowly"], True), (["leaves_fork"], True), ([], False)], ids=str
+)
+def test_a_call_that_its_child_never_began_uses_no_attempt(start, earlier, is_killed):
+    [port], limit = free_ports(1), {} if is_killed else {"limit_ms": 2_000}
+    codec = "--key-codec=tests.conformance.handlers.announced:decode"
+    run = start(ISOLATED, "--concurrency=1", f"--listen=127.0.0.1:{port}", codec, **limit)
+    run.until(lambda: "with concurrency" in run.log())
+    run.send(*earlier)
+    run.until(lambda: run.finished() == len(earlier))
+    pid = int((run.directory / "children").read_text())
+    os.kill(pid, signal.SIGUSR1 if "dies_slowly" in earlier else signal.SIGSTOP)
+    run.until(lambda: state(pid) == b"T")
+    run.send("later")
+    if is_killed:
+        run.until(lambda: re.search(r"^flyq_worker_handlers_running\S+ 1", probe(port, "metrics"), re.MULTILINE))
+        os.kill(pid, signal.SIGKILL)
+    assert run.until(lambda: run.calls("later"))[0][0] == 1
+    assert f"idle process {pid} was killed" in run.log()
 
 
 @pytest.mark.skipif(resident_bytes() < 0, reason="needs Linux")
