@@ -330,7 +330,7 @@ KEYS: dict[str, Key] = {
         choice("partition", "topic"), "granularity of /metrics series; use `topic` if there are many partitions"
     ),
     "client.bootstrap_servers": Key(text_list, "bootstrap servers for the CLI: host:port, ..."),
-    "client.client_id": Key(text(255), "client ID of the CLI in broker logs and metrics"),
+    "client.client_id": Key(text(255), "client ID in broker logs and quotas; for workers, `flyq-HOST-PID`"),
     "client.timeout_ms": Key(_TIMEOUT, "the CLI's timeout for connecting and for each request"),
     "client.tls": Key(boolean, "connect with TLS; implied by authority or certificate"),
     "client.authority": Key(text(), "CA file that verifies broker certificates (PEM); empty = the system trust store"),

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import logging
+import os
+import socket
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from flyq.cli.common.logs import configure_logging
 from flyq.cli.common.runtime import Target
@@ -48,6 +52,13 @@ class WorkerOptions(NamedTuple):
     def exit_seconds(self) -> float:
         """The time from a stop signal until the process is ended by force."""
         return self.shutdown_timeout_ms / 1000 + _CLOSE_SECONDS
+
+    def with_default_client_id(self) -> WorkerOptions:
+        """Identify this process in lists of members and jobs. Django's settings can still override the ID."""
+        if "client.client_id" in self.target.explicit_keys:
+            return self
+        settings = replace(self.target.settings, client_id=f"flyq-{socket.gethostname()[:200]}-{os.getpid()}")
+        return self._replace(target=self.target._replace(settings=settings))
 
     def configure_logging(self) -> None:
         configure_logging(self.log_level)

@@ -53,7 +53,7 @@ class WorkerProcess:
     def __init__(self, options: WorkerOptions, replace: Callable[[], NoReturn], *, measured: bool) -> None:
         self._replace = replace
         self._application = None if options.isolate else load_application(options)
-        self._options = with_connection_settings(options)
+        self._options = with_connection_settings(options.with_default_client_id())
         self._pool: ChildPool | None = None
         self._reader: Any = None
         options.configure_logging()

@@ -13,6 +13,7 @@ from typing import Any, Protocol
 import msgspec
 
 from flyq.client.records import ConsumerRecord
+from flyq.model.job_names import job_name
 
 
 class Sends(Protocol):
@@ -94,7 +95,8 @@ def is_context_unchanged(context: Context) -> bool:
 
 
 def name_of(record: ConsumerRecord) -> str:
-    return f"{record.topic}-{record.partition} offset {record.offset}"
+    position, name = f"{record.topic}-{record.partition} offset {record.offset}", job_name(record.headers)
+    return position if name is None else f"{name} at {position}"
 
 
 def position_of(record: ConsumerRecord) -> dict[str, Any]:

@@ -10,6 +10,7 @@ from math import inf
 from flyq.client import tracing
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import log
+from flyq.client.handlers.call import name_of
 from flyq.client.handlers.failure import Failed, Failure, shorten
 from flyq.client.producer.producer import Producer
 from flyq.client.records import ConsumerRecord, RecordMetadata
@@ -100,8 +101,7 @@ class DeadLetters:
         return partial(
             self._cluster.events.emit,
             "dead_letter",
-            (f"{record.topic}-{record.partition} offset {record.offset} failed {attempts} times and was sent to "
-             f"{target}: {failure.text}")
+            f"{name_of(record)} failed {attempts} times and was sent to {target}: {failure.text}"
             + (f"; headers that did not fit: {omitted}" if omitted else ""),
             # A deferred report must not keep the handler's frames alive.
             exception=failure.for_log if write is None else trace.decode(),

@@ -21,6 +21,7 @@ from flyq.client.events import log
 from flyq.client.queue.due_times import not_before
 from flyq.host.clock import boot_time
 from flyq.model.errors import FlyqError, UsageError
+from flyq.model.job_names import name_header
 from flyq.model.names import check_topic_name
 from flyq.outbox.django import publish
 from flyq.tasks.django.checks import check_backend
@@ -84,10 +85,11 @@ class Backend(BaseTaskBackend):
         find_task(task.module_path)
         now, topic = timezone.now().timestamp(), check_topic_name(self.config.queue_topic(task.queue_name))
         arguments = normalize_json(args), normalize_json(kwargs)
-        job, headers = Job(uuid4().hex, task.module_path, *arguments, self.alias, task.queue_name, now), None
+        job = Job(uuid4().hex, task.module_path, *arguments, self.alias, task.queue_name, now)
+        headers = name_header(job.task)
         if task.run_after is not None:
-            job.run_after, headers = task.run_after.timestamp(), self._due_headers(topic, task.run_after)
-        records = [(topic, job.encode(), headers)]
+            job.run_after, headers = task.run_after.timestamp(), headers | self._due_headers(topic, task.run_after)
+        records: list[tuple[str, bytes, Mapping[str, bytes] | None]] = [(topic, job.encode(), headers)]
         if self.config.results:  # first, so that the task does not run if this write fails
             records.insert(0, (self.config.result_topic, Event("READY", now, job=job).encode(), None))
         self._write(job.id, records)

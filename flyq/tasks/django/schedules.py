@@ -13,6 +13,7 @@ from django.utils.json import normalize_json
 from flyq.client.handlers.signature import signature_of
 from flyq.client.periodic.schedule import Schedule
 from flyq.model.errors import FlyqError
+from flyq.model.job_names import name_header
 from flyq.tasks.django.discovery import find_task
 from flyq.tasks.django.options import Options, convert
 from flyq.tasks.messages import Job
@@ -43,7 +44,9 @@ def load_schedule(alias: str, options: Options, name: str) -> Schedule:
         task = find_task(entry.task).using(backend=alias, queue_name=entry.queue)
         signature_of(task.func).bind(*[None] * task.takes_context, *entry.args, **entry.kwargs)
         job = Job(name, entry.task, normalize_json(entry.args), normalize_json(entry.kwargs), alias, task.queue_name)
-        topic = options.queue_topic(job.queue)
-        return Schedule(name, topic, job.encode(), key=name, every=entry.every, cron=entry.cron, zone=entry.zone)
+        topic, headers = options.queue_topic(job.queue), name_header(job.task)
+        return Schedule(
+            name, topic, job.encode(), key=name, headers=headers, every=entry.every, cron=entry.cron, zone=entry.zone
+        )
     except (FlyqError, ImportError, InvalidTask, TypeError, ValueError) as error:
         raise ImproperlyConfigured(f"{origin}: {error}") from error

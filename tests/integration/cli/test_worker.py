@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import sys
 import time
 import urllib.error
@@ -169,6 +170,18 @@ def test_a_job_that_kills_its_process_becomes_the_only_dead_letter(flyq, worker,
     wait_for_log(process, "dead_letter")
     assert stop(process)[0] == 0
     assert flyq("consume", dlq, "-o", "start", "-e").out == b"fatal\n"
+
+
+@pytest.mark.parametrize("variables", [{}, {"FLYQ_CLIENT__CLIENT_ID": "flyq-cli"}], ids=["default", "chosen"])
+def test_warnings_name_the_job_and_lists_name_the_worker(flyq, worker, topic, variables):
+    flyq("admin", "topics", "create", dlq := f"{topic}.dlq")
+    flyq("produce", topic, "-p", 0, "--header", "flyq-name=send\x1b[2J", "x")
+    options = "--attempts=2", "--backoff=1ms", f"--dead-letter-topic={dlq}"
+    process = worker("jobs:fail", *options, source="--queue", **variables)
+    wait_for_log(process, rf"send\x1b[2J at {topic}-0 offset 0: attempt 1 failed")
+    wait_for_log(process, rf"send\x1b[2J at {topic}-0 offset 0 failed 2 times")
+    client_id = "flyq-cli" if variables else f"flyq-{socket.gethostname()}-{process.pid}"
+    assert client_id.encode() in flyq("admin", "groups", "describe", topic, "--members").out.split()
 
 
 def test_a_failed_record_stops_all_processes(flyq, worker, topic):

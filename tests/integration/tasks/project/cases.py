@@ -251,6 +251,18 @@ def test_naive_times():
     assert due <= finished(tasks.add.using(run_after=due).enqueue(1, 2)).finished_at <= datetime.now()
 
 
+def test_every_job_has_the_name_of_its_task(client):
+    later = tasks.add.using(run_after=timezone.now())
+    keys = [task.enqueue(1, 2).id for task in (tasks.add, later, tasks.add.using(backend="outbox"))]
+    publish_pending(client, DjangoStore())
+    names = {}
+    with client.consumer("tasks.default", auto_offset_reset="earliest") as consumer:
+        while not names.keys() >= {*keys, "sum"}:
+            record = consumer.getone()
+            names[(record.key or b"").decode()] = dict(record.headers).get("flyq-name")
+    assert {names[key] for key in (*keys, "sum")} == {b"shop.tasks.add"}
+
+
 def test_a_schedule():
     ticks = until(lambda: len(found := list(Path().glob("signals-sum@*"))) > 1 and found)
     for path in ticks[:2]:
