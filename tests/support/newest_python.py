@@ -8,7 +8,7 @@ from tests.support.commands import ROOT, environment
 from tests.support.distributions import UNOPTIMIZED
 from tests.support.once import BuildOnce
 
-PACKAGES = ["pytest", "pytest-asyncio", "hypothesis", "opentelemetry-sdk", "django>=6", "psycopg[binary]"]
+PACKAGES = ["pytest", "pytest-asyncio", "hypothesis", "opentelemetry-sdk", "django>=6", "psycopg[binary,pool]"]
 
 
 def interpreter(build_once: BuildOnce) -> Path:

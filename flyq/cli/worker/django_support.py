@@ -8,12 +8,37 @@ from typing import Any
 import django
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django import db
+from django.apps import apps
 
 from flyq.client.coroutines import run_returned
 
 
 def set_up() -> None:
-    django.setup()
+    if not apps.ready:  # a second call would apply `LOGGING` again, and disable the loggers of the imported modules
+        django.setup()
+    for alias, database in db.connections.settings.items():
+        if database["OPTIONS"].get("pool"):
+            database["CONN_HEALTH_CHECKS"] = True  # between calls, connections are in the pool, which must check them
+            if db.connections[alias].vendor == "postgresql" and (pool := getattr(db.connections[alias], "pool", None)):
+                _discard_broken_together(pool)
+
+
+def _discard_broken_together(pool: Any) -> None:
+    """Make one broken connection cause a check of all.
+
+    psycopg's pool doubles its pause after each broken one, so a few of them use up its timeout. The pool may exist
+    already, and Django 5 accepts no `check` option, so this replaces the attribute.
+    """
+    check_one = getattr(pool, "_check", None) or pool.check_connection
+
+    def check(connection: Any) -> None:
+        try:
+            check_one(connection)
+        except Exception:
+            pool.check()
+            raise
+
+    pool._check = check
 
 
 def wrap_plain(handler: Callable[..., Any]) -> Callable[..., Any]:

@@ -14,6 +14,7 @@ import pytest
 
 from flyq.host.ports import free_ports
 from tests.support.commands import START_SECONDS, environment, read_line, start, stop
+from tests.support.postgres import Postgres
 
 pytestmark = pytest.mark.slow
 
@@ -257,6 +258,53 @@ def test_django_models_and_broken_connections(flyq, worker, topic, tmp_path, han
     wait_for_log(process, "joined as")
     assert [read_line(process.stdout) for _ in range(3)] == [b"1\n"] * 3
     assert stop(process)[0] == 0
+
+
+POOL_SETTINGS = """
+INSTALLED_APPS = ["pooled.Config"]
+SERVER = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "USER": "test", "NAME": "postgres"}
+DATABASES = {"default": SERVER | {"OPTIONS": {"pool": {"min_size": 10}}}}
+"""
+POOL_HANDLERS = """
+from asgiref.sync import sync_to_async
+from django.apps import AppConfig
+from django.db import connection
+
+class Config(AppConfig):
+    name, path = "pooled", "."
+
+    def ready(self):
+        connection.pool.open(wait=True)
+
+def plain(record):
+    with connection.cursor() as cursor:
+        print(cursor.execute("SELECT 1").fetchone()[0], flush=True)
+
+async def coroutine(record):
+    await sync_to_async(plain)(record)
+"""
+
+
+@pytest.fixture
+def postgres(tmp_path):
+    (server := Postgres(tmp_path / "postgres")).start()
+    yield server
+    server.stop()
+
+
+@pytest.mark.privileged
+def test_broken_connections_in_djangos_pool_cost_no_attempt(postgres, flyq, worker, topic, tmp_path):
+    (tmp_path / "settings.py").write_text(POOL_SETTINGS)
+    (tmp_path / "pooled.py").write_text(POOL_HANDLERS)
+    variables = {"DJANGO_SETTINGS_MODULE": "settings", "PGPORT": str(postgres.port)}
+    options = "--attempts=1", "--concurrency=1"
+    workers = [worker(f"pooled:{name}", "-g", name, *options, **variables) for name in ("plain", "coroutine")]
+    for process in workers:
+        wait_for_log(process, "joined as")
+    postgres.stop()
+    postgres.start()
+    flyq("produce", topic, "x")
+    assert [read_line(process.stdout) for process in workers] == [b"1\n"] * 2
 
 
 TRACED = """
