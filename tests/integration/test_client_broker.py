@@ -12,7 +12,9 @@ import flyq
 from flyq import TopicPartition
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
+from flyq.broker.services.coordination.groups import GroupHandlers
 from flyq.client.api import Client
+from flyq.client.group.offsets import fetch_committed, store_start_offsets
 from flyq.model import errors as e
 from flyq.testing import FlyqBroker
 from tests.support.fake_broker import Events
@@ -205,3 +207,29 @@ async def test_an_oversized_item_is_refused_individually_and_by_name(client: Cli
     with pytest.raises(e.InvalidName, match="at most 249"):
         await admin.alter_configs(long, {"retention.ms": "7d"})
     assert list(await admin.describe_topics()) == ["fine"]
+
+
+async def test_start_offsets_are_stored_while_the_first_member_joins(tmp_path: Path, monkeypatch) -> None:
+    commit, queued, joined = GroupHandlers._commit, asyncio.Event(), asyncio.Event()
+
+    async def after_the_join(self, message):
+        queued.set()
+        await joined.wait()
+        return await commit(self, message)
+
+    monkeypatch.setattr(GroupHandlers, "_commit", after_the_join)
+    broker = Broker(config(tmp_path))
+    await broker.start()
+    try:
+        async with asyncio.timeout(HANG_SECONDS), flyq.connect(broker.address) as client:
+            await client.admin.create_topics({"t": {"num_partitions": 1}})
+            key = ((await client.admin.describe_topics(["t"]))["t"].topic_id, 0)
+            cluster = client._require_open_cluster()
+            storing = asyncio.create_task(store_start_offsets(cluster, b"g", {key: 0}, HANG_SECONDS))
+            await queued.wait()
+            async with client.consumer("t", group_id="g", auto_offset_reset="earliest"):
+                joined.set()
+                assert await storing is None
+                assert (await fetch_committed(cluster, b"g", [key]))[key].initial
+    finally:
+        await broker.stop(True)

@@ -23,7 +23,7 @@ from flyq.metadata.commands.group_commands import CreateOffsetsTopic
 from flyq.metadata.image.group_image import NO_OFFSETS, GroupsImage, OffsetEntry, OffsetsPartition, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import Outcome
-from flyq.model.errors import NotAvailable, NotCoordinator, NotReady
+from flyq.model.errors import GroupHasMembers, NotAvailable, NotCoordinator, NotReady
 from flyq.model.feature_levels import SHARE_GROUPS_LEVEL, START_OFFSETS_LEVEL
 from flyq.model.ids import REWOUND_MEMBER, START_MEMBER, PartitionId
 from flyq.model.messages.core import error_fields
@@ -223,13 +223,18 @@ class GroupHandlers:
         return self._commit(message)
 
     async def _prepare_and_commit(self, message: OffsetCommitRequest) -> Reply[OffsetCommitResponse]:
-        group = (await self._directory.groups_for(message.partitions)).group(message.group)
+        await self._directory.groups_for(message.partitions)
+        is_below = self._context.image().feature_level < START_OFFSETS_LEVEL
+        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+        reply = await self._commit(message)
         # A commit with the reserved member id `START_MEMBER` sets start offsets, which say where a group begins before
-        # its first real commit. Setting them for a group that has members needs a higher feature level.
-        if message.member == START_MEMBER and group is not None and len(group.members):
-            deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+        # its first real commit. Setting them for a group that has members needs a higher feature level. Only the result
+        # shows that, because a member can join while the commit is in flight.
+        errors = (result.error for result in reply.message.partitions)
+        if is_below and message.member == START_MEMBER and GroupHasMembers.code in errors:
             await self._proposer.raise_feature_level(START_OFFSETS_LEVEL, deadline)
-        return await self._commit(message)
+            return await self._commit(message)
+        return reply
 
     def _commit(self, message: OffsetCommitRequest) -> asyncio.Future[Reply[OffsetCommitResponse]]:
         commit = offset_commit(message, self._context.wall_ms())
