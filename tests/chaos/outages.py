@@ -77,7 +77,11 @@ async def slow_reads(context, node):
 
 @contextlib.asynccontextmanager
 async def flush_queue(context, node):
-    """Flushes are moderately slow, and many partitions need one at the same time."""
+    """Flushes are moderately slow, and many partitions need one at the same time.
+
+    Yields whether the broker has an append journal. One flush then serves all partitions, so no write waits for a
+    thread, and the disk is not stalled (B6).
+    """
     async with _extra_topic(context, "wide", QUEUED_PARTITIONS) as write:
 
         async def keep_writing():
@@ -89,7 +93,7 @@ async def flush_queue(context, node):
         writer = asyncio.create_task(keep_writing())
         try:
             async with _injected(f"slow {QUEUED_FLUSH_SECONDS}", context, node):
-                yield
+                yield context.cluster.settings.get("FLYQ_STORAGE__JOURNAL_BYTES") != "0"
         finally:
             writer.cancel()
             await asyncio.gather(writer, return_exceptions=True)
@@ -157,7 +161,7 @@ async def _choose_broker(context, step, probe):
     return node
 
 
-async def _check_service(context, step, probe, node, *, quiet, shown_by=None):
+async def _check_service(context, step, probe, node, *, quiet, shown_by=None, is_tolerated=False):
     """Check service until the reports have been checked and the fault has been held long enough."""
     end = time.monotonic() + context.limits.hold
     if quiet:
@@ -165,7 +169,8 @@ async def _check_service(context, step, probe, node, *, quiet, shown_by=None):
     late = await probe.run_round(context.limits.service)
     healthy_node = context.cluster.others(node)[0]
     shown_by = shown_by or reports.about_broker(node.node_id)
-    shown = asyncio.create_task(reports.expect_shown(context, step, healthy_node, shown_by))
+    expected = asyncio.sleep(0) if is_tolerated else reports.expect_shown(context, step, healthy_node, shown_by)
+    shown = asyncio.create_task(expected)
     try:
         if quiet:
             await shown
@@ -188,8 +193,8 @@ async def outage(impair, context, step, *, quiet=False):
     await context.wait_until_healthy()
     async with open_probe(context.cluster, RECOVERY_SECONDS) as probe:
         node = await _choose_broker(context, step, probe)
-        async with impair(context, node):
-            await _check_service(context, step, probe, node, quiet=quiet)
+        async with impair(context, node) as is_tolerated:
+            await _check_service(context, step, probe, node, quiet=quiet, is_tolerated=is_tolerated)
         await context.wait_until_healthy()
         await reports.expect_cleared(context, step, node)
 
