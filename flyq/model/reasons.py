@@ -28,6 +28,7 @@ IMPORTING = "importing"  # closed until an import from Kafka is finished; the cl
 DAMAGED_DATA = "damaged-data"
 DATA_LOSS = "data-loss"
 RECORDS_SET_ASIDE = "records-set-aside"  # a follower has kept records that its leader lacks
+DELETION_UNDONE = "deletion-undone"  # a leader serves records that a follower has deleted
 PRODUCER_LIMIT = "producer-limit"  # a partition's limit on tracked idempotent producers
 QUARANTINED = "quarantined"  # data that does not match the metadata is kept in a separate directory
 REMOVAL_FAILED = "removal-failed"

@@ -1,4 +1,4 @@
-"""Advice about connection settings, in the terms of whoever configures the client."""
+"""Advice about connection settings, in terms of the way in which the client was configured."""
 
 from __future__ import annotations
 

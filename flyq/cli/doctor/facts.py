@@ -11,6 +11,7 @@ import msgspec
 
 from flyq.cli.common.leader_reports import LeaderReports, leader_reports
 from flyq.cli.common.runtime import Target
+from flyq.cli.doctor import log_starts
 from flyq.cli.doctor.finding import abbreviate
 from flyq.cli.exporter.snapshot import ClusterPoller, Position, compile_name_filter
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
@@ -104,6 +105,7 @@ class Facts(msgspec.Struct):
     metrics: dict[int, str] = {}
     failed_checks: dict[str, str] = {}
     accelerator_problem: str | None = None
+    undone_deletions: list[log_starts.UndoneDeletion] = []
     transactions: list[TransactionInfo] = []
     """Only transactions that are open or wait for markers."""
     raft_timed_out: list[int] = []
@@ -182,6 +184,7 @@ async def _query_cluster(client: Client, facts: Facts, tls: SSLContext | None, a
         "lag of groups": (_lagging_positions(client, facts), []),
         "compaction": (admin.compaction_by_broker(compacted_only=True), {}),
         "indexes": (_indexes(client), []),
+        "log start offsets": (log_starts.collect(admin), []),
     }
     # A broker without a port lacks the listener through which the client connected.
     registered_brokers = [info for info in facts.cluster.brokers if info.port] if facts.cluster is not None else []
@@ -197,9 +200,8 @@ async def _query_cluster(client: Client, facts: Facts, tls: SSLContext | None, a
     for broker, error in errors.items():
         if not isinstance(error, UnknownApi):
             facts.failed_checks[f"queues and dead letters of broker {broker}"] = error.message
-    raft, brokers, facts.partitions, topics, facts.cluster_configs, facts.groups, facts.lagging, compaction, indexes = (
-        responses
-    )
+    raft, brokers, facts.partitions, topics, facts.cluster_configs, facts.groups, facts.lagging = responses[:7]
+    compaction, indexes, facts.undone_deletions = responses[7:]
     facts.indexes = [(found.broker_id, found.index) for found in indexes if found.index.gap_count]
     facts.topics = list(topics.values())
     for node, status in raft.items():

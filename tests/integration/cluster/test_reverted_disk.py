@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import shutil
 from pathlib import Path
 
@@ -162,3 +163,40 @@ async def test_a_replica_that_moved_away_keeps_only_what_the_leader_lacks(cluste
         assert await values(cluster, "log", "set-aside", "read", str(away.data)) == late
     else:
         assert not list(away.data.rglob("orders*"))
+
+
+async def test_doctor_reports_a_deletion_that_the_leader_cannot_verify(cluster):
+    intact, reverted, other = cluster.nodes.values()
+    client, tp = await cluster.client(), TopicPartition("orders", 0)
+    configs = {"cleanup.policy": "compact,delete", "segment.bytes": "4KiB", "min.compaction.lag.ms": 0}
+    await client.admin.create_topics({"orders": {"num_partitions": 1, "configs": configs}})
+    await move(cluster, tp, [2, 1])
+    async with client.producer(compression="none") as producer:
+        await producer.send_many("orders", [(b"key", b"replaced"), (b"key", b"deleted")])
+        for number in range(3):
+            await producer.send_and_wait("orders", os.urandom(2000).hex().encode(), key=b"%d" % number)
+
+    async def is_compacted():
+        await client.admin.run_compaction(["orders"], wait=True)
+        logs = await client.admin.describe_logs(["orders"])
+        return {each.broker_id for each in logs if each.log.compacted_to >= 2} == {1, 2}
+
+    async def undone():
+        _, output, _ = await command(cluster, "doctor", "--format", "json")
+        return [it for it in json.loads(output)["findings"] if it["code"] == "deletion-undone"]
+
+    await cluster.until(is_compacted, "both replicas have compacted the first batch")
+    await copy_disk(cluster, reverted)
+    await client.admin.delete_records({tp: 2})
+    await asyncio.gather(intact.kill(), reverted.kill(), other.kill())
+    revert(cluster, reverted)
+    await cluster.start([reverted, other])
+    assert "deleted" in await served(cluster)
+    await intact.start()
+    await cluster.in_sync()
+    [finding] = await undone()
+    assert finding["seen"] == "the leader serves offsets 0 to 1, which broker 1 has deleted"
+    arguments = finding["advice"].partition("run flyq ")[2].partition(";")[0].split()
+    assert (await command(cluster, *arguments[:3], "--yes", *arguments[3:]))[0] == 0
+    assert "deleted" not in await served(cluster)
+    assert await undone() == []
