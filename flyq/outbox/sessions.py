@@ -1,52 +1,76 @@
-"""Checks that an outbox row joins the SQLAlchemy transaction that saves the application's data."""
+"""Checks that an outbox row joins the SQLAlchemy transaction that saves the application's data.
+
+A session commits each of its connections separately. So if its transaction writes any data, every outbox row must be
+on a connection with such data. That is checked for each new row, after each flush and before the commit.
+"""
 
 from __future__ import annotations
 
 import logging
+import re
+from dataclasses import dataclass, field
 from typing import Any
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, ref
 
 import sqlalchemy as sa
 from sqlalchemy.orm import Session, SessionTransaction
 
 from flyq.model.errors import UsageError
+from flyq.outbox import routing
 from flyq.outbox.rows import NOT_IN_TRANSACTION
 
 _log = logging.getLogger("flyq.outbox")
-_CHOOSE = "pass the connection that saves the data, as in session.connection(bind_arguments={'mapper': Order})"
-
-_uncommitted: WeakKeyDictionary[SessionTransaction, tuple[sa.Connection, str]] = WeakKeyDictionary()
-"""The connection and topic of the latest row of each open transaction or savepoint."""
-
-
-def connection_for(session: Session, table: str) -> sa.Connection:
-    """Return the session's connection to the database that has the table. Raises `UsageError` if several could."""
-    binds: dict[Any, Any] = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})  # 2.1, 2.0
-    if not binds:
-        return session.connection()
-    # SQLAlchemy has no public list of the databases that a transaction has used.
-    used = set(getattr(session.get_transaction(), "_connections", ()))
-    candidates = {bind for key, bind in binds.items() if isinstance(key, sa.Table) and key.name == table}
-    default = {session.bind} - {None}
-    if not candidates:
-        bases = {bind for key, bind in binds.items() if _is_base_with(key, table)}
-        candidates = bases & used or default & used or bases or default or set(binds.values())
-    candidates = candidates & used or candidates
-    if len(candidates) > 1:
-        problem = f"the session has several databases that could hold {table}"
-        if not default:
-            raise UsageError(f"{problem}; {_CHOOSE}")
-        _log.warning("%s, so publish() uses the default one; %s", problem, _CHOOSE)
-        candidates = default
-    elif used and candidates.isdisjoint(used):
-        _log.warning("publish() uses a database that the transaction has not, so they commit separately; %s", _CHOOSE)
-    return session.connection(bind_arguments={"bind": candidates.pop()})
+_TEXT_WRITE = re.compile(
+    r"(?:\s|--.*|/\*(?s:.*?)\*/)*+(?:WITH\b(?s:.*?)[()]\s*)?(?:INSERT|UPDATE|DELETE|MERGE|REPLACE|CALL)\s+[^\s(]", re.I
+)
 
 
-def _is_base_with(key: object, table: str) -> bool:
-    """Whether `key` is a declarative base whose metadata has the table."""
-    metadata = vars(key).get("metadata") if isinstance(key, type) else None
-    return isinstance(metadata, sa.MetaData) and any(each.name == table for each in metadata.tables.values())
+@dataclass
+class _Work:
+    """What a transaction or savepoint has done, and not rolled back."""
+
+    written: set[sa.Connection] = field(default_factory=set)
+    """The connections that have the application's data."""
+    rows: dict[sa.Connection, str] = field(default_factory=dict)
+    """The connections that have outbox rows, each with its latest topic."""
+
+    def add(self, other: _Work) -> None:
+        self.written |= other.written
+        self.rows |= other.rows
+
+
+_work: WeakKeyDictionary[SessionTransaction, _Work] = WeakKeyDictionary()
+_sessions: WeakKeyDictionary[sa.Connection, ref[Session]] = WeakKeyDictionary()
+
+
+def insert(session: Session, table: sa.Table, columns: dict[str, Any]) -> None:
+    """Store a row with the session's data. Raises `UsageError` if they would not commit together."""
+    session.flush()  # The row's id must be drawn after the application's row locks, which order the transactions.
+    for earlier in routing.used_connections(session):
+        if earlier not in _sessions:  # in use since before this module was imported, so it may have been written to
+            _began(session, None, earlier)
+            _current_work(session).written.add(earlier)
+    work = _all_work(session)
+    connection = routing.connection_for(session, table, work.written)
+    work.rows[connection] = columns["topic"]
+    _require_together(session, work)
+    require_transaction(connection)
+    connection.execute(table.insert(), columns)
+    _current_work(session).rows[connection] = columns["topic"]
+
+
+def _require_together(session: Session, work: _Work) -> None:
+    for connection, topic in work.rows.items():
+        if work.written and connection not in work.written and not session.twophase:
+            raise UsageError(
+                f"the record for {topic} and the data would commit separately: the session writes the outbox to "
+                f"{connection.engine!r}, but the data to another connection, of {_engines(work.written)}. Route "
+                f"flyq_outbox like the data, or {routing.CHOOSE}"
+            )
+
+
+def _engines(connections: set[sa.Connection]) -> str:
+    return " and ".join(sorted(repr(connection.engine) for connection in connections))
 
 
 def require_transaction(connection: sa.Connection) -> None:
@@ -68,39 +92,75 @@ def _is_autocommit(connection: sa.Connection) -> bool:
     return bool(mode) if isinstance(mode, int) else connection._is_autocommit_isolation()
 
 
-def warn_unless_ended(session: Session, connection: sa.Connection, topic: str) -> None:
-    """Log a warning if the session is closed without a commit or a rollback."""
-    if transaction := _innermost(session):
-        _uncommitted[transaction] = connection, topic
-
-
 def _innermost(session: Session) -> SessionTransaction | None:
     return session.get_nested_transaction() or session.get_transaction()
+
+
+def _current_work(session: Session) -> _Work:
+    transaction = _innermost(session)
+    return _Work() if transaction is None else _work.setdefault(transaction, _Work())
+
+
+def _all_work(session: Session) -> _Work:
+    total, transaction = _Work(), _innermost(session)
+    while transaction is not None:
+        if work := _work.get(transaction):
+            total.add(work)
+        transaction = transaction.parent
+    return total
+
+
+@sa.event.listens_for(Session, "after_begin")
+def _began(session: Session, _transaction: object, connection: sa.Connection) -> None:
+    _sessions[connection] = ref(session)
+
+
+@sa.event.listens_for(sa.Engine, "after_cursor_execute")
+def _executed(connection: sa.Connection, _cursor: object, sql: str, _values: object, context: Any, _many: bool) -> None:
+    if (owner := _sessions.get(connection)) is None or (session := owner()) is None:
+        return
+    if (getattr(context, "is_crud", False) or _TEXT_WRITE.match(sql)) and "flyq_outbox" not in sql:
+        _current_work(session).written.add(connection)
+
+
+@sa.event.listens_for(Session, "after_flush_postexec")
+@sa.event.listens_for(Session, "before_commit")
+def _check(session: Session, _flush: object = None) -> None:
+    """The data may be written after the row. A commit's own flush follows `before_commit`."""
+    _require_together(session, _all_work(session))
 
 
 @sa.event.listens_for(Session, "after_rollback")
 def _forget(session: Session) -> None:
     if transaction := _innermost(session):
-        _uncommitted.pop(transaction, None)
+        _work.pop(transaction, None)
 
 
 @sa.event.listens_for(Session, "after_commit")
 def _committed(session: Session) -> None:
-    if not session.in_nested_transaction():
-        _forget(session)
+    if session.in_nested_transaction():
+        return
+    work = _all_work(session)
+    if work.rows and len(work.written) > 1 and not session.twophase:
+        _log.warning(
+            "a transaction wrote to %s, which commit separately, and its records commit only with the data of %s; %s",
+            *(_engines(work.written), _engines(set(work.rows)), routing.CHOOSE),
+        )
+    _forget(session)
 
 
 @sa.event.listens_for(Session, "after_transaction_end")
 def _ended(session: Session, transaction: SessionTransaction) -> None:
-    if (row := _uncommitted.pop(transaction, None)) is None:
+    if (work := _work.pop(transaction, None)) is None:
         return
-    connection, topic = row
     if transaction.parent is not None:
-        _uncommitted[transaction.parent] = row
-    # A session that has joined its connection's transaction leaves the outcome to that connection.
-    elif not connection.in_transaction() or session.join_transaction_mode == "create_savepoint":
-        _log.warning(
-            "a record for %s was discarded, because its session was closed without a commit or a rollback; call "
-            "publish() before the commit() that saves the data",
-            topic,
-        )
+        _work.setdefault(transaction.parent, _Work()).add(work)
+        return
+    for connection, topic in work.rows.items():
+        # A session that has joined its connection's transaction leaves the outcome to that connection.
+        if not connection.in_transaction() or session.join_transaction_mode == "create_savepoint":
+            _log.warning(
+                "a record for %s was discarded, because its session was closed without a commit or a rollback; call "
+                "publish() before the commit() that saves the data",
+                topic,
+            )

@@ -22,7 +22,7 @@ from flyq.outbox.store import MAX_COUNTED_ROWS, Backlog, Scan, Store, describe_l
 from flyq.records.type_variables import K, V
 
 if TYPE_CHECKING:
-    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, async_scoped_session
 
 __all__ = ["SqlAlchemyStore", "add_tables", "apublish", "publish"]
 
@@ -82,14 +82,15 @@ def publish(
         value_serializer: The same for the value.
 
     Raises:
-        UsageError: The session is asynchronous or in autocommit mode, or it is unclear which database to use.
+        UsageError: The session is asynchronous or in autocommit mode, it is unclear which database to use, or the
+            record and the data would commit separately. If the data is written later, the flush or commit raises this.
         InvalidRecord: An argument has the wrong type, or a serializer failed.
     """
     _insert(session, new_columns(topic, value, key, headers, RecordSerializer.of(key_serializer, value_serializer)))
 
 
 async def apublish(
-    session: AsyncSession | AsyncConnection,
+    session: AsyncSession | async_scoped_session[AsyncSession] | AsyncConnection,
     topic: str,
     value: V | Data,
     *,
@@ -108,7 +109,17 @@ async def apublish(
         headers: The headers.
         key_serializer: A codec, or a function that converts the key to bytes. It is not called for None.
         value_serializer: The same for the value.
+
+    Raises:
+        UsageError: The session is synchronous, or as for `publish`.
+        InvalidRecord: As for `publish`.
     """
+    from sqlalchemy.ext.asyncio import async_scoped_session  # needs greenlet, unlike the rest of this module
+
+    if isinstance(session, async_scoped_session):
+        session = session()
+    if not hasattr(session, "run_sync"):
+        raise UsageError(f"apublish() needs an AsyncSession or AsyncConnection, not {type(session).__name__}")
     serializer = RecordSerializer.of(key_serializer, value_serializer)
     await session.run_sync(_insert, new_columns(topic, value, key, headers, serializer))
 
@@ -117,18 +128,14 @@ def _insert(session: object, columns: dict[str, Any]) -> None:
     if isinstance(session, scoped_session):
         session = session()
     if isinstance(session, Session):
-        session.flush()  # The row's id must be drawn after the application's row locks, which order the transactions.
-        connection = sessions.connection_for(session, _ROWS.name)
+        sessions.insert(session, _ROWS, columns)
     elif isinstance(session, sa.Connection):
-        connection = session
+        sessions.require_transaction(session)
+        session.execute(_ROWS.insert(), columns)
     else:
         raise UsageError(
             f"publish() needs a Session or Connection, not {type(session).__name__}; with asyncio, await apublish()"
         )
-    sessions.require_transaction(connection)
-    connection.execute(_ROWS.insert(), columns)
-    if isinstance(session, Session):
-        sessions.warn_unless_ended(session, connection, columns["topic"])
 
 
 class SqlAlchemyStore(Store):

@@ -1,5 +1,7 @@
 """`publish` joins the right SQLAlchemy transaction, or reports the mistake."""
 
+import contextlib
+
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
@@ -37,12 +39,15 @@ def billing(tmp_path):
 @pytest.mark.parametrize("has_default", [False, True])
 @pytest.mark.parametrize("keys", [[Base], [Invoice, TABLE], [Invoice]], ids=["base", "table", "model"])
 def test_binds(main, billing, has_default, keys, caplog):
-    with Session(main if has_default else None, binds=dict.fromkeys(keys, billing)) as session, session.begin():
+    is_separate = has_default and keys == [Invoice]
+    with (
+        pytest.raises(UsageError, match="commit separately") if is_separate else contextlib.nullcontext(),
+        Session(main if has_default else None, binds=dict.fromkeys(keys, billing)) as session,
+        session.begin(),
+    ):
         session.add(Invoice())
         publish(session, "invoices", "1")
-    is_separate = has_default and keys == [Invoice]
-    assert (waiting(main), waiting(billing)) == ((1, 0) if is_separate else (0, 1))
-    assert ("commit separately" in caplog.text) == is_separate
+    assert (waiting(main), waiting(billing), caplog.text) == (0, 0 if is_separate else 1, "")
 
 
 def test_an_unclear_database_is_refused(main, billing):
