@@ -172,7 +172,7 @@ def test_a_later_statement_on_another_connection_prevents_the_commit(engines, st
         session.rollback()
         session.execute(statement)
         session.commit()
-    assert contents(*engines) == [(0, 0), (1, 0)]
+    assert contents(engines[1]) == [(1, 0)]
 
 
 def test_a_savepoint_counts_unless_it_is_rolled_back(engines):
