@@ -16,7 +16,7 @@ from sqlalchemy.util import greenlet_spawn
 from flyq.client.serialization import RecordSerializer, Serializer
 from flyq.model.errors import UsageError
 from flyq.model.limits import MAX_BATCH_BYTES
-from flyq.outbox import sessions
+from flyq.outbox import mysql, sessions
 from flyq.outbox.rows import MAX_LISTED_KEY_BYTES, Data, Headers, Row, RowInfo, new_columns
 from flyq.outbox.store import MAX_COUNTED_ROWS, Backlog, Scan, Store, describe_location
 from flyq.records.type_variables import K, V
@@ -150,6 +150,7 @@ class SqlAlchemyStore(Store):
     def __init__(self, engine: sa.Engine | AsyncEngine) -> None:
         self._engine = engine if isinstance(engine, sa.Engine) else engine.sync_engine
         self._is_sqlite = engine.dialect.name == "sqlite"
+        self._is_mysql = engine.dialect.name in mysql.VENDORS
         self.is_async = engine.dialect.is_async
         if self.is_async:
             self.errors = (Exception,)  # SQLAlchemy does not wrap the connection errors of asyncpg
@@ -175,9 +176,12 @@ class SqlAlchemyStore(Store):
         columns = _ROWS.c
         sizes = [sa.func.coalesce(sa.func.length(columns[name]), 0) for name in ("key", "value", "headers")]
         short_key = sa.case((sizes[0] <= MAX_LISTED_KEY_BYTES, columns["key"]))
+        topic: sa.ColumnElement[Any] = columns.topic
+        if self._is_mysql:  # which compares text without case
+            topic = sa.type_coerce(sa.cast(topic, sa.LargeBinary), sa.String)
         query = sa.select(columns.id, columns.topic, short_key, sizes[0] + sizes[1] + sizes[2]).where(
-            columns.topic.not_in(scan.except_topics),
-            *((columns.topic != topic) | columns["key"].is_distinct_from(key) for topic, key in scan.except_keys),
+            topic.not_in(scan.except_topics),
+            *((topic != name) | columns["key"].is_distinct_from(key) for name, key in scan.except_keys),
             sa.true() if scan.after is None else columns.id > scan.after,
             sa.true() if scan.up_to is None else columns.id <= scan.up_to,
         )
@@ -191,7 +195,14 @@ class SqlAlchemyStore(Store):
 
     def delete(self, ids: Sequence[int], tokens: Sequence[UUID]) -> int:
         with self._connect() as connection, connection.begin():
-            return connection.execute(_ROWS.delete().where(_ROWS.c.id.in_(ids), _ROWS.c.token.in_(tokens))).rowcount
+            matches = _ROWS.c.id.in_(ids) & _ROWS.c.token.in_(tokens)
+            if not self._is_mysql:
+                return connection.execute(_ROWS.delete().where(matches)).rowcount
+            if not (found := connection.scalars(sa.select(_ROWS.c.id).where(matches)).all()):
+                return 0
+            name = sa.table(_ROWS.name, schema=connection.schema_for_object(_ROWS))
+            table = connection.dialect.identifier_preparer.format_table(name)
+            return connection.exec_driver_sql(mysql.delete_statement(table, found, tokens)).rowcount
 
     def count(self, ids: Sequence[int], tokens: Sequence[UUID]) -> int:
         return len(self._all(sa.select(_ROWS.c.id).where(_ROWS.c.id.in_(ids), _ROWS.c.token.in_(tokens))))

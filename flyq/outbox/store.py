@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple, TypeVar
 from uuid import UUID
 
+from flyq.outbox import mysql
 from flyq.outbox.rows import Row, RowInfo, TopicKey
 
 T = TypeVar("T")
@@ -94,6 +95,8 @@ def describe_location(vendor: str, name: object, first_row: Callable[[str], Sequ
     """Implement `Store.location`, given the configured name and a function that runs a query."""
     if vendor == "sqlite":
         return str(first_row("PRAGMA database_list")[2]) or ":memory:"
+    if vendor in mysql.VENDORS:
+        mysql.require_committed_reads(first_row)  # a relay asks for the location before it reads any row
     if vendor != "postgresql":
         return str(name)
     name, has_control_data = first_row(

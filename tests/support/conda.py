@@ -20,6 +20,7 @@ PACKAGES = {
     "kube-controller-manager": "kubernetes-server=1.34.3",
     "kube-scheduler": "kubernetes-server=1.34.3",
     "kubectl": "kubernetes-client=1.34.3",
+    "mysqld": "mysql-server=9.6.0",
     "postgres": "postgresql=18.6",
     "python": "python=3.15.1",
     "weed": "seaweedfs=4.18",

@@ -14,7 +14,7 @@ from flyq.host.ports import free_ports
 from tests.support import conda
 
 # PostgreSQL refuses to run as root. In a user namespace it has another id, and can still read root's directories.
-_NOT_ROOT = ["unshare", "--user", "--map-user=1000", "--map-group=1000"] if os.geteuid() == 0 else []
+NOT_ROOT = ["unshare", "--user", "--map-user=1000", "--map-group=1000"] if os.geteuid() == 0 else []
 
 
 class Postgres:
@@ -23,11 +23,11 @@ class Postgres:
         self._directory = directory
         [self.port] = free_ports(1)
         initdb = [self._program.with_name("initdb"), "--no-sync", "--auth=trust", "--username=test", "--encoding=UTF8"]
-        subprocess.run([*_NOT_ROOT, *initdb, "--no-locale", directory], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run([*NOT_ROOT, *initdb, "--no-locale", directory], check=True, stdout=subprocess.DEVNULL)
 
     def start(self):
         options = ["-D", self._directory, "-h", "127.0.0.1", "-p", str(self.port), "-k", "", "-F"]
-        self._process = subprocess.Popen([*_NOT_ROOT, self._program, *options])
+        self._process = subprocess.Popen([*NOT_ROOT, self._program, *options])
         deadline = time.monotonic() + 60
         while True:
             try:

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Mapping
 from importlib.util import find_spec
+from inspect import signature
+from typing import Any
 
 from flyq.cli.common.django_settings import with_django_settings
 from flyq.cli.common.runtime import Target
@@ -53,10 +56,28 @@ def _sqlalchemy_store(text: str) -> Store:
             url = url.set(drivername=f"postgresql+{driver}")
         if driver == "asyncpg":  # which has another name for libpq's parameter
             url = url.set(query={"ssl" if name == "sslmode" else name: value for name, value in url.query.items()})
+        options: dict[str, Any] = {
+            "hide_parameters": True,
+            "connect_args": _without_named_statements(driver, url.query),
+        }
         if not url.get_dialect().is_async:
-            return SqlAlchemyStore(create_engine(url, hide_parameters=True))
+            return SqlAlchemyStore(create_engine(url, **options))
         from sqlalchemy.ext.asyncio import create_async_engine
 
-        return SqlAlchemyStore(create_async_engine(url, hide_parameters=True))
+        return SqlAlchemyStore(create_async_engine(url, **options))
     except (ArgumentError, ValueError):  # the message could quote the password
         raise UsageError("the database URL is invalid; expected postgresql://USER@HOST/NAME or similar") from None
+
+
+def _without_named_statements(driver: str, query: Mapping[str, object]) -> dict[str, Any]:
+    """Return driver arguments for a pooler such as PgBouncer, which gives each transaction another server session."""
+    if driver in ("psycopg", "psycopg_async"):
+        return {"prepare_threshold": None}
+    if driver == "asyncpg" and query.get("prepared_statement_cache_size", "0") == "0":
+        from sqlalchemy.dialects.postgresql.asyncpg import AsyncAdapt_asyncpg_connection as Adapter
+
+        arguments: dict[str, Any] = {"prepared_statement_cache_size": 0, "statement_cache_size": 0}
+        if "prepared_statement_name_func" in signature(Adapter).parameters:  # early releases of 2.0 lack it
+            arguments["prepared_statement_name_func"] = lambda: ""  # asyncpg 0.30 names even uncached statements
+        return arguments
+    return {}

@@ -11,12 +11,13 @@ from uuid import UUID, uuid4
 from asgiref.sync import sync_to_async
 from django import db
 from django.apps import apps as registry
-from django.db.models import Case, CharField, Max, When
+from django.db.models import Case, CharField, F, Func, Max, When
 from django.db.models.functions import Cast, Coalesce, Length
 from django.utils import timezone
 
 from flyq.client.serialization import RecordSerializer, Serializer
 from flyq.model.errors import UsageError
+from flyq.outbox import mysql
 from flyq.outbox.rows import MAX_LISTED_KEY_BYTES, NOT_IN_TRANSACTION, Data, Headers, Row, RowInfo, new_columns
 from flyq.outbox.store import MAX_COUNTED_ROWS, Backlog, Scan, Store, describe_location
 from flyq.records.type_variables import K, V
@@ -80,6 +81,7 @@ class DjangoStore(Store):
             raise UsageError(f"the relay needs a database with AUTOCOMMIT, which {using!r} disables")
         self._using = using
         self._is_sqlite = db.connections[using].vendor == "sqlite"
+        self._is_mysql = db.connections[using].vendor in mysql.VENDORS
 
     def identity(self) -> UUID:
         token: UUID = _objects("Identity", self._using).get_or_create(id=1, defaults={"token": uuid4()})[0].token
@@ -102,9 +104,12 @@ class DjangoStore(Store):
     def scan(self, scan: Scan) -> list[RowInfo]:
         bounds = {"id__gt": scan.after, "id__lte": scan.up_to}
         rows = self._rows().filter(**{lookup: bound for lookup, bound in bounds.items() if bound is not None})
+        as_bytes = Func("topic", template="CAST(%(expressions)s AS BINARY)", output_field=CharField())
+        # MySQL compares text without case.
+        rows = rows.alias(exact_topic=as_bytes if self._is_mysql else F("topic"), key_size=Length("key"))
         for topic, key in scan.except_keys:
-            rows = rows.exclude(topic=topic, key=key)
-        rows = rows.exclude(topic__in=scan.except_topics).alias(key_size=Length("key"))
+            rows = rows.exclude(exact_topic=topic, key=key)
+        rows = rows.exclude(exact_topic__in=scan.except_topics)
         short_key = Case(When(key_size__lte=MAX_LISTED_KEY_BYTES, then="key"))
         size = sum(Coalesce(Length(name), 0) for name in ("key", "value", "headers"))
         return [RowInfo.of(row) for row in rows.values_list("id", "topic", short_key, size)[: scan.limit]]
@@ -115,8 +120,14 @@ class DjangoStore(Store):
         return [Row.of(row, is_sqlite=self._is_sqlite) for row in rows]
 
     def delete(self, ids: Sequence[int], tokens: Sequence[UUID]) -> int:
-        count: int = self._rows().filter(id__in=ids, token__in=tokens).delete()[0]
-        return count
+        rows = self._rows().filter(id__in=ids, token__in=tokens)
+        if not self._is_mysql:
+            return int(rows.delete()[0])
+        if not (found := list(rows.values_list("id", flat=True))):
+            return 0
+        with db.connections[self._using].cursor() as cursor:
+            cursor.execute(mysql.delete_statement(rows.model._meta.db_table, found, tokens))
+            return int(cursor.rowcount)
 
     def count(self, ids: Sequence[int], tokens: Sequence[UUID]) -> int:
         return int(self._rows().filter(id__in=ids, token__in=tokens).count())

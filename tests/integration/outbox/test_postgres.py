@@ -12,6 +12,7 @@ import threading
 import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
+from uuid import uuid4
 
 import httpx
 import pytest
@@ -22,11 +23,12 @@ import flyq
 from flyq.cli.outbox.stores import open_store
 from flyq.errors import UsageError
 from flyq.host.ports import free_ports
-from flyq.outbox import publish_pending
+from flyq.outbox import apublish_pending, publish_pending
 from flyq.outbox.relay import Relay
 from flyq.outbox.sqlalchemy import SqlAlchemyStore, add_tables, apublish, publish
 from tests.support.commands import ROOT, environment
 from tests.support.outbox import save, waiting
+from tests.support.pgbouncer import pgbouncer
 from tests.support.postgres import Postgres
 from tests.support.silent_proxy import SilentProxy
 
@@ -131,6 +133,25 @@ async def test_a_relay_replaces_a_connection_that_stops_responding(engine, flyq_
             await asyncio.wait([running])
     assert [record.value for record in await flyq_broker.aio.read_records("orders")] == [b"before", b"after"]
     assert "did not respond" in caplog.text
+
+
+@pytest.fixture(scope="module")
+def pooler(postgres, tmp_path_factory):
+    with pgbouncer(tmp_path_factory.mktemp("pgbouncer"), postgres.port) as port:
+        yield port
+
+
+@pytest.mark.parametrize("driver", ["asyncpg", "psycopg"])
+async def test_the_relays_store_works_through_pgbouncer(engine, pooler, flyq_broker, driver):
+    await flyq_broker.aio.create_topic("orders")
+    store = open_store(None, None, str(engine.url.set(drivername=f"postgresql+{driver}", port=pooler)))[1]
+    save(engine, *(values := [b"%d" % number for number in range(20)]))
+    async with flyq.connect(flyq_broker.bootstrap_servers) as client:
+        await apublish_pending(client, store)
+    for _ in range(10):  # psycopg prepares a statement that is repeated without a rollback in between
+        assert await store.call_in_loop(store.delete, [1], [uuid4()]) == 0
+    await store.call_in_loop(store.disconnect)
+    assert [record.value for record in await flyq_broker.aio.read_records("orders")] == values
 
 
 def test_the_location_depends_on_the_database_but_not_on_the_user(postgres, engine):
