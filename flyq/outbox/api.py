@@ -43,6 +43,7 @@ def run_relay(client: sync.Client, store: Store, *, poll_ms: int = 100, stop: th
 
     Raises:
         AuthenticationFailed: The client's credentials are wrong.
+        BrokerUnreachable: Another cluster has taken the brokers' addresses. Only a new client can use it.
         NotAuthorized: The user may not use the relay's own topic, group or transactional id.
         UsageError: The client or the engine is asynchronous.
     """

@@ -15,6 +15,7 @@ from typing import Any
 
 from flyq._aliases import forward_moved_names
 from flyq.client.api import Client
+from flyq.client.cluster.replaced import failing_if_replaced
 from flyq.client.group.consumer import GroupConsumer
 from flyq.host.clock import SystemClock
 from flyq.model.errors import AuthenticationFailed, ClientClosed, ConfigError, FlyqError, NotAuthorized, UsageError
@@ -86,6 +87,8 @@ class Relay:
             except _FATAL:
                 raise
             except temporary_errors as error:
+                if isinstance(error, FlyqError) and "cluster_replaced" in error.details:
+                    raise  # a client never uses another cluster
                 self.errors += 1
                 side, name = failed_side(error), type(error).__name__
                 _log.warning("the outbox relay will retry after %s from %s: %s", name, side, error)
@@ -118,6 +121,10 @@ class Relay:
     async def _take_part(self) -> None:
         name, location = await self._identify()
         client = self._client = self._client or await self._connect()
+        async with failing_if_replaced(client._require_open_cluster()):
+            await self._follow_checkpoints(client, name, location)
+
+    async def _follow_checkpoints(self, client: Client, name: str, location: str) -> None:
         await create_topic(client, name)
         await client.admin.alter_group(
             name, {"session.timeout.ms": _TAKEOVER_MS, "heartbeat.interval.ms": _TAKEOVER_MS // 10}

@@ -32,6 +32,7 @@ from flyq.cli.consume.offsets_lines import RecordPrinter, stdout_printer
 from flyq.cli.consume.pipe_guard import PipeGuard
 from flyq.cli.consume.where import NEWEST, ORDERS, Where, parse_where, write_matches
 from flyq.cli.produce.record_lines import parse_header
+from flyq.client.cluster.replaced import failing_if_replaced
 from flyq.client.records import ConsumerRecord
 from flyq.host.clock import SystemClock
 from flyq.model.errors import CorruptBatch, CorruptLog, OffsetOutOfRange, UnknownTopicId, UnsupportedCodec, UsageError
@@ -187,13 +188,14 @@ def consume(
 
 async def _consume(client: Client, job: Job, *, progress: bool) -> None:
     tps = await find_partitions(client, job.topics, job.partitions, regex=job.regex)
-    with Progress("consumed", enabled=progress) as counter:
-        if job.where is not None:
-            await write_matches(client, job.where, tps, job.matches, job.printer, job.limit, counter)
-        elif job.group is None:
-            await _read(client, job, tps, counter)
-        else:
-            await _read_in_group(client, job, job.group, tps, counter)
+    async with failing_if_replaced(client._require_open_cluster()):
+        with Progress("consumed", enabled=progress) as counter:
+            if job.where is not None:
+                await write_matches(client, job.where, tps, job.matches, job.printer, job.limit, counter)
+            elif job.group is None:
+                await _read(client, job, tps, counter)
+            else:
+                await _read_in_group(client, job, job.group, tps, counter)
 
 
 async def _read(client: Client, job: Job, tps: Sequence[TopicPartition], counter: Progress) -> None:

@@ -25,6 +25,7 @@ from flyq.cli.consume.command import FORMAT_HELP, Job, copy_records
 from flyq.cli.consume.offset_spec import parse_offset_spec
 from flyq.cli.consume.offsets_lines import stdout_printer
 from flyq.cli.produce.record_lines import parse_header
+from flyq.client.cluster.replaced import failing_if_replaced
 from flyq.client.records import ConsumerRecord
 from flyq.model.ids import TopicPartition
 
@@ -84,7 +85,10 @@ def tail(
 
 
 async def _tail(client: Client, job: Job, lines: int, *, follow: bool) -> None:
-    async with client.consumer(auto_offset_reset="none", isolation_level=job.isolation_level) as consumer:
+    async with (
+        failing_if_replaced(client._require_open_cluster()),
+        client.consumer(auto_offset_reset="none", isolation_level=job.isolation_level) as consumer,
+    ):
         tps = await find_partitions(client, job.topics, job.partitions, regex=job.regex)
         await consumer.assign(tps)
         positions = await consumer.end_offsets(tps)
