@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import final
 from zoneinfo import ZoneInfo
 
 from flyq.client.arguments import checked, to_seconds, wrong_type
+from flyq.client.periodic.cron import cron_tick_after
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, UsageError
 from flyq.model.names import check_changeable, check_topic_name
+from flyq.model.units import parse_duration_ms
 from flyq.records.builder import record_size
 from flyq.records.message import HeadersLike, copy_headers
 
@@ -30,8 +32,8 @@ class Schedule:
         name: Identifies the schedule among those of its topic, also across deploys.
         topic: The topic that receives the jobs.
         value: Each job's value. A `str` is sent as UTF-8.
-        every: The interval, in seconds or as a `timedelta`. The ticks are its multiples since 1970, in UTC.
-        cron: A rule of five fields instead, such as `"30 2 * * MON-FRI"`.
+        every: The interval, as seconds, a `timedelta` or text such as `"5m"`. The ticks are its multiples since 1970.
+        cron: A rule of five fields instead, such as `"30 2 * * MON-FRI"`, or a shortcut such as `"@daily"`.
         zone: The time zone of `cron`, such as `"Europe/Berlin"` or `"UTC"`.
         key: Each job's key.
         headers: Each job's headers, to which `flyq-schedule` and `flyq-tick` are added.
@@ -47,7 +49,7 @@ class Schedule:
         topic: str,
         value: bytes | str = b"",
         *,
-        every: float | timedelta | None = None,
+        every: float | timedelta | str | None = None,
         cron: str | None = None,
         zone: str | ZoneInfo | None = None,
         key: bytes | str | None = None,
@@ -67,7 +69,10 @@ class Schedule:
             record_size(self.key, self.value, self.headers)
             if (every is None) == (cron is None) or (cron is None) == bool(zone):
                 raise UsageError('specify either every, or cron with a zone such as "UTC"')
-            seconds = float(to_seconds(every or 0))
+            if isinstance(every, str):
+                seconds = parse_duration_ms(every, default_unit="s", could_mean_months=True) / 1000
+            else:
+                seconds = float(to_seconds(every or 0))
             if cron is None and not 1 <= seconds <= _MAX_INTERVAL_SECONDS:
                 raise UsageError(f"every must be from 1 second to 366 days, not {every!r}")
             self._every_ms = round(seconds * 1000)
@@ -83,20 +88,7 @@ class Schedule:
     def _tick_after(self, after_ms: int) -> int:
         if self._every_ms:
             return (after_ms // self._every_ms + 1) * self._every_ms
-        from cronsim import CronSim, CronSimError
-
-        try:
-            start = datetime.fromtimestamp(after_ms // 1000, ZoneInfo(self._zone))
-        except (KeyError, ValueError, OSError):
-            raise UsageError(f"unknown time zone {self._zone!r}; if it is correct, install tzdata") from None
-        # Cron libraries disagree on whether a sixth field is the second or the year, and on its position.
-        if len(self._cron.split()) != 5:
-            raise UsageError(f"cron needs five fields (minute, hour, day, month, weekday), not {self._cron!r}")
-        try:
-            ticks = (int(tick.timestamp()) * 1000 for tick in CronSim(self._cron, start))
-            return next(tick for tick in ticks if tick > after_ms)  # in a repeated hour, the first may have passed
-        except (CronSimError, StopIteration) as error:
-            raise UsageError(f"invalid cron rule {self._cron!r}: {str(error) or 'it never matches'}") from None
+        return cron_tick_after(self._cron, self._zone, after_ms)
 
 
 def by_topic(schedules: Iterable[Schedule]) -> dict[str, dict[str, Schedule]]:

@@ -47,7 +47,7 @@ def test_the_guide_in_a_new_project(build_once, tmp_path):
         worker.terminate()
         assert worker.wait() == 0
 
-        configure(options.replace("300", "1").replace("Ada", "Grace"))
+        configure(options.replace("5m", "1s").replace("Ada", "Grace"))
         assert read_line(start(f"{work_with_retries} --concurrency 1").stdout) == b"Hello, Grace\n"
 
 

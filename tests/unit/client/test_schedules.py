@@ -43,9 +43,11 @@ def test_daylight_saving(cron, times):
         ({"cron": "* * * * *"}, "with a zone"),
         ({"every": 5, "zone": "UTC"}, "either every"),
         ({"every": 5, "cron": "* * * * *", "zone": "UTC"}, "either every"),
-        *(({"every": every}, "every must be") for every in (0, 0.5, -1, float("nan"), 10**9, "5m")),
+        *(({"every": every}, "every must be") for every in (0, 0.5, -1, float("nan"), 10**9, "500ms", "-5m")),
+        ({"every": "often"}, "not a duration"),
+        ({"every": "1M"}, "ambiguous"),
         *(({"cron": "* * * * *", "zone": zone}, "unknown time zone") for zone in ("Berlin", "Europe", "/UTC")),
-        *(({"cron": cron, "zone": "UTC"}, "five fields") for cron in ("", "@daily", "0 0 0 * * *")),
+        *(({"cron": cron, "zone": "UTC"}, "five fields") for cron in ("", "@reboot", "0 0 0 * * *")),
         *(({"cron": cron, "zone": "UTC"}, "invalid cron") for cron in ("60 * * * *", "0 0 30 2 *", "0 0 */31 2 1#5")),
         ({"every": 5, "name": ""}, "printable"),
         ({"every": 5, "topic": "a b"}, "topic name"),
@@ -58,6 +60,53 @@ def test_daylight_saving(cron, times):
 def test_invalid_declarations(arguments, message):
     with pytest.raises(UsageError, match=message):
         Schedule(**{"name": "s", "topic": "t"} | arguments)
+
+
+@pytest.mark.parametrize("every", ["5m", "300", "5 minutes", "PT5M"])
+def test_an_interval_as_text(every):
+    assert Schedule("s", "t", every=every).rule == "every 300s"
+
+
+@pytest.mark.parametrize(
+    ("cron", "times"),
+    [
+        ("@hourly", ["01-01T01:00", "01-01T02:00"]),
+        ("@Daily", ["01-02T00:00", "01-03T00:00"]),
+        ("@weekly", ["01-03T00:00", "01-10T00:00"]),
+        ("@monthly", ["02-01T00:00", "03-01T00:00"]),
+        ("0 0 * * sat-sun", ["01-02T00:00", "01-03T00:00", "01-09T00:00"]),
+        ("0 0 * * SUN-SUN", ["01-03T00:00", "01-10T00:00"]),
+        ("0 9 */2 * MON", ["01-11T09:00", "01-25T09:00"]),
+        ("0 9 1 * MON", ["01-01T09:00", "01-04T09:00", "01-11T09:00"]),
+    ],
+)
+def test_shortcuts_and_weekdays(cron, times):
+    schedule, ticks = Schedule("s", "t", cron=cron, zone="UTC"), [ms(f"{time}Z") for time in ("01-01T00:00", *times)]
+    assert list(map(schedule._tick_after, ticks[:-1])) == ticks[1:]
+
+
+@pytest.mark.parametrize(
+    ("zone", "day"),
+    [
+        ("Australia/Lord_Howe", "04-03"),
+        ("Australia/Lord_Howe", "10-02"),
+        ("America/Havana", "03-14"),
+        ("America/Havana", "11-07"),
+        ("Europe/Berlin", "10-31"),
+    ],
+)
+@pytest.mark.parametrize(
+    ("cron", "minutes", "hours"),
+    [("0 * * * *", [0], range(24)), ("*/30 0,2 * * *", [0, 30], [0, 2]), ("30 */2 * * *", [30], range(0, 24, 2))],
+)
+def test_a_rule_with_a_star_fires_whenever_the_clocks_match(zone, day, cron, minutes, hours):
+    schedule, start = Schedule("s", "t", cron=cron, zone=zone), ms(f"{day}T00:00Z")
+    times = {
+        time: datetime.fromtimestamp(time / 1000, ZoneInfo(zone)) for time in range(start, start + 2 * 10**8, 1_800_000)
+    }
+    ticks = [time for time, local in times.items() if local.minute in minutes and local.hour in hours]
+    for time in list(times)[:48]:
+        assert schedule._tick_after(time) == next(tick for tick in ticks if tick > time)
 
 
 def test_names_are_unique_within_a_topic():
