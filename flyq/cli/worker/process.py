@@ -210,7 +210,8 @@ class WorkerProcess:
 
     async def _create_topics(self, client: Client) -> None:
         for name, topic in self._options.create_topics.items():
-            await create_if_missing(client.admin, name, topic)
+            for warning in await create_if_missing(client.admin, name, topic):
+                log.warning("%s", warning)
 
     def _is_worth_waiting(self, error: FlyqError) -> bool:
         if isinstance(error, UnknownTopic):

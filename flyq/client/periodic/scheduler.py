@@ -54,24 +54,28 @@ class Scheduler:
     async def check_access(self) -> None:
         """Create the state's topic and group. Raises `NotAuthorized`; other failures are retried after `start`."""
         try:
-            await self._prepare()
+            for warning in await self._prepare():
+                log.warning("%s", warning)
         except NotAuthorized as error:
             raise NotAuthorized(f"the schedules of topic {self._topic!r}: {error.message}", error.details) from None
         except FlyqError as error:
             self._report(None, error.message)
 
-    def start(self) -> asyncio.Task[None]:
+    def start(self, delay: float = 0) -> asyncio.Task[None]:
         """Return a task that is safe to cancel at any time. It does not continue the caller's trace."""
-        return Context().run(lambda: start_loop("flyq-scheduler", self._keep_scheduling))
+        return Context().run(lambda: start_loop("flyq-scheduler", self._keep_scheduling, delay))
 
-    async def _prepare(self) -> None:
+    async def _prepare(self) -> list[str]:
+        """Return the warnings about an existing topic."""
         admin = Admin(self._cluster)
-        await create_topic(admin, self._name)
+        warnings = await create_topic(admin, self._name)
         await admin.alter_group(self._name, {"session.timeout.ms": _SESSION_MS, "heartbeat.interval.ms": _POLL_MS})
         self._is_prepared = True
+        return warnings
 
-    async def _keep_scheduling(self) -> None:
+    async def _keep_scheduling(self, delay: float) -> None:
         task = asyncio.current_task()
+        await asyncio.sleep(delay)
         while True:
             try:
                 if not self._is_prepared:

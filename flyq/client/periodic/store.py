@@ -26,8 +26,8 @@ _TRANSACTION_MS = 10_000
 """The open transaction of a killed worker holds back its partition's jobs for at most this long."""
 
 
-async def create_topic(admin: Admin, name: str) -> None:
-    await create_if_missing(
+async def create_topic(admin: Admin, name: str) -> list[str]:
+    return await create_if_missing(
         admin, name, {"num_partitions": 1, "configs": {"cleanup.policy": "compact", "segment.bytes": "1MiB"}}
     )
 
