@@ -38,6 +38,7 @@ class Failure(NamedTuple):
         is_closed: Whether a closed client caused it.
         output_errors: Its causes that name an unusable output topic of an exactly-once run.
         was_skipped: Whether the handler was not called, because its previous call for the record still runs.
+        postpone_ms: The delay of a `Postpone`.
     """
 
     error: BaseException | None
@@ -51,6 +52,7 @@ class Failure(NamedTuple):
     is_closed: bool = False
     output_errors: tuple[FlyqError, ...] = ()
     was_skipped: bool = False
+    postpone_ms: int | None = None
 
     @property
     def for_log(self) -> BaseException | str:
@@ -63,6 +65,17 @@ class Failed(Exception):
     def __init__(self, failure: Failure) -> None:
         super().__init__(failure.summary)
         self.failure = failure
+
+
+class Postpone(Exception):
+    """Raised by a handler that has not begun a job, to return it to its queue without using an attempt.
+
+    If the job cannot wait, the attempt fails with `reason`.
+    """
+
+    def __init__(self, reason: Exception, delay_ms: int) -> None:
+        super().__init__(reason, delay_ms)
+        self.reason, self.delay_ms = reason, delay_ms
 
 
 class ExecutorFailed(Exception):
@@ -88,6 +101,8 @@ def assess(error: BaseException, call: Call, retry: Retry) -> Failure:
     """Describe an attempt's exception, and decide whether another attempt follows. Never raises."""
     if type(error) is Failed:
         return error.failure
+    if type(error) is Postpone:
+        return assess(error.reason, call, retry)._replace(postpone_ms=error.delay_ms)
     # These have a meaning to generators and event loops, so they must not be raised again.
     if issubclass(type(error), StopIteration) or not issubclass(type(error), Exception):
         cause, error = error, RuntimeError(f"the handler raised {describe(error).text}")

@@ -54,6 +54,10 @@ class Retentions:
         events.emit("delay_shortened", too_long(name_of(record), delay_ms, longest_ms), records=[position_of(record)])
         return int(longest_ms)
 
+    def outlasts(self, record: AnyRecord, delay_ms: int) -> bool:
+        """Whether the record's margin begins only after the delay."""
+        return self.by_topic.get(record.topic, Retention()).remaining_ms(record.timestamp, wall_ms()) > delay_ms
+
     def check_release(self, record: AnyRecord, delay_ms: int) -> None:
         """Raise `UsageError` for a delay beyond retention. The age is ignored, or a backlog would break a loop."""
         if delay_ms > (expiry_ms := self.by_topic.get(record.topic, Retention()).expiry_ms):

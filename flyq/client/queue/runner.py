@@ -36,9 +36,15 @@ class JobRunner(HandlerRun):
     _REFUSES_COMPACTED_DEAD_LETTERS = True
 
     def __init__(
-        self, cluster: Cluster, session: WorkerSession, handler: Callable[..., Any] | None, settings: RunSettings
+        self,
+        cluster: Cluster,
+        session: WorkerSession,
+        handler: Callable[..., Any] | None,
+        settings: RunSettings,
+        on_stopping: Callable[[], None],
     ) -> None:
         super().__init__(cluster, session.shared.group, handler, settings, self._take_next)
+        self._on_stopping = on_stopping
         self._session = session
         self._shared = session.shared
         self._jobs = session.shared.jobs
@@ -60,7 +66,10 @@ class JobRunner(HandlerRun):
         await self._dead_letters.check()
         self._jobs.resume(self._settings.slots, self._settings.retry.attempts)
         self._dispatch()
-        await self._stopping.wait()
+        try:
+            await self._stopping.wait()
+        finally:
+            self._on_stopping()
 
     def _running_records(self) -> Iterable[ConsumerRecord]:
         return [job.record for job in self._jobs.running()]
@@ -136,7 +145,7 @@ class JobRunner(HandlerRun):
             self._jobs.finish(call.item, ACCEPT)
         elif failure.was_skipped:
             await self._on_still_running(call.item, failure)
-        else:
+        elif not self._postpone(call.item, failure):
             await self._on_failure(call.item, call.number, failure)
         if call.replacement is not None and not self._stopping.is_set():
             await call.replacement.wait()  # other workers can take the next job meanwhile
@@ -171,6 +180,16 @@ class JobRunner(HandlerRun):
             return False
         is_starved = starved > 0 and starved + len(hung) == len(self.attempts.running)
         return lacks_threads or is_starved or len(hung) >= self._settings.slots
+
+    def _postpone(self, job: HeldJob, failure: Failure) -> bool:
+        """Return the job if its handler asked for that, unless retention could remove it meanwhile."""
+        if (delay_ms := failure.postpone_ms) is None or not self._shared.retentions.outlasts(job.record, delay_ms):
+            return False
+        # Without the offset, the warnings of one cause count as repeats.
+        message = f"a job of topic {job.record.topic} is left for another worker: {failure.summary}"
+        self._cluster.events.emit("job_postponed", message, error=failure.type_name, **position_of(job.record))
+        self._jobs.finish(job, RETURN, delay_ms)
+        return True
 
     async def _on_still_running(self, job: HeldJob, failure: Failure) -> None:
         """The job has returned to the process in which its handler hangs."""

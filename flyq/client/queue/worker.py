@@ -34,6 +34,8 @@ from flyq.model.messages.share import ABANDON, RELEASE, RETURN
 from flyq.records.type_variables import K, V
 
 _OVERDUE = "the job was not acknowledged within job_timeout_ms, so it will be delivered again"
+_RESUME_SECONDS = 1.0
+"""Most workers close after their run, so the schedules do not resume at once."""
 _UNACKNOWLEDGED_JOBS = 1_500
 """A loop that takes this many jobs before its first acknowledgement is about to reach the default lock limit."""
 _UNACKNOWLEDGED = (
@@ -72,6 +74,7 @@ class Worker(Generic[K, V]):
         self._session = WorkerSession(cluster, heartbeats, self._shared, topics, settings)
         self._schedulers = [Scheduler(cluster, heartbeats, *each) for each in by_topic(schedules).items()]
         self._scheduling: list[asyncio.Task[None]] = []
+        self._cancelled_scheduling: list[asyncio.Task[None]] = []
         self._runner: JobRunner | None = None
         self._is_started = False
         self._closing: asyncio.Task[None] | None = None
@@ -137,9 +140,15 @@ class Worker(Generic[K, V]):
         if not self._closing.done():
             await asyncio.shield(self._closing)
 
-    async def _shut_down(self, action: int) -> None:
+    def _stop_schedules(self) -> None:
+        """Cancel each task only once, so that it can leave its election."""
         for task in self._scheduling:
             task.cancel()
+        self._cancelled_scheduling = [task for task in self._cancelled_scheduling + self._scheduling if not task.done()]
+        self._scheduling = []
+
+    async def _shut_down(self, action: int) -> None:
+        self._stop_schedules()
         try:
             if self._runner is not None:
                 await self._runner.stop(None)
@@ -157,8 +166,8 @@ class Worker(Generic[K, V]):
             for confirmation in self._confirmations:
                 _resolve(confirmation, ClientClosed("the worker closed before the outcome was confirmed"))
             await self._session.leave()
-            if self._scheduling:
-                await asyncio.wait(self._scheduling)
+            if self._cancelled_scheduling:
+                await asyncio.wait(self._cancelled_scheduling)
 
     def _check_open(self) -> None:
         if self._closing is not None:
@@ -198,7 +207,8 @@ class Worker(Generic[K, V]):
     ) -> None:
         """Call a handler with the record of each job, until cancelled, closed or stopped by SIGTERM.
 
-        Returning accepts the job. After an exception, the job waits for its next attempt in the broker.
+        Returning accepts the job. After an exception, the job waits for its next attempt in the broker. While the
+        run is stopping, this worker leaves its schedules to the others.
 
         Args:
             handler: A coroutine function or a plain function. `flyq.sync` calls a plain function in threads.
@@ -242,12 +252,14 @@ class Worker(Generic[K, V]):
         settings = settings._replace(deserializer=self._deserializer)
         if settings.supervision is None:
             settings = settings._replace(time_limit=self._time_limit)
-        self._runner = JobRunner(self._cluster, self._session, handler, settings)
+        self._runner = JobRunner(self._cluster, self._session, handler, settings, self._stop_schedules)
         try:
             await self._runner.run()
         finally:
             self._runner = None
             self._shared.on_change = self._changed.set
+            if self._closing is None and not self._scheduling:
+                self._scheduling = [scheduler.start(_RESUME_SECONDS) for scheduler in self._schedulers]
 
     # -- iteration -------------------------------------------------------------------------------------------
 

@@ -17,24 +17,19 @@ from django.tasks.signals import task_enqueued
 from django.utils import timezone
 from django.utils.json import normalize_json
 
-from flyq.client.events import log
 from flyq.client.queue.due_times import not_before
-from flyq.host.clock import boot_time
 from flyq.model.errors import FlyqError, UsageError
 from flyq.model.job_names import name_header
 from flyq.model.names import check_topic_name
 from flyq.outbox.django import publish
 from flyq.tasks.django.checks import check_backend
 from flyq.tasks.django.connection import Connection, with_connection
-from flyq.tasks.django.discovery import find_task
+from flyq.tasks.django.discovery import check_importable, find_task
 from flyq.tasks.django.options import Options, convert
-from flyq.tasks.django.results import read_events, result_of, task_of
+from flyq.tasks.django.outbox import ask_briefly, check_size, unpublished_events
+from flyq.tasks.django.results import read_events, result_of, task_or_placeholder
 from flyq.tasks.messages import Event, Job
 
-_OUTBOX_CHECK_SECONDS = 1.0
-"""How long a database transaction waits for the brokers to report a queue's retention."""
-_OUTBOX_PAUSE_SECONDS = 30.0
-"""How long the process skips that check after it has failed."""
 _MAX_ID_LENGTH = 63
 
 
@@ -43,7 +38,6 @@ class Backend(BaseTaskBackend):
 
     supports_defer = True
     supports_async_task = True
-    _next_outbox_check = 0.0
 
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
         super().__init__(alias, params)
@@ -63,6 +57,12 @@ class Backend(BaseTaskBackend):
         """Return the mistakes in the settings."""
         return list(check_backend(self.alias, self._params))
 
+    def validate_task(self, task: Task) -> None:
+        """Raise `InvalidTask` for a task that this backend does not support."""
+        if not isinstance(task.run_after, datetime | None):
+            raise InvalidTask(f"run_after must be a datetime, such as timezone.now() + delay, not {task.run_after!r}")
+        super().validate_task(task)
+
     def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
         """Store a call of a task in its queue or, with `OUTBOX`, in the current database transaction.
 
@@ -77,11 +77,13 @@ class Backend(BaseTaskBackend):
         Raises:
             InvalidTask: A worker could not find the task, or its queue would not retain it until `run_after`.
             TypeError: An argument cannot be represented in JSON.
+            RecordTooLarge: The call exceeds the `max.message.bytes` of its queue or of the results.
             FlyqError: The brokers are unreachable, or refused the task.
             RequestTimedOut: The brokers did not confirm the task within `TIMEOUT`. It may still run, unless
                 `details["outcome"]` is `"not written"`.
         """
         self.validate_task(task)
+        check_importable(task.func.__module__)  # which this process has imported, but a worker may not have
         find_task(task.module_path)
         now, topic = timezone.now().timestamp(), check_topic_name(self.config.queue_topic(task.queue_name))
         arguments = normalize_json(args), normalize_json(kwargs)
@@ -104,21 +106,33 @@ class Backend(BaseTaskBackend):
             result_id: The `id` of the result that `enqueue` returned.
 
         Returns:
-            The result.
+            The result. If the project no longer has its task, `task` is a placeholder with the same path.
 
         Raises:
-            TaskResultDoesNotExist: The id is unknown, has expired, or is still in the outbox.
-            InvalidTask: The project no longer has the task or its queue.
+            TaskResultDoesNotExist: The id is unknown or has expired.
             FlyqError: The brokers are unreachable, or refused the lookup.
         """
-        options, job_id = self.config, str(result_id)
-        if not options.results:
+        job_id = str(result_id)
+        if not self.config.results:
             return super().get_result(result_id)
         if 0 < len(job_id) <= _MAX_ID_LENGTH and job_id.isprintable():
-            events = with_connection(lambda each: read_events(each.client, options, job_id), options.timeout)
+            events = self._events(job_id)
             if job := next((event.job for event in events if event.job), None):
-                return result_of(task_of(job), job, events)
+                return result_of(task_or_placeholder(job, self.alias), job, events)
         raise TaskResultDoesNotExist(result_id)
+
+    def _events(self, job_id: str) -> list[Event]:
+        def published() -> list[Event]:
+            return with_connection(lambda each: read_events(each.client, options, job_id), options.timeout)
+
+        if (options := self.config).outbox is None:
+            return published()
+        try:
+            events = published()
+        except FlyqError:
+            if not (events := unpublished_events(options, job_id)):
+                raise
+        return events or unpublished_events(options, job_id) or published()  # the relay may have moved it meanwhile
 
     def _write(self, key: str, records: Sequence[tuple[str, bytes, Mapping[str, bytes] | None]]) -> None:
         def send(connection: Connection) -> None:
@@ -128,6 +142,8 @@ class Backend(BaseTaskBackend):
         if (database := self.config.outbox) is None:
             with_connection(send, self.config.timeout)
             return
+        for topic, value, headers in records:
+            check_size(self.config, topic, value, key, headers)
         with transaction.atomic(database):
             for topic, value, headers in records:
                 publish(topic, value, key=key, headers=headers, using=database)
@@ -141,10 +157,5 @@ class Backend(BaseTaskBackend):
 
         if self.config.outbox is None:
             return with_connection(checked, self.config.timeout)
-        if boot_time() >= Backend._next_outbox_check:
-            try:
-                return with_connection(checked, min(self.config.timeout, _OUTBOX_CHECK_SECONDS))
-            except FlyqError as error:  # the outbox must work without brokers; the worker checks again
-                log.warning("cannot check run_after against the retention of %s: %s", topic, error)
-                Backend._next_outbox_check = boot_time() + _OUTBOX_PAUSE_SECONDS
-        return not_before(when)
+        subject = f"run_after against the retention of {topic}"  # which the worker checks again
+        return ask_briefly(self.config, subject, checked) or not_before(when)

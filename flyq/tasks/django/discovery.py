@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-import re
+import ast
+import os
 import site
 import sys
+from collections.abc import Iterator
+from functools import cache
 from importlib import import_module
-from importlib.machinery import PathFinder
+from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import find_spec
 from typing import Any
 
@@ -15,13 +18,15 @@ from django.conf import settings
 from django.tasks import Task
 from django.tasks.exceptions import InvalidTask
 
+_PROGRAMS = frozenset({"manage", "setup", "conftest", "wsgi", "asgi"})
+"""The usual names of files that lie in a package, but start or configure a program when they are imported."""
+
 
 def import_task_modules() -> None:
     """Import the project's `tasks` modules and its views, so that a broken one stops a worker before it fails tasks."""
     # The `tasks` of an installed library may be for another framework, which need not be installed.
-    libraries = site.getusersitepackages(), *site.getsitepackages()
-    packages = [app.name for app in apps.get_app_configs() if not app.path.startswith(libraries)]
-    for package in (*packages, (settings.SETTINGS_MODULE or "").partition(".")[0]):
+    packages = [app.name for app in apps.get_app_configs() if not app.path.startswith(_libraries())]
+    for package in (*packages, _project_package()):
         if hasattr(sys.modules.get(package), "__path__") and find_spec(f"{package}.tasks"):
             import_module(f"{package}.tasks")
     if isinstance(urls := getattr(settings, "ROOT_URLCONF", None), str):
@@ -31,29 +36,65 @@ def import_task_modules() -> None:
 def find_task(path: str) -> Task:
     """Raises `InvalidTask`, or the error of importing the task's module."""
     module, _, name = path.rpartition(".")
-    if module == "__main__":
-        raise InvalidTask(f"a worker cannot import {path}; move the task from the script to a module")
-    if module in sys.modules or _may_declare_task(_source_of(module), name):
-        task = vars(import_module(module)).get(name)
-        if issubclass(type(task), Task):  # `isinstance` would evaluate a lazy object
-            return task
+    if module == "__main__" or module not in sys.modules:
+        check_importable(module)
+    task = vars(import_module(module)).get(name)
+    if issubclass(type(task), Task):  # `isinstance` would evaluate a lazy object
+        return task
     raise InvalidTask(f"{path[:200]!r} is not a function that is declared with @task from django.tasks")
 
 
-def _source_of(module: str) -> str:
-    """Return a module's source, or an empty string. This imports neither the module nor its packages."""
-    first, *others = parts = module.split(".")
-    if "__main__" in parts or not all(part.isidentifier() for part in parts):
-        return ""
-    spec: Any = find_spec(first)
-    for part in others:
+@cache  # only of the modules that pass
+def check_importable(module: str) -> None:
+    """Raise `InvalidTask` unless a record may make a worker import the module. This imports nothing."""
+    if reason := _refusal(module):
+        raise InvalidTask(f"a worker cannot import the module {module[:200]!r}: {reason}")
+
+
+def _refusal(module: str) -> str | None:
+    parts = module.split(".")
+    if "__main__" in parts:
+        return "it is a script; move the task to a module"
+    packages = *(app.name for app in apps.get_app_configs()), _project_package()
+    if known := next((package for package in packages if f"{module}.".startswith(f"{package}.")), None):
+        top, rest = getattr(sys.modules.get(known), "__spec__", None), parts[known.count(".") + 1 :]
+    else:
+        top, rest = PathFinder.find_spec(parts[0]), parts[1:]  # other finders can import modules while they search
+    spec = top if all(part.isidentifier() for part in parts) else None
+    for part in rest:
         spec = spec and PathFinder.find_spec(part, list(spec.submodule_search_locations or ()))
-    return (spec and hasattr(spec.loader, "get_source") and spec.loader.get_source(spec.name)) or ""
+    if spec is None or top is None or not (known or _is_in_project(spec.origin or "")):
+        return "it is not in the project or in INSTALLED_APPS"
+    is_in_package = known or (top.origin is not None and top.submodule_search_locations is not None)
+    if (is_in_package and _PROGRAMS.isdisjoint(rest)) or "django.tasks" in _imports(spec):
+        return None
+    return "it may be a script; import django.tasks in it, or move the task to an installed app"
 
 
-def _may_declare_task(source: str, name: str) -> bool:
-    patterns = (
-        r"(from django\.tasks|import django\.tasks|from django import .*tasks)\b",
-        rf"(async )?def {re.escape(name)}\b",
-    )
-    return all(re.search(f"^{pattern}", source, re.MULTILINE) for pattern in patterns)
+def _project_package() -> str:
+    # Under `override_settings`, `SETTINGS_MODULE` is None.
+    return (settings.SETTINGS_MODULE or os.environ.get("DJANGO_SETTINGS_MODULE", "")).partition(".")[0]
+
+
+def _libraries() -> tuple[str, ...]:
+    directories = os.path.dirname(os.__file__), site.getusersitepackages(), *site.getsitepackages()
+    return tuple(os.path.join(directory, "") for directory in directories)
+
+
+def _is_in_project(file: str) -> bool:
+    """Whether the file is no library's, and below the directory that holds the package of the settings."""
+    if not file or file.startswith(_libraries()):
+        return False
+    if (spec := getattr(sys.modules.get(_project_package()), "__spec__", None)) is None:
+        return True  # a sender that calls `settings.configure` has no such directory; a worker always has one
+    locations = spec.submodule_search_locations or [spec.origin]
+    return file.startswith(tuple(os.path.join(os.path.dirname(location), "") for location in locations))
+
+
+def _imports(spec: ModuleSpec) -> Iterator[str]:
+    """Yield the first two parts of each name that the module's source imports."""
+    loader: Any = spec.loader
+    for node in ast.walk(ast.parse((hasattr(loader, "get_source") and loader.get_source(spec.name)) or "")):
+        if isinstance(node, ast.Import | ast.ImportFrom):
+            prefix = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
+            yield from (".".join(f"{prefix}{alias.name}".split(".")[:2]) for alias in node.names)

@@ -22,6 +22,7 @@ class Options(msgspec.Struct, frozen=True, rename="upper"):
     results: bool = False
     outbox: str | None = None
     timeout: Annotated[float, msgspec.Meta(ge=0.01, le=600)] = 10
+    unknown_task_timeout: Annotated[float, msgspec.Meta(ge=0, le=86_400)] = 900
     schedules: dict[str, Any] = {}
 
     def queue_topic(self, queue: str) -> str:

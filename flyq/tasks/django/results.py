@@ -8,7 +8,8 @@ from datetime import UTC, datetime
 
 from django.conf import settings
 from django.tasks import Task, TaskResult, TaskResultStatus
-from django.tasks.base import TaskError
+from django.tasks.base import DEFAULT_TASK_PRIORITY, TaskError
+from django.tasks.exceptions import InvalidTask, InvalidTaskBackend
 
 from flyq import sync
 from flyq.client.records import ConsumerRecord
@@ -24,7 +25,36 @@ def task_of(job: Job) -> Task:
     task = find_task(job.task)
     if (task.backend, task.queue_name, None) == (job.backend, job.queue, job.run_after):
         return task
-    return task.using(backend=job.backend, queue_name=job.queue, run_after=_datetime(job.run_after))
+    # The declaration may name a backend with priorities.
+    run_after = _datetime(job.run_after)
+    return task.using(priority=DEFAULT_TASK_PRIORITY, backend=job.backend, queue_name=job.queue, run_after=run_after)
+
+
+class _RemovedTask(Task):
+    """Describes a job whose function, queue or backend the project no longer has."""
+
+    def __post_init__(self) -> None:
+        """Skip Django's validation."""
+
+
+def task_or_placeholder(job: Job, alias: str) -> Task:
+    """Like `task_of`, for a result, which can outlast its task. A placeholder belongs to the backend `alias`."""
+
+    def function(*args: object, **kwargs: object) -> None:
+        raise InvalidTask(f"the project no longer has the task {job.task}")
+
+    function.__module__, _, function.__name__ = job.task.rpartition(".")
+    function.__qualname__ = function.__name__
+    with suppress(InvalidTask, InvalidTaskBackend, ImportError):
+        function = find_task(job.task).func
+        return task_of(job)
+    return _RemovedTask(
+        func=function,
+        priority=DEFAULT_TASK_PRIORITY,
+        backend=alias,
+        queue_name=job.queue,
+        run_after=_datetime(job.run_after),
+    )
 
 
 def result_of(task: Task, job: Job, events: Sequence[Event]) -> TaskResult:
@@ -77,7 +107,8 @@ def _dead_letter(client: sync.Client, options: Options, job_id: str) -> Event | 
 
 def _lookup(client: sync.Client, topic: str, field: str, value: str) -> Iterator[ConsumerRecord]:
     with suppress(UnknownTopic):  # topics are created on first use
-        yield from client.lookup(topic, field, value)
+        # A relay deletes its rows before its commit is readable. Even an aborted copy of a row is true.
+        yield from client.lookup(topic, field, value, isolation_level="read_uncommitted")
 
 
 def _effective(events: Sequence[Event]) -> list[Event]:

@@ -11,7 +11,7 @@ from inspect import iscoroutinefunction
 from typing import Any
 
 from asgiref.sync import async_to_sync
-from django.tasks import TaskContext, TaskResult, task_backends
+from django.tasks import Task, TaskContext, TaskResult, task_backends
 from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
 from django.utils.json import normalize_json
@@ -19,7 +19,7 @@ from django.utils.json import normalize_json
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.callers import exit_fork
 from flyq.client.handlers.control import Fail, current_attempt
-from flyq.client.handlers.failure import assess, describe
+from flyq.client.handlers.failure import Postpone, assess, describe
 from flyq.client.periodic.schedule import Schedule
 from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Retry
@@ -30,11 +30,13 @@ from flyq.tasks.django.discovery import import_task_modules
 from flyq.tasks.django.options import Options
 from flyq.tasks.django.results import result_of, task_of
 from flyq.tasks.django.schedules import load_schedule
-from flyq.tasks.messages import Event, Status, decode_job
+from flyq.tasks.messages import Event, Job, Status, decode_job
 
 _log = logging.getLogger("flyq.worker")
 _HOST = socket.gethostname()
 _STORE_RETRY_SECONDS = 1.0
+_FIRST_POSTPONE_SECONDS, _MAX_POSTPONE_SECONDS = 0.5, 30.0
+"""Longer waits are parked (Q15), so that the calls of a removed task cannot stop their queue."""
 
 import_task_modules()
 
@@ -51,9 +53,7 @@ def schedules() -> list[Schedule]:
 def handle(record: ConsumerRecord) -> None:
     """Make one attempt at the record's task."""
     job, attempt, events = decode_job(record.value, record.headers), current_attempt(), []
-    task = task_of(job)  # an unknown task is retried, because a newer worker may know it
-    if not isinstance(backend := task.get_backend(), Backend):
-        raise Fail(f"TASKS[{job.backend!r}] is not a FlyQ backend")
+    task, backend = _find_or_postpone(job, record)
 
     def report(status: Status, **fields: Any) -> TaskResult:
         event = Event(status, timezone.now().timestamp(), record.offset, **fields)
@@ -80,6 +80,24 @@ def handle(record: ConsumerRecord) -> None:
         task_finished.send_robust(type(backend), task_result=report("FAILED", error=_details(error)))
         raise Fail(f"the task has run, but its return value cannot be stored: {error}") from error
     task_finished.send_robust(type(backend), task_result=result)
+
+
+def _find_or_postpone(job: Job, record: ConsumerRecord) -> tuple[Task, Backend]:
+    """In a rolling deploy, another worker may have the task, its backend or what its module imports."""
+    try:
+        task = task_of(job)
+        if not isinstance(backend := task.get_backend(), Backend):
+            raise Fail(f"TASKS[{job.backend!r}] is not a FlyQ backend")
+    except Exception as error:
+        options = [each.config for each in backends().values() if record.topic == each.config.queue_topic(job.queue)]
+        timeout = max(each.unknown_task_timeout for each in options or [Options()])
+        # A time in the future must not let the job wait without end.
+        age = abs(timezone.now().timestamp() - max(record.timestamp / 1000, job.run_after or 0))
+        if age < timeout:
+            seconds = min(max(age / 2, _FIRST_POSTPONE_SECONDS), _MAX_POSTPONE_SECONDS)
+            raise Postpone(error, round(seconds * 1000)) from None
+        raise
+    return task, backend
 
 
 def _details(error: BaseException) -> tuple[str, str]:

@@ -135,7 +135,8 @@ class DjangoRun(Run):
         self._task = f"{application.__package__}.django_tasks.{'coroutine' if path.is_async else 'plain'}"
         self.broker.create_topic(self.topic, partitions)
         tasks = {"default": {"BACKEND": "flyq.tasks.django.Backend", "OPTIONS": {"PREFIX": self.name, "RESULTS": True}}}
-        (self.directory / "settings.py").write_text(f"INSTALLED_APPS = ['flyq.tasks.django']\nTASKS = {tasks}")
+        apps = ["flyq.tasks.django", application.__package__]
+        (self.directory / "settings.py").write_text(f"INSTALLED_APPS = {apps}\nTASKS = {tasks}")
         limits = f"--attempts={application.ATTEMPTS}", "--backoff=10ms", f"--handler-timeout={limit_ms}ms"
         return [self._python, "-m", "django", "flyq_worker", "--settings=settings", "--concurrency=1", *limits]
 

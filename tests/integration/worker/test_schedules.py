@@ -14,7 +14,7 @@ from flyq.testing import FlyqBroker
 from tests.chaos.queues.check import check_ticks
 from tests.support import commands
 from tests.support.client_transactions import until
-from tests.support.timeouts import HANG_SECONDS
+from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
 pytestmark = pytest.mark.slow
 
@@ -71,6 +71,32 @@ async def test_a_rolling_deploy(client, caplog):
     await ticks(client, 3)
     assert (await read_states(client._cluster, "flyq-schedules-jobs"))["old"].removed
     assert await client.admin.group_offsets("flyq-schedules-jobs") == {}
+
+
+async def test_a_stopping_run_gives_up_its_schedules_until_it_has_ended(client):
+    async def handle(record):
+        has_begun.set()
+        await may_finish.wait()
+
+    has_begun, may_finish = asyncio.Event(), asyncio.Event()
+    old = await started(client, TICK)
+    run = asyncio.create_task(old.run(handle, dead_letter_topic="dead", shutdown_timeout_ms=LONG_MS))
+    await asyncio.wait_for(has_begun.wait(), HANG_SECONDS)
+    async with aclosing(await started(client, Schedule("new", "jobs", every=1))):
+        run.cancel()
+        await ticks(client, 1, name="new")
+        assert not run.done() and (await read_states(client._cluster, "flyq-schedules-jobs"))["tick"].removed
+    may_finish.set()
+    await asyncio.wait([run])
+    async with asyncio.timeout(HANG_SECONDS):
+        while (await read_states(client._cluster, "flyq-schedules-jobs"))["tick"].removed:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+
+
+async def test_a_state_topic_that_is_not_compacted(client, caplog):
+    await client.admin.create_topics(["flyq-schedules-jobs"])
+    await started(client, TICK)
+    assert "flyq admin topics alter flyq-schedules-jobs -c cleanup.policy=compact" in caplog.text
 
 
 async def test_two_workers_that_both_believe_they_are_elected(client, monkeypatch):

@@ -1,6 +1,7 @@
 """The backend's tests, which `test_django.py` runs in a copy of this project. They share a broker and a worker."""
 
 import asyncio
+import importlib
 import json
 import math
 import multiprocessing
@@ -32,6 +33,7 @@ import flyq
 from flyq.outbox import publish_pending
 from flyq.outbox.django import DjangoStore
 from flyq.sync.connection import open_connections
+from flyq.tasks.django import outbox
 from flyq.tasks.messages import Event
 
 ADDRESS = settings.FLYQ_CONNECTION["BOOTSTRAP_SERVERS"]
@@ -214,8 +216,81 @@ def test_a_success_outranks_later_events(client):
 )
 def test_anything_but_a_task_becomes_a_dead_letter(client, value):
     Path("script.py").write_text("raise SystemExit('imported')\nfrom invoke import task\n@task\ndef main(): pass")
-    send(client, "tasks.default", value, key := uuid4().hex)
+    send(client, "tasks.default", value, key := uuid4().hex, timestamp=timezone.now() - timedelta(minutes=15))
     assert letter(client, key)["flyq-error"].startswith((b"InvalidTask", b"Fail: the record is not"))
+
+
+def write_module(name, source):
+    path = Path(*name.split(".")).with_suffix(".py")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(source)
+    importlib.invalidate_caches()
+
+
+@pytest.mark.parametrize(
+    "module",
+    ["wipe", "scripts.wipe", "setup", "shop.setup", "shop.manage", "shop.wsgi", "shop.__main__", "this", "distutils"],
+)
+def test_a_record_imports_no_script_or_library(client, module):
+    if module not in ("this", "distutils"):
+        write_module(module, "raise SystemExit('imported')  # from django.tasks import task")
+    job, long_ago = {"id": "x", "task": f"{module}.main"}, timezone.now() - timedelta(minutes=15)
+    send(client, "tasks.default", job, module, timestamp=long_ago)
+    assert letter(client, module)["flyq-error"].startswith(b"InvalidTask: a worker cannot import")
+
+
+OWN_DECORATOR = "from shop.decorators import background as task"
+
+
+@pytest.mark.parametrize(
+    ("module", "head", "runs"),
+    [
+        ("shop.mail", OWN_DECORATOR, True),
+        ("shop.jobs.mail", OWN_DECORATOR, True),
+        ("common.mail", OWN_DECORATOR, True),
+        ("shop.accounts.setup", "from django.tasks import task", True),
+        ("indented", "try:\n    from django.tasks import task\nexcept ImportError:\n    pass", True),
+        ("loose.mail", "from django import tasks\ntask = tasks.task", True),
+        ("loose.other", OWN_DECORATOR, False),
+        ("shop.asgi", OWN_DECORATOR, False),
+    ],
+)
+def test_enqueue_accepts_what_a_worker_runs(module, head, runs):
+    write_module("common.__init__", "")
+    write_module(module, f"{head}\n@task\ndef work(): return __name__")
+    if runs:
+        assert finished(importlib.import_module(module).work.enqueue()).return_value == module
+    else:
+        with pytest.raises(InvalidTask, match="may be a script"):
+            importlib.import_module(module).work.enqueue()
+
+
+def test_enqueue_refuses_a_task_outside_the_project(tmp_path, monkeypatch):
+    (tmp_path / "library.py").write_text("from django.tasks import task\n@task\ndef work(): pass")
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(InvalidTask, match="INSTALLED_APPS"):
+        importlib.import_module("library").work.enqueue()
+
+
+def test_a_task_that_is_declared_with_a_priority():
+    assert finished(tasks.urgent.using(backend="default", priority=0).enqueue()).return_value == "done"
+
+
+@pytest.mark.parametrize("source", ["", "import absent"], ids=["missing", "broken"])
+def test_an_unknown_task_waits_without_using_an_attempt(client, source):
+    module, an_hour_ago = f"shop.later{len(source)}", timezone.now() - timedelta(hours=1)
+    if source:
+        write_module(module, source)
+    job = {"id": module, "task": f"{module}.work", "run_after": time.time()}  # its age counts from then
+    send(client, "tasks.default", job, module, timestamp=an_hour_ago)
+    reason = "No module named 'absent'" if source else repr(module)
+    until(lambda: sum("job_postponed" in line and reason in line for line in LOG.read_text().splitlines()) > 2)
+    write_module(
+        "shop.next",
+        "from django.tasks import task\n@task(takes_context=True)\ndef work(context): return context.attempt",
+    )
+    Path("shop/next.py").rename(f"{module.replace('.', '/')}.py")
+    assert finished(until(lambda: default_task_backend.get_result(module))).return_value == 1
 
 
 def test_a_task_of_a_module_that_no_view_imports():
@@ -231,11 +306,13 @@ def test_enqueue_refuses_what_a_worker_could_not_run():
         tasks.add.enqueue(1, threading.Lock())
     with pytest.raises(InvalidTask):
         tasks.add.using(priority=1)
+    with pytest.raises(InvalidTask, match="must be a datetime"):
+        tasks.add.using(run_after=timedelta(minutes=5))
 
 
 @pytest.mark.parametrize("backend", ["default", "outbox"])
 def test_run_after(client, backend, monkeypatch):
-    monkeypatch.setattr("flyq.tasks.django.backend._OUTBOX_CHECK_SECONDS", 60)
+    monkeypatch.setattr("flyq.tasks.django.outbox._CHECK_SECONDS", 60)
     due = timezone.now() + timedelta(seconds=0.7)
     result = tasks.add.using(backend=backend, run_after=due).enqueue(1, 2)
     publish_pending(client, DjangoStore())
@@ -287,11 +364,51 @@ def test_a_task_commits_with_its_transaction(client):
         transaction.set_rollback(True)
     with transaction.atomic():
         kept = add.enqueue(1, 2)
+    assert add.get_result(kept.id) == kept
     with pytest.raises(TaskResultDoesNotExist):
-        kept.refresh()
+        undone[0].refresh()
     publish_pending(client, DjangoStore())
     assert finished(kept).return_value == 3
     assert list(map(signals, undone)) == [["READY"]] * 2
+
+
+def test_a_result_that_the_relay_moves_during_the_lookup(client, monkeypatch):
+    def after_the_relay(*arguments):
+        publish_pending(client, DjangoStore())
+        return outbox.unpublished_events(*arguments)
+
+    result = tasks.add.using(backend="outbox", queue_name="idle").enqueue(1, 2)
+    monkeypatch.setattr("flyq.tasks.django.backend.unpublished_events", after_the_relay)
+    assert result.task.get_result(result.id) == result
+
+
+@pytest.mark.parametrize("backend", ["default", "outbox"])
+def test_a_task_that_is_too_large_is_refused(client, backend, monkeypatch):
+    monkeypatch.setattr(outbox, "_CHECK_SECONDS", 60)
+    client.admin.create_topics({(topic := f"tasks.small-{backend}"): {"configs": {"max.message.bytes": 2_000}}})
+    with override_settings(TASKS={alias: entry | {"QUEUES": []} for alias, entry in settings.TASKS.items()}):
+        add, accepted = tasks.add.using(backend=backend, queue_name=topic.removeprefix("tasks.")), 0
+        with pytest.raises(flyq.errors.RecordTooLarge, match=f"=2000 of topic {topic}"):
+            for size in range(1_000, 2_000, 50):
+                add.enqueue("x" * size, "")
+                accepted += 1
+    publish_pending(client, DjangoStore())
+    assert accepted > 5 and DjangoStore().backlog().rows == 0
+
+
+@pytest.mark.parametrize(
+    "changes", [{"task": "shop.tasks.old"}, {"task": "gone.old"}, {"queue": "x"}, {"backend": "x"}]
+)
+def test_a_result_outlasts_its_task_queue_and_backend(client, changes):
+    job = {"id": (key := uuid4().hex), "task": "shop.tasks.add"} | changes
+    send(client, "tasks-results", {"status": "SUCCESSFUL", "at": 0, "offset": 0, "job": job, "value": 3}, key)
+    result = finished(default_task_backend.get_result(key))
+    assert (result.return_value, result.task.module_path) == (3, job["task"])
+    if "task" in changes:
+        with pytest.raises(InvalidTask):
+            result.task.enqueue()
+    else:
+        assert tasks.add.get_result(key).return_value == 3
 
 
 def test_a_database_connection_is_kept_until_it_breaks():
@@ -332,6 +449,7 @@ def with_schedule(name="sum", **changes):
         (with_options(result=True), "E002", "did you mean 'RESULTS'"),
         (with_options(RESULTS="false"), "E002", "RESULTS"),
         (with_options(TIMEOUT=0), "E002", "TIMEOUT"),
+        (with_options(UNKNOWN_TASK_TIMEOUT=-1), "E002", "UNKNOWN_TASK_TIMEOUT"),
         (with_options(OUTBOX=True), "E002", "OUTBOX"),
         (with_options(PREFIX="my shop"), "E003", "my shop"),
         (with_options(OUTBOX="replica"), "E004", "DATABASES"),
@@ -373,6 +491,10 @@ def test_an_outage_fails_no_task(broker, client):
     with pytest.raises(flyq.FlyqError):
         tasks.add.using(backend="impatient").enqueue(1, 2)
     stored = tasks.add.using(backend="outbox", run_after=timezone.now() + timedelta(seconds=1)).enqueue(1, 2)
+    with pytest.raises(flyq.errors.RecordTooLarge):
+        stored.task.enqueue("x" * (9 << 20), "")
+    with override_settings(**with_options(RESULTS=True, OUTBOX="default", TIMEOUT=0.1)):
+        assert default_task_backend.get_result(stored.id).status == "READY"
     until(lambda: "to store the status of task running" in LOG.read_text())
     broker.start()
     publish_pending(client, DjangoStore())

@@ -23,4 +23,5 @@ TASKS = {
     "outbox": backend(RESULTS=True, OUTBOX="default"),
     "impatient": backend(RESULTS=True, TIMEOUT=0.5),
     "plain": backend(),
+    "dummy": {"BACKEND": "django.tasks.backends.dummy.DummyBackend"},
 }

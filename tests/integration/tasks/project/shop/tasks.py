@@ -51,6 +51,11 @@ async def forgets_await():
     return add.aenqueue(1, 2)
 
 
+@task(backend="dummy", priority=5)
+def urgent():
+    return "done"
+
+
 @task
 def give_up():
     raise flyq.Fail("no such customer")

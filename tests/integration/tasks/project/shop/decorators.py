@@ -1,0 +1,3 @@
+from django.tasks import task
+
+background = task(queue_name="default")
