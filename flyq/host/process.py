@@ -31,13 +31,14 @@ def raise_open_files_limit() -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
-def resident_bytes(pid: int | str = "self") -> int:
-    """Return the resident set size in bytes, or -1 if it is unknown."""
+def resident_bytes(pid: int | str = "self", *, count_mapped: bool = True) -> int:
+    """Return the resident set size, or -1 if it is unknown. `count_mapped` adds mapped files and shared memory."""
     try:
         with open(f"/proc/{pid}/statm", encoding="ascii") as file:
-            return int(file.read().split()[1]) * resource.getpagesize()
-    except (OSError, ValueError, IndexError):
+            resident, mapped = map(int, file.read().split()[1:3])
+    except (OSError, ValueError):
         return -1
+    return (resident if count_mapped else resident - mapped) * resource.getpagesize()
 
 
 class _MallInfo(ctypes.Structure):

@@ -1,51 +1,82 @@
-"""A child process that is killed together with its descendants, at the latest when this process exits."""
+"""A child process that is killed together with its descendants, at the latest when this process exits.
+
+Only Linux can find the descendants that have left the child's process group. See `process_guard.py`.
+"""
 
 from __future__ import annotations
 
 import os
 import signal
+import socket
 import subprocess
+import sys
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 
-# A thread of the child could not do this while a handler holds the GIL.
-_WATCHDOG = "trap '' TERM INT HUP; read end; kill -9 0"
+_GUARD = os.path.join(os.path.dirname(os.path.abspath(__file__)), "process_guard.py")
 
 
 class ProcessGroup:
     """Runs `command`, which inherits `descriptors` and the output streams. Raises `OSError`."""
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str], descriptors: Sequence[int]) -> None:
-        # The watchdog leads the group and is reaped last, so the group's ID cannot be reused before `kill`.
-        self._watchdog = subprocess.Popen(["/bin/sh", "-c", _WATCHDOG], stdin=subprocess.PIPE, process_group=0)
-        try:
-            self._process = subprocess.Popen(
-                command,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                pass_fds=descriptors,
-                process_group=self._watchdog.pid,
-            )
-        except BaseException:
-            self._watchdog.communicate()
-            raise
-        self.pid = self._process.pid
-        self.pids = self.pid, self._watchdog.pid
+        self._socket, theirs = socket.socketpair()
+        self._reports = b""
+        arguments = [sys.executable, "-P", "-S", _GUARD, ",".join(map(str, descriptors)), *command]
+        with theirs:
+            try:
+                self._guard = subprocess.Popen(
+                    arguments, env=environment, stdin=theirs.fileno(), pass_fds=descriptors, process_group=0
+                )
+            except BaseException:
+                self._socket.close()
+                raise
+        self.guard_pid = self._guard.pid
+
+    @property
+    def pid(self) -> int:
+        """Blocks until the command has started."""
+        while not self._reports and self._guard.returncode is None:
+            self._receive(wait=True)
+        return int(self._reports.split()[0]) if self._reports else self.guard_pid
 
     def poll(self) -> int | None:
-        """Return the exit code or the negated number of the fatal signal, or None while the process runs."""
-        return self._process.poll()
+        """Return the exit code or the negated number of the fatal signal, or None until its descendants are killed."""
+        with suppress(BlockingIOError):
+            while self._guard.returncode is None:
+                self._receive(wait=False)
+        if self._guard.returncode is None:
+            return None
+        return int(codes[0]) if (codes := self._reports.split()[1:]) else self._guard.returncode
 
     def kill(self) -> None:
-        if self._watchdog.returncode is None:
-            with suppress(ProcessLookupError, PermissionError):  # macOS reports the latter for a group of zombies
-                os.killpg(self._watchdog.pid, signal.SIGKILL)
-        self._process.kill()  # it may have left its group
+        if self._guard.returncode is None:
+            with suppress(OSError):
+                self._socket.shutdown(socket.SHUT_WR)
+            os.kill(self.guard_pid, signal.SIGCONT)  # the whole group may have been stopped
+
+    def spare_detached(self) -> None:
+        """If the command now exits by itself, let the descendants that have left its process group continue."""
+        with suppress(OSError):
+            self._socket.send(b"s")
 
     def close(self) -> None:
-        """Kill what is left of the group."""
+        """Kill what is left, and wait for it."""
         self.kill()
-        self._watchdog.communicate()
+        while self._guard.returncode is None:
+            self._receive(wait=True)
+
+    def _receive(self, *, wait: bool) -> None:
+        self._socket.setblocking(wait)
+        with suppress(ConnectionError):
+            if data := self._socket.recv(64):
+                self._reports += data
+                return
+        # The guard may itself have been killed. It leads the group, whose ID cannot be reused before the `wait`.
+        with suppress(ProcessLookupError, PermissionError):  # macOS reports the latter for a group of zombies
+            os.killpg(self.guard_pid, signal.SIGKILL)
+        self._guard.wait()
+        self._socket.close()
 
 
 def describe_exit(code: int) -> str:

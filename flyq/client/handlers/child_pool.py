@@ -82,8 +82,13 @@ class _Child:
         except OSError:
             return False
 
+    def memory(self) -> int:
+        return resident_bytes(self.process.pid, count_mapped=False)  # the kernel can drop the pages of a file
+
     async def stop(self) -> None:
         self.retired.set()
+        if not self.is_busy:
+            self.process.spare_detached()  # a finished call may have started a daemon
         self._writer.transport.abort()
         deadline = boot_time() + _EXIT_SECONDS
         try:
@@ -180,7 +185,7 @@ class ChildPool:
     def _is_too_large(self, child: _Child) -> bool:
         if self._settings.max_memory is None:
             return False
-        child.idle_memory = resident_bytes(child.process.pid)
+        child.idle_memory = child.memory()
         return child.idle_memory > self._settings.max_memory
 
     # -- processes -------------------------------------------------------------------------------------------
@@ -244,15 +249,15 @@ class ChildPool:
 
     async def _watch(self, child: _Child) -> None:
         """Watch the process rather than its socket, which a fork of the handler may hold open."""
-        limit, pid = self._settings.max_memory, child.process.pid
+        limit = self._settings.max_memory
         try:
             while not child.retired.is_set():
                 has_exited = child.process.poll() is not None
                 # A call is to blame only for its own growth, and not for what earlier ones have leaked.
-                if limit is not None and child.is_busy and resident_bytes(pid) - child.idle_memory > limit:
+                if limit is not None and child.is_busy and child.memory() - child.idle_memory > limit:
                     child.ending = f"was killed, because this call needed more than --max-memory, {format_size(limit)}"
                     child.process.kill()
-                reap_orphans([each for other in self._children for each in other.process.pids])
+                reap_orphans([other.process.guard_pid for other in self._children])
                 with suppress(TimeoutError):  # also after an exit, so that the child's last message is read
                     async with asyncio.timeout(_POLL_SECONDS):
                         await child.retired.wait()

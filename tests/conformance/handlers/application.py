@@ -8,6 +8,7 @@ import contextlib
 import ctypes
 import dataclasses
 import gzip
+import mmap
 import multiprocessing
 import os
 import re
@@ -97,6 +98,18 @@ RAISED = {
 }
 
 
+def start_descendants():
+    """Note the PIDs of a subprocess and, on Linux, of an orphan in a new session and a grandchild in a new group."""
+    leaked.append(plain := subprocess.Popen(["sleep", "600"]))
+    pids = [plain.pid]
+    if sys.platform == "linux":
+        for script, options in (("", {"start_new_session": True}), ("wait", {"process_group": 0})):
+            command = f"sleep 600 & echo $!; {script}"
+            leaked.append(shell := subprocess.Popen(["sh", "-c", command], stdout=subprocess.PIPE, **options))
+            pids.append(int(shell.stdout.readline()))
+    Path("subprocess").write_text(" ".join(map(str, pids)))
+
+
 def misbehave(kind):
     if kind in RAISED:
         raise RAISED[kind]()
@@ -136,8 +149,20 @@ def misbehave(kind):
         case "spins":
             re.match("(a+)+$", "a" * 100 + "b")
         case "hangs_in_subprocess":
-            with subprocess.Popen(["sleep", "600"]) as child:
-                Path("subprocess").write_text(str(child.pid))
+            start_descendants()
+            time.sleep(600)
+        case "crashes_beside_subprocess" if is_first():
+            start_descendants()
+            os._exit(0)
+        case "crashes_beside_subprocess":
+            assert not any(Path("/proc", pid).exists() for pid in Path("subprocess").read_text().split())
+        case "starts_subprocess":
+            start_descendants()
+        case "maps_file":
+            with open("mapped", "w+b") as file:
+                file.truncate(200 << 20)
+                leaked.append(data := mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
+            assert not any(data[:: mmap.PAGESIZE])
         case "leaks":
             leaked.append(b"x" * (60 << 20))
         case "grows":

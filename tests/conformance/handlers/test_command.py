@@ -7,6 +7,7 @@ import subprocess
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
@@ -172,8 +173,9 @@ def test_a_call_that_its_child_never_began_uses_no_attempt(start, earlier, is_ki
 @pytest.mark.skipif(resident_bytes() < 0, reason="needs Linux")
 def test_max_memory(start):
     run = start(ISOLATED, "--concurrency=1", "--max-memory=128MiB", "--attempts=1")
-    run.send("leaks", "leaks", "leaks", "grows")
-    run.until(lambda: run.finished() == 4)
+    run.send("maps_file", "leaks", "leaks", "leaks", "grows")
+    run.until(lambda: run.finished() == 5)
+    assert run.calls("maps_file")[0] == run.calls("leaks")[0]
     assert len({pid for _, pid in run.calls("leaks")}) > 1
     [(kind, error)] = run.letters()
     assert kind == "grows" and "--max-memory" in error
@@ -185,18 +187,53 @@ def test_no_descendant_outlives_its_call(start, ending):
     run = start(ISOLATED, "--concurrency=1", "--attempts=1", "--shutdown-timeout=10ms", **limit)
     (noted := run.directory / "subprocess").touch()
     run.send("hangs_in_subprocess")
-    pids = [int(run.until(noted.read_text)), run.calls("hangs_in_subprocess")[0][1]]
+    pids = [*run.until(noted.read_text).split(), run.calls("hangs_in_subprocess")[0][1]]
     if not limit:
         run.process.send_signal(ending)
         assert (run.process.wait(), run.finished()) == (0 if ending == signal.SIGTERM else -ending, 0)
     run.until(lambda: not any(map(is_running, pids)), may_exit=not limit)
 
 
+@pytest.mark.skipif(resident_bytes() < 0, reason="needs Linux")
+def test_a_retry_begins_after_the_descendants_of_a_crashed_child_and_no_others_have_ended(start):
+    run = start(ISOLATED, "--concurrency=2", "--shutdown-timeout=10ms")
+    (noted := run.directory / "subprocess").touch()
+    run.send("hangs_in_subprocess")
+    others = run.until(noted.read_text).split()
+    run.send("crashes_beside_subprocess")
+    run.until(lambda: run.outputs() or run.letters())
+    assert (run.outputs(), len(run.calls("crashes_beside_subprocess"))) == (["crashes_beside_subprocess"], 2)
+    assert all(map(is_running, others))
+
+
+@pytest.mark.skipif(resident_bytes() < 0, reason="needs Linux")
+def test_a_detached_process_outlives_a_child_that_exits_in_order(start):
+    run = start(ISOLATED, "--concurrency=1", "--max-jobs=1")
+    run.send("starts_subprocess", "later")
+    run.until(lambda: run.finished() == 2)
+    attached, *detached = map(int, (run.directory / "subprocess").read_text().split())
+    run.until(lambda: not is_running(attached))
+    for pid in detached:
+        assert is_running(pid)
+        os.kill(pid, signal.SIGKILL)
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "stopped"])
+def test_a_child_ends_although_its_guard_was_signalled(start, number):
+    limit = {"limit_ms": 2_000} if number == signal.SIGSTOP else {}
+    run = start(ISOLATED, "--concurrency=1", "--attempts=1", **limit)
+    run.send("hangs")
+    [(_, pid)] = run.until(lambda: run.calls("hangs"))
+    with suppress(ProcessLookupError):  # the time limit has passed already
+        os.kill(os.getpgid(pid), number)
+    run.until(lambda: run.letters() and not is_running(pid))
+
+
 def test_sigterm_to_every_process_lets_the_call_finish(start):
     run = start(ISOLATED, "--concurrency=1", "--shutdown-timeout=60s")
     run.send("waits")
     [(_, pid)] = run.until(lambda: run.calls("waits"))
-    for each in (pid, run.process.pid):
+    for each in (pid, os.getpgid(pid), run.process.pid):
         os.kill(each, signal.SIGTERM)
     run.until(lambda: "stopping" in run.log())
     (run.directory / "go").touch()
