@@ -11,8 +11,8 @@ from flyq.model.errors import UsageError
 # Input that is still too short to show whether records are single lines or span several.
 _LAYOUT_UNDECIDED = re.compile(rb"\s*(\{[ \t\r]*)?")
 _MULTI_LINE = re.compile(rb"\s*(\[|\{[ \t\r]*\n)")
-_SEPARATORS = re.compile(rb"(?:[\s,]|\xef\xbb\xbf)*+")
-_TOKEN = re.compile(rb'"(?:[^"\\]++|\\.)*+"|["{}]', re.DOTALL)
+_SEPARATORS = re.compile(rb"(?>[\s,]|\xef\xbb\xbf)*+")
+_TOKEN = re.compile(rb'"(?>[^"\\]++|\\.)*+"|["{}]', re.DOTALL)
 
 
 class JsonSplitter(LineSplitter):
