@@ -1,4 +1,4 @@
-"""Function length, module docstrings and leftover markers in the source."""
+"""Function length, module docstrings, leftover markers and unportable patterns in the source."""
 
 from __future__ import annotations
 
@@ -42,6 +42,31 @@ LEFT_OVER = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b|NotImplementedError|#\s*type:
 @pytest.mark.slow
 def test_no_unfinished_work_is_marked(modules) -> None:
     assert not [(name, found[0]) for name, module in modules.items() if (found := LEFT_OVER.search(module.text))]
+
+
+def repeats_a_plain_group_possessively(pattern: str) -> bool:
+    starts = []
+    for token in re.finditer(r"\\.|\[\^?\]?(?:\\.|[^\]\\])*\]|\((?:\?>)?|\)(?:(?:[*+?]|\{[\d,]+\})\+)?", pattern):
+        if token[0].startswith("("):
+            starts.append(token[0])
+        elif token[0].startswith(")") and (not starts or starts.pop() == "(") and token[0] != ")":
+            return True
+    return False
+
+
+@pytest.mark.slow
+def test_only_atomic_groups_are_repeated_possessively(modules) -> None:
+    """Before Python 3.11.5, `(?:...)*+` keeps what its failed last attempt consumed (CPython gh-106052)."""
+    assert repeats_a_plain_group_possessively(r"(?:[^-]|-(?!-))*+")
+    assert not repeats_a_plain_group_possessively(r"((?>[^(]|\((?!-))*+)a++")
+    assert not [
+        (name, node.lineno)
+        for name, module in modules.items()
+        if re.search(r"\)(?:[*+?]|\{[\d,]+\})\+", module.text)
+        for node in ast.walk(module.tree)
+        if isinstance(node, ast.Constant) and isinstance(value := node.value, str | bytes)
+        if repeats_a_plain_group_possessively(value if isinstance(value, str) else value.decode("latin-1"))
+    ]
 
 
 def test_the_function_counter_counts() -> None:

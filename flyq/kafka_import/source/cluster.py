@@ -13,7 +13,7 @@ from flyq.kafka_import.source import apis
 from flyq.kafka_import.source.apis import Api, R
 from flyq.kafka_import.source.connection import Connection, Reserve
 from flyq.kafka_import.source.security import Security
-from flyq.model.errors import BrokerUnreachable, FlyqError, InvalidRequest, NotAvailable
+from flyq.model.errors import AuthenticationFailed, BrokerUnreachable, FlyqError, InvalidRequest, NotAvailable
 from flyq.model.ids import TopicPartition
 
 T = TypeVar("T")
@@ -53,10 +53,21 @@ class Source:
     async def connect(self) -> None:
         """Read the metadata without retries, so that a wrong address or protocol is reported at once."""
         try:
+            await self._refresh_with_either_encoding()
+        except (BrokerUnreachable, AuthenticationFailed) as error:
+            hint = "check security.protocol and any client certificate in --command-config"
+            closed = bool(error.details.get("closed"))
+            advice = self._security.advice if closed or "certificate" in error.details else ""
+            raise type(error)("; ".join(filter(None, [error.message, advice or hint * closed]))) from None
+
+    async def _refresh_with_either_encoding(self) -> None:
+        try:
             await self.refresh()
-        except BrokerUnreachable as error:
-            hint = "; check security.protocol and any client certificate in --command-config"
-            raise BrokerUnreachable(error.message + hint * bool(error.details.get("closed"))) from None
+        except AuthenticationFailed as error:
+            if "login" not in error.details or self._security == self._security.as_latin_1():
+                raise
+            self._security = self._security.as_latin_1()
+            await self.refresh()
 
     def close(self) -> None:
         for address in list(self._idle):

@@ -142,7 +142,8 @@ class Connection:
         async def exchange(token: bytes) -> bytes:
             response = await self.call(apis.SASL_AUTHENTICATE, handshake.SaslAuthenticateRequest(token))
             if response.error_code:
-                raise AuthenticationFailed(f"Kafka at {self._address} refused the login: {response.error_message}")
+                message = f"Kafka at {self._address} refused the login: {response.error_message}"
+                raise AuthenticationFailed(message, {"login": True})
             if response.session_lifetime_ms > 0:  # use half of it, as a margin
                 self._expires_at = asyncio.get_running_loop().time() + response.session_lifetime_ms / 2000
             return response.auth_bytes
@@ -173,6 +174,7 @@ def _network_errors(address: Address) -> Iterator[None]:
         if "CERTIFICATE" in reason or "UNKNOWN_CA" in reason:
             raise AuthenticationFailed(
                 f"Kafka at {address} requires a client certificate that it trusts ({reason}); "
-                "check ssl.keystore.location"
+                "check ssl.keystore.location",
+                {"certificate": True},
             ) from None
         raise BrokerUnreachable(f"Kafka at {address} is unreachable: {error}", {"closed": bool(reason)}) from None

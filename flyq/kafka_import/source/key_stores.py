@@ -17,7 +17,9 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 from flyq.kafka.wire import PythonReader
 from flyq.model.errors import ConfigError, MalformedFrame
 
-_PEM_BLOCK = re.compile(rb"-----BEGIN ([A-Z0-9 ]{1,40})-----((?:[^-]|-(?!-))*+)-----END \1-----")
+_PEM_BLOCK = re.compile(rb"-----BEGIN ([A-Z0-9 ]{1,40})-----((?>[^-]|-(?!-))*+)-----END \1-----")
+_PKCS12_KEY_BAG = bytes.fromhex("060b2a864886f70d010c0a0102")
+"""The identifier of an encrypted key. keytool and OpenSSL write it outside the store's encrypted part."""
 _JKS_START = bytes.fromhex("feedfeed00000002")
 _JKS_KEY, _JKS_CERTIFICATE = 1, 2
 _JKS_KEY_PROTECTOR = bytes.fromhex("060a2b060104012a02110101")
@@ -28,10 +30,11 @@ _CONVERT = "convert it with `keytool -importkeystore -srckeystore OLD -destkeyst
 
 
 class Store(NamedTuple):
-    """A store's contents. With a `key`, the certificates start with that key's own."""
+    """A store's contents. With a `key`, the certificates start with that key's own. `advice` is for a failed login."""
 
     certificates: list[x509.Certificate]
     key: PrivateKeyTypes | None = None
+    advice: str = ""
 
 
 def parse_store(data: bytes, password: str, key_password: str | None = None) -> Store:
@@ -53,7 +56,25 @@ def parse_store(data: bytes, password: str, key_password: str | None = None) -> 
             key, own, others = pkcs12.load_key_and_certificates(data, password.replace("\0", "").encode() or None)
         except _LIBRARY_ERRORS:
             raise ConfigError("the store's password is wrong or missing, or the file is not valid PKCS12") from None
-        return Store([own, *others] if own else others, None if key_password is None else key)
+        if key_password is None or own is None:
+            return Store([own, *others] if own else others, None if key_password is None else key)
+        keys = data.count(_PKCS12_KEY_BAG)  # the library returns only the first one
+        return Store(_chain(own, others), key, _select_a_key(keys) if keys > 1 else "")
+
+
+def _select_a_key(keys: int) -> str:
+    return f"the store has {keys} private keys; {_CONVERT}, and select one with -srcalias"
+
+
+def _chain(own: x509.Certificate, others: list[x509.Certificate]) -> list[x509.Certificate]:
+    """Return a certificate and its issuers. Java refuses a long chain, and the store may also hold every public CA."""
+    chain = [own]
+    try:
+        for certificate in chain:
+            chain += [other for other in others if other.subject == certificate.issuer and other not in chain]
+    except _LIBRARY_ERRORS:
+        raise ConfigError("a certificate in the store has an invalid name") from None
+    return chain
 
 
 def _pem(data: bytes, key_password: str | None) -> Store:
@@ -99,7 +120,7 @@ def _jks(data: bytes, key_password: str | None) -> Store:
     if key_password is None or not keys:
         return Store(trusted + [chain[0] for _, chain in keys if chain])
     if len(keys) > 1:
-        raise ConfigError(f"the store has {len(keys)} private keys; {_CONVERT}, and select one with -srcalias")
+        raise ConfigError(_select_a_key(len(keys)))
     return Store(keys[0][1], _jks_key(keys[0][0], key_password))
 
 

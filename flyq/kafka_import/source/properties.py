@@ -8,13 +8,19 @@ from collections.abc import Iterator
 from flyq.model.errors import ConfigError, UsageError
 from flyq.model.text import BYTE_ORDER_MARKS, decode_text
 
-_ENTRY = re.compile(r"((?:[^\\=:\s]|\\.)*+)\s*[=:]?(.*)", re.DOTALL)
+_ENTRY = re.compile(r"((?>[^\\=:\s]|\\.)*+)\s*[=:]?(.*)", re.DOTALL)
 _ESCAPE = re.compile(r"\\(u[0-9A-Fa-f]{4}|.)", re.DOTALL)
 _CONTROL_CHARACTERS = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
 _LITERAL_KEYS = ("sasl.username", "sasl.password")
 """Only librdkafka has these keys, and its files have no escapes."""
-_JAAS_START = re.compile(r"\s*[\w.$]++\s+(?:required|requisite|sufficient|optional)\b", re.IGNORECASE)
-_JAAS_OPTION = re.compile(r"""\s*+([\w.-]++)\s*=\s*(?:"((?:[^"\\]|\\.)*+)"|'((?:[^'\\]|\\.)*+)'|([^\s;"'“‘]++))""")
+_GAP = r"(?>\s|/\*[\s\S]*?\*/|/(?!\*)[^\r\n]*)*+"
+"""Spaces and comments. In Kafka's JAAS parser, even a single slash starts a comment."""
+_QUOTED = r"""(?:"(?>[^"\\]|\\.)*+"|'(?>[^'\\]|\\.)*+')"""
+_JAAS_START = re.compile(rf"{_GAP}[\w.$]++{_GAP}(?:required|requisite|sufficient|optional)\b", re.IGNORECASE)
+_JAAS_OPTION = re.compile(rf"""{_GAP}([\w.-]++|{_QUOTED}){_GAP}=(?>\s|/\*[\s\S]*?\*/)*+({_QUOTED}|[^\s;"'“‘]++)""")
+_JAAS_END = re.compile(rf"{_GAP};?{_GAP}")
+_JAAS_ESCAPE = re.compile(r"\\(?:([0-3][0-7]{2}|[0-7]{1,2})|(.))")
+_JAAS_CHARACTERS = _CONTROL_CHARACTERS | {"a": "\a", "b": "\b", "v": "\v"}
 
 
 def parse_properties(data: bytes) -> dict[str, str]:
@@ -40,14 +46,19 @@ def parse_jaas(text: str) -> dict[str, str]:
     if start := _JAAS_START.match(text):
         position = start.end()
         while option := _JAAS_OPTION.match(text, position):
-            quoted = re.sub(r"\\(.)", lambda m: _CONTROL_CHARACTERS.get(m[1], m[1]), option[2] or option[3] or "")
-            options[option[1]], position = option[4] or quoted, option.end()
-    if not start or text[position:].strip() not in ("", ";"):
+            options[_unquoted(option[1])], position = _unquoted(option[2]), option.end()
+    if not start or not _JAAS_END.fullmatch(text, position):
         raise ConfigError(
             f"sasl.jaas.config is invalid at character {position + 1}; "
             'write MODULE required username="NAME" password="PASSWORD";'
         )
     return options
+
+
+def _unquoted(token: str) -> str:
+    if token[0] not in "\"'":
+        return token
+    return _JAAS_ESCAPE.sub(lambda m: chr(int(m[1], 8)) if m[1] else _JAAS_CHARACTERS.get(m[2], m[2]), token[1:-1])
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:

@@ -6,7 +6,7 @@ import re
 import secrets
 import ssl
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from flyq.host.os_filesystem import OsFileSystem, write_private
@@ -27,32 +27,42 @@ _IDENTITY_KEYS = (
     "ssl.keystore.location", "ssl.keystore.certificate.chain", "ssl.keystore.key",
     "ssl.certificate.location", "ssl.certificate.pem", "ssl.key.location", "ssl.key.pem",
 )  # fmt: skip
+_LOGIN_KEYS = ("sasl.jaas.config", "sasl.username", "sasl.password")
 _MAX_STORE_BYTES = 16 * MIB
 
 
 @dataclass(frozen=True)
 class Security:
-    """How to connect to Kafka. `mechanism` is empty without SASL."""
+    """How to connect to Kafka. `mechanism` is empty without SASL. `advice` names a possible cause of a failure."""
 
     tls: ssl.SSLContext | None = None
     mechanism: str = ""
     user: str = ""
     password: str = field(default="", repr=False)
+    advice: str = ""
+
+    def as_latin_1(self) -> Security:
+        """Return the login as Java reads it from a UTF-8 file. A broker reads its own file in the same way."""
+        user, password = (text.encode().decode("latin-1") for text in (self.user, self.password))
+        return replace(self, user=user, password=password)
 
 
 def load_security(properties: Mapping[str, str]) -> Security:
     """Read the stores that the properties name. Other client settings are ignored. Raises `ConfigError`."""
-    for key, value in properties.items():
-        if key.startswith(("ssl.", "sasl.")) and value:
-            if "security.protocol" not in properties:
-                raise ConfigError(f"{key[:50]} needs security.protocol: one of {', '.join(_PROTOCOLS)}")
-            if "config.providers" in properties and re.search(r"\$\{\w+:", value):
-                raise ConfigError(f"{key[:50]} uses a config provider, which is not supported; write the value itself")
+    for key in (*_LOGIN_KEYS, *_TRUST_KEYS, *_IDENTITY_KEYS):
+        if properties.get(key) and "security.protocol" not in properties:
+            raise ConfigError(f"{key} needs security.protocol: one of {', '.join(_PROTOCOLS)}")
     protocol = properties.get("security.protocol", "PLAINTEXT").upper()
     if protocol not in _PROTOCOLS:
         raise ConfigError(f"security.protocol must be one of {', '.join(_PROTOCOLS)}, without quotes or a comment")
-    tls = _tls(properties) if protocol.endswith("SSL") else None
-    return Security(tls, *_login(properties)) if protocol.startswith("SASL") else Security(tls)
+    used = tuple(f"{part}." for part in protocol.lower().split("_"))
+    for key, value in properties.items():
+        if key.startswith(used) and "config.providers" in properties and re.search(r"\$\{\w+:", value):
+            raise ConfigError(f"{key[:50]} uses a config provider, which is not supported; write the value itself")
+    tls = _verifying_context(properties) if protocol.endswith("SSL") else None
+    advice = _load_identity(tls, properties) if tls else ""
+    mechanism, user, password = _login(properties) if protocol.startswith("SASL") else ("", "", "")
+    return Security(tls, mechanism, user, password, advice)
 
 
 def _login(properties: Mapping[str, str]) -> tuple[str, str, str]:
@@ -72,32 +82,52 @@ def _login(properties: Mapping[str, str]) -> tuple[str, str, str]:
     return mechanism, options["username"], options["password"]
 
 
-def _tls(properties: Mapping[str, str]) -> ssl.SSLContext:
+def _verifying_context(properties: Mapping[str, str]) -> ssl.SSLContext:
     from cryptography.hazmat.primitives import serialization as s  # imported late, because it takes 8 MiB
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Java, a trusted certificate need not be a root
+    if properties.get("enable.ssl.certificate.verification", "").lower() == "false":
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        return context
     identification = properties.get("ssl.endpoint.identification.algorithm", "https")
     context.check_hostname = identification.lower() not in ("", "none")
+    location = properties.get("ssl.ca.location", "")
+    if is_directory := bool(location) and "\0" not in location and OsFileSystem().is_dir(location):
+        context.load_verify_locations(capath=location)
+    if is_directory or location == "probe":  # librdkafka's name for the system's certificates
+        properties = {**properties, "ssl.ca.location": ""}
     if trusted := _store(properties, _TRUST_KEYS, properties.get("ssl.truststore.password", ""), None):
         context.load_verify_locations(cadata=b"".join(c.public_bytes(s.Encoding.DER) for c in trusted.certificates))
-    else:
+    elif not is_directory:
         context.load_default_certs()
-    password = properties.get("ssl.keystore.password", "")
-    if identity := _store(properties, _IDENTITY_KEYS, password, properties.get("ssl.key.password") or password):
-        assert identity.key is not None
-        # The ssl module loads keys only from files, so encrypt this one with a password that stays in memory.
-        secret = secrets.token_hex().encode()
-        pem = identity.key.private_bytes(s.Encoding.PEM, s.PrivateFormat.PKCS8, s.BestAvailableEncryption(secret))
-        pem += b"".join(certificate.public_bytes(s.Encoding.PEM) for certificate in identity.certificates)
-        with temporary_directory("flyq-import-") as directory:
-            write_private(path := f"{directory}/client.pem", pem)
-            try:
-                context.load_cert_chain(path, password=secret)
-            except ssl.SSLError as error:
-                raise ConfigError(f"the client certificate and its key cannot be used: {error}") from None
     return context
+
+
+def _load_identity(context: ssl.SSLContext, properties: Mapping[str, str]) -> str:
+    """Load the client certificate, if there is one. Return the advice for a failed connection."""
+    from cryptography.hazmat.primitives import serialization as s
+
+    password, given = properties.get("ssl.keystore.password", ""), list(filter(properties.get, _IDENTITY_KEYS))
+    if not (identity := _store(properties, _IDENTITY_KEYS, password, properties.get("ssl.key.password") or password)):
+        return ""
+    if identity.key is None:
+        problem = f"there is no private key in {' or '.join(given)}"
+        if given == ["ssl.keystore.location"]:  # Java then connects without a certificate
+            return problem
+        raise ConfigError(problem)
+    # The ssl module loads keys only from files, so encrypt this one with a password that stays in memory.
+    secret = secrets.token_hex().encode()
+    pem = identity.key.private_bytes(s.Encoding.PEM, s.PrivateFormat.PKCS8, s.BestAvailableEncryption(secret))
+    pem += b"".join(certificate.public_bytes(s.Encoding.PEM) for certificate in identity.certificates)
+    with temporary_directory("flyq-import-") as directory:
+        write_private(path := f"{directory}/client.pem", pem)
+        try:
+            context.load_cert_chain(path, password=secret)
+        except ssl.SSLError as error:
+            raise ConfigError(f"the client certificate and its key cannot be used: {error}") from None
+    return identity.advice and f"the first key of ssl.keystore.location was used, but {identity.advice}"
 
 
 def _store(
@@ -118,9 +148,7 @@ def _store(
             raise ConfigError(f"{key}: {value} cannot be read: {error.strerror}") from None
         except ConfigError as error:
             raise ConfigError(f"{key}: {error.message}") from None
-        found = Store(found.certificates + part.certificates, found.key or part.key)
+        found = Store(found.certificates + part.certificates, found.key or part.key, found.advice or part.advice)
     if given and not found.certificates:
         raise ConfigError(f"there is no certificate in {' or '.join(given)}")
-    if given and key_password is not None and found.key is None:
-        raise ConfigError(f"there is no private key in {' or '.join(given)}")
     return found if given else None

@@ -1,9 +1,15 @@
+import ssl
+from datetime import UTC, datetime
+
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, pkcs12
 
 from flyq.kafka_import.source.key_stores import parse_store
 from flyq.kafka_import.source.properties import parse_properties
 from flyq.kafka_import.source.security import Security, load_security
 from flyq.model.errors import ConfigError
+from flyq.security.tls.certificates import create_authority
 from tests.support import key_stores as k
 
 SASL = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n"
@@ -31,6 +37,10 @@ def test_properties_syntax(encoding, newline):
         (JAAS + "password = secret username=ann serviceName=kafka", "secret"),
         (JAAS + r'username=\"ann\" password="a\\"b\\\\";', 'a"b\\'),
         (JAAS + 'username="ann" password="${a:b}";', "${a:b}"),
+        (JAAS + 'username="ann" password="a";\nconfig.providers=env\nssl.key.password=${env:A}', "a"),
+        (JAAS + '/* a="b" */ username=ann password /**/ = /* c */ "/* d */"; // password="e"', "/* d */"),
+        (JAAS + r'/ a comment\n"username"="ann" ' + "'password'=/a/b;", "/a/b"),
+        (JAAS + r'username="ann" password="\\a\\b\\v\\101\\477\\8";', "\a\b\vA'78"),
         ("security.protocol=sasl_plaintext\nsasl.mechanisms=plain\nsasl.password=a\\t\\\nsasl.username=ann", "a\\t\\"),
     ],
 )
@@ -46,6 +56,7 @@ def test_logins(text, password):
         (SASL.replace("=PLAIN", "=GSSAPI"), "Kerberos"),
         (JAAS + '\nusername="ann" password="secret";', "backslash"),
         (JAAS + 'username="ann" password="secret;', "invalid at character"),
+        (JAAS + 'username="ann" password="secret"; /* open', "invalid at character"),
         (JAAS + "username=“ann” password=“secret”;", "invalid at character"),
         (JAAS + 'username="ann" password="secret" tokenauth="true";', "delegation tokens"),
         (JAAS + 'username="ann" password="${env:secret}";\nconfig.providers=env', "config provider"),
@@ -63,12 +74,33 @@ def test_errors_name_the_cause_but_no_secret(text, message):
 
 @pytest.mark.parametrize("kind", ["pem", "p12", "jks"])
 def test_stores(kind):
-    assert parse_store(STORES[f"trust.{kind}"], k.PASSWORD) == ([k.CA], None)
-    certificates, key = parse_store(STORES[f"key.{kind}"], k.PASSWORD, k.PASSWORD)
-    assert (certificates[0], key.public_key()) == (k.CERTIFICATE, k.KEY.public_key())
+    assert parse_store(STORES[f"trust.{kind}"], k.PASSWORD) == ([k.CA], None, "")
+    certificates, key, advice = parse_store(STORES[f"key.{kind}"], k.PASSWORD, k.PASSWORD)
+    assert (certificates[0], key.public_key(), advice) == (k.CERTIFICATE, k.KEY.public_key(), "")
     for password in "wrong", "":
         with pytest.raises(ConfigError, match="wrong or missing"):
             parse_store(STORES[f"key.{kind}"], password, password)
+
+
+def test_only_the_keys_own_chain_is_sent():
+    other = x509.load_pem_x509_certificate(create_authority("other", datetime.now(UTC)).certificate)
+    encryption = BestAvailableEncryption(k.PASSWORD.encode())
+    data = pkcs12.serialize_key_and_certificates(b"ann", k.KEY, k.CERTIFICATE, [other, k.CA], encryption)
+    assert parse_store(data, k.PASSWORD, k.PASSWORD).certificates == [k.CERTIFICATE, k.CA]
+    assert other in parse_store(data, k.PASSWORD).certificates
+
+
+def test_settings_that_kafkas_clients_accept(tmp_path):
+    assert load("ssl.endpoint.identification.algorithm=https\nsasl.mechanism=GSSAPI") == Security()
+    (tmp_path / "trust.jks").write_bytes(STORES["trust.jks"])
+    assert "no private key" in load(f"security.protocol=SSL\nssl.keystore.location={tmp_path}/trust.jks").advice
+    for setting, mode in (
+        (f"ssl.ca.location={tmp_path}", ssl.CERT_REQUIRED),
+        ("ssl.ca.location=probe", ssl.CERT_REQUIRED),
+        ("enable.ssl.certificate.verification=true", ssl.CERT_REQUIRED),
+        ("enable.ssl.certificate.verification=false", ssl.CERT_NONE),
+    ):
+        assert load(f"security.protocol=SSL\n{setting}").tls.verify_mode == mode
 
 
 @pytest.mark.parametrize("line_break", [" \\\n  ", "\\\n", "\\n"])
