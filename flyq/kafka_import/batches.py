@@ -56,13 +56,13 @@ class Translation:
 
     Attributes:
         epochs: Each of Kafka's leader epochs in the chunks, with its first offset. An append overwrites them.
-        compacted_from: The first offset at which Kafka's cleaner may have removed a record.
+        compacted: The offsets from the first to the last at which Kafka's cleaner may have removed a record.
     """
 
     def __init__(self, offset: int) -> None:
         self.chunks: list[Chunk] = []
         self.epochs: list[tuple[int, int]] = []
-        self.compacted_from: int | None = None
+        self.compacted = range(0)
         self._end = offset
 
     def add_fetched(
@@ -79,10 +79,13 @@ class Translation:
         aborting: set[int] = set()
         first = seen = self._end
         for batch, header in _whole_batches(memoryview(data)):
-            if header.base_offset - first > _MAX_GAP or header.next_offset > log_end:
+            # Kafka notes `log_end` before it reads the log, so newer batches can follow, but without a gap.
+            if header.base_offset - first > _MAX_GAP or (header.next_offset > log_end and header.base_offset > seen):
                 raise CorruptBatch(f"the batch after offset {seen} has the impossible offset {header.base_offset}")
-            if self.compacted_from is None and header.record_count < header.next_offset - seen:
-                self.compacted_from = seen
+            if header.record_count < header.next_offset - seen:
+                is_whole = header.record_count > header.last_offset_delta
+                end = header.base_offset if is_whole else header.next_offset
+                self.compacted = range(self.compacted.start if self.compacted else seen, end)
             while upcoming and upcoming[-1].first_offset <= header.last_offset:
                 aborting.add(upcoming.pop().producer_id)
             if header.attributes & CONTROL:

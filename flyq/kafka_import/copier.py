@@ -7,6 +7,7 @@ may be larger than requested, which happens for a single large batch. At most on
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -15,6 +16,7 @@ from itertools import zip_longest
 from flyq.client.backup.remote import CONCURRENCY, for_each
 from flyq.host.allocator import release_freed_memory
 from flyq.host.clock import Clock
+from flyq.kafka.errors import Code
 from flyq.kafka.tables.fetch import FetchPartitionResult
 from flyq.kafka_import.batches import CHUNK_BYTES, Chunk, Translation, too_large
 from flyq.kafka_import.destination import Destination
@@ -26,6 +28,8 @@ from flyq.kafka_import.state import StateFile
 from flyq.model.errors import FlyqError, FrameTooLarge, NotAvailable
 
 _PARTITIONS_PER_FETCH = 32
+_MIN_FRACTION = 1 / 64
+_SERVER_ERROR_RETRIES = 5
 
 
 class Copier:
@@ -41,6 +45,10 @@ class Copier:
         self._goals: dict[PartitionCopy, int] = {}
         self._outdated: set[PartitionCopy] = set()
         """Partitions to describe before their next fetch. A new leader's log may differ from the copy."""
+        self._fractions: dict[PartitionCopy, float] = {}
+        """The size of the next fetch that starts with a partition, relative to the largest size."""
+        self._server_errors: Counter[PartitionCopy] = Counter()
+        """Each partition's consecutive fetches with UNKNOWN_SERVER_ERROR."""
 
     async def describe(self, copies: Sequence[PartitionCopy]) -> None:
         """Look up Kafka's bounds, and check that the copies still match its logs."""
@@ -125,13 +133,31 @@ class Copier:
                 release_freed_memory()
 
         leaders = {copy.tp: copy.kafka.leader for copy in copies if copy.kafka}
+        fraction = self._fractions.get(copies[0], 1.0)
         try:
-            results = await fetch(self._source, leaders, {copy.tp: copy.position for copy in copies}, reserve)
+            results = await fetch(self._source, leaders, {copy.tp: copy.position for copy in copies}, reserve, fraction)
+        except NotAvailable as error:
+            if "empty" in error.details:  # Kafka cancels a read from tiered storage that takes too long
+                self._fractions[copies[0]] = max(fraction / 4, _MIN_FRACTION)
+            raise
         except FrameTooLarge:
             if len(copies) > 1:  # the batch may be another partition's
                 return await self._fetch(copies[:1], memory)
             return {copies[0]: too_large(copies[0].position)}
-        return {copy: results[copy.tp] for copy in copies if copy.tp in results}
+        self._fractions[copies[0]] = min(fraction * 1.1, 1.0)
+        fetched = {copy: results[copy.tp] for copy in copies if copy.tp in results}
+        for copy, result in fetched.items():
+            self._retry_server_error(copy, result)
+        return fetched
+
+    def _retry_server_error(self, copy: PartitionCopy, result: FetchPartitionResult | FlyqError) -> None:
+        """Kafka has one code for a failed read from tiered storage and for lasting faults, so retry it a few times."""
+        if not isinstance(result, FlyqError):
+            del self._server_errors[copy]
+        elif result.details.get("kafka_code") == Code.UNKNOWN_SERVER_ERROR:
+            self._server_errors[copy] += 1
+            if self._server_errors[copy] <= _SERVER_ERROR_RETRIES:
+                raise NotAvailable(f"{copy.tp}: {result.message}")
 
     def _translate(
         self, fetched: dict[PartitionCopy, FetchPartitionResult | FlyqError]

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from msgspec.structs import replace
 
 from flyq.client.api import Client
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore import pages, raise_first_error
 from flyq.kafka_import.batches import Chunk
+from flyq.kafka_import.offsets import GroupPlan
 from flyq.kafka_import.plan import Action, PartitionCopy, TopicCopy
-from flyq.kafka_import.settings import effective
+from flyq.kafka_import.settings import PARTITIONER, effective
 from flyq.kafka_import.source.groups import SourceGroup
 from flyq.model.errors import OffsetConflict, UnknownTopic
 from flyq.model.messages import backup as b
 from flyq.model.messages.core import AlterTopicsRequest, DeleteTopicsRequest, TopicAlteration
-from flyq.model.messages.offset import ResetOffsetsRequest, ResetPartition
+from flyq.model.messages.offset import AlterGroupRequest, ResetOffsetsRequest
 from flyq.protocol import apis
 
 _AFTER_ALL_OFFSETS = 2**63 - 1
@@ -69,6 +68,15 @@ class Destination:
             log, _ = await self._remote.call_leader(tp.topic, apis.EXPORT_RECORDS, request)
             copy.start, copy.end = log.log_start_offset, log.log_end_offset
 
+    async def read_batches(self, copy: PartitionCopy, offset: int, max_bytes: int) -> memoryview:
+        """Read from a closed topic. The first batch can exceed `max_bytes`."""
+        request = b.ExportRecordsRequest(copy.topic.topic_id, copy.tp.partition, offset, max_bytes, frozen=True)
+        return (await self._remote.call_leader(copy.tp.topic, apis.EXPORT_RECORDS, request))[1]
+
+    async def set_partitioner(self, topic: TopicCopy, name: str) -> None:
+        request = AlterTopicsRequest([TopicAlteration(topic.name, {PARTITIONER: name})])
+        raise_first_error((await self._remote.call(apis.ALTER_TOPICS, request))[0].topics)
+
     async def append(self, copy: PartitionCopy, chunk: Chunk) -> None:
         """Append a chunk, which may be empty, and delete the records below Kafka's log start."""
         start = min(copy.kafka.start if copy.kafka else 0, chunk.end)
@@ -85,10 +93,12 @@ class Destination:
         if start <= copy.end:
             copy.start = max(copy.start, start)
 
-    async def write_offsets(self, group: SourceGroup, resets: Sequence[ResetPartition]) -> None:
-        for page in pages(list(resets)):
+    async def write_offsets(self, group: SourceGroup, plan: GroupPlan) -> None:
+        for page in pages(plan.resets):
             request = ResetOffsetsRequest(group.name.encode(), page, share=group.share)
             await self._remote.call(apis.RESET_OFFSETS, request)
+        if plan.configs:
+            await self._remote.call(apis.ALTER_GROUP, AlterGroupRequest(group.name.encode(), plan.configs))
 
     async def _alter(self, topic: TopicCopy, *, validate_only: bool) -> None:
         assert topic.existing is not None

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from flyq.kafka_import.plan import PartitionCopy, TopicCopy
 from flyq.kafka_import.report import Omission, Report
 from flyq.kafka_import.source.groups import SourceGroup
+from flyq.metadata.image.group_configs import RETENTION_MS
 from flyq.model.errors import (
     GroupHasMembers,
     InvalidName,
@@ -28,10 +29,11 @@ IMPORT_LATER = "run with --finish and --group before the group starts in FlyQ"
 
 
 class GroupPlan(NamedTuple):
-    """`resets` are the offsets that FlyQ does not have yet."""
+    """`resets` and `configs` are the offsets and settings that FlyQ does not have yet."""
 
     resets: list[ResetPartition]
     omissions: list[Omission]
+    configs: dict[str, str]
 
 
 def plan_group(
@@ -40,10 +42,12 @@ def plan_group(
     existing: ExportedGroup | None,
     *,
     allow_unfinished_jobs: bool,
+    retention_ms: int | None = None,
 ) -> GroupPlan:
     """Plan a group's offsets in `partitions`. Raises `FlyqError` if the import cannot finish.
 
-    In an open topic, only missing offsets are set, because the group may have continued in FlyQ.
+    In an open topic, only missing offsets are set, because the group may have continued in FlyQ. `retention_ms` is for
+    consumer groups without a value of their own. A share group's offsets never expire unless it has one.
     """
     if group.error is not None:
         raise type(group.error)(f"{group.error.message}; correct that, {_EXCLUDE}")
@@ -51,7 +55,9 @@ def plan_group(
         raise GroupHasMembers(f"it still has members in Kafka; stop them, {_EXCLUDE}")
     if not 0 < len(group.name.encode()) <= MAX_GROUP_ID:
         raise InvalidName(f"a group id in FlyQ has 1 to {MAX_GROUP_ID} bytes; pass --exclude-group")
-    plan = GroupPlan([], [])
+    plan = GroupPlan([], [], {})
+    if retention_ms and not group.share and not (existing and (existing.share or RETENTION_MS in existing.configs)):
+        plan.configs[RETENTION_MS] = str(retention_ms)
     entries = existing.offsets if existing and existing.share == group.share else []
     stored = {(e.topic_id, e.partition): (e.offset, e.metadata) for e in entries if not e.initial}
     for tp, entry in group.offsets.items():

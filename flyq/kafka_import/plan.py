@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from flyq.kafka_import.batches import Translation
 from flyq.kafka_import.report import Omission
-from flyq.kafka_import.settings import effective, tombstone_retention_ms, translate_settings
+from flyq.kafka_import.settings import PARTITIONER, effective, tombstone_retention_ms, translate_settings
 from flyq.kafka_import.source.configs import Setting
 from flyq.kafka_import.source.logs import SourceLog
 from flyq.kafka_import.state import TopicState
@@ -61,8 +61,10 @@ class TopicCopy:
 
     def begin(self, now_ms: int) -> None:
         """Reset the state for an empty copy."""
-        retention = tombstone_retention_ms(self.kafka_settings)
-        self.state = TopicState(self.name, now_ms, retention, effective(self.new.configs), self.state.overrides)
+        retention, old = tombstone_retention_ms(self.kafka_settings), self.state
+        self.state = TopicState(self.name, now_ms, retention, effective(self.new.configs), old.overrides)
+        self.state.partitioner = old.partitioner
+        self.partitions = [PartitionCopy(self, copy.tp, kafka=copy.kafka) for copy in self.partitions]
 
     def caught_up(self, as_of_ms: int, now_ms: int) -> bool:
         """Record that the copy has reached Kafka's ends of `as_of_ms`. Return False if it may have missed a tombstone.
@@ -77,13 +79,17 @@ class TopicCopy:
 
 @dataclass(eq=False)
 class PartitionCopy:
-    """`start` and `end` are the bounds of FlyQ's log. `kafka` is None until the partition has been described."""
+    """`start` and `end` are the bounds of FlyQ's log. `kafka` is None until the partition has been described.
+
+    A `resumed` copy may have records from an earlier run.
+    """
 
     topic: TopicCopy
     tp: TopicPartition
     start: int = 0
     end: int = 0
     kafka: SourceLog | None = None
+    resumed: bool = True
 
     @property
     def last_epoch(self) -> int:
@@ -125,17 +131,25 @@ class PartitionCopy:
 
         Replicas are compacted independently. One can still have a value whose tombstone another dropped before the
         import began, so the compacted records that existed then must all come from one leader.
+
+        A gap in later records can hide a tombstone whatever the settings are now, because they may have been changed
+        and restored. An older gap can too, if the cleaner made it between two runs, but nothing shows its age.
         """
         assert self.kafka is not None
         state, number, epoch = self.topic.state, self.tp.partition, self.kafka.leader.epoch
-        before = state.first_reads.get(number), state.mixed_replicas
-        if self.end <= self.kafka.start or number not in state.first_reads:
-            state.first_reads[number] = epoch, self.kafka.stable
+
+        def origin() -> tuple[object, ...]:
+            return state.first_reads.get(number), state.mixed_replicas, state.compacted_since, state.resumed_in_gaps
+
+        before, is_empty = origin(), self.end <= self.kafka.start
+        if is_empty or number not in state.first_reads:
+            state.first_reads[number], self.resumed = (epoch, self.kafka.stable), not is_empty
         first_epoch, first_end = state.first_reads[number]
-        if epoch != first_epoch and translation.compacted_from is not None and translation.compacted_from < first_end:
-            state.mixed_replicas = True
-        changed = before != (state.first_reads[number], state.mixed_replicas)
-        return state.add_epochs(number, self.end, translation.epochs) or changed
+        if (gaps := translation.compacted) and not is_empty:
+            state.mixed_replicas |= gaps.start < first_end and epoch != first_epoch
+            state.resumed_in_gaps |= gaps.start < first_end and self.resumed
+            state.compacted_since |= gaps.stop > first_end
+        return state.add_epochs(number, self.end, translation.epochs) or origin() != before
 
     def blocker(self) -> FlyqError | None:
         """Return the reason why the copy is not final."""
@@ -182,14 +196,15 @@ def plan_topic(
         return TopicCopy(replace(requested, configs=existing.configs), marker, Action.NONE, state, existing, settings)
     # Overrides persist, so that omitting `-c retention.ms=-1` from the last run does not delete records.
     overrides = state.overrides | requested.configs
-    wanted, _ = translate_settings(requested.name, settings, overrides)
+    detected = {PARTITIONER: state.partitioner} if state.partitioner else {}
+    wanted = detected | translate_settings(requested.name, settings, overrides)[0]
     for key, value in effective(existing.configs if existing else {}).items():
         if value not in (state.settings.get(key), wanted.get(key)) and key not in requested.configs:
             overrides[key] = value
     wanted, omissions = translate_settings(requested.name, settings, overrides)
     periods = [ms for ms in (state.tombstone_ms, tombstone_retention_ms(settings)) if ms is not None]
     state = replace(state, overrides=overrides, tombstone_ms=min(periods, default=None), final_ends=None)
-    new, action = replace(requested, configs=wanted), Action.CREATE
+    new, action = replace(requested, configs=detected | wanted), Action.CREATE
     if existing is not None:
         new.replication_factor = new.replication_factor or existing.replication_factor
         action = Action.RECOPY if state.may_miss_tombstones(now_ms) else Action.CONTINUE

@@ -8,10 +8,12 @@ from dataclasses import dataclass, field
 from flyq.client.backup.remote import for_each
 from flyq.host.clock import Clock
 from flyq.kafka.codec import NO_UUID
+from flyq.kafka_import.broker_settings import read_broker_settings
 from flyq.kafka_import.copier import Copier
 from flyq.kafka_import.destination import Destination
 from flyq.kafka_import.inventory import list_omissions
 from flyq.kafka_import.offsets import IMPORT_LATER, GroupPlan, compare_offsets, outdated_offsets, plan_group
+from flyq.kafka_import.partitioners import PartitionerMatcher
 from flyq.kafka_import.plan import Action, PartitionCopy, TopicCopy, import_marker, plan_topic
 from flyq.kafka_import.report import Omission, Report
 from flyq.kafka_import.settings import ALWAYS_COPIED, effective
@@ -28,7 +30,14 @@ from flyq.model.topic_config import is_import_marker
 
 _HIDDEN_GROUPS = "Kafka may hide groups, because its user lacks Describe on the cluster"
 _MIXED_REPLICAS = "Kafka's leader changed during the first copy of compacted records"
+_COMPACTED_SINCE = "Kafka has compacted new records before they were copied"
+_RESUMED_IN_GAPS = (
+    "its first copy was interrupted among compacted records; if Kafka's delete.retention.ms was lowered for a while "
+    "since then, deleted keys can come back, so delete the topic in FlyQ and import it again"
+)
 _RUN_AGAIN = "during this run; run the import again"
+_TIERED_STORAGE_TOPIC = "__remote_log_metadata"
+"""Kafka's own topic, which it does not flag as internal."""
 
 
 @dataclass
@@ -65,6 +74,7 @@ class ImportRun:
         self._copier = Copier(source, flyq, state, self.report, clock, check_records=options.check_records)
         self._states: dict[str, TopicState] = {}
         self._names: list[str] = []
+        self._offset_retention_ms: int | None = None
 
     async def plan(self) -> None:
         """Compare both sides, without changing either."""
@@ -80,6 +90,7 @@ class ImportRun:
         await for_each((copy for topic, count in kept for copy in topic.partitions[:count]), self._flyq.read_bounds)
         await self._copier.describe([copy for topic in self.topics for copy in topic.partitions])
         await list_omissions(self._source, [group.name for group in self.groups], self.report)
+        self._offset_retention_ms = await read_broker_settings(self._source, self.report)
         self._add_warnings(cluster)
         finish, chosen = self._options.finish, self._options.named_groups
         self.lacking_offsets = compare_offsets(
@@ -102,13 +113,21 @@ class ImportRun:
         """Copy, compare, and with `finish` open the topics. `on_progress` receives the offsets done and their total."""
         if not self.changed_topics():
             return
-        await self._prepare()
-        as_of_ms = self._clock.wall_ms()
-        await self._copier.describe(self._closed_partitions())
-        await self._copier.copy_all(self._closed_partitions(), on_progress)
+        await self._prepare(self.closed_topics())
+        as_of_ms = await self._copy(on_progress)
+        if compacted := [topic for topic in self.closed_topics() if topic.state.compacted_since]:
+            for topic in compacted:
+                topic.action = Action.RECOPY
+                self.report.warn(f"{topic.name} is copied again, because {_recopy_cause(topic.state)}")
+            await self._prepare(compacted)
+            as_of_ms = await self._copy(on_progress)
         self._check_tombstones(as_of_ms)
         await self._state.save()
         await self._compare()
+        matcher = PartitionerMatcher(self._flyq, self.report)
+        for step in matcher.choose, matcher.apply:
+            await self._for_topics(self.closed_topics(), step)
+            await self._state.save()
         if self._options.finish:
             await self._finish()
 
@@ -124,7 +143,8 @@ class ImportRun:
         return [copy for topic in self.closed_topics() for copy in topic.partitions]
 
     def _kafka_topics(self) -> list[str]:
-        return sorted(name for name, topic in self._source.topics.items() if not (topic.internal or is_internal(name)))
+        names = {name for name, topic in self._source.topics.items() if not (topic.internal or is_internal(name))}
+        return sorted(names - {_TIERED_STORAGE_TOPIC}.difference(self._options.named_topics))
 
     def _select_topics(self) -> list[str]:
         return self._options.select_topics(self._kafka_topics())
@@ -179,10 +199,9 @@ class ImportRun:
                 warn(f"{other.name} stays closed: an import created it, but it is not selected or no longer in Kafka")
         for topic in self.topics:
             factor = topic.existing.replication_factor if topic.existing else 0
-            if topic.action is Action.RECOPY and topic.state.mixed_replicas:
-                warn(f"{topic.name} is copied again, because {_MIXED_REPLICAS}")
-            elif topic.action is Action.RECOPY:
-                warn(f"{topic.name} is copied again, because its copy is older than Kafka's delete.retention.ms")
+            if topic.action is Action.RECOPY:
+                cause = _recopy_cause(topic.state) or "its copy is older than Kafka's delete.retention.ms"
+                warn(f"{topic.name} is copied again, because {cause}")
             elif topic.is_open and topic.state.final_ends is None:
                 warn(f"the state file lacks {topic.name}, so records written to Kafka since --finish can go unnoticed")
             elif topic.action is Action.CONTINUE and factor != topic.new.replication_factor:
@@ -191,24 +210,31 @@ class ImportRun:
             if group.error and not self._options.finish:
                 warn(f"group {group.name} will prevent --finish: {group.error.message}")
 
-    async def _prepare(self) -> None:
-        """Create or update the closed topics. A new state is saved after the old copy is gone, before the new one."""
+    async def _prepare(self, topics: list[TopicCopy]) -> None:
+        """Create or update closed topics. A new state is saved after the old copy is gone, before the new one."""
         await self._save_states()
-        if outdated := [topic for topic in self.closed_topics() if topic.action is Action.RECOPY]:
+        if outdated := [topic for topic in topics if topic.action is Action.RECOPY]:
             closed = {topic.topic_id for topic in (await self._flyq.metadata()).topics if topic.incomplete}
             for topic in outdated:
                 if topic.topic_id not in closed:  # the plan is as old as the prompt
                     self._fail(topic, MetadataConflict(f"the copy was opened or deleted {_RUN_AGAIN}"))
             await self._for_topics(outdated, self._flyq.delete)
-        for topic in self.closed_topics():
-            if topic.action is not Action.CONTINUE:
+        for topic in topics:
+            if topic.action is not Action.CONTINUE and not topic.failed:
                 topic.begin(self._clock.wall_ms())
         await self._save_states()
-        await self._for_topics(self.closed_topics(), self._flyq.prepare)
+        await self._for_topics(topics, self._flyq.prepare)
         for topic in self.closed_topics():
             topic.state.settings = effective(topic.new.configs)
         await self._save_states()
         await self._flyq.metadata()  # so that the client knows the new partitions
+
+    async def _copy(self, on_progress: Callable[[int, int], None]) -> int:
+        """Copy the closed topics up to Kafka's present ends, and return the time of those."""
+        as_of_ms = self._clock.wall_ms()
+        await self._copier.describe(self._closed_partitions())
+        await self._copier.copy_all(self._closed_partitions(), on_progress)
+        return as_of_ms
 
     async def _save_states(self) -> None:
         self._states.update({topic.marker: topic.state for topic in self.closed_topics()})
@@ -218,14 +244,16 @@ class ImportRun:
         for topic in self.closed_topics():
             if not topic.caught_up(as_of_ms, self._clock.wall_ms()):
                 effect = "so deleted keys could come back; the next run copies the topic again"
-                error: FlyqError = OffsetConflict(f"{_MIXED_REPLICAS}, {effect}")
-                if not topic.state.mixed_replicas:
+                error: FlyqError = OffsetConflict(f"{_recopy_cause(topic.state)}, {effect}")
+                if not _recopy_cause(topic.state):
                     cause = f"copying outlasted delete.retention.ms={topic.state.tombstone_ms}"
                     error = InvalidConfig(f"{cause}, {effect}; if this repeats, raise that setting in Kafka")
                 if self._options.finish:
                     self._fail(topic, error)
                 else:
                     self.report.warn(f"{topic.name}: {error.message}")
+            elif topic.state.resumed_in_gaps:
+                self.report.warn(f"{topic.name}: {_RESUMED_IN_GAPS}")
 
     async def _compare(self) -> None:
         """Read the bounds of both sides again."""
@@ -285,10 +313,11 @@ class ImportRun:
     async def _plan_groups(self, groups: list[SourceGroup]) -> list[tuple[SourceGroup, GroupPlan]]:
         existing = {group.group: group for group in (await self._flyq.metadata()).groups}
         partitions, plans = {copy.tp: copy for topic in self.changed_topics() for copy in topic.partitions}, []
-        allow = self._options.allow_unfinished_jobs
+        allow, retention_ms = self._options.allow_unfinished_jobs, self._offset_retention_ms
         for group in groups:
             try:
-                plan = plan_group(group, partitions, existing.get(group.name.encode()), allow_unfinished_jobs=allow)
+                stored = existing.get(group.name.encode())
+                plan = plan_group(group, partitions, stored, allow_unfinished_jobs=allow, retention_ms=retention_ms)
                 plans.append((group, plan))
             except FlyqError as error:
                 self.report.fail(f"group {group.name}", error)
@@ -298,7 +327,7 @@ class ImportRun:
 
     async def _write_offsets(self, group: SourceGroup, plan: GroupPlan) -> None:
         try:
-            await self._flyq.write_offsets(group, plan.resets)
+            await self._flyq.write_offsets(group, plan)
         except FlyqError as error:
             if error.retriable:
                 raise named(f"group {group.name}", error) from None
@@ -335,3 +364,8 @@ class ImportRun:
     def _fail(self, topic: TopicCopy, error: FlyqError) -> None:
         topic.failed = True
         self.report.fail(topic.name, error)
+
+
+def _recopy_cause(state: TopicState) -> str:
+    """Return what the log shows about missed tombstones, or an empty string."""
+    return _MIXED_REPLICAS if state.mixed_replicas else _COMPACTED_SINCE if state.compacted_since else ""

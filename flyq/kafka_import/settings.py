@@ -12,6 +12,7 @@ from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, KAFKA_ONLY_KEYS, 
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.topic_config import FOREVER, MAX_DURATION_MS, TOPIC_CONFIG_KEYS
 
+PARTITIONER = "partitioner"
 ALWAYS_COPIED = (
     "cleanup.policy",
     "retention.ms",
@@ -67,7 +68,7 @@ def tombstone_retention_ms(settings: Mapping[str, Setting]) -> int | None:
     if "compact" not in settings.get("cleanup.policy", Setting("")).value:
         return None
     value = settings.get("delete.retention.ms", Setting("")).value
-    return int(value) if value.isdecimal() else 0
+    return MAX_DURATION_MS if value == str(FOREVER) else int(value) if value.isdecimal() else 0
 
 
 def effective(configs: Mapping[str, str]) -> dict[str, str]:
@@ -84,6 +85,8 @@ def _canonical(key: str, value: str) -> dict[str, str]:
     if value.removeprefix("-").isdecimal():
         if key in _UNLIMITED_ABOVE and not 0 <= int(value) <= _UNLIMITED_ABOVE[key]:
             value = str(FOREVER)
+        elif key == "delete.retention.ms" and int(value) == FOREVER:  # Redpanda's value for keeping tombstones
+            value = str(MAX_DURATION_MS)
         elif key in ("delete.retention.ms", "min.compaction.lag.ms"):
             value = str(min(int(value), MAX_DURATION_MS))
     return normalize_config({key: value})

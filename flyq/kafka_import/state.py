@@ -32,6 +32,9 @@ class TopicState(msgspec.Struct, omit_defaults=True):
         first_reads: For each partition, Kafka's leader epoch and last stable offset when its first records were read.
         mixed_replicas: Compacted records below such an offset were read from a later leader.
         groups: The groups whose offsets a run may have written before it refused to finish.
+        compacted_since: Kafka removed records at or beyond such an offset before they were copied.
+        resumed_in_gaps: Compacted records below such an offset were read by a later run.
+        partitioner: The partitioner that last matched the copy's keys.
     """
 
     name: str
@@ -44,11 +47,14 @@ class TopicState(msgspec.Struct, omit_defaults=True):
     first_reads: dict[int, tuple[int, int]] = msgspec.field(default_factory=dict)
     mixed_replicas: bool = False
     groups: set[str] = msgspec.field(default_factory=set)
+    compacted_since: bool = False
+    resumed_in_gaps: bool = False
+    partitioner: str = ""
 
     def may_miss_tombstones(self, now_ms: int) -> bool:
         """Whether Kafka may have dropped a tombstone before it was copied, so that a deleted key would come back."""
         expired = self.tombstone_ms is not None and abs(now_ms - self.current_at_ms) >= self.tombstone_ms
-        return expired or self.mixed_replicas
+        return expired or self.mixed_replicas or self.compacted_since
 
     def last_epoch(self, partition: int, end: int) -> int:
         """Return Kafka's leader epoch for the last offset of a copy that ends at `end`, or -1."""

@@ -141,9 +141,9 @@ class KafkaKeyHash(StickyKeyHash):
         return list(map(mod, map(self._hash, keys), repeat(count)))
 
 
-DEFAULT_PARTITIONER = "sticky-key-hash"
+DEFAULT_PARTITIONER, KAFKA_MURMUR2, KAFKA_CRC32 = "sticky-key-hash", "kafka-murmur2", "kafka-crc32"
 PARTITIONERS.register(DEFAULT_PARTITIONER, StickyKeyHash)
 PARTITIONERS.register("key-hash", KeyHash)
 PARTITIONERS.register("round-robin", RoundRobin)
-PARTITIONERS.register("kafka-murmur2", partial(KafkaKeyHash, murmur2))
-PARTITIONERS.register("kafka-crc32", partial(KafkaKeyHash, zlib.crc32))
+PARTITIONERS.register(KAFKA_MURMUR2, partial(KafkaKeyHash, murmur2))
+PARTITIONERS.register(KAFKA_CRC32, partial(KafkaKeyHash, zlib.crc32))

@@ -60,6 +60,7 @@ _TOPIC_COLUMNS = (
     Column("IN FLYQ", "partitions", partial(_offset_count, "flyq"), number=True),
     Column("BEHIND", "behind", "{:,}".format, number=True),
     Column("OPEN", "open", yes_no),
+    Column("PARTITIONER", "settings", lambda settings: settings.get("partitioner", "-")),
 )
 _GROUP_COLUMNS = (
     Column("GROUP", "name"),

@@ -74,7 +74,7 @@ _NAMES = {code.value: code.name for code in Code}
 def kafka_error(code: int, action: str) -> FlyqError:
     """Return the error for a code other than 0. It is retriable if the condition can pass."""
     kind = NotAvailable if code in _TEMPORARY else NotAuthorized if code in _DENIED else InvalidRequest
-    return kind(f"cannot {action} in Kafka: {_NAMES.get(code, f'error {code}')}")
+    return kind(f"cannot {action} in Kafka: {_NAMES.get(code, f'error {code}')}", {"kafka_code": code})
 
 
 def check(code: int, action: str) -> None:

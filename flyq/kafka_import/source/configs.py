@@ -1,4 +1,4 @@
-"""Reads the settings of Kafka's topics and groups."""
+"""Reads the settings of Kafka's topics, groups and brokers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from flyq.kafka_import.source import apis
 from flyq.kafka_import.source.cluster import Source
 from flyq.model.errors import FlyqError, NotAvailable
 
-TOPIC, GROUP = 2, 32
+TOPIC, BROKER, GROUP = 2, 4, 32
 _OWN_SOURCES, _DEFAULT_SOURCE = (1, 8), 5
 _RESOURCES_PER_REQUEST = 100
 
@@ -31,7 +31,8 @@ async def read_settings(
 
     async def attempt(page: Sequence[str]) -> None:
         request = DescribeConfigsRequest([ConfigQuery(kind, name) for name in page])
-        for result in (await source.call_any(apis.DESCRIBE_CONFIGS, request)).results:
+        call = partial(source.call, int(page[0])) if kind == BROKER else source.call_any
+        for result in (await call(apis.DESCRIBE_CONFIGS, request)).results:
             error = apis.kafka_error(result.error_code, "read its settings") if result.error_code else None
             if error and error.retriable:
                 raise apis.named(result.resource_name, error)
@@ -43,6 +44,7 @@ async def read_settings(
         if missing := set(page) - found.keys():
             raise NotAvailable(f"{min(missing)}: Kafka did not return its settings")
 
-    for first in range(0, len(names), _RESOURCES_PER_REQUEST):
-        await source.retrying(partial(attempt, names[first : first + _RESOURCES_PER_REQUEST]))
+    size = 1 if kind == BROKER else _RESOURCES_PER_REQUEST  # a broker describes only itself
+    for first in range(0, len(names), size):
+        await source.retrying(partial(attempt, names[first : first + size]))
     return found

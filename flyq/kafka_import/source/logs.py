@@ -74,14 +74,17 @@ async def describe_logs(
 
 
 async def fetch(
-    source: Source, leaders: _Leaders, offsets: Mapping[TopicPartition, int], reserve: Reserve
+    source: Source, leaders: _Leaders, offsets: Mapping[TopicPartition, int], reserve: Reserve, fraction: float = 1.0
 ) -> dict[TopicPartition, f.FetchPartitionResult | FlyqError]:
-    """Fetch from partitions that one broker leads. The result omits those without records, and all if throttled."""
+    """Fetch a `fraction` of `FETCH_BYTES` from partitions that one broker leads.
+
+    The result omits the partitions without records, and all if throttled.
+    """
+    size = max(1, int(FETCH_BYTES * fraction))
     topics = _by_topic(
-        leaders,
-        lambda tp: f.FetchPartition(tp.partition, leaders[tp].epoch, offsets[tp], partition_max_bytes=FETCH_BYTES),
+        leaders, lambda tp: f.FetchPartition(tp.partition, leaders[tp].epoch, offsets[tp], partition_max_bytes=size)
     )
-    request = f.FetchRequest(max_wait_ms=_FETCH_WAIT_MS, max_bytes=FETCH_BYTES, isolation_level=_READ_COMMITTED)
+    request = f.FetchRequest(max_wait_ms=_FETCH_WAIT_MS, max_bytes=size, isolation_level=_READ_COMMITTED)
     request.topics = [f.FetchTopic(name, partitions=partitions) for name, partitions in topics]
     response = await _call(source, leaders, apis.FETCH, request, reserve)
     results = {}
@@ -92,7 +95,8 @@ async def fetch(
                 results[tp] = _error(tp, result.error_code, f"read offset {offsets[tp]}") or result
     if not results and not response.throttle_time_ms:
         tp = next(iter(leaders))
-        raise NotAvailable(f"{tp}: Kafka returned no records at offset {offsets[tp]}")
+        advice = "if they are in tiered storage, raise remote.fetch.max.wait.ms in Kafka"
+        raise NotAvailable(f"{tp}: Kafka returned no records at offset {offsets[tp]}; {advice}", {"empty": True})
     return results
 
 

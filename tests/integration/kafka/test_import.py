@@ -12,6 +12,9 @@ from flyq import OffsetAndMetadata, TopicPartition, errors
 from flyq.app.config import ListenSection
 from flyq.client.backup.remote import Remote
 from flyq.client.cluster.bootstrap import parse_bootstrap
+from flyq.kafka.errors import Code
+from flyq.kafka.tables.configs import ConfigEntry, DescribeConfigsResponse
+from flyq.kafka.tables.fetch import FetchResponse
 from flyq.kafka.tables.group_admin import ListGroupsResponse
 from flyq.kafka.tables.metadata import MetadataResponse
 from flyq.kafka_import.destination import Destination
@@ -111,6 +114,24 @@ def after(monkeypatch, step, *events):
             await remaining.pop(0)()
 
     monkeypatch.setattr(Destination, step, hooked)
+
+
+def edit_responses(monkeypatch, kind, edit):
+    """Pass each of Kafka's responses of one type to `edit`, with its request."""
+    call = Source.call
+
+    async def edited(source, broker, api, request, *arguments):
+        if isinstance(response := await call(source, broker, api, request, *arguments), kind):
+            edit(request, response)
+        return response
+
+    monkeypatch.setattr(Source, "call", edited)
+
+
+async def produce_keys(client, topic, partitioner):
+    async with client.producer(partitioner=partitioner, linger_ms=1000) as producer:
+        for number in range(40):
+            await producer.send(topic, b"", key=b"%d" % number)
 
 
 async def transactions_ended(client):
@@ -342,7 +363,7 @@ async def test_a_new_leader_that_has_dropped_a_tombstone_does_not_bring_its_key_
         found = await logs.describe_logs(source, epochs)
         return {tp: log._replace(leader=log.leader._replace(epoch=epoch)) for tp, log in found.items()}
 
-    async def fetch(source, leaders, offsets, reserve):
+    async def fetch(source, leaders, offsets, reserve, fraction):
         if leaders[ORDERS].epoch != epoch:
             raise errors.NotAvailable("fenced")
         offset = offsets[ORDERS] + (epoch > 100 and offsets[ORDERS] in (0, 3))
@@ -358,6 +379,85 @@ async def test_a_new_leader_that_has_dropped_a_tombstone_does_not_bring_its_key_
     await m.run("orders: Kafka's leader changed", finish=True)
     await m.run(finish=True)
     assert [record.key for record in (await contents(m.new))[2]] == [b"b", b"c", b"e"]
+
+
+async def test_a_tombstone_that_was_dropped_between_runs_does_not_bring_its_key_back(m, monkeypatch):
+    """The settings of both runs allow no compaction, but the second lacks offset 0 and its tombstone at offset 3."""
+
+    async def fetch(source, leaders, offsets, *arguments):
+        return await logs.fetch(source, leaders, {ORDERS: offsets[ORDERS] + (offsets[ORDERS] in (0, 3))}, *arguments)
+
+    await m.run()
+    await produce(m.old, "a", None)
+    await produce(m.old, "e")
+    monkeypatch.setattr("flyq.kafka_import.copier.fetch", fetch)
+    job = await m.run(finish=True)
+    assert job.report.warnings == [
+        "orders is copied again, because Kafka has compacted new records before they were copied"
+    ]
+    assert [record.key for record in (await contents(m.new))[2]] == [b"b", b"c", b"e"]
+    assert (await m.new.admin.group_offsets("billing"))[ORDERS].offset == 2
+
+
+async def test_keys_keep_their_partitions(m, monkeypatch):
+    async def interrupt():
+        raise Interrupted
+
+    async def partitioners():
+        topics = await m.new.admin.describe_topics(list(placed))
+        return [topic.configs["partitioner"].value for topic in topics.values()]
+
+    placed = {"java": "kafka-murmur2", "rd": "kafka-crc32", "none": "round-robin", "own": "kafka-murmur2"}
+    await m.old.admin.create_topics({name: {"num_partitions": 3} for name in placed})
+    for name, partitioner in placed.items():
+        await produce_keys(m.old, name, partitioner)
+    await m.run(select_topics=lambda names: ["own"], configs={"partitioner": "key-hash"})
+    after(monkeypatch, "set_partitioner", interrupt)
+    with pytest.raises(Interrupted):
+        await m.run()
+    [warning] = (await m.run()).report.warnings
+    assert warning.startswith("none: no known hash matches all 40 sampled key(s)")
+    assert await partitioners() == ["kafka-murmur2", "kafka-crc32", "sticky-key-hash", "key-hash"]
+
+    await produce_keys(m.old, "java", "kafka-crc32")
+    await m.new.admin.alter_configs("none", {"partitioner": "round-robin"})
+    [warning] = (await m.run(finish=True)).report.warnings
+    assert warning.startswith("java: no known hash")
+    assert await partitioners() == ["kafka-murmur2", "kafka-crc32", "round-robin", "key-hash"]
+
+
+async def test_broker_settings_are_carried_over_or_listed(m, monkeypatch):
+    def respond(request, response):
+        [result] = response.results
+        result.error_code, result.configs = code, [ConfigEntry("offsets.retention.minutes", "129600", config_source=4)]
+
+    edit_responses(monkeypatch, DescribeConfigsResponse, respond)
+    code = Code.CLUSTER_AUTHORIZATION_FAILED
+    assert "if offsets.retention.minutes is over 7 days" in (await m.run()).report.warnings[0]
+    code = 0
+    assert [item.name for item in (await m.run(finish=True)).report.omissions] == ["offsets.retention.minutes=129600"]
+    assert [group.configs for group in (await Remote(m.new).metadata()).groups] == [
+        {"offsets.retention.ms": "7776000000"}
+    ]
+
+
+async def test_slow_and_failing_tiered_storage(m, monkeypatch):
+    def respond(request, response):
+        [result] = response.responses[0].partitions
+        if request.max_bytes > 2**19:
+            result.records = b""
+        elif next(failures, False):
+            result.error_code = Code.UNKNOWN_SERVER_ERROR
+
+    monkeypatch.setattr(logs, "FETCH_BYTES", 4 * 2**20)
+    monkeypatch.setattr("flyq.kafka_import.source.cluster._MAX_DELAY_SECONDS", 0)
+    edit_responses(monkeypatch, FetchResponse, respond)
+    await m.old.admin.create_topics(["__remote_log_metadata"])
+    failures = iter([True] * 100)
+    await m.run("orders-0: cannot read offset 0 in Kafka: UNKNOWN_SERVER_ERROR")
+    failures = iter([True] * 2)
+    assert [topic.name for topic in (await m.run(finish=True)).topics] == ["orders"]
+    assert await contents(m.new) == await contents(m.old)
 
 
 @pytest.mark.parametrize("start", [2, 3])
@@ -432,7 +532,9 @@ async def test_logins(tmp_path):
         async with flyq.connect(broker.address, ssl=client_tls(ca)) as client:
             await client.admin.create_topics(["orders"])
             await client.admin.create_user("ann", password)
-            await client.admin.alter_acls([Acl("User:ann", Operation.ALL, ResourceKind.ALL, "*")])
+            await client.admin.create_user("java", password.encode().decode("latin-1"))
+            for user in "ann", "java":
+                await client.admin.alter_acls([Acl(f"User:{user}", Operation.ALL, ResourceKind.ALL, "*")])
         async with flyq.connect(broker.address, ssl=client_tls(ca), user="ann", password=password) as client:
             await client.admin.enforce_acls(True)
         for kind in "pem", "p12", "jks":
@@ -443,6 +545,7 @@ async def test_logins(tmp_path):
             sasl["sasl.mechanism"] = mechanism
             assert "orders" in await topics(sasl)
         assert "orders" in await topics(sasl | {"ssl.endpoint.identification.algorithm": ""}, "localhost")
+        assert "orders" in await topics(sasl | {"sasl.username": "java"})
         for arguments, message in (
             ((sasl, "localhost"), "Hostname mismatch"),
             (({"security.protocol": "SSL"},), "not trusted"),

@@ -78,6 +78,12 @@ def test_a_batch_without_timestamps_does_not_expire_at_once():
     assert parse_header(translate(plain(0, base_timestamp=-1, max_timestamp=-1))).max_timestamp == NOW
 
 
+def test_batches_beyond_the_high_watermark_are_accepted_unless_their_offset_is_damaged():
+    assert spans(translate(plain(0) + plain(2) + plain(4), log_end=2)) == [(0, 2, 2), (2, 4, 2), (4, 6, 2)]
+    with pytest.raises(errors.CorruptBatch, match="impossible offset 9"):
+        translate(plain(0) + plain(9), log_end=4)
+
+
 def test_chunks_and_epochs(monkeypatch):
     monkeypatch.setattr(batches, "CHUNK_BYTES", 2 * len(plain(0)))
     translation = Translation(0)

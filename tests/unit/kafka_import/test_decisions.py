@@ -3,6 +3,7 @@ from msgspec.structs import replace
 
 from flyq import TopicPartition, errors
 from flyq.kafka_import.batches import Translation
+from flyq.kafka_import.broker_settings import plan_broker_settings
 from flyq.kafka_import.offsets import plan_group
 from flyq.kafka_import.plan import import_marker, plan_topic
 from flyq.kafka_import.settings import translate_settings
@@ -15,6 +16,7 @@ from flyq.model.kafka_topic_config import LONG_MAX
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.messages.backup import ExportedGroup, ExportedOffset, ExportedTopic
 from flyq.model.messages.core import NewTopic
+from flyq.model.topic_config import MAX_DURATION_MS
 from tests.support.kafka_batches import kafka_batch, sample
 
 TP = TopicPartition("t", 0)
@@ -56,6 +58,7 @@ def log(start, stable, end, epoch_end=-1):
         ("preallocate", "true", {"preallocate": "true"}, False),
         ("retention.ms", LONG_MAX, {"retention.ms": "-1"}, False),
         ("retention.bytes", "-2", {}, False),
+        ("delete.retention.ms", "-1", {"delete.retention.ms": str(MAX_DURATION_MS)}, False),
         ("cleanup.policy", "", {"retention.ms": "-1"}, False),
         ("cleanup.policy", "delete,compact", {"cleanup.policy": "compact,delete"}, False),
         ("remote.log.copy.disable", "false", {}, False),
@@ -112,6 +115,8 @@ def test_a_compacted_topic_must_catch_up_within_each_tombstone_period():
     assert next_run(first_run(), {}, 5000).action == "continue"
     assert next_run(first_run(), COMPACT, 5000).action == "recopy"
     assert next_run(topic, COMPACT, 5000, incomplete=False).action == "none"
+    forever = COMPACT | {"delete.retention.ms": "-1"}
+    assert next_run(first_run(forever), forever, 10**12).action == "continue"
 
 
 @pytest.mark.parametrize(
@@ -121,7 +126,7 @@ def test_a_compacted_topic_must_catch_up_within_each_tombstone_period():
         (10, 0, 9, {"base_offset": 9, "last_offset_delta": 2}, "recopy"),
         (9, 0, 5, {"base_offset": 6}, "continue"),
         (10, 0, 5, {"base_offset": 5}, "continue"),
-        (10, 0, 10, {"base_offset": 11}, "continue"),
+        (10, 0, 10, {"base_offset": 10}, "continue"),
         (10, 5, 5, {"base_offset": 6}, "continue"),
     ],
     ids=["gap", "gap in a batch", "same leader", "no gap", "newer records", "copy is deleted"],
@@ -135,6 +140,30 @@ def test_old_compacted_records_must_come_from_one_leader(epoch, start, end, batc
     translation.epochs.clear()
     assert copy.record_origin(translation) == (action == "recopy" or start == end)
     assert next_run(copy.topic, COMPACT).action == action
+
+
+@pytest.mark.parametrize(
+    ("start", "end", "offsets", "action", "warns"),
+    [
+        (0, 10, [10, 12], "continue", False),
+        (0, 10, [11], "recopy", False),
+        (0, 10, [10, 13], "recopy", False),
+        (0, 5, [8, 10], "continue", True),
+        (0, 5, [8, 11], "recopy", True),
+        (12, 10, [14], "continue", False),
+    ],
+    ids=["no gap", "gap at the end", "later gap", "old gap", "old and new gaps", "copy is deleted"],
+)
+def test_the_log_shows_a_compaction_that_the_settings_hide(start, end, offsets, action, warns):
+    [first] = first_run().partitions
+    first.kafka = log(0, 10, 10)
+    first.record_origin(Translation(0))
+    copy = next_run(first.topic).partitions[0]
+    copy.end, copy.kafka, translation = end, log(start, 20, 20), Translation(end)
+    translation.add_fetched(b"".join(kafka_batch(sample(2), base_offset=offset) for offset in offsets), (), 0)
+    translation.epochs.clear()
+    assert copy.record_origin(translation) == (action == "recopy" or warns or start > end)
+    assert (next_run(copy.topic).action, copy.topic.state.resumed_in_gaps) == (action, warns)
 
 
 def test_saved_epochs_cover_any_prefix_of_an_append():
@@ -207,6 +236,24 @@ def test_offsets():
 def test_groups_that_prevent_finishing(arguments, message):
     with pytest.raises(errors.FlyqError, match=message):
         planned(**{"entry": SourceOffset(4)} | arguments)
+
+
+def test_broker_settings():
+    listed = {("log.retention.hours", "2160"), ("num.partitions", "6"), ("offsets.retention.minutes", "129600")}
+    hidden = {(key, "1") for key in ("listeners", "node.id", "num.io.threads", "ssl.client.auth", "log.dirs")}
+    retention_ms, omissions = plan_broker_settings(listed | hidden)
+    assert (retention_ms, [item.name for item in omissions]) == (90 * 86_400_000, sorted(map("=".join, listed)))
+    for minutes, days in (["60"], None), (["14400", "28800"], 20), ([str(2**31 - 1)], 3650):
+        retention_ms, omissions = plan_broker_settings(("offsets.retention.minutes", value) for value in minutes)
+        assert (retention_ms, len(omissions)) == (days and days * 86_400_000, len(minutes))
+
+
+def test_offset_retention_is_for_consumer_groups_without_their_own():
+    def configs(existing=None, **group):
+        return plan_group(SourceGroup("g", **group), {}, existing, allow_unfinished_jobs=False, retention_ms=9).configs
+
+    assert configs() == configs(ExportedGroup(b"g", 0, {"assignor": "range"}, [])) == {"offsets.retention.ms": "9"}
+    assert configs(share=True) == configs(ExportedGroup(b"g", 0, {"offsets.retention.ms": "5"}, [])) == {}
 
 
 def test_an_unusable_state_file_is_refused(tmp_path):

@@ -1,0 +1,86 @@
+"""Finds out which known hashes placed a sample of a topic's keys. No I/O."""
+
+from __future__ import annotations
+
+import zlib
+from collections import Counter
+from collections.abc import Callable
+from itertools import combinations
+
+from fastcrc.crc32 import iscsi as crc32c
+
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import CorruptBatch, UnsupportedCodec
+from flyq.model.limits import MEDIUM_BODY_BYTES
+from flyq.records.decoding.bounded import small_body
+from flyq.records.decoding.slices import Prefix, slice_body
+from flyq.records.header import CONTROL, iter_headers
+from flyq.records.partitioner import DEFAULT_PARTITIONER, KAFKA_CRC32, KAFKA_MURMUR2, murmur2
+from flyq.records.reader import check_decodable
+
+KEY_HASHES: dict[str, Callable[[bytes], int]] = {
+    KAFKA_MURMUR2: murmur2,
+    KAFKA_CRC32: zlib.crc32,
+    DEFAULT_PARTITIONER: crc32c,
+}
+"""By the name of a partitioner that uses the hash."""
+_RECORDS_PER_PARTITION = 1000
+_MIN_EXPLAINED = 0.9
+"""Round-robin and added partitions also split keys, but two hashes explain at most about half of those by chance."""
+
+
+class KeySample:
+    """Keys of a topic with `count` partitions. `skipped` says that a batch was too large or invalid."""
+
+    def __init__(self, count: int) -> None:
+        self.skipped = False
+        self._count = count
+        self._partitions: dict[tuple[int, ...], set[int]] = {}
+        """A key's hashes stand for the key, which can be large."""
+
+    def __len__(self) -> int:
+        return len(self._partitions)
+
+    def add(self, partition: int, batches: Buffer) -> None:
+        """Add the keys of the last records in `batches`. Empty keys are left out, because clients differ about them."""
+        records, size = _RECORDS_PER_PARTITION, MEDIUM_BODY_BYTES
+        try:
+            for position, header in reversed(list(iter_headers(batches))):
+                if header.attributes & CONTROL or not header.record_count:
+                    continue
+                check_decodable(header)
+                if (body := small_body(memoryview(batches)[position:], header, size)) is None:
+                    self.skipped = True
+                    return
+                with slice_body(header, body) as slices:
+                    keys = list(slices[len(slices) - 1].columns.keys or ())[-records:]
+                for key in keys:
+                    if key and not isinstance(key, Prefix):
+                        hashes = tuple(hash_key(key) for hash_key in KEY_HASHES.values())
+                        self._partitions.setdefault(hashes, set()).add(partition)
+                records, size = records - header.record_count, size - len(body)
+                if records <= 0 or size <= 0:
+                    return
+        except (CorruptBatch, UnsupportedCodec):
+            self.skipped = True
+
+    def placed_by(self) -> Counter[str]:
+        """Return how many keys are only in the partition that each hash gives them."""
+        placed: Counter[str] = Counter()
+        for index, name in enumerate(KEY_HASHES):
+            placed[name] = sum(found == {key[index] % self._count} for key, found in self._partitions.items())
+        return placed
+
+    def split(self) -> tuple[int, tuple[str, ...]]:
+        """Return the number of keys in several partitions, and the hashes that explain those, if any do."""
+        keys = [key for key, partitions in self._partitions.items() if len(partitions) > 1]
+        for size in range(2, min(len(KEY_HASHES), self._count) + 1) if keys else ():
+            explained = {names: sum(self._explains(names, k) for k in keys) for names in combinations(KEY_HASHES, size)}
+            best = max(explained, key=explained.__getitem__)
+            if explained[best] >= _MIN_EXPLAINED * len(keys):
+                return len(keys), best
+        return len(keys), ()
+
+    def _explains(self, names: tuple[str, ...], key: tuple[int, ...]) -> bool:
+        hashes = dict(zip(KEY_HASHES, key, strict=True))
+        return self._partitions[key] <= {hashes[name] % self._count for name in names}

@@ -1,0 +1,85 @@
+"""Which hash placed a sample of keys, and what the import concludes from that."""
+
+from random import Random
+
+import pytest
+
+from flyq.kafka_import.partitioners import choose_partitioner
+from flyq.records import key_sample
+from flyq.records.builder import BatchBuilder, hole_batch
+from flyq.records.header import CONTROL
+from flyq.records.key_sample import KEY_HASHES, KeySample
+from flyq.records.message import StoredRecord
+from flyq.records.partitioner import PARTITIONERS
+from tests.support.kafka_batches import changed, kafka_batch
+
+JAVA, LIBRDKAFKA, NATIVE = KEY_HASHES
+KEYS = [b"key %d" % number for number in range(100)]
+
+
+def batch(keys, codec="none", **fields):
+    return kafka_batch([StoredRecord(n, 1, key, b"value", ()) for n, key in enumerate(keys)], codec, **fields)
+
+
+def sampled(count, *producers, keys=KEYS):
+    """Each producer is a partitioner's name, or that and the partition count of its time."""
+    sample, random, partitions = KeySample(count), Random(1), {}
+    for producer in producers:
+        name, known = (producer, count) if isinstance(producer, str) else producer
+        partitioner = PARTITIONERS.get(name)(random)
+        for key in random.sample(keys, len(keys)):
+            partitions.setdefault(partitioner.for_key(key, known), []).append(key)
+    for partition, placed in partitions.items():
+        sample.add(partition, batch(placed))
+    return sample
+
+
+@pytest.mark.parametrize("count", [2, 3, 12])
+@pytest.mark.parametrize("name", KEY_HASHES)
+def test_one_hash(count, name):
+    sample = sampled(count, name, name)
+    assert (choose_partitioner(sample, ""), sample.split()) == ((name, ""), (0, ()))
+
+
+@pytest.mark.parametrize("count", [2, 3, 12])
+@pytest.mark.parametrize("names", [(JAVA, NATIVE), (LIBRDKAFKA, NATIVE), (JAVA, LIBRDKAFKA)])
+def test_two_hashes(count, names):
+    sample = sampled(count, *names)
+    assert sample.split()[1] == names
+    name, doubt = choose_partitioner(sample, "earlier")
+    assert name == "earlier" and doubt.startswith("no known hash matches all 100")
+
+
+def test_three_hashes():
+    assert sampled(6, *KEY_HASHES).split()[1] == tuple(KEY_HASHES)
+
+
+@pytest.mark.parametrize("count", [2, 3, 4, 12])
+def test_keys_that_are_split_for_other_reasons(count):
+    for producers in ("round-robin", "round-robin"), ((JAVA, count - 1), JAVA), ((NATIVE, count // 2), NATIVE):
+        split, hashes = sampled(count, *producers).split()
+        assert split and not hashes
+
+
+def test_too_few_keys_to_decide():
+    key = next(key for key in KEYS if [hash_key(key) % 2 for hash_key in KEY_HASHES.values()] == [0, 0, 1])
+    sample = sampled(2, JAVA, keys=[key])
+    assert choose_partitioner(sample, "") == ("", f"{JAVA} and {LIBRDKAFKA} all match the 1 sampled key(s)")
+    assert choose_partitioner(sample, JAVA) == choose_partitioner(KeySample(2), JAVA) == (JAVA, "")
+
+
+def test_only_the_latest_real_keys_count(monkeypatch):
+    monkeypatch.setattr(key_sample, "_RECORDS_PER_PARTITION", 5)
+    sample, native = KeySample(2), BatchBuilder()
+    native.append(b"native", b"", None, 1)
+    data = batch([b"old"]) + batch([b"older", b"a", None], "gzip") + batch([b"", b"b"]) + native.build()
+    sample.add(0, data + hole_batch(9, 9, 0) + batch([b"marker"], attributes=CONTROL))
+    assert (len(sample), sample.skipped) == (3, False)
+
+
+def test_large_and_invalid_batches_are_skipped(monkeypatch):
+    monkeypatch.setattr(key_sample, "MEDIUM_BODY_BYTES", 100)
+    for data in batch(KEYS, "gzip"), changed(batch(KEYS), b"not records"):
+        sample = KeySample(2)
+        sample.add(0, data)
+        assert choose_partitioner(sample, "") == ("", "its latest batches are too large to sample, or invalid")
