@@ -63,6 +63,7 @@ TRANSACTIONAL_IDS = "transactional-ids"
 COMPACTION = "compaction"
 INDEX_STALE = "index-stale"
 EXPIRED_ON_ARRIVAL = "expired-on-arrival"  # batches were already older than `retention.ms` when they were produced
+MIXED_KEY_HASHES = "mixed-key-hashes"
 RISKY_CONFIG = "risky-config"
 RACK_PLACEMENT = "rack-placement"
 DIAGNOSTICS_UNAVAILABLE = "not-told"  # a request got no response, or an older broker reported too little detail

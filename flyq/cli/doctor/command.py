@@ -12,7 +12,7 @@ from flyq.cli.common.file_errors import naming_file
 from flyq.cli.common.options import format_option, target_options
 from flyq.cli.common.output import Column, emit, note
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.doctor import brokers, cluster, expiry, log_starts, racks, transactions
+from flyq.cli.doctor import brokers, cluster, expiry, log_starts, partitioners, racks, transactions
 from flyq.cli.doctor.bundle import files, pack
 from flyq.cli.doctor.facts import Facts, collect
 from flyq.cli.doctor.finding import Finding, by_severity
@@ -45,6 +45,7 @@ CHECKS = (
     cluster.compaction,
     cluster.indexes,
     cluster.configurations,
+    partitioners.mixed_hashes,
     expiry.expired_on_arrival,
     cluster.failed_checks,
 )
@@ -59,8 +60,8 @@ def doctor(target: Target, bundle: str | None, ignore: str | None, form: str) ->
     """Diagnose cluster problems and suggest fixes.
 
     Checks addresses, versions, certificates, clocks, disks, the metadata quorum, partitions, racks, groups, lag,
-    transactions, compaction, indexes and settings. Each finding names its entry in docs/runbook.md. Exits with 10 if
-    there is a problem, or 5 if no broker is reachable.
+    transactions, compaction, indexes, settings and the partitions of recent keys. Each finding names its entry in
+    docs/runbook.md. Exits with 10 if there is a problem, or 5 if no broker is reachable.
     """
     ignored = _codes(ignore)
     facts = run_async(collect(target, metrics=bundle is not None))

@@ -13,6 +13,7 @@ from flyq.cli.common.leader_reports import LeaderReports, leader_reports
 from flyq.cli.common.runtime import Target
 from flyq.cli.doctor import log_starts
 from flyq.cli.doctor.finding import abbreviate
+from flyq.cli.doctor.key_samples import KeyFacts, sample_keys
 from flyq.cli.exporter.snapshot import ClusterPoller, Position, compile_name_filter
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.host import accelerator
@@ -110,6 +111,7 @@ class Facts(msgspec.Struct):
     """Only transactions that are open or wait for markers."""
     raft_timed_out: list[int] = []
     """The brokers that did not report their Raft status in time."""
+    keys: KeyFacts = msgspec.field(default_factory=KeyFacts)
 
     def may_be_running(self, broker_id: int | None) -> bool:
         """Whether the cluster still counts a broker as running. Only a controller fences brokers."""
@@ -131,6 +133,7 @@ async def collect(target: Target, *, metrics: bool) -> Facts:
     try:
         async with target.connect() as client:
             await _query_cluster(client, facts, tls, target.advice)
+            facts.keys = await sample_keys(client._require_open_cluster(), facts.topics)
             if metrics:
                 await _read_metrics(client, facts)
     except FlyqError as error:

@@ -1,0 +1,110 @@
+"""Reads a bounded sample of each topic's latest keys for `flyq doctor`. Only counts leave this module."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flyq.client.backup.remote import for_each
+from flyq.client.cluster.leaders import LeaderRef, list_offsets, raise_first_error, request_leaders
+from flyq.model.errors import FlyqError
+from flyq.model.ids import TopicPartition
+from flyq.model.limits import KIB, MIB
+from flyq.model.messages import core as m
+from flyq.model.topic_config import RESTORE_INCOMPLETE
+from flyq.protocol import apis
+from flyq.records.header import ALL_FORMATS
+from flyq.records.key_sample import KeySample
+
+if TYPE_CHECKING:
+    from flyq.client.cluster.cluster import Cluster
+    from flyq.client.cluster.connection import Connection
+
+_PARTITIONS_PER_TOPIC = 64
+_BYTES_PER_PARTITION = 64 * KIB
+_TOTAL_BYTES = 64 * MIB
+_SECONDS = 5.0
+
+
+class SplitKeys(msgspec.Struct):
+    """`split` of a topic's `sampled` keys are in several partitions, where the partitioners `hashes` place them."""
+
+    topic: str
+    partitioner: str
+    sampled: int
+    split: int
+    hashes: tuple[str, ...]
+
+
+class KeyFacts(msgspec.Struct):
+    """`unread` has the topics that could not be sampled, with the reason."""
+
+    split: list[SplitKeys] = []
+    unread: dict[str, str] = {}
+
+
+async def sample_keys(cluster: Cluster, topics: Sequence[m.TopicDescription]) -> KeyFacts:
+    """Sample the topics that have several partitions. Compacted ones come first, because they keep stale values."""
+    wanted = [
+        topic
+        for topic in topics
+        if len(topic.partitions) > 1
+        and not (topic.internal or _setting(topic, RESTORE_INCOMPLETE))
+        and _setting(topic, "partitioner") != "round-robin"
+    ]
+    wanted.sort(key=lambda topic: "compact" not in _setting(topic, "cleanup.policy"))
+    facts = KeyFacts(unread={topic.name: "the sample's time or size limit was reached" for topic in wanted})
+    bytes_left = _TOTAL_BYTES
+
+    async def sample_topic(topic: m.TopicDescription) -> None:
+        nonlocal bytes_left
+        sample = KeySample(len(topic.partitions))
+        tps = [TopicPartition(topic.name, p.partition) for p in topic.partitions if p.leader is not None]
+        try:
+            for tp, end in await _ends(cluster, tps[:_PARTITIONS_PER_TOPIC] if bytes_left > 0 else []):
+                if bytes_left <= 0:
+                    break
+                sample.add(tp.partition, batches := await _batches_before(cluster, tp, end))
+                bytes_left -= len(batches)
+        except FlyqError as error:
+            facts.unread[topic.name] = error.message
+            return
+        split, hashes = sample.split()
+        if hashes:
+            facts.split.append(SplitKeys(topic.name, _setting(topic, "partitioner"), len(sample), split, hashes))
+        if bytes_left > 0:
+            del facts.unread[topic.name]
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(cluster.link_wait(_SECONDS)):
+            await for_each(wanted, sample_topic)
+    return facts
+
+
+def _setting(topic: m.TopicDescription, key: str) -> str:
+    return topic.configs[key].value if key in topic.configs else ""
+
+
+async def _ends(cluster: Cluster, tps: list[TopicPartition]) -> list[tuple[TopicPartition, int]]:
+    ends = await list_offsets(cluster, dict.fromkeys(tps, m.AT_LATEST))
+    raise_first_error(ends)
+    return [(tp, end.offset) for tp, end in ends.items() if isinstance(end, m.OffsetResult) and end.offset]
+
+
+async def _batches_before(cluster: Cluster, tp: TopicPartition, end: int) -> memoryview:
+    """Fetch from one partition only, because only a response's first batch may exceed the requested size."""
+    batches = memoryview(b"")
+
+    async def send(connection: Connection, leaders: list[LeaderRef]) -> list[m.FetchResult]:
+        nonlocal batches
+        part = m.FetchPartition(leaders[0].topic_id, tp.partition, end, _BYTES_PER_PARTITION, leaders[0].leader_epoch)
+        request = m.FetchRequest([part], 0, backwards=True, formats=ALL_FORMATS)
+        response, batches = await cluster.request(connection, apis.FETCH, request, m.FetchResponse)
+        return response.partitions
+
+    raise_first_error(await request_leaders(cluster, [tp], send))
+    return batches

@@ -1,0 +1,32 @@
+"""The `flyq doctor` check for producers that hash a topic's keys differently. It does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from flyq.cli.doctor.facts import Facts
+from flyq.cli.doctor.finding import INFO, WARNING, Finding, abbreviate
+from flyq.model import reasons as codes
+from flyq.records.partitioner import DEFAULT_PARTITIONER, KAFKA_CRC32, KAFKA_MURMUR2
+
+_PRODUCERS = {KAFKA_MURMUR2: "Java's", KAFKA_CRC32: "librdkafka's", DEFAULT_PARTITIONER: "FlyQ's default"}
+
+
+def mixed_hashes(facts: Facts) -> Iterator[Finding]:
+    """Report the topics in which different hashes have placed one key in several partitions."""
+    for keys in sorted(facts.keys.split, key=lambda keys: keys.topic):
+        hashes = " and ".join(f"{name} ({_PRODUCERS[name]})" for name in keys.hashes)
+        observation = f"{keys.split} of {keys.sampled} recent keys are in several partitions, as hashed by {hashes}"
+        # Kafka's clients ignore the topic's setting, so FlyQ's producers must follow them.
+        wanted = KAFKA_MURMUR2 if KAFKA_MURMUR2 in keys.hashes else KAFKA_CRC32
+        fixes = []
+        if keys.partitioner != wanted:
+            fixes.append(f"run flyq admin configs alter {keys.topic} -c partitioner={wanted}")
+        if KAFKA_MURMUR2 in keys.hashes and KAFKA_CRC32 in keys.hashes:
+            fixes.append("give librdkafka's producers partitioner=murmur2_random")
+        advice = "; ".join(fixes) or f"the topic has partitioner={wanted} now; check that no producer overrides it"
+        yield Finding(WARNING if fixes else INFO, codes.MIXED_KEY_HASHES, f"topic {keys.topic}", observation, advice)
+    if unread := facts.keys.unread:
+        observation = f"the keys of {abbreviate(list(unread))} were not checked: {next(iter(unread.values()))}"
+        advice = "check that all producers of a topic hash keys in the same way"
+        yield Finding(INFO, codes.MIXED_KEY_HASHES, "topics", observation, advice)
