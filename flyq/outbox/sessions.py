@@ -21,7 +21,7 @@ from flyq.outbox.rows import NOT_IN_TRANSACTION
 
 _log = logging.getLogger("flyq.outbox")
 _TEXT_WRITE = re.compile(
-    r"(?:\s|--.*|/\*(?s:.*?)\*/)*+(?:WITH\b(?s:.*?)[()]\s*)?(?:INSERT|UPDATE|DELETE|MERGE|REPLACE|CALL)\s+[^\s(]", re.I
+    r"(?>\s|--.*|/\*(?s:.*?)\*/)*+(?:WITH\b(?s:.*?)[()]\s*)?(?:INSERT|UPDATE|DELETE|MERGE|REPLACE|CALL)\s+[^\s(]", re.I
 )
 
 
