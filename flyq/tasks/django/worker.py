@@ -8,6 +8,7 @@ import socket
 import time
 from collections.abc import AsyncGenerator, Awaitable, Generator
 from inspect import iscoroutinefunction
+from random import SystemRandom
 from typing import Any
 
 from asgiref.sync import async_to_sync
@@ -33,9 +34,10 @@ from flyq.tasks.django.schedules import load_schedule
 from flyq.tasks.messages import Event, Job, Status, decode_job
 
 _log = logging.getLogger("flyq.worker")
+_random = SystemRandom()  # an application may seed the shared generator
 _HOST = socket.gethostname()
 _STORE_RETRY_SECONDS = 1.0
-_FIRST_POSTPONE_SECONDS, _MAX_POSTPONE_SECONDS = 0.5, 30.0
+_FIRST_POSTPONE_SECONDS, _MAX_POSTPONE_SECONDS = 0.5, 20.0
 """Longer waits are parked (Q15), so that the calls of a removed task cannot stop their queue."""
 
 import_task_modules()
@@ -95,7 +97,8 @@ def _find_or_postpone(job: Job, record: ConsumerRecord) -> tuple[Task, Backend]:
         age = abs(timezone.now().timestamp() - max(record.timestamp / 1000, job.run_after or 0))
         if age < timeout:
             seconds = min(max(age / 2, _FIRST_POSTPONE_SECONDS), _MAX_POSTPONE_SECONDS)
-            raise Postpone(error, round(seconds * 1000)) from None
+            # Without jitter, the job can keep meeting the same worker's fetch.
+            raise Postpone(error, round(seconds * _random.uniform(750, 1250))) from None
         raise
     return task, backend
 
