@@ -13,6 +13,7 @@ pytestmark = pytest.mark.slow
 
 TESTS = [
     "tests/unit/client/consumer/test_iteration.py",
+    "tests/unit/host/test_cached_reads.py",
     "tests/integration/test_client_consumer.py",
     "tests/integration/test_client_group_runs.py",
     "tests/integration/test_client_mid_batch.py",

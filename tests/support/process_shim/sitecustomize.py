@@ -14,6 +14,7 @@ The interpreter imports this module at startup; `warm_process` loads it into a f
 from __future__ import annotations
 
 import errno
+import importlib.util
 import os
 import signal
 import sys
@@ -122,6 +123,8 @@ if _clock:
 if _disk:
     os.fsync, os.writev = _with_faults(os.fsync, "sync"), _with_faults(os.writev, "write")
     os.preadv, os.pwrite = _with_faults(os.preadv, "read"), _with_faults(os.pwrite, "overwrite")
+    if not hasattr(os, "RWF_NOWAIT") and importlib.util.find_spec("flyq.host.cached_reads"):
+        importlib.import_module("flyq.host.cached_reads").read = None  # calls to libc would bypass the faults
     if hasattr(os, "fdatasync"):
         os.fdatasync = _with_faults(os.fdatasync, "sync")
         if files := sys.modules.get("flyq.host.os_filesystem"):  # Once imported, it holds the original function.

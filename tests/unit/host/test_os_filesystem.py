@@ -61,36 +61,6 @@ def test_a_locking_error_is_not_blamed_on_another_broker(tmp_path: Path, monkeyp
         os.fstat(flock.call_args.args[0])
 
 
-def test_cached_reads_return_early_when_the_kernel_would_block(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    path = tmp_path / "f"
-    path.write_bytes(b"x" * 100)
-    file = OsFileSystem().open_read(str(path))
-    real = os.preadv
-
-    def set_result(result: int | OSError) -> None:
-        def preadv(fd: int, buffers: list[bytearray], offset: int, flags: int = 0) -> int:
-            if isinstance(result, OSError):
-                raise result
-            return result
-
-        monkeypatch.setattr(os, "preadv", preadv)
-
-    set_result(OSError(errno.EAGAIN, "would wait"))
-    assert file.pread_cached(10, 0) is None
-    set_result(OSError(errno.EOPNOTSUPP, "no such flag here"))
-    assert file.pread_cached(10, 0) is None
-    set_result(4)  # only the first page is cached
-    assert file.pread_cached(10, 0) is None
-    set_result(OSError(errno.EIO, "broken"))
-    with pytest.raises(OSError, match="broken"):
-        file.pread_cached(10, 0)
-    monkeypatch.setattr(os, "preadv", real)
-    monkeypatch.setattr(os_filesystem, "_NOWAIT", 0)
-    assert file.pread_cached(10, 0) is None
-    assert file.pread(200, 90) == bytearray(b"x" * 10)
-    file.close()
-
-
 def test_reads_are_completed_when_the_kernel_returns_less(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "f"
     path.write_bytes(bytes(range(100)))
