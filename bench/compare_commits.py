@@ -19,7 +19,7 @@ from bench.significance import MIN_RUNS
 from bench.source_tree import CannotCompare, make_tree
 from bench.table import format_number, text_table
 
-_HEADER = ("benchmark", "base", "head", "unit", "head / base", "interval", "", "one round")
+HEADER = ("benchmark", "base", "head", "unit", "head / base", "interval", "", "one round")
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -61,7 +61,7 @@ def compare(args: argparse.Namespace) -> int:
         results, notes = compare_micro((base, head), args.runs, args.expression)
     rows = [table_row(name, result) for name, result in results.items()]
     print(f"base: {base.name}, head: {head.name}, runs: {args.runs}")
-    print(text_table(_HEADER, rows, right_aligned={1, 2, 4}) if rows else "no benchmark runs on both versions")
+    print(text_table(HEADER, rows, right_aligned={1, 2, 4}) if rows else "no benchmark runs on both versions")
     if args.runs < MIN_RUNS:
         notes.append(f"at least {MIN_RUNS} runs are needed to distinguish a difference from noise")
     for note in notes:

@@ -31,6 +31,18 @@ _START_TIMEOUT_SECONDS = 120.0
 _RETRY_SECONDS = 0.02
 
 
+def broker_python(options: Options) -> tuple[list[str], dict[str, str]]:
+    """Return the command and the environment of the brokers' interpreter."""
+    # FlyQ's variables are removed so that the defaults apply, except for the choice of accelerator.
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("FLYQ_")}
+    if disabled := os.environ.get("FLYQ_NO_EXTENSIONS") if options.accelerator else "1":
+        environment["FLYQ_NO_EXTENSIONS"] = disabled
+    if not (options.python or options.source):
+        return [sys.executable], environment
+    # With -P and without the caller's PYTHONPATH, the working tree does not shadow the other FlyQ.
+    return [options.python or sys.executable, "-P"], environment | {"PYTHONPATH": options.source}
+
+
 class FlyqCluster:
     """Brokers numbered from 1. After `start`, `address` and `kafka_address` are their bootstrap servers."""
 
@@ -109,14 +121,7 @@ class FlyqCluster:
                 await asyncio.sleep(_RETRY_SECONDS)
 
     async def _launch(self, broker: int, new_session: bool, *arguments: str) -> None:
-        # FlyQ's variables are removed so that the defaults apply, except for the choice of accelerator.
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("FLYQ_")}
-        if disabled := os.environ.get("FLYQ_NO_EXTENSIONS") if self._options.accelerator else "1":
-            environment["FLYQ_NO_EXTENSIONS"] = disabled
-        # Without PYTHONPATH and with -P, the working tree does not shadow the other interpreter's FlyQ.
-        if self._options.python:
-            environment.pop("PYTHONPATH", None)
-        python = [self._options.python, "-P"] if self._options.python else [sys.executable]
+        python, environment = broker_python(self._options)
         command = [*python, "-m", "flyq", *arguments]
         if self._kafka_ports:
             command += ["--kafka-port", str(self._kafka_ports[broker])]

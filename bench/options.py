@@ -26,6 +26,8 @@ class Options(NamedTuple):
     """A command to run while a row is timed, in which `{pid}` stands for a broker's process ID."""
     python: str = ""
     """The interpreter whose installed FlyQ the brokers run; empty for the working tree."""
+    source: str = ""
+    """A source tree whose FlyQ the brokers run instead."""
     base_python: str = ""
     """`python` for the rows of the system `base`."""
     round_trip: float = 0
