@@ -51,7 +51,10 @@ def has_room_for_pages(offsets: OffsetsPartition) -> bool:
 
 
 class Demand(NamedTuple):
-    """What a fetch wants from one partition. An `attempts` of 0 means the group's limit."""
+    """What a fetch wants from one partition. An `attempts` of 0 means the group's limit.
+
+    With `whole_batches`, first deliveries continue beyond `records` to the end of the last span (Q11).
+    """
 
     holder: Holder
     records: int
@@ -59,10 +62,11 @@ class Demand(NamedTuple):
     takes_suspect: Callable[[], bool]
     fetch_id: int = 0
     member: MemberState | None = None
+    whole_batches: bool = False
 
 
 class Span(NamedTuple):
-    """Records at every offset from `first` up to `end`, which may be none. Their delay ends at `due_ms` (Q14)."""
+    """Records of one batch at every offset from `first` up to `end`, if any. Their delay ends at `due_ms` (Q14)."""
 
     first: int
     end: int

@@ -222,7 +222,8 @@ class SharePartition:
     def acquire(self, demand: Demand, log: LogView, token: int, moment: Moment) -> list[Acquired]:
         """Lock one suspect, or else due retries and then new records."""
         self.trim(log.start)
-        wanted = min(demand.records, self.settings.max_locks - self.locked)
+        free_locks = self.settings.max_locks - self.locked
+        wanted = min(demand.records, free_locks)
         due = self._due_retries(log.end, moment.wall_ms)
         if self._can_unpark(moment.wall_ms):  # only what is needed, because each run enlarges every checkpoint
             ready = _count([each for each in due if not self._is_suspect(each, demand.attempts)])
@@ -236,7 +237,8 @@ class SharePartition:
         unfinished = self.unfinished
         runs = self._take_retries([run for run in due if not self._is_suspect(run, demand.attempts)], wanted, log)
         if self.parked.due_ms > moment.wall_ms:
-            runs += self._take_new(wanted - _count(runs), log, moment.wall_ms)
+            extra = free_locks - wanted if demand.whole_batches else 0
+            runs += self._take_new(wanted - _count(runs), extra, log, moment.wall_ms)
         elif not runs and (log.error or self.unfinished < unfinished or 0 < len(suspects) == len(due)):
             self._unpark(moment.wall_ms, _UNPARK_AHEAD)
         self._backlog = self.next < log.end and not self.delayed_until_ms and self._room() > 0
@@ -280,9 +282,11 @@ class SharePartition:
                 break
         return taken
 
-    def _take_new(self, wanted: int, log: LogView, wall_ms: int) -> list[LiveRun]:
+    def _take_new(self, wanted: int, extra: int, log: LogView, wall_ms: int) -> list[LiveRun]:
+        """Take up to `wanted` records, and up to `extra` more from the span of the last one."""
         taken: list[LiveRun] = []
         wanted, self.delayed_until_ms = min(wanted, self._room()), 0
+        extra = min(extra, self._room() - wanted)
         while wanted > 0 and self.next < log.end and (span := log.find(self.next)) is not None:
             if span.first > self.next:
                 self.next = span.first
@@ -291,7 +295,7 @@ class SharePartition:
             if span.due_ms > wall_ms:
                 self.delayed_until_ms = span.due_ms
                 break
-            count = log.take(self.next, min(span.end, self.next + wanted)) - self.next
+            count = log.take(self.next, min(span.end, self.next + wanted + extra)) - self.next
             if not count:
                 break
             if taken and taken[-1].end == self.next:

@@ -214,10 +214,11 @@ class _Exchange:
             except e.FlyqError as error:
                 self._set_fetched(key, error.code, error.message)
         waits = 0 < len(partitions) == len(session.partitions)
+        is_strict = request.share_acquire_mode == _RECORD_LIMIT_MODE
         message = s.KafkaShareFetchRequest(
             session.key.group, session.key.member, partitions, request.max_records,
             max(0, request.max_wait_ms) if waits else 0, request.max_bytes, (MAGIC_KAFKA,), session=session.locks,
-            serial=self._call.session.is_librdkafka or request.share_acquire_mode == _RECORD_LIMIT_MODE,
+            serial=self._call.session.is_librdkafka or is_strict, whole_batches=not is_strict,
         )  # fmt: skip
         try:
             reply = await self._execute(message)

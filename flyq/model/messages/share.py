@@ -188,10 +188,16 @@ class KafkaShareHeartbeatRequest(ConsumerHeartbeatRequest):
 
 
 class KafkaShareFetchRequest(ShareFetchRequest, kw_only=True):
-    """`serial` marks a client that fetches from one broker at a time, and must not wait long at an idle one (Q11)."""
+    """A fetch by a Kafka share session (Q11).
+
+    Attributes:
+        serial: The client fetches from one broker at a time, and must not wait long at an idle one.
+        whole_batches: The response may exceed `max_records` to complete a batch, as in `batch_optimized` mode.
+    """
 
     session: SessionLocks
     serial: bool = False
+    whole_batches: bool = False
 
 
 class KafkaShareAcknowledgeRequest(ShareAcknowledgeRequest, kw_only=True):

@@ -123,6 +123,28 @@ async def test_an_offset_beyond_the_log_is_kept_and_reported(queue: Queue, caplo
     assert acquired(await member.take()) == {2: 1}
 
 
+@pytest.mark.slow
+async def test_only_first_deliveries_in_batch_optimized_mode_complete_their_batch(queue: Queue) -> None:
+    async def take(max_records: int, mode: int = 0, **fields: Any) -> list[int]:
+        response = await member.take(max_records=max_records, share_acquire_mode=mode, **fields)
+        offsets = [record.offset for record in kafka_records(partitions(response)[0].records)]
+        assert offsets == list(acquired(response))
+        return offsets
+
+    _, member = queue
+    for _ in range(6):
+        await member.client.call(produce_request(batch(*[bytes(1000)] * 4)))
+    assert await take(1, mode=1) == [0]
+    assert await take(1) == [1, 2, 3]
+    assert await take(4) == [4, 5, 6, 7]
+    assert await take(1, version=1) == [8, 9, 10, 11]  # this version has no mode
+    assert await take(1, max_bytes=2500) == [12, 13]
+    assert await take(3) == [14, 15, 16, 17, 18, 19]
+    await member.acknowledge((0, 3, RELEASE))
+    assert await take(3) == [0, 1, 2]
+    assert await take(2) == [3, 20, 21, 22, 23]
+
+
 async def test_a_throttled_fetch_still_acknowledges(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.kafka.throttle.MAX_FETCH_THROTTLE_SECONDS", 0.05)
     client, member = queue

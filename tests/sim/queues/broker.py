@@ -35,6 +35,7 @@ class Fetch(NamedTuple):
     attempts: int = 0
     has_suspect: bool = False
     fetch_id: int = 0
+    whole_batches: bool = False
 
 
 class Acknowledge(NamedTuple):
@@ -171,6 +172,7 @@ class Broker(Process):
                     continue
                 view = View(world, world.log(partition, self.applied))
                 demand = Demand(holder, wanted, request.attempts, takes_suspect, request.fetch_id)
+                demand = demand._replace(whole_batches=request.whole_batches)
                 acquired = self.leader.acquire(share, demand, view, self._moment())
             except (NotLeader, NotReady):
                 return results or None

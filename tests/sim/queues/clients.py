@@ -22,7 +22,7 @@ JOB_SECONDS = {"slow": 0.7, "long": 3.0}
 class Client(Process):
     """A member that is replaced when it ends. It learns of new leaders late, so it also reaches former ones."""
 
-    is_kafka = False
+    is_kafka = whole_batches = False
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -74,7 +74,7 @@ class Client(Process):
             partitions = [partition for partition, leader in enumerate(self.leaders) if leader == broker]
             self.world.rng.shuffle(partitions)
             request = self.fetches[broker] = Fetch(
-                self.member, partitions, records, wait, attempts, has_suspect, next(self.world.ids)
+                self.member, partitions, records, wait, attempts, has_suspect, next(self.world.ids), self.whole_batches
             )
             link = self.link(broker)
             link.call(link.broker.fetch, request, partial(self._fetched, broker, self.world.now))
@@ -112,6 +112,7 @@ class KafkaConsumer(Client):
         super().__init__(world)
         self._running: list[Delivery] = []
         self._renews = world.rng.random() < 0.7
+        self.whole_batches = self.concurrency in (1, 6)
 
     def step(self) -> None:
         if len(self._running) < self.concurrency:

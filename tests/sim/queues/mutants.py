@@ -153,6 +153,8 @@ MUTANTS = {
         Share.acquire, "], wanted, log)", "], wanted - log.end + self.next, log)"
     ),
     "q11_retries_exceed_the_demand": Mutant(Share.acquire, "_count(runs)", "0"),
+    "q11_every_fetch_completes_its_batch": Mutant(Share.acquire, "demand.whole_batches", "True"),
+    "q11_further_batches_follow": Mutant(Share._take_new, "while wanted > 0", "while wanted + extra > 0"),
     "q12_consumers_can_join": Mutant(group_membership.join_group, "elif group.share", "elif False", _RESETS),
     "q13_unstarted_jobs_are_kept": Mutant(HeldJobs.return_unstarted, "if not waiting", "if True"),
     "q13_running_jobs_are_not_renewed": Mutant(HeldJobs.renewable, "not job.is_lost", "False", planned=True),

@@ -249,7 +249,11 @@ class Oracle:
         world.counts["fetch from a former leader"] += log is not world.log(partition)
         locks = [(offset, lock) for lock in acquired for offset in range(lock.first, lock.last + 1)]
         require([offset for offset, _ in locks] == view.taken, "Q11: the locks differ from the records", acquired)
-        require(len(locks) <= demand.records, "Q11: a fetch got too many records", acquired)
+        if excess := locks[demand.records :]:
+            batches = {log.records[offset].time_ms for offset, _ in locks[demand.records - 1 :]}
+            ends_a_batch = len(batches) == 1 and all(lock.count == 1 for _, lock in excess)
+            require(demand.whole_batches and ends_a_batch, "Q11: a fetch got too many records", acquired)
+            world.counts["fetch that completed a batch"] += 1
         has_new = False
         for offset, lock in locks:
             record = log.records[offset]

@@ -35,6 +35,17 @@ def test_an_accept_and_its_repetition_wait_for_a_known_outcome(world):
     assert (world.apply(delayed), world.store().next) == ([0], 4)
 
 
+def test_a_whole_batch_ends_at_the_limits_of_locks_and_of_unfinished_records(world):
+    def fetch():
+        return world.fetch(10, whole_batches=True)
+
+    jobs = fetch()
+    assert ranges(jobs) == [(0, 1999, 1)] and not fetch()
+    world.acknowledge(jobs, RELEASE, delay_ms=5000)
+    world.acknowledge(world.fetch(1500), RELEASE, delay_ms=5000)
+    assert ranges(fetch()) == [(3500, MAX_UNFINISHED_RECORDS - 1, 1)] and not fetch()
+
+
 def test_a_reset_fences_checkpoints_and_sessions(world):
     jobs = world.fetch(3, session := SessionLocks())
     delayed = world.leader.take_command(world.moment)

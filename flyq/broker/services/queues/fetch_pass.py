@@ -134,7 +134,10 @@ class FetchPass:
             self._cache, share, partition, self._reader, self._records, self._bytes, not self.payload, moment.wall_ms
         )
         message, member = self._message, self._group.members.get(self._message.member)
-        demand = Demand(self._holder, self._records, message.attempts, self._takes_suspect, message.fetch_id, member)
+        whole_batches = isinstance(message, KafkaShareFetchRequest) and message.whole_batches
+        demand = Demand(
+            self._holder, self._records, message.attempts, self._takes_suspect, message.fetch_id, member, whole_batches
+        )
         acquired = self._driver.leader.acquire(share, demand, log, moment)
         if log.is_loading:
             self._records, self.is_preparing = 0, True
@@ -150,7 +153,7 @@ class FetchPass:
         self._context.metrics.topic(partition.topic).sent_bytes.value += len(data)
         self._bytes -= log.size
         self._records -= sum([item.last - item.first + 1 for item in acquired])
-        if acquired[0].suspect or self._bytes <= 0:
+        if acquired[0].suspect or self._bytes <= 0 or self._records < 0:
             self._records = 0
 
     def _takes_suspect(self) -> bool:
