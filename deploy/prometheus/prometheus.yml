@@ -25,5 +25,5 @@ scrape_configs:
     metric_relabel_configs:
       # Brokers also export these, so sums would count them twice. Remove this rule if you do not scrape the brokers.
       - source_labels: [__name__]
-        regex: flyq_(build_info|cluster_.+|partitions_.+|partition_(log_.+|high_watermark)|consumer_group_(lag|lag_seconds|members|state)|queue_(jobs|at_limit))
+        regex: flyq_(build_info|cluster_.+|partitions_.+|partition_(log_.+|high_watermark)|consumer_group_(lag|lag_seconds|members|state)|queue_(jobs|scheduled_jobs|at_limit))
         action: drop

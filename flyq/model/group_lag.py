@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from msgspec.structs import asdict
@@ -111,14 +111,14 @@ def backlog(behind: int, end: int, queue: ShareState | None) -> Backlog:
         return Backlog(behind)
     waiting = offsets_behind(queue.next, end - behind, end)
     at_limit = queue.at_limit and waiting + queue.unfinished > queue.running  # otherwise it holds back no job
-    jobs = JobCounts(waiting, queue.running, queue.retrying, queue.dead, at_limit, queue.not_due)
+    jobs = JobCounts(waiting, queue.running, queue.retrying, queue.dead, at_limit, queue.not_due, queue.scheduled)
     return Backlog(waiting + queue.unfinished, jobs)
 
 
 def total_jobs(parts: Iterable[JobCounts | None]) -> JobCounts | None:
     """Sum the counts of partitions. Return None if there are none."""
     known = [part for part in parts if part is not None]
-    counts = {state: sum(getattr(part, state) for part in known) for state in (*JOB_STATES, "not_due")}
+    counts = {state: sum(getattr(part, state) for part in known) for state in (*JOB_STATES, "not_due", "scheduled")}
     return JobCounts(**counts, at_limit=any(part.at_limit for part in known)) if known else None
 
 
@@ -127,7 +127,15 @@ def jobs_field(jobs: JobCounts | None) -> dict[str, Any]:
     return {} if jobs is None else {"jobs": asdict(jobs)}
 
 
-def total_jobs_field(rows: Iterable[dict[str, Any]]) -> dict[str, Any]:
-    """Sum the `jobs` fields of partitions. Return nothing if one lacks it, because the total is then unknown."""
-    parts = [JobCounts(**row["jobs"]) if "jobs" in row else None for row in rows]
-    return {} if None in parts else jobs_field(total_jobs(parts))
+def queue_fields(jobs: JobCounts | None, unscheduled_seconds: float | None) -> dict[str, Any]:
+    """Like `jobs_field`, with the age of the oldest unfinished job that is not scheduled."""
+    return {} if jobs is None else jobs_field(jobs) | {"unscheduled_lag_seconds": unscheduled_seconds}
+
+
+def total_queue_fields(rows: Sequence[dict[str, Any]]) -> dict[str, Any]:
+    """Combine the `queue_fields` of partitions. Return nothing if one lacks them, because the total is then unknown."""
+    if not all("jobs" in row for row in rows):
+        return {}
+    seconds = [row["unscheduled_lag_seconds"] for row in rows]
+    jobs = total_jobs(JobCounts(**row["jobs"]) for row in rows)
+    return queue_fields(jobs, None if None in seconds else max(seconds, default=0.0))

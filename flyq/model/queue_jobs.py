@@ -13,7 +13,7 @@ from flyq.model.messages.offset import GroupInfo
 from flyq.model.messages.share import MAX_LISTED_JOBS, DescribeJobsRequest, PartitionJobs
 from flyq.model.names import group_text, member_text
 
-LISTED_STATES = ("running", "retrying")
+LISTED_STATES = ("running", "retrying", "scheduled")
 
 
 class QueueJob(msgspec.Struct, frozen=True):
@@ -25,6 +25,7 @@ class QueueJob(msgspec.Struct, frozen=True):
         age_ms: How long it has been in this state. Unless `age_is_exact`, this is a lower bound.
         retry_in_ms: How long until a retry is due. None for a running job.
         member: With `client_id` and `host`, the worker that holds it or held it last. Each is None if unknown.
+        scheduled: It is `retrying` only because its first attempt is not due.
     """
 
     topic: str
@@ -38,6 +39,7 @@ class QueueJob(msgspec.Struct, frozen=True):
     member: bytes | None
     client_id: str | None
     host: str | None
+    scheduled: bool = False
 
 
 class QueueJobs(msgspec.Struct, frozen=True):
@@ -53,7 +55,7 @@ class QueueJobs(msgspec.Struct, frozen=True):
     errors: dict[TopicPartition, FlyqError]
 
 
-def jobs_request(info: GroupInfo, state: str | None, limit: int) -> DescribeJobsRequest:
+def jobs_request(info: GroupInfo, state: str | None, limit: int, scheduled: bool) -> DescribeJobsRequest:
     """Return a request without partitions. Raises the group's error, `WrongGroupType` or `InvalidRequest`."""
     if state not in (None, *LISTED_STATES):
         raise InvalidRequest(f"`state` must be {' or '.join(LISTED_STATES)}, not {state!r:.20}")
@@ -63,10 +65,11 @@ def jobs_request(info: GroupInfo, state: str | None, limit: int) -> DescribeJobs
         raise error_from_code(info.error, info.message, info.details)
     if not info.share:
         raise WrongGroupType(f"group {group_text(info.group)} is not a queue: no worker has joined it")
-    return DescribeJobsRequest(info.group, [], limit, running=state != "retrying", retrying=state != "running")
+    running, retrying = state in (None, "running"), state in (None, "retrying")
+    return DescribeJobsRequest(info.group, [], limit, running, retrying, scheduled and state != "running")
 
 
-def merge_jobs(results: Mapping[TopicPartition, PartitionJobs | FlyqError], limit: int) -> QueueJobs:
+def merge_jobs(results: Mapping[TopicPartition, PartitionJobs | FlyqError], request: DescribeJobsRequest) -> QueueJobs:
     jobs, total, errors = [], 0, {}
     for tp, result in sorted(results.items()):
         if isinstance(result, FlyqError):
@@ -76,8 +79,8 @@ def merge_jobs(results: Mapping[TopicPartition, PartitionJobs | FlyqError], limi
         else:
             total += result.total
             jobs += [QueueJob(*tp, **msgspec.structs.asdict(job)) for job in result.jobs]
-    jobs.sort(key=lambda job: (job.state != "running", -job.age_ms))
-    return QueueJobs(jobs[:limit], total, errors)
+    jobs.sort(key=lambda job: (job.state != "running", job.retry_in_ms if request.is_by_due_time else -job.age_ms))
+    return QueueJobs(jobs[: request.limit], total, errors)
 
 
 def jobs_document(found: QueueJobs) -> dict[str, Any]:

@@ -102,15 +102,30 @@ class PageReader:
     def count_due(self, wall_ms: int) -> int:
         return bisect_right(self._rows, wall_ms - self._base_ms, key=self._times.__getitem__)
 
-    def peek(self, most: int) -> Iterator[Run]:
-        """Yield the records that are due first, as one run each."""
-        for row in self._rows[:most]:
+    def split(self, wall_ms: int) -> tuple[Sequence[int], Sequence[int]]:
+        """Return the rows of the records that are scheduled (see `Run.is_scheduled`), and those of the others."""
+        rows, due, counts = self._rows, self.count_due(wall_ms), self._counts
+        # Most pages hold only one kind, which the column's bytes show without a loop.
+        if not (data := counts.tobytes()).strip(b"\0"):
+            return rows[due:], rows[:due]
+        if 0 not in data and 1 not in data:
+            return (), rows
+        later = rows[due:]
+        return [row for row in later if counts[row] < 2], [*rows[:due], *(row for row in later if counts[row] >= 2)]
+
+    def first_of(self, rows: Sequence[int]) -> int:
+        """Return the lowest offset in some rows."""
+        return self._base_offset + min(map(self._offsets.__getitem__, rows))
+
+    def runs_at(self, rows: Sequence[int]) -> Iterator[Run]:
+        """Yield the records in some rows, as one run each."""
+        for row in rows:
             offset, (count, unanswered) = self._base_offset + self._offsets[row], divmod(self._counts[row], 2)
             yield Run(offset, offset + 1, count, due_ms=self._base_ms + self._times[row], unanswered=bool(unanswered))
 
     def take(self, count: int) -> list[Run]:
         """Remove and return the first `count` records, which must exist."""
-        runs = list(self.peek(count))
+        runs = list(self.runs_at(self._rows[:count]))
         self.page, self._rows = replace(self.page, taken=self._rows[count - 1] + 1), self._rows[count:]
         if any(run.first == self._first for run in runs):
             self._first = None

@@ -61,6 +61,10 @@ class Run(msgspec.Struct, eq=False):
     due_ms: int = 0
     unanswered: bool = False
 
+    def is_scheduled(self, wall_ms: int) -> bool:
+        """Return whether the records have used no attempt, and wait for a future time."""
+        return self.state is RunState.AVAILABLE and not self.count and self.due_ms > wall_ms
+
     def give_back(self) -> None:
         """End the lock without using an attempt."""
         self.count, self.state, self.token = max(self.count - 1, 0), RunState.AVAILABLE, 0

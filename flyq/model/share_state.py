@@ -29,6 +29,20 @@ def delays_of(state: ShareState, wall_ms: int) -> Delays:
     return Delays(not_due, wall_ms - earliest_ms)
 
 
+def with_scheduled(offset: int, state: ShareState, wall_ms: int) -> ShareState:
+    """Fill in `scheduled` and `first_unscheduled` in a stored state with this offset, whose `not_due` is set."""
+    if not state.not_due:
+        return state
+    runs, pages = decode_runs(offset, state), [(page, *page.split(wall_ms)) for page in read_pages(state.pages)]
+    count = sum(run.end - run.first for run in runs if run.is_scheduled(wall_ms))
+    count += sum(len(scheduled) for _, scheduled, _ in pages)
+    if not count:
+        return state
+    first = next((run.first for run in runs if not run.is_scheduled(wall_ms)), state.next)
+    first = min([first, *(page.first_of(others) for page, _, others in pages if others)])
+    return replace(state, scheduled=count, first_unscheduled=first)
+
+
 def with_stored_pages(state: ShareState, stored: ShareState | None) -> ShareState:
     """Fill in the pages, or their data, that `state` omits because they are stored (Q15). Raises `OffsetConflict`."""
     if not state.pages:

@@ -209,6 +209,8 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                (*_GROUP_PARTITION, "state"), "`waiting` or `retrying` keeps growing"),
         Metric("flyq_queue_due_jobs", GAUGE, "Jobs that are running or could run now; use it to scale workers",
                _GROUP_PARTITION, "keeps growing"),
+        Metric("flyq_queue_scheduled_jobs", GAUGE, "The `retrying` jobs whose first attempt is not due",
+               _GROUP_PARTITION),
         Metric("flyq_queue_wait_seconds", GAUGE, "How long a job has been due without being delivered",
                _GROUP_PARTITION, "above 300"),
         Metric("flyq_queue_at_limit", GAUGE, "1 if so many jobs are unfinished that no new ones are delivered",

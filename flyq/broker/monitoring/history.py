@@ -126,6 +126,8 @@ class History:
                 total.jobs = total_jobs((total.jobs, row.jobs))
                 total.wait_ms = max(total.wait_ms, round((row.wait_seconds or 0) * 1000))
                 total.retention_ratio = max(total.retention_ratio, row.retention_ratio)
+            if row.unscheduled_seconds is not None:
+                total.unscheduled_lag_ms = max(total.unscheduled_lag_ms, round(row.unscheduled_seconds * 1000))
             if row.seconds is not None:
                 total.lag_ms = max(total.lag_ms, round(row.seconds * 1000))
             if number % _ROWS_PER_YIELD == 0:

@@ -34,7 +34,7 @@ from flyq.model.messages.history import JobCounts
 from flyq.model.messages.offset import ShareState
 from flyq.model.names import group_text
 from flyq.model.retention_notice import retention_ratio
-from flyq.model.share_state import delays_of
+from flyq.model.share_state import delays_of, with_scheduled
 from flyq.records.decoding.slices import find_first_timestamp
 from flyq.telemetry.exposition import Snapshot
 from flyq.telemetry.metrics import metric_snapshot, single_snapshot
@@ -62,6 +62,7 @@ class Lag(NamedTuple):
 
     For a queue, `wait_seconds` is how long a job has been due without being delivered. Unlike `seconds`, it does not
     grow because of a long job, a backoff or a delay. `due_jobs` counts the jobs that are running or could run now.
+    `unscheduled_seconds` is `seconds` without the scheduled jobs.
     """
 
     group: bytes
@@ -73,6 +74,7 @@ class Lag(NamedTuple):
     wait_seconds: float | None = None
     retention_ratio: float = 0.0
     due_jobs: int = 0
+    unscheduled_seconds: float | None = None
 
 
 class _Committed(NamedTuple):
@@ -193,10 +195,12 @@ class GroupLag:
         row = await self._compute_row(group, partition, offset)
         if row is None or queue is None:
             return row
-        delays = delays_of(queue, self._context.wall_ms())
+        wall_ms = self._context.wall_ms()
+        delays = delays_of(queue, wall_ms)
+        queue = with_scheduled(offset, replace(queue, not_due=delays.not_due), wall_ms)
         if queue.retrying:
             await asyncio.sleep(0)  # that may have read thousands of runs
-        records, jobs = backlog(row.records, end, replace(queue, not_due=delays.not_due))
+        records, jobs = backlog(row.records, end, queue)
         delayed = await self._delayed_by_topic(partition, end - (records - queue.unfinished), end)
         due = records - queue.dead - delays.not_due - delayed
         undelivered = await self._compute_row(group, partition, queue.next) if queue.next > offset else row
@@ -204,6 +208,8 @@ class GroupLag:
         wait = None if age is None else max(delays.overdue_ms / 1000, age - partition.config.share_delay_ms / 1000)
         age_ms = (row.seconds or 0) * 1000
         ratio = retention_ratio(partition.config, partition.log, offset, age_ms) if records else 0.0
+        unscheduled = await self._compute_row(group, partition, queue.first_unscheduled) if queue.scheduled else row
+        row = row._replace(unscheduled_seconds=None if unscheduled is None else unscheduled.seconds)
         return row._replace(records=records, jobs=jobs, wait_seconds=wait, retention_ratio=ratio, due_jobs=due)
 
     async def _delayed_by_topic(self, partition: ServedPartition, first: int, end: int) -> int:
@@ -283,6 +289,7 @@ class GroupLag:
         seconds = Series("flyq_consumer_group_lag_seconds", self._by_topic)
         jobs = Series("flyq_queue_jobs", self._by_topic)
         due = Series("flyq_queue_due_jobs", self._by_topic)
+        scheduled = Series("flyq_queue_scheduled_jobs", self._by_topic)
         at_limit = Series("flyq_queue_at_limit", self._by_topic)
         wait = Series("flyq_queue_wait_seconds", self._by_topic)
         retention = Series("flyq_queue_retention_ratio", self._by_topic)
@@ -293,6 +300,7 @@ class GroupLag:
                 seconds.add(labels, row.seconds)
             if row.jobs is not None:
                 due.add(labels, row.due_jobs)
+                scheduled.add(labels, row.jobs.scheduled)
                 at_limit.add(labels, int(row.jobs.at_limit))
                 retention.add(labels, row.retention_ratio)
                 for state in JOB_STATES:
@@ -301,7 +309,7 @@ class GroupLag:
                 wait.add(labels, row.wait_seconds)
             if number % _ROWS_PER_YIELD == _ROWS_PER_YIELD - 1:
                 yield None
-        yield from (series.snapshot() for series in (lag, seconds, jobs, due, at_limit, wait, retention))
+        yield from (series.snapshot() for series in (lag, seconds, jobs, due, scheduled, at_limit, wait, retention))
         yield single_snapshot("flyq_consumer_group_lag_left_out", self.left_out)
         yield from self._group_metrics()
 

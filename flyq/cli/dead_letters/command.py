@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import re
 import sys
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -28,12 +29,16 @@ from flyq.host.clock import SystemClock
 from flyq.model.dead_letters import Settled
 from flyq.model.errors import FlyqError, UsageError
 from flyq.model.group_lag import age_seconds
+from flyq.model.job_names import MAX_NAME_LENGTH
 from flyq.model.times import parse_time_ms
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
 
 _PREVIEW_LETTERS = 20
+_MAX_FAILURES = 50
+_NAME = Column("NAME", "name")
+_FAILURE_COLUMNS = (_NAME, Column("ERROR", "error_type"), Column("WAITING", "waiting", number=True))
 _COLUMNS = (
     Column("ID", "id"),
     Column("AGE", "age", number=True),
@@ -62,6 +67,8 @@ def dead_letters() -> None:
 def _filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add the filters, and pass them to the command as one `wanted` argument."""
 
+    @click.option("--name", metavar="NAME", help="Only jobs with exactly this name, as `list` shows it.")
+    @click.option("--unnamed", is_flag=True, help="Only records without a name.")
     @click.option("--source", metavar="TOPIC", help="Only records that came from this topic.")
     @click.option("-g", "--group", metavar="GROUP", help="Only records that failed in this group.")
     @click.option("--error", metavar="TEXT", help="Only records whose error contains TEXT.")
@@ -72,6 +79,8 @@ def _filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
     @click.option("--until", metavar="TIME", help="Only records that failed before TIME.")
     @functools.wraps(function)
     def command(
+        name: str | None,
+        unnamed: bool,
         source: str | None,
         group: str | None,
         error: str | None,
@@ -85,6 +94,8 @@ def _filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
     ) -> Any:
         if error == "":
             raise UsageError("--error is empty, which would match every letter")
+        if name is not None:
+            _check_name(name, unnamed)
         now_ms = SystemClock().wall_ms()
         wanted = LetterFilter(
             frozenset(map(_position, ids)),
@@ -96,10 +107,20 @@ def _filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
             None if since is None else parse_time_ms(since, now_ms),
             None if until is None else parse_time_ms(until, now_ms),
             error_type,
+            "" if unnamed else name,
         )
         return function(wanted=wanted, **others)
 
     return command
+
+
+def _check_name(name: str, unnamed: bool) -> None:
+    if unnamed:
+        raise UsageError("--name cannot be used with --unnamed")
+    if not name:  # as from a script's unset variable
+        raise UsageError("--name is empty; --unnamed selects the letters without a name")
+    if len(name) > MAX_NAME_LENGTH or not name.isprintable():
+        raise UsageError(f"--name takes a name as `list` shows it: at most {MAX_NAME_LENGTH} printable characters")
 
 
 def _selection_options(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -129,6 +150,8 @@ class _Selection:
 
     def __init__(self, wanted: LetterFilter, limit: int | None, shown: int) -> None:
         self.letters: list[Letter] = []
+        self.failures: Counter[tuple[str | None, str | None]] = Counter()
+        """The number of selected letters by name and error type."""
         self.count = self.waiting = 0
         self.missing_ids = set(wanted.ids)
         self.has_origins = False
@@ -141,9 +164,14 @@ class _Selection:
         if self.count == self._limit or not self._wanted.matches(letter):
             return False
         self.count += 1
+        self.failures[letter.name, letter.failure.error_type] += 1
         if self.count <= self._shown:
             self.letters.append(letter)
         return True
+
+    def failure_rows(self) -> list[dict[str, Any]]:
+        found = self.failures.most_common(_MAX_FAILURES)
+        return [{"name": name, "error_type": error, "waiting": count} for (name, error), count in found]
 
 
 @dead_letters.command("list", epilog=EXIT_CODES)
@@ -155,7 +183,7 @@ class _Selection:
 async def list_(client: Client, topic: str | None, wanted: LetterFilter, count: int, form: str) -> int:
     """List the waiting letters of TOPIC.
 
-    Without TOPIC, lists the dead-letter topics.
+    Named jobs are also counted by name and error. Without TOPIC, lists the dead-letter topics.
     """
     if topic is None:
         if wanted != LetterFilter():
@@ -165,7 +193,8 @@ async def list_(client: Client, topic: str | None, wanted: LetterFilter, count: 
     await scan(client, topic, selection)
     if form == JSON:
         letters = [letter.document() for letter in selection.letters]
-        emit_json({"letters": letters, "matching": selection.count, "waiting": selection.waiting})
+        counts = {"matching": selection.count, "waiting": selection.waiting}
+        emit_json({"letters": letters, **counts, "failures": selection.failure_rows()})
     else:
         _print_letters(selection)
     return OK
@@ -181,7 +210,13 @@ async def _list_topics(client: Client, form: str) -> int:
 
 
 def _print_letters(selection: _Selection) -> None:
-    emit_table([_row(letter) for letter in selection.letters], _COLUMNS)
+    has_names = any(name for name, _ in selection.failures)
+    if has_names and selection.count > 1:
+        emit_table(selection.failure_rows(), _FAILURE_COLUMNS)
+        if len(selection.failures) > _MAX_FAILURES:
+            note(f"... and {len(selection.failures) - _MAX_FAILURES:,} less frequent failures")
+        print()
+    emit_table([_row(letter) for letter in selection.letters], (_NAME, *_COLUMNS) if has_names else _COLUMNS)
     if selection.count > len(selection.letters):
         note(f"... and {selection.count - len(selection.letters):,} more")
 
@@ -191,6 +226,7 @@ def _row(letter: Letter) -> dict[str, Any]:
     if source is not None and letter.failure.source_offset is not None:
         source += f"-{letter.failure.source_partition} offset {letter.failure.source_offset}"
     return {
+        "name": letter.name,
         "id": letter.id,
         "age": short_seconds(age_seconds(letter.record.timestamp, SystemClock().wall_ms())),
         "source": source,

@@ -9,6 +9,7 @@ from flyq.cli.common.group_names import id_text
 from flyq.cli.common.record_format import record_document
 from flyq.client.records import ConsumerRecord
 from flyq.model.dead_letters import KAFKA_PREFIX, LETTER_HEADERS, REPLAY_HEADER, Failure
+from flyq.model.job_names import job_name
 from flyq.records.message import Headers
 
 
@@ -26,8 +27,13 @@ class Letter(NamedTuple):
     def id(self) -> str:
         return f"{self.record.partition}:{self.record.offset}"
 
+    @property
+    def name(self) -> str | None:
+        return job_name(self.record.headers)
+
     def document(self) -> dict[str, Any]:
         return {
+            "name": self.name,
             "id": self.id,
             **record_document(self.record),
             "source_topic": self.failure.source_topic,
@@ -47,7 +53,7 @@ def own_headers(record: ConsumerRecord) -> Headers:
 
 
 class LetterFilter(NamedTuple):
-    """Conditions that must all hold. `ids` are (partition, offset) pairs."""
+    """Conditions that must all hold. `ids` are (partition, offset) pairs. An empty `name` selects unnamed letters."""
 
     ids: Collection[tuple[int, int]] = frozenset()
     source_topic: str | None = None
@@ -58,6 +64,7 @@ class LetterFilter(NamedTuple):
     since_ms: int | None = None
     until_ms: int | None = None
     error_type: str | None = None
+    name: str | None = None
 
     def matches(self, letter: Letter) -> bool:
         record = letter.record
@@ -67,6 +74,7 @@ class LetterFilter(NamedTuple):
             and self.group in (None, letter.failure.group)
             and (self.error is None or self.error in (letter.failure.error or ""))
             and self.error_type in (None, letter.failure.error_type)
+            and (self.name is None or self.name == (letter.name or ""))
             and self.key in (None, record.key)
             and all(
                 any(name == wanted and value in (None, found) for name, found in record.headers)

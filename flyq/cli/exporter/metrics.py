@@ -149,6 +149,7 @@ def _groups(snapshot: ClusterSnapshot) -> NamedSamples:
     yield "flyq_consumer_group_lag_seconds", [(labels, row.seconds) for labels, row in rows if row.seconds is not None]
     queues = [(labels, row.jobs) for labels, row in rows if row.jobs is not None]
     yield "flyq_queue_jobs", [((*at, state), getattr(jobs, state)) for at, jobs in queues for state in JOB_STATES]
+    yield "flyq_queue_scheduled_jobs", [(labels, jobs.scheduled) for labels, jobs in queues]
     yield "flyq_queue_at_limit", [(labels, int(jobs.at_limit)) for labels, jobs in queues]
     listings = snapshot.sample.listings
     yield "flyq_consumer_group_members", [((group_text(group.group),), group.members) for group in listings]

@@ -17,7 +17,6 @@ from flyq.cli.common.runtime import Target
 from flyq.cli.top.sample import Sample, SampleRequest, take_sample
 from flyq.cli.top.screen import allocate_rows, print_once, screen
 from flyq.cli.top.view import SORTS, THROUGHPUT, truncate_tables, view
-from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError
 from flyq.model.units import parse_duration_ms
 
@@ -97,7 +96,7 @@ class _Watch:
 
 async def _add_lag_seconds(client: Client, sample: Sample, rows: Sequence[dict[str, Any]]) -> None:
     """Fill in `lag_seconds` for the displayed groups only, because measuring it requires reading records."""
-    from flyq.cli.admin.groups.view import group_document, measure_group_lags
+    from flyq.cli.admin.groups.view import group_documents
     from flyq.cli.common.group_names import id_bytes
 
     names = {state.topic_id: state.topic for state in sample.states}
@@ -111,13 +110,12 @@ async def _add_lag_seconds(client: Client, sample: Sample, rows: Sequence[dict[s
         elif len(info.offsets) <= budget:
             infos.append(info)
             budget -= len(info.offsets)
-    found = await measure_group_lags(client, infos, names)
-    wall_ms = SystemClock().wall_ms()
+    documents = {document["group"]: document for document in await group_documents(client, infos, names)}
     for row in rows:
-        group = id_bytes(row["group"])
-        info = sample.groups.get(group)
-        if row["lag_seconds"] is None and info in infos and info is not None:
-            measured = group_document(info, names, found, wall_ms)
+        measured = documents.get(row["group"], {})
+        if "jobs" in row:
+            row["unscheduled_lag_seconds"] = measured.get("unscheduled_lag_seconds", row["lag_seconds"])
+        if measured:
             row["lag_seconds"] = measured["lag_seconds"]
             # Prefer the measured lag, which excludes trailing offsets without records, such as transaction markers.
             if measured["lag_records"] is not None and measured["lag_records"] < row["lag_records"]:

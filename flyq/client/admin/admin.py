@@ -320,6 +320,7 @@ class Admin:
         group: GroupName,
         *,
         state: str | None = None,
+        scheduled: bool = True,
         limit: int = 100,
         timeout_ms: int | timedelta | None = None,
         raise_errors: bool = True,
@@ -328,13 +329,16 @@ class Admin:
 
         Args:
             group: The group ID.
-            state: `running` or `retrying`. The default is both.
+            state: `running`, `retrying`, or `scheduled` for only the retrying jobs whose first attempt is not due.
+                The default is all.
+            scheduled: If false, leave out the scheduled jobs.
             limit: The maximum number of jobs, from 1 to 500.
             timeout_ms: How long to wait for partition leaders, in milliseconds. The default is `request_timeout_ms`.
             raise_errors: If false, report the errors of partitions in the result instead of raising the first.
 
         Returns:
             The running jobs and then the retrying ones, each by decreasing age, with their workers and attempts.
+            With `state="scheduled"`, the jobs are in order of due time.
 
         Raises:
             UnknownGroup: The group does not exist.
@@ -342,7 +346,7 @@ class Admin:
             InvalidRequest: `state` or `limit` is invalid.
         """
         seconds = None if timeout_ms is None else to_ms(timeout_ms) / 1000
-        return await self._groups.queue_jobs(group, state, limit, seconds, raise_errors)
+        return await self._groups.queue_jobs(group, state, scheduled, limit, seconds, raise_errors)
 
     async def delete_groups(
         self,

@@ -126,10 +126,16 @@ class GroupAdmin:
         return lags
 
     async def queue_jobs(
-        self, group: GroupName, state: str | None, limit: int, timeout_seconds: float | None, raise_errors: bool
+        self,
+        group: GroupName,
+        state: str | None,
+        scheduled: bool,
+        limit: int,
+        timeout_seconds: float | None,
+        raise_errors: bool,
     ) -> QueueJobs:
         [info] = (await self.describe([id_bytes("group", group)])).values()
-        template, names = jobs_request(info, state, limit), await self._topic_names()
+        template, names = jobs_request(info, state, limit, scheduled), await self._topic_names()
 
         async def query(connection: Connection, refs: list[LeaderRef]) -> list[PartitionJobs]:
             partitions = [PartitionRef(ref.topic_id, ref.tp.partition) for ref in refs]
@@ -141,7 +147,7 @@ class GroupAdmin:
         results = await request_leaders(self._cluster, tps, query, timeout=timeout_seconds)
         if raise_errors:
             raise_first_error(results)
-        return merge_jobs(results, limit)
+        return merge_jobs(results, template)
 
     async def _topic_names(self) -> dict[int, str]:
         return {topic.topic_id: topic.name for topic in await TopicAdmin(self._executor).list_topics()}

@@ -56,7 +56,7 @@ class RestDeadLetters:
         return [web.get("/v1/dead-letters/{name}", self.letters)]
 
     async def letters(self, request: web.Request) -> web.Response:
-        """Count the waiting letters by error type, and list the newest. Accepts `?limit=` and `?error_type=`."""
+        """Count the waiting letters by name and error, and list the newest. Accepts `?limit=` and filters."""
         limit = number(request.query.get("limit", "100"), "limit", 1, MAX_LISTED)
         query = m.MetadataRequest([request.match_info["name"][:255]])
         [topic] = (await self._dispatch(request, apis.METADATA, query))[0].topics
@@ -68,10 +68,11 @@ class RestDeadLetters:
         await scan.find_ranges(len(topic.partitions))
         async with self._slots:
             await scan.read()
+        name, error_type = request.query.get("name"), request.query.get("error_type")
         return json_response(
             {
                 "topic": topic.name,
-                **summarize(scan.letters, request.query.get("error_type"), limit, self._wall_ms()),
+                **summarize(scan.letters, name, error_type, limit, self._wall_ms()),
                 "more": bool(scan.unread),
                 "unavailable": [{"partition": key, "reason": text} for key, text in sorted(scan.unavailable.items())],
             }

@@ -18,17 +18,18 @@ from flyq.broker.monitoring.lag import MAX_EMPTY_BATCHES
 from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.query import flag
 from flyq.gateway.responses import json_response
+from flyq.host.filesystem import Buffer
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
 from flyq.model.group_lag import (
     LagSearch,
     backlog,
     is_lagging,
-    jobs_field,
     lag_seconds,
+    queue_fields,
     queue_state,
     total_jobs,
-    total_jobs_field,
+    total_queue_fields,
 )
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_GROUP_ID, MAX_PARTITIONS_PER_REQUEST
@@ -42,9 +43,12 @@ from flyq.model.queue_jobs import jobs_document, jobs_request, merge_jobs
 from flyq.protocol import apis
 from flyq.records.decoding.slices import find_first_timestamp
 from flyq.records.header import ALL_FORMATS
+from flyq.records.job_labels import add_labels, label_request
 
 MAX_CONCURRENT_LOOKUPS = 16
 """The limit on concurrent lag lookups for one response. Each may load a record batch into memory."""
+_LABEL_SECONDS = 2.0
+_MAX_CONCURRENT_LABEL_READS = 4
 
 
 class RestGroups:
@@ -53,6 +57,7 @@ class RestGroups:
     def __init__(self, dispatch: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
         self._dispatch = dispatch
         self._wall_ms = wall_ms
+        self._label_slots = asyncio.Semaphore(_MAX_CONCURRENT_LABEL_READS)
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -143,23 +148,34 @@ class RestGroups:
                 else None,
                 "trend": group_lag.trend if group_lag.partitions >= len(offsets) else [],
                 "trend_ms": trend_ms,
-                **total_jobs_field(offsets),
+                **total_queue_fields(offsets),
             }
         )
 
     async def jobs(self, request: web.Request) -> web.Response:
-        """List a queue's running and retrying jobs, up to `?limit=`. `?state=` selects one kind."""
+        """List a queue's jobs, up to `?limit=`. `?state=` and `?scheduled=0` select, and `?names=1` reads records."""
         group_id = _check_group_id(unquote_to_bytes(request.rel_url.raw_path.rsplit("/", 2)[1]))
         limit = number(request.query.get("limit", "100"), "limit", 1, MAX_LISTED_JOBS)
         [info] = (await self._dispatch(request, apis.DESCRIBE_GROUPS, o.DescribeGroupsRequest([group_id])))[0].groups
-        template, names = jobs_request(info, request.query.get("state"), limit), await self._topic_names(request)
+        scheduled = "scheduled" not in request.query or flag(request.query, "scheduled")
+        template = jobs_request(info, request.query.get("state"), limit, scheduled)
+        names = await self._topic_names(request)
         refs = [m.PartitionRef(entry.topic_id, entry.partition) for entry in info.offsets if entry.topic_id in names]
         results: dict[TopicPartition, PartitionJobs] = {}
         for start in range(0, len(refs), MAX_PARTITIONS_PER_REQUEST):
             message = replace(template, partitions=refs[start : start + MAX_PARTITIONS_PER_REQUEST])
             found, _ = await self._dispatch(request, apis.DESCRIBE_JOBS, message)
             results |= {TopicPartition(names[each.topic_id], each.partition): each for each in found.partitions}
-        return json_response(jobs_document(merge_jobs(results, limit)))
+        document = jobs_document(merge_jobs(results, template))
+
+        async def fetch(tp: TopicPartition, offset: int) -> Buffer:
+            query = label_request(results[tp].topic_id, tp.partition, offset)
+            return (await self._dispatch(request, apis.FETCH, query))[1]
+
+        if flag(request.query, "names") and document["jobs"]:
+            async with self._label_slots:
+                await add_labels(document["jobs"], fetch, _LABEL_SECONDS)
+        return json_response(document)
 
     async def _group_lags(self, request: web.Request) -> tuple[dict[bytes, GroupTrend], int]:
         """Return each group's lag, summed over the leaders that respond, and the sampling interval of the trends.
@@ -178,6 +194,9 @@ class RestGroups:
             total.partitions += group_lag.partitions
             total.lag += group_lag.lag
             total.lag_ms = max(total.lag_ms, group_lag.lag_ms)
+            has_scheduled = group_lag.jobs is not None and group_lag.jobs.scheduled
+            unscheduled_ms = group_lag.unscheduled_lag_ms if has_scheduled else group_lag.lag_ms
+            total.unscheduled_lag_ms = max(total.unscheduled_lag_ms, unscheduled_ms)
             total.jobs = total_jobs((total.jobs, group_lag.jobs))
             total.wait_ms = max(total.wait_ms, group_lag.wait_ms)
             total.retention_ratio = max(total.retention_ratio, group_lag.retention_ratio)
@@ -207,6 +226,12 @@ class RestGroups:
             if search.lag is not None:
                 lag, jobs = backlog(search.lag, search.end, queue_state(is_queue, entry.share))
                 seconds = lag_seconds(search.lag, search.timestamp_ms, self._wall_ms())
+            unscheduled_seconds = seconds
+            if entry.share and entry.share.scheduled:
+                search = LagSearch(entry.share.first_unscheduled)
+                async with slots:
+                    await self._search(request, entry, search)
+                unscheduled_seconds = search.lag and lag_seconds(search.lag, search.timestamp_ms, self._wall_ms())
             row = {
                 "topic": names.get(entry.topic_id),
                 "topic_id": entry.topic_id,
@@ -217,7 +242,7 @@ class RestGroups:
                 "time_ms": entry.time_ms,
                 "lag": lag,
                 "lag_seconds": seconds,
-                **jobs_field(jobs),
+                **queue_fields(jobs, unscheduled_seconds),
             }
             return row | {"reason": reason} if reason else row
 
@@ -278,7 +303,7 @@ def _total_lag(listing: o.GroupListing, lags: GroupTrend) -> dict[str, Any]:
         "lag_seconds": seconds if lag_is_known else None,
         "late": _is_late(lags),
         "trend": lags.trend if lag_is_known else [],
-        **jobs_field(lags.jobs),
+        **queue_fields(lags.jobs, max(0, lags.unscheduled_lag_ms) / 1000 if lag_is_known else None),
         **({} if lags.jobs is None else {"retention_ratio": lags.retention_ratio}),
     }
 
@@ -291,7 +316,7 @@ def _topic_lag(offsets: list[dict[str, Any]]) -> dict[str, Any]:
         "lag": sum(row["lag"] for row in offsets) if lag_is_known else None,
         "lag_seconds": seconds if lag_is_known else None,
         "late": is_lagging(seconds),
-        **total_jobs_field(offsets),
+        **total_queue_fields(offsets),
     }
 
 

@@ -1,15 +1,16 @@
-"""Collects waiting dead letters from record batches, and groups them by the type of their error. No I/O."""
+"""Collects waiting dead letters from record batches, and groups them by name and type of error. No I/O."""
 
 from __future__ import annotations
 
 import heapq
 from collections import defaultdict, deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from flyq.host.filesystem import Buffer
 from flyq.model.dead_letters import Failure, Settled
 from flyq.model.group_lag import age_seconds
+from flyq.model.job_names import job_name
 from flyq.model.limits import MAX_GROUP_ID, MIB
 from flyq.model.names import group_text
 from flyq.records.decoding.slices import open_slices
@@ -34,6 +35,7 @@ class ListedLetter(NamedTuple):
     attempts: int | None
     error_type: str | None
     error: str | None
+    name: str | None
 
     @classmethod
     def of(cls, partition: int, record: StoredRecord) -> ListedLetter:
@@ -48,6 +50,7 @@ class ListedLetter(NamedTuple):
             failure.attempts,
             failure.error_type,
             failure.error and failure.error[:_MAX_TEXT],
+            job_name(record.headers),
         )
 
 
@@ -79,28 +82,39 @@ def newest_waiting(
     return letters, end
 
 
-def summarize(letters: Sequence[ListedLetter], error_type: str | None, limit: int, now_ms: int) -> dict[str, Any]:
-    """Return the most frequent error types, and the newest letters, optionally of one type ("" for no error)."""
-    by_type: dict[str, list[ListedLetter]] = defaultdict(list)
-    for letter in letters:
-        by_type[letter.error_type or ""].append(letter)
-    matching = letters if error_type is None else by_type.get(error_type, [])
-    errors = [
-        {
-            "error_type": name,
-            "waiting": len(found),
-            "groups": sorted({letter.group for letter in found if letter.group})[:_MAX_GROUPS],
-            "latest_error": max(found).error,
-            "newest_seconds": age_seconds(max(found).timestamp, now_ms),
-            "oldest_seconds": age_seconds(min(found).timestamp, now_ms),
-        }
-        for name, found in sorted(by_type.items(), key=lambda item: (-len(item[1]), item[0]))[:MAX_ERROR_TYPES]
-    ]
+def summarize(
+    letters: Sequence[ListedLetter], name: str | None, error_type: str | None, limit: int, now_ms: int
+) -> dict[str, Any]:
+    """Return the most frequent failures, and the newest letters with this name and error type ("" for none)."""
+    errors = _grouped(letters, ("error_type",))
+    failures = _grouped(letters, ("name", "error_type"))
+    matching = [it for it in letters if name in (None, it.name or "") and error_type in (None, it.error_type or "")]
     rows = [it._asdict() | {"age_seconds": age_seconds(it.timestamp, now_ms)} for it in heapq.nlargest(limit, matching)]
     return {
         "waiting": len(letters),
-        "error_types": len(by_type),
-        "errors": errors,
+        "error_types": len(errors),
+        "errors": [key | _counts(found, now_ms) for key, found in errors[:MAX_ERROR_TYPES]],
+        "failure_types": len(failures),
+        "failures": [key | _counts(found, now_ms) for key, found in failures[:MAX_ERROR_TYPES]],
         "matching": len(matching),
         "letters": rows,
+    }
+
+
+def _grouped(letters: Iterable[ListedLetter], fields: Sequence[str]) -> list[tuple[dict[str, str], list[ListedLetter]]]:
+    """Return each combination of the fields' values with its letters, the most frequent first."""
+    groups: dict[tuple[str, ...], list[ListedLetter]] = defaultdict(list)
+    for letter in letters:
+        groups[tuple(getattr(letter, field) or "" for field in fields)].append(letter)
+    ordered = sorted(groups.items(), key=lambda item: (-len(item[1]), item[0]))
+    return [(dict(zip(fields, values, strict=True)), found) for values, found in ordered]
+
+
+def _counts(letters: Sequence[ListedLetter], now_ms: int) -> dict[str, Any]:
+    return {
+        "waiting": len(letters),
+        "groups": sorted({letter.group for letter in letters if letter.group})[:_MAX_GROUPS],
+        "latest_error": max(letters).error,
+        "newest_seconds": age_seconds(max(letters).timestamp, now_ms),
+        "oldest_seconds": age_seconds(min(letters).timestamp, now_ms),
     }

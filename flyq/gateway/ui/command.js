@@ -3,7 +3,7 @@
 /** Quote text as a single shell argument. */
 export const quoted = (text) => {
   const word = String(text);
-  if (/^[\w@%+=:,./-]+$/.test(word)) return word;
+  if (/^(?!=)[\w@%+=:,./-]+$/.test(word)) return word; // zsh expands a leading "="
   if (!/[\u0000-\u001f\u007f]/.test(word)) return `'${word.replaceAll("'", "'\\''")}'`;
   const escaped = word.replace(/['\\\u0000-\u001f\u007f]/g, (char) => (char === "'" || char === "\\" ? `\\${char}` : `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`));
   return `$'${escaped}'`;

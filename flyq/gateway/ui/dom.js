@@ -34,6 +34,9 @@ export function h(tag, props = {}, ...children) {
   return appendChildren(element, children);
 }
 
+/** Let a dotted name, such as a task's path, wrap after its dots. */
+export const breakable = (name) => name.split(/(?<=\.)/).flatMap((part, index) => (index ? [h("wbr"), part] : [part]));
+
 /** Create an SVG element. */
 export function svg(tag, attributes = {}, ...children) {
   const element = document.createElementNS(SVG, tag);

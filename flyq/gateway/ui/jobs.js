@@ -1,5 +1,5 @@
-// A queue's running and retrying jobs.
-import { h, pageUrl, setChildren } from "./dom.js";
+// A queue's running, retrying and scheduled jobs.
+import { breakable, h, pageUrl, setChildren, visibleText } from "./dom.js";
 import { count, duration, plural } from "./format.js";
 import { errorNotice, state } from "./status.js";
 import { Table } from "./table.js";
@@ -8,21 +8,27 @@ const LONG_JOB_MS = 300_000;
 
 const isLong = (job) => job.state === "running" && job.age_ms > LONG_JOB_MS;
 const age = (job) => `${job.age_is_exact ? "" : "at least "}${duration(job.age_ms)}`;
+const position = (job) => `${job.topic}-${job.partition} at ${count(job.offset)}`;
+const label = (job) => job.name || job.key;
 
 /** The jobs in one state. `summary` is a badge for the page's heading, and `memberLabel` names a worker. */
 export class JobList {
   constructor(name, title, memberLabel) {
     this.name = name;
-    const running = name === "running";
+    const [running, scheduled] = [name === "running", name === "scheduled"];
+    this.query = `state=${name}&scheduled=${Number(scheduled)}&names=1&limit=50`;
     this.table = new Table({
       label: title, key: (job) => `${job.topic} ${job.partition} ${job.offset}`, empty: `No job is ${name}.`,
       columns: [
-        { title: "Job", of: (job) => `${job.topic}-${job.partition} at ${count(job.offset)}`, draw: (text, job) => h("a", { href: pageUrl(["messages", job.topic], { partition: job.partition, from: job.offset }), title: "Show the record" }, text) },
-        { title: running ? "Worker" : "Last worker", of: (job) => job.member && memberLabel(job) },
-        { title: "Address", hideIfNarrow: true, of: (job) => job.host },
-        { title: running ? "Attempt" : "Attempts used", numeric: true, of: (job) => count(job.attempt) },
+        { title: "Job", kind: "label", of: (job) => label(job) || position(job), draw: (text, job) => h("a", { href: pageUrl(["messages", job.topic], { partition: job.partition, from: job.offset }), title: visibleText(text) }, breakable(text)) },
+        { title: "Record", hideIfNarrow: true, shownIf: (jobs) => jobs.some(label), of: position },
+        ...(scheduled ? [] : [
+          { title: running ? "Worker" : "Last worker", kind: "fill", hideIfNarrow: true, of: (job) => job.member && memberLabel(job) },
+          { title: "Address", hideIfNarrow: true, shownIf: (jobs) => !jobs.some(label), of: (job) => job.host },
+          { title: running ? "Attempt" : "Attempts used", numeric: true, hideIfNarrow: !running, of: (job) => count(job.attempt) },
+        ]),
         { title: running ? "Running for" : "Waiting for", numeric: true, of: (job) => [age(job), isLong(job)], draw: ([text, long]) => (long ? state("warn", text, "The handler may hang") : text) },
-        ...(running ? [] : [{ title: "Next attempt", numeric: true, of: (job) => (job.retry_in_ms ? `in ${duration(job.retry_in_ms)}` : "due") }]),
+        ...(running ? [] : [{ title: scheduled ? "Due" : "Next attempt", numeric: true, of: (job) => (job.retry_in_ms ? `in ${duration(job.retry_in_ms)}` : "due") }]),
       ],
     });
     this.limits = h("div");
@@ -35,7 +41,7 @@ export class JobList {
     this.table.set(jobs);
     setChildren(this.limits,
       errors.length > 0 && errorNotice(`${plural(errors.length, "partition")} could not be read: ${errors[0].reason}`),
-      total > jobs.length && h("p", { class: "quiet" }, `The oldest ${jobs.length} of ${count(total)} are shown.`));
+      total > jobs.length && h("p", { class: "quiet" }, `The ${this.name === "scheduled" ? "next" : "oldest"} ${jobs.length} of ${count(total)} are shown.`));
     const [oldest] = jobs;
     const text = oldest && `${plural(total, "job")} ${this.name}${this.name === "running" ? `, the longest for ${age(oldest)}` : ""}`;
     setChildren(this.summary, oldest && [state(this.name === "retrying" || isLong(oldest) ? "warn" : "off", text), " · "]);

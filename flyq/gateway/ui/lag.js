@@ -6,10 +6,14 @@ import { state } from "./status.js";
 
 export const groupState = (name, members) => state(name === "stable" ? "ok" : name === "empty" || name === "running" ? "off" : "warn", name === "empty" && !members ? "no members" : name);
 
-/** A stable queue can have failing or hung jobs, so the state of its jobs takes precedence. */
-export const stateOf = (row) => (row.state === "stable" && ["retrying", "running"].find((name) => row.jobs?.[name])) || row.state;
+// JSON includes scheduled jobs in the retries and the time lag, but the dashboard shows them apart.
+const jobCount = ({ jobs }, name) => jobs && jobs[name] - (name === "retrying" ? jobs.scheduled : 0);
+export const lagSeconds = (row) => (row.jobs?.scheduled ? row.unscheduled_lag_seconds : row.lag_seconds);
 
-const timeLag = (row) => (row.lag && row.lag_seconds !== null ? duration(row.lag_seconds * 1000) : "–");
+/** A stable queue can have failing or hung jobs, so the state of its jobs takes precedence. */
+export const stateOf = (row) => (row.state === "stable" && ["retrying", "running"].find((name) => jobCount(row, name))) || row.state;
+
+const timeLag = (row) => (row.lag > (row.jobs?.scheduled ?? 0) && lagSeconds(row) !== null ? duration(lagSeconds(row) * 1000) : "–");
 
 export const GROUP_COLUMNS = [
   { title: "Group", of: (row) => row.group, draw: (name, row) => h("a", { href: `#/groups/${row.path.slice("/v1/groups/".length)}`, title: name }, name), by: (row) => row.group },
@@ -17,16 +21,17 @@ export const GROUP_COLUMNS = [
   { title: "Members", numeric: true, hideIfNarrow: true, of: (row) => count(row.members), by: (row) => row.members },
   { title: "Partitions", numeric: true, hideIfNarrow: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
   { title: "Lag", numeric: true, of: (row) => count(row.lag), by: (row) => row.lag ?? -1 },
-  { title: "Time lag", numeric: true, of: (row) => [timeLag(row), row.late], draw: ([text, late]) => (late ? state("warn", text, "Far behind") : text), by: (row) => row.lag_seconds ?? -1 },
+  { title: "Time lag", numeric: true, of: (row) => [timeLag(row), row.late], draw: ([text, late]) => (late ? state("warn", text, "Far behind") : text), by: (row) => lagSeconds(row) ?? -1 },
 ];
 
 export const TREND_COLUMN = { title: "Lag trend", hideIfNarrow: true, of: (row) => row.trend, draw: (trend) => sparkline(trend) };
 
-const jobColumn = (title, name, more = {}) => ({ title, numeric: true, of: (row) => (row.jobs && row.lag !== null ? count(row.jobs[name]) : "–"), by: (row) => row.jobs?.[name] ?? -1, ...more });
+const jobColumn = (title, name, more = {}) => ({ title, numeric: true, of: (row) => (row.jobs && row.lag !== null ? count(jobCount(row, name)) : "–"), by: (row) => jobCount(row, name) ?? -1, ...more });
 
 /** The columns of a queue, or of one of its partitions. */
 export const JOB_COLUMNS = [
   jobColumn("Waiting", "waiting"), jobColumn("Running", "running", { hideIfNarrow: true }), jobColumn("Retrying", "retrying"),
+  jobColumn("Scheduled", "scheduled", { hideIfNarrow: true }),
   { ...GROUP_COLUMNS.at(-1), title: "Oldest job" },
   { title: "Limit", hideIfNarrow: true, of: (row) => Boolean(row.jobs?.at_limit), draw: (reached) => (reached ? state("warn", "reached", "No new jobs are delivered until some finish") : "–") },
 ];

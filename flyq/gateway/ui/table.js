@@ -9,12 +9,13 @@ const MAX_UNVIRTUALIZED_ROWS = 150;
  * Each column has a `title` and `of(row)`, which returns the cell's value. Optional column fields:
  * `draw(value, row)` renders the value, which is otherwise shown as text; `by(row)` returns the sort key;
  * `numeric` aligns the column to the right; `hideIfNarrow` hides it on small screens.
+ * In a table that cannot be sorted, `shownIf(rows)` decides whether the column is shown.
  *
  * `key(row)` returns a row's stable ID. `onVisibleRows(rows)` is called when the rendered rows change.
  */
 export class Table {
   constructor({ label, columns, key, empty = "No data.", onVisibleRows = null, open = null, sort = null }) {
-    Object.assign(this, { columns, key, empty, onVisibleRows, open, sorted: sort });
+    Object.assign(this, { allColumns: columns, columns, key, empty, onVisibleRows, open, sorted: sort });
     this.rows = [];
     this.rendered = new Map();
     this.head = h("tr", {}, columns.map((column, index) => this.title(column, index)));
@@ -46,6 +47,12 @@ export class Table {
   }
 
   set(rows) {
+    const columns = this.allColumns.filter((column) => column.shownIf?.(rows) ?? true);
+    if (columns.length !== this.columns.length || columns.some((column, index) => column !== this.columns[index])) {
+      this.columns = columns;
+      this.rendered.clear();
+      this.head.replaceChildren(...columns.map((column, index) => this.title(column, index)));
+    }
     this.unsortedRows = rows;
     this.rows = rows;
     if (this.sorted) {

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Sequence
+from heapq import merge
+from itertools import chain, compress, repeat
 from math import inf
 from operator import attrgetter
 
@@ -64,10 +66,17 @@ class ParkedRecords:
                 insort(self._pages, self._pages.pop(0), key=_DUE)
         return taken
 
-    def oldest(self) -> Iterator[tuple[Run, int]]:
-        """Yield each record with its page's `since_ms`, in that order."""
+    def select(self, wall_ms: int, scheduled: bool, others: bool) -> tuple[int, Iterator[tuple[Run, int]]]:
+        """Count the records of the chosen kinds, and iterate over them with their page's `since_ms`, in that order.
+
+        Scheduled records alone are in order of due time.
+        """
+        count, parts = 0, []
         for page in sorted(self._pages, key=attrgetter("since_ms")):
-            yield from ((run, page.since_ms) for run in page.peek(len(page)))
+            for rows in compress(reversed(page.split(wall_ms)), (others, scheduled)):
+                count += len(rows)
+                parts.append(zip(page.runs_at(rows), repeat(page.since_ms)))
+        return count, chain(*parts) if others else merge(*parts, key=lambda each: each[0].due_ms)
 
     def among(self, offsets: set[int]) -> set[int]:
         """Return those of the offsets that are parked."""

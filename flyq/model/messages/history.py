@@ -72,6 +72,7 @@ class JobCounts(Message):
         dead: Jobs whose dead letter the broker has yet to write.
         at_limit: A partition has so many unfinished jobs that it delivers no new ones.
         not_due: The `retrying` jobs whose backoff or due time has not passed. Brokers before 0.5 report 0.
+        scheduled: The `not_due` jobs that have used no attempt. Brokers before 0.6 report 0.
     """
 
     waiting: int = 0
@@ -80,6 +81,7 @@ class JobCounts(Message):
     dead: int = 0
     at_limit: bool = False
     not_due: int = 0
+    scheduled: int = 0
 
 
 class GroupTrend(Message):
@@ -93,6 +95,7 @@ class GroupTrend(Message):
         jobs: The counts of a queue, or None for a consumer group.
         wait_ms: For a queue, the longest time that a job has been due without being delivered.
         retention_ratio: For a queue, the greatest fraction of its topic's retention that an unfinished job has used.
+        unscheduled_lag_ms: Like `lag_ms`, without a queue's scheduled jobs. Brokers before 0.6 omit it.
     """
 
     group: bytes
@@ -103,6 +106,7 @@ class GroupTrend(Message):
     jobs: JobCounts | None = None
     wait_ms: int = 0
     retention_ratio: float = 0.0
+    unscheduled_lag_ms: int = -1
 
 
 class WaitingDeadLetters(Message):

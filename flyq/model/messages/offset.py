@@ -133,6 +133,8 @@ class ShareState(Struct, frozen=True, omit_defaults=True, gc=False):
         parked: The number of `retrying` records that are in `pages` instead of `runs`.
         pages: Descriptions omit them, as does a checkpoint that does not change them.
         not_due: The number of `retrying` records whose delay has not ended. Only descriptions of groups have it.
+        scheduled: The number of `not_due` records that have used no attempt. Only descriptions have it.
+        first_unscheduled: If there are such records, the offset of the first other unfinished one, or else `next`.
     """
 
     next: Id
@@ -145,6 +147,8 @@ class ShareState(Struct, frozen=True, omit_defaults=True, gc=False):
     parked: Number = 0
     pages: Annotated[tuple[ParkedPage, ...], Meta(max_length=MAX_PARKED_PAGES)] = ()
     not_due: Number = 0
+    scheduled: Number = 0
+    first_unscheduled: Id = 0
 
     @property
     def size(self) -> int:

@@ -127,7 +127,8 @@ class ShareAcknowledgeResponse(Message):
 class DescribeJobsRequest(Message):
     """Lists a share group's running jobs and then its retrying jobs, each by decreasing age.
 
-    `limit` applies to all partitions of one leader together.
+    `limit` applies to all partitions of one leader together. `retrying` includes the scheduled jobs, unless `scheduled`
+    decides about them. A list of only those is in order of due time.
     """
 
     group: GroupId
@@ -135,12 +136,18 @@ class DescribeJobsRequest(Message):
     limit: Annotated[int, Meta(ge=1, le=MAX_LISTED_JOBS)] = 100
     running: bool = True
     retrying: bool = True
+    scheduled: bool | None = None
+
+    @property
+    def is_by_due_time(self) -> bool:
+        return not (self.running or self.retrying)
 
 
 class JobInfo(Message):
     """A job that has been `running` or `retrying` for `age_ms`, or longer unless `age_is_exact`.
 
     `attempt`, `member`, `client_id` and `host` describe its current or last attempt, as far as this leader knows.
+    A retrying job is `scheduled` if it has used no attempt and is not due.
     """
 
     offset: int
@@ -152,6 +159,7 @@ class JobInfo(Message):
     member: bytes | None = None
     client_id: str | None = None
     host: str | None = None
+    scheduled: bool = False
 
 
 class PartitionJobs(PartitionResult):

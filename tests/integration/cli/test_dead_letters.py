@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 import urllib.request
+from urllib.parse import quote
 
 import pytest
 
@@ -99,6 +100,48 @@ def test_filters_leave_the_other_letters_waiting(flyq, address, topic, dlq, lett
     flyq("admin", "groups", "reset-offsets", "flyq-dead-letters", dlq, "--to-earliest", "-y")
     assert len(waiting(flyq, dlq)) == 12
     assert "wait again" in flyq("admin", "groups", "delete", "flyq-dead-letters", "--dry-run").err
+
+
+def test_a_name_selects_exactly_its_letters(flyq, address, topic, dlq):
+    names = [
+        b"send",
+        b"send",
+        b"send",
+        b"send_all",
+        b"send\x00\x1b[2J",
+        rb"send\x00\x1b[2J",
+        b"--all",
+        None,
+        b"\xff" * 99,
+    ]
+    with sync.connect(address) as client, client.producer() as producer:
+        for n, name in enumerate(names):
+            headers = {"flyq-name": name, "flyq-topic": topic, "flyq-error": "OSError: x" if n else "KeyError: y"}
+            producer.send(dlq, b"%d" % n, headers=headers, partition=0)
+    table = flyq("dead-letters", "list", dlq).out.decode()
+    assert [line.split() for line in table.splitlines()[:2]] == [["NAME", "ERROR", "WAITING"], ["send", "OSError", "2"]]
+    assert "\x1b" not in table and "\nsend\\x00\\x1b[2J " in table
+    assert flyq("dead-letters", "show", dlq, "0:0").out.split()[:2] == [b"name", b"send"]
+    for mistake in (["--name="], ["--name=send", "--unnamed"], ["--name=send\x1b"], ["--name", "s" * 256]):
+        assert flyq("dead-letters", "discard", dlq, *mistake, "-y").code == 2
+
+    listed = json.loads(get(address, f"/v1/dead-letters/{dlq}"))
+    assert [(row["error_type"], row["waiting"]) for row in listed["errors"]] == [("OSError", 8), ("KeyError", 1)]
+    assert flyq("dead-letters", "replay", dlq, "--name=send", "--error-type=KeyError", "-y").code == 0
+    assert written(flyq, topic, "%v %h\\n") == ["0 flyq-name=send"]
+    left = set(range(1, 9))
+    for row in (row for row in listed["failures"] if row["error_type"] == "OSError"):
+        shown = json.loads(get(address, f"/v1/dead-letters/{dlq}?name={quote(row['name'])}"))["letters"]
+        assert len(shown) == row["waiting"]
+        assert (
+            flyq(
+                "dead-letters", "discard", dlq, *(["--name", row["name"]] if row["name"] else ["--unnamed"]), "-y"
+            ).code
+            == 0
+        )
+        left -= {letter["offset"] for letter in shown}
+        assert waiting(flyq, dlq) == sorted(left)
+    assert not left
 
 
 def test_show_has_the_handlers_traceback(flyq, address, topic, dlq):

@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 
-from flyq import Retry, TopicPartition, connect, sync
+from flyq import Retry, TopicPartition, connect, not_before, sync
 from flyq.cli.exporter.metrics import snapshots
 from flyq.cli.exporter.snapshot import ClusterPoller, compile_name_filter
 from flyq.model.messages.history import JobCounts
@@ -63,7 +63,7 @@ async def page(address, path, containing=""):
 
 async def test_every_report_has_the_same_counts(flyq, address, topic):
     run = partial(asyncio.to_thread, flyq)
-    jobs = {"waiting": 0, "running": 1, "retrying": 2, "dead": 0, "at_limit": False, "not_due": 2}
+    jobs = {"waiting": 0, "running": 1, "retrying": 2, "dead": 0, "at_limit": False, "not_due": 2, "scheduled": 0}
     async with queue(address, topic, [b"hang", b"fail", b"fail", *[b"ok"] * 7], JobCounts(**jobs), 8) as client:
         series = f'flyq_queue_jobs{{group="{topic}",partition="0",state="retrying",topic="{topic}"}} 2.0'
         metrics = await page(address, "/metrics", series)
@@ -119,6 +119,49 @@ async def test_running_and_retrying_jobs_are_listed(flyq, address, topic):
         assert (table.code, table.out.decode().count(worker["member"])) == (0, 2)
         assert "showing 2 of 3 jobs" in table.err
     assert "no-such-queue" in (await jobs("no-such-queue")).err
+
+
+async def test_scheduled_jobs_are_shown_apart_and_json_keeps_its_values(flyq, address, topic):
+    async def table(*command):
+        return [line.split() for line in (await asyncio.to_thread(flyq, *command)).out.decode().splitlines()]
+
+    async def document(*command):
+        return json.loads((await asyncio.to_thread(flyq, *command, "--format=json")).out)
+
+    async with connect(address) as client, client.producer() as producer:
+        send = partial(producer.send, topic, partition=0, timestamp=int(time.time() - 86_400) * 1000)
+        await send(b"", key=b"k", headers={"flyq-name": "later\x1b", **not_before(7_200)})
+        await send(b"", key=b"sooner", headers=not_before(3_600))
+    jobs, describe = ("admin", "groups", "jobs", topic), ("admin", "groups", "describe", topic)
+    async with queue(address, topic, [b"fail"], JobCounts(retrying=3, not_due=3, scheduled=2), 8):
+        assert [(row[0], row[4]) for row in (await table(*jobs))[1:]] == [
+            ("-", "retrying"),
+            ("sooner", "scheduled"),
+            (r"later\x1b", "scheduled"),
+        ]
+        for option, offsets in (("--limit=1", ["2"]), ("--state=retrying", ["2"]), ("--state=scheduled", ["1", "0"])):
+            assert [row[row.index(topic) + 2] for row in (await table(*jobs, option))[1:]] == offsets
+        path = f"/v1/groups/{topic}/jobs?state=retrying"
+        for found in (await document(*jobs, "--state=retrying"), json.loads(await page(address, f"{path}&names=1"))):
+            assert sorted(
+                (it["offset"], it["state"], it["scheduled"], it["name"], it["key"]) for it in found["jobs"]
+            ) == [
+                (0, "retrying", True, r"later\x1b", "k"),
+                (1, "retrying", True, None, "sooner"),
+                (2, "retrying", False, None, None),
+            ]
+        assert json.loads(await page(address, f"{path}&scheduled=0"))["total"] == 1
+
+        labels = f'{{group="{topic}",partition="0",topic="{topic}"}}'
+        await page(address, "/metrics", f"flyq_queue_scheduled_jobs{labels} 2.0")
+        await page(address, "/metrics", f'state="retrying",topic="{topic}"}} 3.0')
+        lists = [await document(*describe), await document("top", topic, "--interval=200ms")]
+        lists += [json.loads(await page(address, at)) for at in ("/v1/groups?lag=1", f"/v1/topics/{topic}/groups")]
+        for row in (next(row for row in found["groups"] if row["group"] == topic) for found in lists):
+            assert (row["jobs"]["retrying"], row["jobs"]["scheduled"]) == (3, 2)
+            assert 3_600 <= row["unscheduled_lag_seconds"] < 7_200 < 86_400 <= row["lag_seconds"]
+        titles, cells, *_ = await table(*describe)
+        assert (titles[7:], cells[7:11]) == (["RETRYING", "SCHEDULED", "OLDEST"], ["1", "2", "1", "h"])
 
 
 async def test_a_queue_at_its_limit_is_a_warning(flyq, address, topic):

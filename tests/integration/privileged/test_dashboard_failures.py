@@ -6,7 +6,8 @@ import sys
 
 import pytest
 
-from flyq import Retry, TopicPartition
+from flyq import Fail, Retry, TopicPartition, not_before
+from flyq.model.job_names import job_name
 from tests.integration.privileged import test_dashboard
 from tests.integration.privileged.test_dashboard import HOSTILE, show
 from tests.support.commands import environment
@@ -88,6 +89,59 @@ async def test_from_a_failure_to_its_replay(cluster, browser, tmp_path):
     await cluster.nodes[3].kill()
     await show(browser, cluster, "dead-letters/-odd", "1 partition could not be read")
     await check_layout(browser, tmp_path / "unavailable")
+    assert browser.page_errors == []
+
+
+async def test_named_jobs_and_letters(cluster, browser, tmp_path):
+    async def handle(record):
+        if record.value == b"hang":
+            await asyncio.Event().wait()
+        raise Fail("no such order") if record.value == b"fail" else ConnectionError("connection refused")
+
+    async def fits():
+        await browser.set_viewport(390, 900)
+        tables = "[...document.querySelectorAll('main .table')]"
+        return await browser.evaluate(f"{tables}.every((table) => table.scrollWidth <= table.clientWidth)")
+
+    client = await cluster.client()
+    await client.admin.create_topics({"tasks": {"num_partitions": 1}, "dead": {"num_partitions": 1}})
+    invoice, odd = "shop.billing.tasks.send_monthly_invoice", f"-it's  $(echo a) {HOSTILE}"
+    async with client.producer() as producer:
+        await producer.send("tasks", b"", headers={"flyq-name": "shop.tasks.remind", **not_before(86_400)})
+        for name, value in [
+            (invoice, b"hang"),
+            (odd, b"retry"),
+            *((it, b"fail") for it in (invoice, invoice, odd, None)),
+        ]:
+            await producer.send("tasks", value, key=b"order-7", headers={"flyq-name": name})
+    async with client.worker("tasks", group_id="tasks") as worker:
+        options = {"retry": Retry(backoff="1h"), "dead_letter_topic": "dead", "shutdown_timeout_ms": 0}
+        run = asyncio.create_task(worker.run(handle, concurrency=8, **options))
+        await show(browser, cluster, "dead-letters/dead", "4 letters waiting")
+        await show(browser, cluster, "groups/tasks", "1 job scheduled")
+        names = [(await rows(browser, f".{state}", 1))[0][0] for state in ("running", "retrying", "scheduled")]
+        assert names == [invoice, shown := job_name([("flyq-name", odd.encode())]), "shop.tasks.remind"]
+        assert await browser.evaluate("[...document.querySelectorAll('.head .warn')].map((it) => it.innerText)") == [
+            "1 job retrying"
+        ]
+        assert await browser.evaluate("document.querySelectorAll('main img, main script').length") == 0
+        assert await fits()
+        await check_layout(browser, tmp_path / "jobs")
+    await run
+
+    await show(browser, cluster, "dead-letters/dead", "No name")
+    assert [row[:3] for row in await rows(browser, ".errors", 3)] == [
+        [invoice, "Fail", "2"],
+        ["No name", "Fail", "1"],
+        [shown, "Fail", "1"],
+    ]
+    assert await fits()
+    await check_layout(browser, tmp_path / "letters")
+    for total, option in ((4, "--unnamed"), (3, "--name")):
+        await rows(browser, ".errors", total - 1)
+        await browser.evaluate("document.querySelectorAll('.errors tbody tr')[1].cells[1].firstChild.click()")
+        await browser.until(f"document.querySelector('.replay')?.innerText.includes(' {option} ')")
+        assert await run_command(browser, ".replay") == f"replayed 1 of {total} letters"
     assert browser.page_errors == []
 
 

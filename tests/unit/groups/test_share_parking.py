@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import force_setattr, replace
 
 from flyq.client.backup.parked_jobs import _steps
+from flyq.groups.share.parking import ParkedRecords
 from flyq.metadata.commands.commands import DeleteTopic, SetFeatureLevel
 from flyq.metadata.commands.group_commands import DeleteGroup, OffsetReset, RemoveMember, ResetOffsets
 from flyq.model import cbor, errors
@@ -18,7 +19,7 @@ from flyq.model.messages.offset import ShareState
 from flyq.model.messages.share import RELEASE, RETURN, SessionLocks
 from flyq.model.share_pages import encode_page
 from flyq.model.share_runs import Run, RunState, encode_runs
-from flyq.model.share_state import delays_of, restored_state, rewound_before_pages, with_stored_pages
+from flyq.model.share_state import delays_of, restored_state, rewound_before_pages, with_scheduled, with_stored_pages
 from tests.support.share_leader import GROUP, KEY, Log, World, ranges
 
 HOUR = 3_600
@@ -172,3 +173,26 @@ def test_a_damaged_page_is_refused_or_readable():
         with suppress(errors.InvalidRequest):
             state = restored_state(0, ShareState(9, pages=(replace(PAGE, data=bytes(data)),)), 9)[1]
             assert delays_of(state, -1).not_due == 3
+
+
+@pytest.mark.parametrize("counts", [(0,), (1,), (0, 1), (0, 128, 300)])
+def test_scheduled_records_are_found_in_runs_and_pages(counts):
+    random = Random(1)
+    for _ in range(50):
+        runs = [
+            Run(n, n + 1, random.choice(counts), due_ms=random.randint(1, 9), unanswered=n % 7 == 6) for n in range(12)
+        ]
+        pages = tuple(encode_page(n, runs[n::3], n) for n in (1, 2))
+        offset, state = encode_runs(runs[::3], 12, 8, 1)
+        wall_ms = random.randint(0, 9)
+        scheduled = {run.first for run in runs if not run.count and run.due_ms > wall_ms}
+        state = replace(state, pages=pages)
+        state = with_scheduled(offset, replace(state, not_due=delays_of(state, wall_ms).not_due), wall_ms)
+        assert state.scheduled == len(scheduled)
+        assert state.first_unscheduled == (min({*range(13)} - scheduled) if scheduled else 0)
+        parked = {n for n in range(12) if n % 3}
+        for kinds, expected in {(1, 1): parked, (0, 1): parked - scheduled, (1, 0): parked & scheduled}.items():
+            count, found = ParkedRecords(pages, None).select(wall_ms, *kinds)
+            listed = [(run.first, since_ms if kinds[1] else run.due_ms) for run, since_ms in found]
+            assert (count, {first for first, _ in listed}) == (len(expected), expected)
+            assert listed == sorted(listed, key=lambda each: each[1])

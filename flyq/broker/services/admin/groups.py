@@ -47,7 +47,7 @@ from flyq.model.messages.offset import (
 from flyq.model.names import group_text
 from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.security import ResourceKind, resource_name
-from flyq.model.share_state import delays_of, restored_state, with_stored_pages
+from flyq.model.share_state import delays_of, restored_state, with_scheduled, with_stored_pages
 
 PAGE_GROUPS = 1_000
 MAX_OFFSETS_PER_RESPONSE = 20_000
@@ -119,7 +119,8 @@ async def describe_groups(
 async def _count_not_due(info: GroupInfo, group: GroupState, wall_ms: int) -> None:
     for item in info.offsets:
         if item.share and item.share.retrying and (stored := group.offsets[item.topic_id, item.partition].share):
-            item.share = replace(item.share, not_due=delays_of(stored, wall_ms).not_due)
+            counted = with_scheduled(item.offset, replace(stored, not_due=delays_of(stored, wall_ms).not_due), wall_ms)
+            item.share = replace(counted, runs=b"", pages=())
             await asyncio.sleep(0)  # each partition can have thousands of runs
 
 

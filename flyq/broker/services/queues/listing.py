@@ -28,7 +28,15 @@ async def describe_jobs(
     context: LogContext, driver: ShareDriver, message: DescribeJobsRequest
 ) -> Reply[DescribeJobsResponse]:
     states = {*(LOCK_STATES if message.running else ()), *([RunState.AVAILABLE] if message.retrying else ())}
+    scheduled = message.retrying if message.scheduled is None else message.scheduled
     wall_ms, results = context.wall_ms(), []
+
+    def is_wanted(run: LiveRun) -> bool:
+        return scheduled if run.is_scheduled(wall_ms) else run.state in states
+
+    def rank(run: LiveRun) -> tuple[bool, int]:
+        return run.state is RunState.AVAILABLE, run.due_ms if message.is_by_due_time else run.since_ms
+
     listed: list[_Listed] = []
     for ref in message.partitions:
         partition = PartitionId(ref.topic_id, ref.partition)
@@ -38,16 +46,16 @@ async def describe_jobs(
         except FlyqError as error:
             results.append(PartitionJobs(**partition._asdict(), **partition_error_fields(context, partition, error)))
             continue
-        runs = sorted([run for run in share.runs if run.state in states], key=_rank) if share else []
+        runs = sorted(filter(is_wanted, share.runs), key=rank) if share else []
         results.append(result := PartitionJobs(0, "", None, *partition, sum(run.end - run.first for run in runs)))
-        if share and share.parked.count and message.retrying:
-            result.total += share.parked.count
-            parked = starmap(LiveRun.from_stored, islice(share.parked.oldest(), message.limit))
-            runs = sorted([*runs, *parked], key=_rank)
+        if share and share.parked.count and (message.retrying or scheduled):
+            count, parked = share.parked.select(wall_ms, scheduled, message.retrying)
+            result.total += count
+            runs = sorted([*runs, *starmap(LiveRun.from_stored, islice(parked, message.limit))], key=rank)
         if len(listed) == message.limit:
-            runs = [run for run in runs if _rank(run) < listed[-1].rank]
+            runs = [run for run in runs if rank(run) < listed[-1].rank]
         if runs:
-            found = (_Listed(_rank(run), job, result) for run in runs for job in _jobs(run, wall_ms))
+            found = (_Listed(rank(run), job, result) for run in runs for job in _jobs(run, wall_ms))
             listed = sorted([*listed, *islice(found, message.limit)], key=lambda each: each.rank)[: message.limit]
         if share and (share.runs or share.parked.count):
             await asyncio.sleep(0)  # each partition can have thousands of runs
@@ -56,15 +64,12 @@ async def describe_jobs(
     return Reply(DescribeJobsResponse(results))
 
 
-def _rank(run: LiveRun) -> tuple[bool, int]:
-    return run.state is RunState.AVAILABLE, run.since_ms
-
-
 def _jobs(run: LiveRun, wall_ms: int) -> Iterator[JobInfo]:
     for offset in range(run.first, run.end):
         job = JobInfo(offset, "running", run.count, max(0, wall_ms - run.since_ms), not run.is_inherited)
         if run.state is RunState.AVAILABLE:
             job.state, job.retry_in_ms = "retrying", max(0, run.due_ms - wall_ms)
+            job.scheduled = run.is_scheduled(wall_ms)
         if run.member is not None:
             job.member, job.client_id, job.host = run.member.member_id, run.member.client_id, run.member.host
         elif isinstance(run.holder, Peer):  # it has renewed a lock from an earlier leader

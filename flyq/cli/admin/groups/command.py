@@ -22,9 +22,8 @@ from flyq.cli.admin.groups.offset_plan import ResetKind, ResetTarget
 from flyq.cli.admin.groups.view import (
     JOB_COLUMNS,
     assigned_text,
-    group_document,
+    group_documents,
     group_error,
-    measure_group_lags,
     topic_names,
     with_job_cells,
 )
@@ -148,17 +147,16 @@ def listing_row(listing: GroupListing) -> dict[str, Any]:
 async def describe(client: Client, names: tuple[str, ...], members: bool, offsets: bool, regex: bool, form: str) -> int:
     """Show members, assignments, offsets and lag.
 
-    LAG TIME is the age of the next record to consume. For a queue, OLDEST is the age of the oldest unfinished job.
+    LAG TIME is the age of the next record to consume. For a queue, OLDEST is the age of the oldest unfinished job
+    that is not scheduled.
     """
     results = Results()
     infos = await describe_selected(client, names, regex=regex)
     topics = await topic_names(client)
     described = [info for info in infos if not info.error]
-    lags = await measure_group_lags(client, described, topics) if offsets or not members else {}
-    now_ms = SystemClock().wall_ms()
+    documents = await group_documents(client, described, topics, with_lag=offsets or not members)
     for info in infos:
         results.add(id_text(info.group), "described", group_error(info))
-    documents = [group_document(info, topics, lags, now_ms) for info in described]
     if form == JSON:
         emit_json({"groups": documents, "errors": results.failed()})
         return results.report_errors()

@@ -1,8 +1,10 @@
-"""`flyq admin groups jobs`: list a queue's running and retrying jobs."""
+"""`flyq admin groups jobs`: list a queue's running, retrying and scheduled jobs."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -11,21 +13,29 @@ from flyq.cli.common.group_names import group_bytes
 from flyq.cli.common.options import format_option, with_client
 from flyq.cli.common.output import JSON, PARTITION_ID_COLUMNS, Column, emit, note, short_seconds
 from flyq.cli.common.results import Results
+from flyq.model.ids import TopicPartition
+from flyq.model.messages.core import FetchResponse
 from flyq.model.messages.share import MAX_LISTED_JOBS
-from flyq.model.queue_jobs import LISTED_STATES, jobs_document
+from flyq.model.queue_jobs import LISTED_STATES, QueueJobs, jobs_document
+from flyq.protocol import apis
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
+    from flyq.client.cluster.connection import Connection
+    from flyq.client.cluster.leaders import LeaderRef
+    from flyq.host.filesystem import Buffer
+    from flyq.model.messages.core import FetchResult
 
 _LEADER_TIMEOUT_SECONDS = 5.0
 """An offline partition must not delay the list of the others for long."""
+_NAME = Column("NAME", "label")
 _COLUMNS = (
     *PARTITION_ID_COLUMNS,
     Column("OFFSET", "offset", number=True),
     Column("STATE", "state"),
     Column("ATTEMPT", "attempt", number=True),
     Column("AGE", "age", number=True),
-    Column("RETRY IN", "retry_in_ms", lambda ms: short_seconds(ms / 1000), number=True),
+    Column("DUE IN", "retry_in_ms", lambda ms: short_seconds(ms / 1000), number=True),
     Column("CLIENT", "client_id"),
     Column("HOST", "host"),
     Column("MEMBER", "member"),
@@ -45,22 +55,53 @@ _COLUMNS = (
 @format_option
 @with_client
 async def jobs(client: Client, name: str, state: str | None, limit: int, form: str) -> int:
-    """List a queue's running and retrying jobs.
+    """List a queue's running, retrying and scheduled jobs.
 
-    AGE is the time in that state, and > marks a lower bound. A retrying job shows its last attempt and worker.
+    NAME is a job's name or else its key, if you may read it. AGE is the time in that state, and > marks a lower bound.
+    A retrying job shows its last attempt and worker. In JSON, the state of a scheduled job is also retrying.
     """
-    timeout_ms = round(1000 * client._require_open_cluster().link_wait(_LEADER_TIMEOUT_SECONDS))
-    found = await client.admin.queue_jobs(
-        group_bytes(name), state=state, limit=limit, timeout_ms=timeout_ms, raise_errors=False
+    from flyq.records.job_labels import add_labels
+
+    seconds = client._require_open_cluster().link_wait(_LEADER_TIMEOUT_SECONDS)
+    query = partial(
+        client.admin.queue_jobs, group_bytes(name), limit=limit, timeout_ms=round(1000 * seconds), raise_errors=False
     )
+    if form == JSON or state is not None:
+        found = await query(state=state, scheduled=form == JSON or state == "scheduled")
+    else:  # thousands of scheduled jobs must not hide a retry
+        first, last = await asyncio.gather(query(scheduled=False), query(state="scheduled"))
+        found = QueueJobs((first.jobs + last.jobs)[:limit], first.total + last.total, first.errors | last.errors)
     document, results = jobs_document(found), Results()
-    rows = [
-        row | {"age": ("" if row["age_is_exact"] else ">") + short_seconds(row["age_ms"] / 1000)}
-        for row in document["jobs"]
-    ]
-    emit(form, document, rows, _COLUMNS)
+    await add_labels(document["jobs"], partial(_fetch, client), seconds)
+    rows = list(map(_row, document["jobs"]))
+    emit(form, document, rows, (_NAME, *_COLUMNS) if any(row["label"] for row in rows) else _COLUMNS)
     if form != JSON and found.total > len(rows):
         note(f"showing {len(rows):,} of {found.total:,} jobs; see --limit and --state")
     for tp, error in found.errors.items():
         results.add(str(tp), "listed", error)
     return results.report_errors()
+
+
+def _row(job: dict[str, Any]) -> dict[str, Any]:
+    return job | {
+        "label": job["name"] or job["key"],
+        "state": "scheduled" if job["scheduled"] else job["state"],
+        "age": ("" if job["age_is_exact"] else ">") + short_seconds(job["age_ms"] / 1000),
+    }
+
+
+async def _fetch(client: Client, tp: TopicPartition, offset: int) -> Buffer:
+    from flyq.client.cluster.leaders import request_leaders
+    from flyq.records.job_labels import label_request
+
+    cluster = client._require_open_cluster()
+    data: Buffer = b""
+
+    async def send(connection: Connection, leaders: list[LeaderRef]) -> list[FetchResult]:
+        nonlocal data
+        request = label_request(leaders[0].topic_id, tp.partition, offset)
+        response, data = await cluster.request(connection, apis.FETCH, request, FetchResponse)
+        return response.partitions
+
+    await request_leaders(cluster, [tp], send)
+    return data

@@ -10,8 +10,9 @@ from flyq.cli.common.group_names import id_text, member_text, unknown_group
 from flyq.cli.common.output import Column
 from flyq.cli.common.results import error_document, error_of
 from flyq.client.consumer.lag import OffsetLag
+from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, UnknownGroup
-from flyq.model.group_lag import backlog, jobs_field, lag_seconds, queue_state, total_jobs_field
+from flyq.model.group_lag import backlog, lag_seconds, queue_fields, queue_state, total_queue_fields
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.offset import GroupInfo, MemberInfo
 
@@ -44,13 +45,32 @@ def positions(info: GroupInfo, names: Mapping[int, str]) -> dict[TopicPartition,
     return dict(sorted(found.items()))
 
 
-async def measure_group_lags(
-    client: Client, infos: Sequence[GroupInfo], names: Mapping[int, str]
-) -> dict[tuple[bytes, TopicPartition], OffsetLag | FlyqError]:
+def _unscheduled_positions(info: GroupInfo, names: Mapping[int, str]) -> dict[TopicPartition, int]:
+    """Return the offset of the first other job, in each partition with scheduled jobs."""
+    return {
+        TopicPartition(names[entry.topic_id], entry.partition): entry.share.first_unscheduled
+        for entry in info.offsets
+        if entry.topic_id in names and entry.share and entry.share.scheduled
+    }
+
+
+async def group_documents(
+    client: Client, infos: Sequence[GroupInfo], names: Mapping[int, str], *, with_lag: bool = True
+) -> list[dict[str, Any]]:
+    """Measure the lag of groups, and build their `describe` documents."""
+    measured = infos if with_lag else ()
+    lags, unscheduled = await asyncio.gather(
+        _measure_lags(client, {info.group: positions(info, names) for info in measured}),
+        _measure_lags(client, {info.group: _unscheduled_positions(info, names) for info in measured}),
+    )
+    now_ms = SystemClock().wall_ms()
+    return [group_document(info, names, lags, now_ms, unscheduled) for info in infos]
+
+
+async def _measure_lags(client: Client, wanted: Mapping[bytes, Mapping[TopicPartition, int]]) -> GroupLags:
     """Measure each group's lag per partition. Groups at the same offset of a partition share one measurement."""
     group_admin, semaphore = client.admin._groups, asyncio.Semaphore(4)
     seconds = client._require_open_cluster().link_wait(_LAG_TIMEOUT_SECONDS)
-    wanted = {info.group: positions(info, names) for info in infos}
 
     async def measure(request: dict[TopicPartition, int]) -> list[tuple[TopicPartition, int, OffsetLag | FlyqError]]:
         async with semaphore:
@@ -88,9 +108,11 @@ def split_lag_requests(wanted: Iterable[Mapping[TopicPartition, int]]) -> list[d
     return requests
 
 
-def group_document(info: GroupInfo, names: Mapping[int, str], lags: GroupLags, now_ms: int) -> dict[str, Any]:
+def group_document(
+    info: GroupInfo, names: Mapping[int, str], lags: GroupLags, now_ms: int, unscheduled: GroupLags
+) -> dict[str, Any]:
     """Build a group's `describe` document. An unknown lag is None, as is any total that includes it."""
-    offsets = offset_rows(info, names, lags, now_ms)
+    offsets = offset_rows(info, names, lags, now_ms, unscheduled)
     committed = [row for row in offsets if row["committed"] is not None]
     rows_with_lag = [row for row in committed if row["lag_records"] is not None]
     seconds = [row["lag_seconds"] for row in committed]
@@ -107,7 +129,7 @@ def group_document(info: GroupInfo, names: Mapping[int, str], lags: GroupLags, n
         "members": [member_row(member, names) for member in info.members],
         "offsets": offsets,
         **({"queue": True} if info.share else {}),
-        **total_jobs_field(offsets),
+        **total_queue_fields(offsets),
     }
 
 
@@ -126,8 +148,10 @@ def member_row(member: MemberInfo, names: Mapping[int, str]) -> dict[str, Any]:
     }
 
 
-def offset_rows(info: GroupInfo, names: Mapping[int, str], lags: GroupLags, now_ms: int) -> list[dict[str, Any]]:
-    """Build a row for each committed or assigned partition."""
+def offset_rows(
+    info: GroupInfo, names: Mapping[int, str], lags: GroupLags, now_ms: int, unscheduled: GroupLags
+) -> list[dict[str, Any]]:
+    """Build a row for each committed or assigned partition. `unscheduled` has the lag at `_unscheduled_positions`."""
     entries = {
         TopicPartition(names[entry.topic_id], entry.partition): entry
         for entry in info.offsets
@@ -149,6 +173,9 @@ def offset_rows(info: GroupInfo, names: Mapping[int, str], lags: GroupLags, now_
         if entry is not None and offset_lag is not None:
             records, jobs = backlog(offset_lag.lag, offset_lag.end, queue_state(info.share, entry.share))
             seconds = lag_seconds(records, offset_lag.next_timestamp_ms, now_ms)
+        unscheduled_seconds = None if jobs and jobs.scheduled else seconds
+        if isinstance(other := unscheduled.get((info.group, tp)), OffsetLag):
+            unscheduled_seconds = lag_seconds(other.lag, other.next_timestamp_ms, now_ms)
         rows.append(
             {
                 "topic": tp.topic,
@@ -162,18 +189,26 @@ def offset_rows(info: GroupInfo, names: Mapping[int, str], lags: GroupLags, now_
                 "member": None if owner is None else member_text(owner.member),
                 "client_id": None if owner is None else owner.client_id,
                 "error": None if error is None else error_document(error),
-                **jobs_field(jobs),
+                **queue_fields(jobs, unscheduled_seconds),
             }
         )
     return rows
 
 
-JOB_COLUMNS = tuple(Column(state.upper(), state, number=True) for state in ("waiting", "running", "retrying"))
+JOB_COLUMNS = tuple(
+    Column(state.upper(), state, number=True) for state in ("waiting", "running", "retrying", "scheduled")
+)
 
 
 def with_job_cells(rows: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """Add the keys of `JOB_COLUMNS` to rows, which have `jobs` only if they describe a queue."""
-    return [{**row, **{column.key: row.get("jobs", {}).get(column.key) for column in JOB_COLUMNS}} for row in rows]
+    """Add the keys of `JOB_COLUMNS` to rows. Unlike JSON, tables leave scheduled jobs out of retries and time lag."""
+    found = []
+    for row in rows:
+        found.append(cells := {**row, **{column.key: row.get("jobs", {}).get(column.key) for column in JOB_COLUMNS}})
+        if cells["scheduled"]:
+            cells["retrying"] -= cells["scheduled"]
+            cells["lag_seconds"] = row.get("unscheduled_lag_seconds")
+    return found
 
 
 def assigned_text(assigned: Sequence[Mapping[str, Any]]) -> str:

@@ -2,7 +2,7 @@
 import { h, setChildren, pageUrl } from "../dom.js";
 import { formatTime, count, duration, plural } from "../format.js";
 import { JobList } from "../jobs.js";
-import { JOB_COLUMNS, groupState, stateOf } from "../lag.js";
+import { JOB_COLUMNS, groupState, lagSeconds, stateOf } from "../lag.js";
 import { MILLISECONDS, Plot } from "../plot.js";
 import { Table } from "../table.js";
 
@@ -33,14 +33,14 @@ export default function group(page) {
   const members = new Table({
     label: "Members", key: (row) => row.member, empty: "No active members.",
     columns: [
-      { title: "Member", of: memberLabel, by: memberLabel },
+      { title: "Member", kind: "fill", of: memberLabel, by: memberLabel },
       { title: "Address", hideIfNarrow: true, of: (row) => row.host },
       { title: "Topics", of: (row) => row.topics.join(", ") },
       { title: "Partitions", numeric: true, of: (row) => (row.queue ? "all" : count(row.assigned.length)), by: (row) => row.assigned.length },
       { title: "", of: (row) => (row.away ? "away" : "") },
     ],
   });
-  const jobLists = [new JobList("running", "Running jobs", memberLabel), new JobList("retrying", "Retrying jobs", memberLabel)];
+  const jobLists = [new JobList("running", "Running jobs", memberLabel), new JobList("retrying", "Retrying jobs", memberLabel), new JobList("scheduled", "Scheduled jobs", memberLabel)];
   const summary = h("span");
   page.sub.append(...jobLists.map((list) => list.summary), summary);
   page.cleanups.push(() => { for (const table of [offsets, jobs, members, ...jobLists.map((list) => list.table)]) table.close(); });
@@ -51,7 +51,7 @@ export default function group(page) {
   function show(response) {
     if (response.queue && !followsJobs) {
       followsJobs = true;
-      page.follow({ [path]: show, ...Object.fromEntries(jobLists.map((list) => [`${path}/jobs?state=${list.name}&limit=50`, (found) => list.set(found)])) }, 2);
+      page.follow({ [path]: show, ...Object.fromEntries(jobLists.map((list) => [`${path}/jobs?${list.query}`, (found) => list.set(found)])) }, 2);
     }
     setChildren(page.title, response.group);
     setChildren(summary, stateOf(response) === response.state && [groupState(response.state, response.members.length), " · "], `${plural(response.members.length, response.queue ? "worker" : "member")} · ${response.coordinator === null ? "no coordinator" : `coordinated by broker ${response.coordinator}`}`);
@@ -60,7 +60,7 @@ export default function group(page) {
     const now = Date.now();
     if (!points.length) points.push(...response.trend.map((value, at) => ({ at: now - (response.trend.length - at) * response.trend_ms, value })));
     points.push({ at: now, value: response.lag });
-    timeLagPoints.push({ at: now, value: response.lag_seconds === null ? null : response.lag_seconds * 1000 });
+    timeLagPoints.push({ at: now, value: lagSeconds(response) === null ? null : lagSeconds(response) * 1000 });
     for (const list of [points, timeLagPoints]) if (list.length > 1000) list.shift();
     lag.set(points);
     timeLag.set(timeLagPoints);

@@ -1,6 +1,6 @@
-// The waiting letters of one dead-letter topic, grouped by error.
+// The waiting letters of one dead-letter topic, grouped by name and error.
 import { flyq } from "../command.js";
-import { h, pageUrl, setChildren } from "../dom.js";
+import { breakable, h, pageUrl, setChildren } from "../dom.js";
 import { count, duration, plural } from "../format.js";
 import { command, loadRecord, recordDetails } from "../record.js";
 import { errorNotice, state } from "../status.js";
@@ -9,30 +9,37 @@ import { Table } from "../table.js";
 const chosen = { form: "" };
 const idOf = (row) => `${row.partition}:${row.offset}`;
 const typeLabel = (type) => type || "No error recorded";
+const nameLabel = (name) => name || "No name";
+const hasNames = (rows) => rows.some((row) => row.name);
+// Unlike `pageUrl`, this keeps empty values, which select the letters without a name or an error.
+const search = (query) => String(new URLSearchParams(Object.entries(query).filter(([, value]) => value !== null))).replace(/^./, "?$&");
 const ageColumn = (title, name, hideIfNarrow = false) => ({ title, numeric: true, hideIfNarrow, of: (row) => duration(row[name] * 1000) });
 
 export default function letters(page) {
   const topic = page.path[1];
-  const type = page.query.get("error_type");
+  const [name, type] = [page.query.get("name"), page.query.get("error_type")];
+  const isSelected = (row) => (name !== null || type !== null) && (name ?? row.name) === row.name && (type ?? row.error_type) === row.error_type;
   const url = pageUrl(["dead-letters", topic]);
   page.head(topic, { back: ["#/dead-letters", "Dead letters"], actions: [h("a", { class: "button", href: pageUrl(["messages", topic]) }, "All records")] });
   const errors = new Table({
-    label: "Errors", key: (row) => row.error_type, empty: "No waiting letters were found.",
+    label: "Errors", key: (row) => `${row.name}\n${row.error_type}`, empty: "No waiting letters were found.",
     columns: [
-      { title: "Error", of: (row) => row.error_type, draw: (name) => h("a", { href: `${url}?error_type=${encodeURIComponent(name)}`, "aria-current": name === type && "true" }, typeLabel(name)) },
+      { title: "Name", kind: "label", shownIf: hasNames, of: (row) => row.name, draw: (text) => h("a", { href: url + search({ name: text }), title: text, class: !text && "quiet" }, breakable(nameLabel(text))) },
+      { title: "Error", of: (row) => row.error_type, draw: (text, row) => h("a", { href: url + search({ name: row.name, error_type: text }), "aria-current": isSelected(row) && "true" }, typeLabel(text)) },
       { title: "Waiting", numeric: true, of: (row) => count(row.waiting) },
       { title: "Latest message", kind: "fill", hideIfNarrow: true, of: (row) => row.latest_error?.slice(row.error_type.length).replace(/^: /, "") },
       { title: "Groups", kind: "short", hideIfNarrow: true, of: (row) => row.groups.join(", ") },
-      ageColumn("Newest", "newest_seconds"), ageColumn("Oldest", "oldest_seconds", true),
+      { ...ageColumn("Newest", "newest_seconds"), kind: "spare" }, ageColumn("Oldest", "oldest_seconds", true),
     ],
   });
   let opened = null;
   const table = new Table({
-    label: "Waiting letters", key: idOf, empty: "No letters with this error were found.", open: (row) => opened?.id === idOf(row) && opened.node,
+    label: "Waiting letters", key: idOf, empty: "No such letters were found.", open: (row) => opened?.id === idOf(row) && opened.node,
     columns: [
-      { title: "ID", of: idOf, draw: (id, row) => h("button", { type: "button", class: "plain", title: "Show the traceback and the record", on: { click: () => toggle(row) } }, id) },
+      { title: "Name", kind: "label", shownIf: hasNames, of: (row) => row.name, draw: (text, row) => h("button", { type: "button", class: "plain", title: text, on: { click: () => toggle(row) } }, breakable(text ?? "–")) },
+      { title: "ID", kind: "spare", of: idOf, draw: (id, row) => h("button", { type: "button", class: "plain", title: "Show the traceback and the record", on: { click: () => toggle(row) } }, id) },
       ageColumn("Age", "age_seconds"),
-      { title: "Group", kind: "short", of: (row) => row.group },
+      { title: "Group", kind: "short spare", of: (row) => row.group },
       { title: "Source", kind: "short", hideIfNarrow: true, of: (row) => row.source_topic },
       { title: "Key", kind: "short", hideIfNarrow: true, of: (row) => row.key },
       { title: "Attempts", numeric: true, hideIfNarrow: true, of: (row) => count(row.attempts) },
@@ -51,24 +58,25 @@ export default function letters(page) {
   }
 
   const [limits, replay, shown] = [h("div"), h("div", { class: "replay" }), h("p", { class: "quiet" })];
-  const heading = h("h2", {}, type === null ? "Waiting letters" : [typeLabel(type), " · ", h("a", { href: url }, "Show all errors")]);
+  const selection = [name !== null && [nameLabel(name), " · "], type !== null && [typeLabel(type), " · "]];
+  const heading = h("h2", {}, selection.some(Boolean) ? [selection, h("a", { href: url }, "Show all")] : "Waiting letters");
   const list = h("div", { class: "letters", hidden: true }, heading, replay, table.node, shown);
   page.cleanups.push(() => { errors.close(); table.close(); });
   page.node.append(limits, h("div", { class: "errors" }, errors.node), list);
-  const query = type === null ? "" : `?error_type=${encodeURIComponent(type)}`;
-  page.follow({ [`/v1/dead-letters/${encodeURIComponent(topic)}${query}`]: (response) => {
+  page.follow({ [`/v1/dead-letters/${encodeURIComponent(topic)}${search({ name, error_type: type })}`]: (response) => {
     const { waiting, more, unavailable, letters: rows } = response;
     const partial = more || unavailable.length > 0;
     setChildren(page.sub, state(waiting || partial ? "warn" : "ok", `${partial ? "At least " : ""}${plural(waiting, "letter")} waiting`));
     setChildren(limits,
       unavailable.length > 0 && errorNotice(`${plural(unavailable.length, "partition")} could not be read: ${unavailable[0].reason}`),
       more && h("p", { class: "quiet" }, "Only the newest letters are counted. To search all of them, run ", h("code", {}, flyq("dead-letters list", topic))),
-      response.error_types > response.errors.length && h("p", { class: "quiet" }, `The ${response.errors.length} most frequent of ${count(response.error_types)} errors are shown.`));
-    errors.set(response.errors);
+      response.failure_types > response.failures.length && h("p", { class: "quiet" }, `The ${response.failures.length} most frequent of ${count(response.failure_types)} errors are shown.`));
+    errors.set(response.failures);
     list.hidden = !waiting;
     const addressed = rows.every((row) => row.group);
-    setChildren(replay, type !== "" && rows.length > 0 && [
-      command(flyq("dead-letters replay", topic, { "--all": type === null, "--error-type": type, "--only-failed-groups": addressed })),
+    // A shell would cut the error type at a NUL, and so select another.
+    setChildren(replay, type !== "" && !type?.includes("\0") && rows.length > 0 && [
+      command(flyq("dead-letters replay", topic, { "--all": name === null && type === null, "--name": name, "--unnamed": name === "", "--error-type": type, "--only-failed-groups": addressed })),
       h("p", { class: "quiet" }, "Fix the cause first. The command shows a preview and asks before it replays."),
     ]);
     // New letters must not displace the one that is being read.

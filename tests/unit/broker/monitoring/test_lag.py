@@ -167,7 +167,7 @@ async def test_bounds(world: Any, lag: GroupLag, make_partition: Any, monkeypatc
     assert sum(row.seconds is None for row in lag.rows) == 3
     reported = {snapshot.name: len(snapshot.samples) for snapshot in lag.snapshots() if snapshot is not None}
     assert reported == {
-        "flyq_queue_due_jobs": 0,
+        "flyq_queue_due_jobs": 0, "flyq_queue_scheduled_jobs": 0,
         "flyq_queue_jobs": 0, "flyq_queue_at_limit": 0, "flyq_queue_wait_seconds": 0, "flyq_queue_retention_ratio": 0,
         "flyq_consumer_group_lag": 5, "flyq_consumer_group_lag_seconds": 2, "flyq_consumer_group_lag_left_out": 1,
         "flyq_consumer_group_members": 5, "flyq_consumer_group_state": 5, "flyq_consumer_group_rebalances_total": 5,

@@ -26,7 +26,7 @@ def test_lag_and_owners() -> None:
         (b"g\n", TopicPartition("orders", 0)): OffsetLag(0, 10, 6, 9_000),
         (b"g\n", TopicPartition("orders", 1)): OffsetLag(0, 3, 3),
     }
-    document = group_document(info(), NAMES, found, 10_500)
+    document = group_document(info(), NAMES, found, 10_500, {})
     assert (document["group"], document["lag_records"], document["lag_seconds"]) == ("g\\x0a", 6, 1.5)
     first, second = document["offsets"]
     assert (first["committed"], first["end"], first["metadata"], first["member"]) == (4, 10, "\\xff", None)
@@ -38,14 +38,14 @@ def test_lag_and_owners() -> None:
 
 def test_an_unreachable_partition_is_shown_as_such() -> None:
     found = {(b"g\n", TopicPartition("orders", 0)): BrokerUnreachable("broker 3 is gone")}
-    document = group_document(info(), NAMES, found, 0)
+    document = group_document(info(), NAMES, found, 0, {})
     assert (document["lag_records"], document["lag_seconds"]) == (None, None)
     assert document["offsets"][0]["committed"] == 4
     assert document["offsets"][0]["error"]["message"] == "broker 3 is gone"
 
 
 def test_nothing_committed_is_no_lag() -> None:
-    document = group_document(GroupInfo(group=b"g", state="empty"), NAMES, {}, 0)
+    document = group_document(GroupInfo(group=b"g", state="empty"), NAMES, {}, 0, {})
     assert (document["lag_records"], document["lag_seconds"], document["coordinator"]) == (0, 0.0, None)
 
 
