@@ -85,7 +85,10 @@ class Client:
     def _cluster_for_heartbeats(self, events: Notifier) -> Cluster:
         """Create a second `Cluster`, with its own connections. Called in the heartbeat thread."""
         main_cache = self._cluster.cache if self._cluster is not None else None
-        return Cluster(self._bootstrap, self.settings, self._connector, events=events, main_cache=main_cache)
+        cluster = Cluster(self._bootstrap, self.settings, self._connector, events=events, main_cache=main_cache)
+        if self._cluster is not None:  # a member without partitions sends nothing on the main connections
+            cluster.on_replaced.add(self._cluster.check_for_replacement)
+        return cluster
 
     async def __aenter__(self) -> Client:
         await self.start()

@@ -65,6 +65,29 @@ async def test_one_reused_address_during_an_outage_fails_nothing() -> None:
         assert (await delivery).offset == 1
 
 
+async def test_a_member_without_partitions_notices_before_its_next_metadata_refresh(tmp_path: Path) -> None:
+    events = Events()
+    config = BrokerConfig(broker=BrokerSection(data_dir=str(tmp_path)), listen=ListenSection(port=0))
+    async with asyncio.timeout(60), AsyncExitStack() as stack:
+        async with Broker(config) as broker:
+            port = int(broker.address.rpartition(":")[2])
+            client = flyq.connect(broker.address, on_state=events, metadata_max_age_ms=600_000, close_timeout_ms=200)
+            await stack.enter_async_context(client)
+            await client.admin.create_topics({"t": {"num_partitions": 1}})
+            await client.admin.alter_group("g", {"heartbeat.interval.ms": 100})
+            owner = await stack.enter_async_context(flyq.connect(broker.address, close_timeout_ms=200))
+            await owner.producer().send_and_wait("t", b"v")
+            first = owner.consumer("t", group_id="g", auto_offset_reset="earliest")
+            await first.start()
+            await first.getone()
+            await client.consumer("t", group_id="g").start()
+            await events.wait_for("group_joined")
+        other = FakeBroker(cluster_id="other")
+        await other.listen(port)
+        stack.push_async_callback(other.stop)
+        await events.until(lambda: any("cluster_replaced" in event.facts for event in events.all))
+
+
 @pytest.mark.parametrize("group", [None, "g"])
 async def test_a_consumer_logs_the_reason_after_an_outage(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, group: str | None

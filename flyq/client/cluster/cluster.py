@@ -7,6 +7,7 @@ hedged (also sent to another broker if the first is slow), so that an unresponsi
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from random import Random
@@ -293,6 +294,16 @@ class Cluster:
             raise BrokerUnreachable(message, details) from None
         self._unreachable = self._replaced = False
         return result
+
+    def check_for_replacement(self, _error: FlyqError) -> None:
+        """Contact the brokers, because another thread has found the cluster replaced. Safe in any thread."""
+
+        def refresh() -> None:
+            if not self._closed and not self._replaced:
+                self.refresh_soon(())
+
+        with contextlib.suppress(RuntimeError):  # the loop has been closed
+            self._loop.call_soon_threadsafe(refresh)
 
     def _is_replaced(self, errors: Sequence[FlyqError]) -> bool:
         """Whether a different cluster responded at all bootstrap addresses, or at a majority of broker addresses.
