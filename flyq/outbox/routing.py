@@ -1,4 +1,4 @@
-"""Finds the connection on which a SQLAlchemy session would write an outbox row."""
+"""Finds the engine or connection on which a SQLAlchemy session would write an outbox row."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from sqlalchemy.orm import Session
 from flyq.model.errors import UsageError
 
 _log = logging.getLogger("flyq.outbox")
-CHOOSE = "to choose, pass a connection, as in publish(session.connection(bind_arguments={'bind': engine}), ...)"
+CHOOSE = "pass the connection that saves the data, as in session.connection(bind_arguments={'bind': engine})"
 
 
-def connection_for(session: Session, table: sa.Table, written: Set[sa.Connection]) -> sa.Connection:
-    """Return the session's connection for writing to `table`, preferring one of the `written` ones.
+def bind_for(session: Session, table: sa.Table, written: Set[sa.Connection]) -> sa.Engine | sa.Connection:
+    """Return the session's bind for writing to `table`, preferring that of a `written` connection.
 
-    Raises `UsageError` if the session has no such connection, or several.
+    Raises `UsageError` if the session has no such bind, or several.
     """
     binds: dict[Any, Any] = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})  # 2.1, 2.0
     used = used_connections(session)
@@ -43,8 +43,9 @@ def connection_for(session: Session, table: sa.Table, written: Set[sa.Connection
         if session.bind is None:
             raise UsageError(f"{problem}; {CHOOSE}")
         _log.warning("%s, so publish() uses the default one; %s", problem, CHOOSE)
-        candidates = {session.bind}
-    return session.connection(bind_arguments={"bind": candidates.pop()})
+        return session.bind
+    bind: sa.Engine | sa.Connection = candidates.pop()
+    return bind
 
 
 def used_connections(session: Session) -> set[sa.Connection]:

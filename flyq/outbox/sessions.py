@@ -46,12 +46,9 @@ _sessions: WeakKeyDictionary[sa.Connection, ref[Session]] = WeakKeyDictionary()
 def insert(session: Session, table: sa.Table, columns: dict[str, Any]) -> None:
     """Store a row with the session's data. Raises `UsageError` if they would not commit together."""
     session.flush()  # The row's id must be drawn after the application's row locks, which order the transactions.
-    for earlier in routing.used_connections(session):
-        if earlier not in _sessions:  # in use since before this module was imported, so it may have been written to
-            _began(session, None, earlier)
-            _current_work(session).written.add(earlier)
+    _adopt_earlier_connections(session)
     work = _all_work(session)
-    connection = routing.connection_for(session, table, work.written)
+    connection = _connection(session, routing.bind_for(session, table, work.written))
     work.rows[connection] = columns["topic"]
     _require_together(session, work)
     require_transaction(connection)
@@ -59,18 +56,35 @@ def insert(session: Session, table: sa.Table, columns: dict[str, Any]) -> None:
     _current_work(session).rows[connection] = columns["topic"]
 
 
+def _adopt_earlier_connections(session: Session) -> None:
+    """A connection that was in use before this module was imported may have been written to."""
+    for connection in routing.used_connections(session):
+        if connection not in _sessions and (root := session.get_transaction()):
+            _began(session, root, connection)
+            _work.setdefault(root, _Work()).written.add(connection)
+
+
+def _connection(session: Session, bind: sa.Engine | sa.Connection) -> sa.Connection:
+    # A sharded session flushes without opening its savepoint. Opening it now would let only the row be rolled back.
+    for connection in _current_work(session).written:
+        if bind in (connection, connection.engine):
+            return connection
+    return session.connection(bind_arguments={"bind": bind})
+
+
 def _require_together(session: Session, work: _Work) -> None:
     for connection, topic in work.rows.items():
         if work.written and connection not in work.written and not session.twophase:
             raise UsageError(
                 f"the record for {topic} and the data would commit separately: the session writes the outbox to "
-                f"{connection.engine!r}, but the data to another connection, of {_engines(work.written)}. Route "
+                f"{_urls({connection})}, but the data to another connection, of {_urls(work.written)}. Route "
                 f"flyq_outbox like the data, or {routing.CHOOSE}"
             )
 
 
-def _engines(connections: set[sa.Connection]) -> str:
-    return " and ".join(sorted(repr(connection.engine) for connection in connections))
+def _urls(connections: set[sa.Connection]) -> str:
+    """The query is omitted, because it can hold a password."""
+    return " and ".join(sorted(repr(connection.engine.url.set(query={})) for connection in connections))
 
 
 def require_transaction(connection: sa.Connection) -> None:
@@ -144,7 +158,7 @@ def _committed(session: Session) -> None:
     if work.rows and len(work.written) > 1 and not session.twophase:
         _log.warning(
             "a transaction wrote to %s, which commit separately, and its records commit only with the data of %s; %s",
-            *(_engines(work.written), _engines(set(work.rows)), routing.CHOOSE),
+            *(_urls(work.written), _urls(set(work.rows)), routing.CHOOSE),
         )
     _forget(session)
 

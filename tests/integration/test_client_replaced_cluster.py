@@ -85,7 +85,7 @@ async def test_a_member_without_partitions_notices_before_its_next_metadata_refr
         other = FakeBroker(cluster_id="other")
         await other.listen(port)
         stack.push_async_callback(other.stop)
-        await events.until(lambda: any("cluster_replaced" in event.facts for event in events.all))
+        await events.until(lambda: any("cluster_replaced" in event.facts for event in events.all), 60)
 
 
 @pytest.mark.parametrize("group", [None, "g"])

@@ -20,7 +20,7 @@ OPTIONS = {"init_command": "SET innodb_lock_wait_timeout = 1"}
 def with_sqlalchemy(port, name):
     """Return a store, one that reads uncommitted rows, and a transaction's context that yields its `publish`."""
     from flyq.outbox.sqlalchemy import SqlAlchemyStore, publish
-    from tests.support.outbox import open_outbox
+    from tests.support.outbox import execute, open_outbox
 
     engine = open_outbox(f"mysql+pymysql://root@127.0.0.1:{port}/{name}", connect_args=OPTIONS)
 
@@ -31,6 +31,11 @@ def with_sqlalchemy(port, name):
 
     with engine.connect() as connection, pytest.raises(UsageError, match="autocommit"):
         publish(connection.execution_options(isolation_level="AUTOCOMMIT"), "orders", "alone")
+    execute(other := sa.create_engine(engine.url), "CREATE TABLE orders (id INT)")
+    with sa.orm.Session(engine, twophase=True) as session:  # which commits its connections together
+        session.execute(sa.text("DELETE FROM orders"), bind_arguments={"bind": other})
+        publish(session, "orders", "on another connection")
+        session.rollback()
     dirty = engine.execution_options(isolation_level="READ UNCOMMITTED")
     return SqlAlchemyStore(sa.create_engine(engine.url, connect_args=OPTIONS)), SqlAlchemyStore(dirty), transaction
 

@@ -42,7 +42,7 @@ def sharded(shards):
     return {
         "class_": ShardedSession,
         "shards": dict(enumerate(shards)),
-        "shard_chooser": lambda mapper, instance, clause=None: instance.id,
+        "shard_chooser": lambda mapper, instance, clause=None: instance.id % 2,
         "identity_chooser": lambda *_, **__: range(len(shards)),
         "execute_chooser": lambda _: range(len(shards)),
     }
@@ -187,6 +187,22 @@ def test_a_savepoint_counts_unless_it_is_rolled_back(engines):
             savepoint.rollback()
         with pytest.raises(UsageError, match="commit separately"):
             publish(session, "orders", "1")
+
+
+@pytest.mark.parametrize("kind", sorted(KINDS.keys() - SEPARATE))
+def test_a_savepoint_rolls_back_both_or_neither(engines, kind):
+    with sessionmaker(**KINDS[kind](*engines)).begin() as session:
+        session.add(Order(id=1))
+        with session.begin_nested() as savepoint:
+            publish(session, "orders", "without data of its own")
+            savepoint.rollback()
+        publish(session, "orders", "1")
+        with session.begin_nested() as savepoint:
+            session.add(Order(id=3))
+            publish(session, "orders", "3")
+            savepoint.rollback()
+    [(orders, rows), other] = contents(*engines)
+    assert orders == rows and other == (0, 0) and (rows == 1 or kind == "sharded")
 
 
 def test_data_in_two_databases_is_reported_unless_a_connection_is_passed(engines, caplog):
