@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from flyq import errors as errors
     from flyq import plugins as plugins
     from flyq import sync as sync
+    from flyq.app.connection import connection_settings as connection_settings
     from flyq.client.admin.admin import Admin as Admin
     from flyq.client.api import Client as Client
     from flyq.client.api import connect as connect
@@ -90,6 +91,7 @@ _EXPORTS = {
 # These names are left out of `__all__`, so that `from flyq import *` does not replace an application's own `NewTopic`
 # or `Compression`.
 _TYPE_EXPORTS = {
+    "connection_settings": "flyq.app.connection",
     "BackupInfo": "flyq.client.backup.info",
     "GroupConsumer": "flyq.client.group.consumer",
     "Worker": "flyq.client.queue.worker",

@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeVar
 
 from flyq.app.config import ClientSection, load_settings, misspelled_variables
+from flyq.app.connection import tls_context
 from flyq.cli.common.output import note
 from flyq.host import threads
 from flyq.host.clock import SystemClock
@@ -87,12 +88,7 @@ class Target(NamedTuple):
 
     def tls(self) -> SSLContext | None:
         """Load the TLS context from its files, or return None for plaintext. Raises `ConfigError`."""
-        settings = self.settings
-        if not (settings.tls or settings.authority or settings.certificate):
-            return None
-        from flyq.security.tls.port_tls import client_tls
-
-        return client_tls(settings.authority, settings.certificate, settings.key)
+        return tls_context(self.settings)
 
     def options(self) -> dict[str, Any]:
         """Return the keyword arguments of `flyq.connect`. Reads the TLS files."""
