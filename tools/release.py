@@ -1,6 +1,6 @@
-"""Build and check the sdist, the wheels and the Helm chart. Nothing is published.
+"""Build and check the sdist, the wheels, the Helm chart and, with a Docker engine, the image. Nothing is published.
 
-The wheels are built from the sdist. The files replace the previous release in `dist/` only if every check passes.
+The wheels are built from the sdist. The files replace the previous release in `dist/` only if all their checks pass.
 """
 
 from __future__ import annotations
@@ -14,11 +14,13 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+from collections.abc import Collection
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 CHART = ROOT / "deploy/helm/flyq"
 VERSIONS = re.findall(r'"Programming Language :: Python :: (3\.\d+)"', (ROOT / "pyproject.toml").read_text("utf-8"))
+DOCKERFILE = ROOT / "deploy/Dockerfile"
 PIP = "-m", "pip", "--quiet", "--disable-pip-version-check"
 PRINT_VERSION = """
 import ensurepip, sys, venv
@@ -57,6 +59,10 @@ def find_pythons(given: list[str]) -> dict[str, str]:
     return found
 
 
+def version_of_sdist(sdist: Path) -> str:
+    return sdist.name.removeprefix("flyq-").removesuffix(".tar.gz")
+
+
 def package_chart(version: str, output: Path) -> Path:
     """Write the chart's archive, in the layout of `helm package`."""
     versions = re.findall(r'^(?:version|appVersion): "?([^"\n]+)', (CHART / "Chart.yaml").read_text(), re.MULTILINE)
@@ -92,7 +98,7 @@ def build_wheel(python: str, sdist: Path, work: Path, *, pure: bool) -> Path:
 def build(pythons: dict[str, str], work: Path) -> list[Path]:
     run(sys.executable, "-m", "hatchling", "build", "--target=sdist", f"--directory={work}")
     [sdist] = work.glob("*.tar.gz")
-    chart = package_chart(sdist.name.removeprefix("flyq-").removesuffix(".tar.gz"), work)
+    chart = package_chart(version_of_sdist(sdist), work)
     print("building the pure wheel", flush=True)
     wheels = [build_wheel(sys.executable, sdist, work / "pure", pure=True)]
     for version, python in pythons.items():
@@ -102,14 +108,37 @@ def build(pythons: dict[str, str], work: Path) -> list[Path]:
     return [sdist, *wheels, chart]
 
 
+def has_docker_engine() -> bool:
+    try:
+        return not subprocess.run(["docker", "version"], capture_output=True, timeout=60).returncode
+    except (OSError, subprocess.TimeoutExpired):
+        return False
+
+
+def build_image(version: str, pythons: Collection[str], build_arguments: list[str]) -> None:
+    """Build and check the local image `flyq:VERSION`, from the wheel in `dist/` if that suits the image's Python."""
+    if not has_docker_engine():
+        print("no image was built, because no Docker engine is available")
+        return
+    [python] = re.findall(r"python:(3\.\d+)-slim", DOCKERFILE.read_text())
+    if python in pythons and not any(argument.startswith("BASE=") for argument in build_arguments):
+        build_arguments = ["DIST=dist", *build_arguments]
+    tag = f"flyq:{version}"
+    run("docker", "build", "-f", DOCKERFILE, "-t", tag, *(f"--build-arg={one}" for one in build_arguments), ".")
+    listener = "--env=KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://localhost:9092"
+    run("docker", "run", "--rm", "--network=none", listener, tag, "serve", "--kafka-environment", "--check-config")
+    print(f"the image {tag} is in the Docker engine; to publish it, tag it for your registry and push it")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("pythons", nargs="*", metavar="PYTHON", help="default: each supported one on PATH or in pyenv")
-    given = parser.parse_args().pythons
+    parser.add_argument("--build-arg", action="append", default=[], metavar="NAME=VALUE", help="for deploy/Dockerfile")
+    options = parser.parse_args()
     if sys.platform != "linux":
         sys.exit("manylinux wheels can only be built on Linux; elsewhere, use cibuildwheel")
     os.chdir(ROOT)
-    pythons, dist = find_pythons(given), Path("dist")
+    pythons, dist = find_pythons(options.pythons), Path("dist")
     with tempfile.TemporaryDirectory(prefix="flyq-release-") as work:
         files = build(pythons, Path(work))
         dist.mkdir(exist_ok=True)
@@ -117,6 +146,7 @@ def main() -> None:
             previous.unlink()
         for file in files:
             print(shutil.move(file, dist))
+    build_image(version_of_sdist(files[0]), pythons, options.build_arg)
     if missing := [version for version in VERSIONS if version not in pythons]:
         print(f"no wheel with the accelerator was built for Python {', '.join(missing)}")
 

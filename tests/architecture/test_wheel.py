@@ -128,6 +128,27 @@ def test_a_release_finds_only_supported_pythons(tmp_path: Path, monkeypatch) -> 
             release.find_pythons(["python3.12", unusable])
 
 
+@pytest.mark.parametrize(
+    ("engine", "pythons", "arguments", "expected"),
+    [
+        (True, ["3.11", "3.12"], [], "--build-arg=DIST=dist ."),
+        (True, ["3.11"], [], "."),
+        (True, ["3.12"], ["BASE=other"], "--build-arg=BASE=other ."),
+        (False, ["3.12"], [], None),
+    ],
+)
+def test_a_release_builds_the_image_if_it_can(
+    tmp_path: Path, monkeypatch, engine, pythons, arguments, expected
+) -> None:
+    (docker := tmp_path / "docker").write_text(f'#!/bin/sh\necho "$@" >> {tmp_path}/calls\nexit {int(not engine)}\n')
+    docker.chmod(0o700)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    release.build_image("1.2.3", pythons, arguments)
+    calls = (tmp_path / "calls").read_text().splitlines()
+    assert [call.split()[0] for call in calls] == (["version", "build", "run"] if engine else ["version"])
+    assert not engine or calls[1].endswith(f" -t flyq:1.2.3 {expected}")
+
+
 def test_the_lists_of_supported_pythons_agree() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     minors = ",".join(version.removeprefix("3.") for version in release.VERSIONS)
