@@ -5,8 +5,9 @@
 #   make test-pure        client, record and protocol tests without the accelerator
 #   make lint             ruff, mypy, and the checks of layers and style
 #   make docs             build the manual in build/manual; any warning fails
-#   make release          build and check the sdist, wheels and chart in dist    PYTHONS="python3.12 ..."
+#   make release          build and check the sdist, wheels, chart and image     PYTHONS="python3.12 ..." ARGS=--help
 #   make kafka-compat     compare with Kafka; needs a JDK, Maven, Go and Node.js ARGS=--help
+#   make kafka-environments  compare KAFKA_* listeners with Kafka; needs root, a JDK and Maven
 #   make sim              run the deterministic simulations                      SEEDS=200 SEED= STEPS=1500
 #   make sim-mutants      disable one rule at a time; a simulation must detect it
 #   make planted          apply deliberate bugs; a simulation must find each     MINUTES=10 SEED=
@@ -54,7 +55,7 @@ FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 pyt
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
 .PHONY: demo test test-slow test-pure lint docs release kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions failover soak clean
-.PHONY: install-accelerator install-packages
+.PHONY: kafka-environments install-accelerator install-packages
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
@@ -80,7 +81,10 @@ docs: $(VENV)/.installed-docs
 	@echo "open build/manual/index.html"
 
 release: $(VENV)/.installed-release
-	$(PY) tools/release.py $(PYTHONS)
+	$(PY) tools/release.py $(PYTHONS) $(ARGS)
+
+kafka-environments: $(VENV)/.installed-test
+	$(PY) -m tests.kafka_compat.compare_environments $(ARGS)
 
 kafka-compat: $(VENV)/.installed-test
 	$(PY) -m tests.kafka_compat $(ARGS)

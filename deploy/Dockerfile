@@ -24,19 +24,24 @@ ARG DIST=
 RUN /opt/build/bin/pip wheel --no-deps --no-build-isolation --no-index -w /wheels \
         $(if [ -n "$DIST" ]; then echo --only-binary :all: --find-links $DIST flyq; else echo .; fi) \
     && /opt/build/bin/pip --python /opt/flyq install --no-cache-dir --no-index --find-links /wheels 'flyq[fast,schema,cloud]' \
-    && /opt/flyq/bin/flyq --version
+    && /opt/flyq/bin/flyq --version && cat deploy/healthcheck.py > /opt/flyq/healthcheck.py
 RUN [ -z "$DIST" ] || /opt/flyq/bin/python -I -c 'import flyq.host._compiled' \
     || { echo "$DIST has no wheel with the accelerator for $(python3 --version) on this platform" >&2; exit 1; }
 
 FROM ${BASE:-python:3.12-slim}
 COPY --from=build /opt/flyq /opt/flyq
-RUN mkdir -p /var/lib/flyq && chown 10001:10001 /var/lib/flyq
+# A new volume gets the owner of the directory that it is mounted on. The others are where Kafka's images keep data.
+RUN mkdir -p /var/lib/flyq /var/lib/kafka/data /bitnami/kafka/data /kafka \
+    && chown -R 10001:10001 /var/lib/flyq /var/lib/kafka /bitnami /kafka
 ENV PATH=/opt/flyq/bin:$PATH PYTHONUNBUFFERED=1
 USER 10001:10001
 WORKDIR /var/lib/flyq
 VOLUME /var/lib/flyq
-EXPOSE 7171 7172 7173
+EXPOSE 7171 7172 7173 9092
+# The start period allows for recovering a large volume. The first success ends it.
+HEALTHCHECK --interval=5s --timeout=10s --start-period=10m CMD ["/opt/flyq/bin/python", "-IS", "/opt/flyq/healthcheck.py"]
 # SIGTERM shuts down gracefully: leadership moves to other brokers and all data is flushed
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["flyq"]
-CMD ["serve", "-c", "/var/lib/flyq/flyq.toml"]
+# Uses /var/lib/flyq/flyq.toml if it exists, and otherwise the KAFKA_* variables; see docs/guides/containers.md.
+CMD ["serve", "--kafka-environment"]

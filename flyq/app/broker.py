@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING
@@ -31,6 +31,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import ConfigError, FlyqError
 from flyq.model.listeners import CLIENT, KAFKA, endpoint_name
 from flyq.model.messages.broker import CertificateInfo
+from flyq.model.messages.core import NewTopic
 from flyq.model.topic_config import parse_topic_config
 from flyq.net.tls_acceptor import HandshakeLimits
 from flyq.replica.core.state import Limits
@@ -69,6 +70,8 @@ class Broker:
         """The advertised `host:port` of the additional listeners by endpoint name, such as `kafka-external`."""
         self.volume_id = ""
         """The UID of the volume's Kubernetes claim, if any. Set it before `start`."""
+        self.initial_topics: Sequence[NewTopic] = ()
+        """Topics that exist before `/readyz` succeeds and Kafka clients are served. Set it before `start`."""
         self._additional = config.additional_listeners()
         self._tls_by_files: dict[PortFiles, ClientListenerTls] = {}
         self._peer_check = PeerCertificateCheck(config, self._fs, self._clock)
@@ -195,6 +198,7 @@ class Broker:
             broker_id=config.broker.id,
             cluster_id=config.broker.cluster_id,
             volume_id=self.volume_id,
+            initial_topics=self.initial_topics,
             rack=config.broker.rack or None,
             advertised=advertised,
             topic_defaults=config.topic_defaults(),

@@ -10,7 +10,7 @@ import os
 import re
 import tomllib
 import unicodedata
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
@@ -370,6 +370,10 @@ SECRETS = frozenset(("client.password", "client.token"))
 """Settings whose values are never displayed."""
 
 
+Override = tuple[str, str, object]
+"""The origin, `section.key` and unparsed value of a setting."""
+
+
 class Settings(NamedTuple):
     """Every key's effective value and its origin: `default`, `file PATH`, `environment NAME` or `flag NAME`."""
 
@@ -382,8 +386,10 @@ class Settings(NamedTuple):
         return _SECTIONS[name](**fields)
 
 
-def load_settings(file: str | None, env: Mapping[str, str], flags: Mapping[str, object]) -> Settings:
-    """Merge the defaults, file, environment and flags.
+def load_settings(
+    file: str | None, env: Mapping[str, str], flags: Mapping[str, object], base: Iterable[Override] = ()
+) -> Settings:
+    """Merge the defaults, `base`, file, environment and flags.
 
     `file` must exist if given. `flags` maps `section.key` to a value, or to None if the flag was not given. Raises
     `ConfigError` naming the origin and the key, with a suggestion if the key is unknown.
@@ -395,7 +401,7 @@ def load_settings(file: str | None, env: Mapping[str, str], flags: Mapping[str, 
             if f"{name}.{field}" in KEYS:  # some topic settings have no broker default
                 values[f"{name}.{field}"] = getattr(default, field)
     origins = dict.fromkeys(values, "default")
-    overrides = []
+    overrides = list(base)
     if file is not None:
         overrides += [(f"file {file}", key, value) for key, value in read_toml(file)]
     overrides += [(f"environment {name}", key, value) for name, key, value in read_environment(env)]
@@ -431,10 +437,10 @@ def parse_value(origin: str, key: str, value: object) -> Any:
 
 
 def load_config(
-    file: str | None, env: Mapping[str, str], flags: Mapping[str, object]
+    file: str | None, env: Mapping[str, str], flags: Mapping[str, object], base: Iterable[Override] = ()
 ) -> tuple[BrokerConfig, dict[str, str]]:
     """Return the validated broker configuration and the origin of every key. Raises `ConfigError`."""
-    settings = load_settings(file, env, flags)
+    settings = load_settings(file, env, flags, base)
     sections = {name: settings.section(name) for name in _SECTIONS if name != "client"}
     explicit = frozenset(
         key for key in TOPIC_CONFIG_KEYS if settings.origins.get(f"log.{field_name(key)}", "default") != "default"

@@ -98,8 +98,12 @@ def listener_key(key: str) -> Key:
     return LISTENER_KEYS[field]
 
 
+def is_listener_name(name: str) -> bool:
+    return len(name) <= _MAX_NAME and _NAME.fullmatch(name) is not None
+
+
 def _check_name(name: str) -> None:
-    if len(name) > _MAX_NAME or not _NAME.fullmatch(name):
+    if not is_listener_name(name):
         raise ConfigError(
             f"{name[:100]!r} is not a listener name; use at most {_MAX_NAME} lowercase letters, digits and single "
             "underscores, starting with a letter"

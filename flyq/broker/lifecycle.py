@@ -26,6 +26,7 @@ from flyq.broker.cluster.first_user import create_first_user
 from flyq.broker.cluster.rollback_check import rollback_check
 from flyq.broker.directory_lock import lock_data_directory
 from flyq.broker.groups.manager import Groups
+from flyq.broker.initial_topics import create_initial_topics
 from flyq.broker.monitoring.describe_broker import BrokerDescriber
 from flyq.broker.monitoring.health import HealthFacts, not_healthy, warnings
 from flyq.broker.monitoring.history import History
@@ -260,13 +261,11 @@ class BrokerCore:
         self._groups = Groups(control_plane, self._partitions, self._clock, settings.broker_id, self.cluster_id, lease)
         await self._groups.start()
         self._start_services(self._groups, self._transactions)
+        await create_initial_topics(settings.initial_topics, self.image, self.execute)
         self.started = True
+        count, ms = len(self._partitions.partitions), (loop.time() - started_at) * 1000
         _log.info(
-            "broker %d of cluster %s serves %d partitions after %.0f ms",
-            settings.broker_id,
-            self.cluster_id,
-            len(self._partitions.partitions),
-            (loop.time() - started_at) * 1000,
+            "broker %d of cluster %s serves %d partitions after %.0f ms", settings.broker_id, self.cluster_id, count, ms
         )
 
     def _on_flush(self, seconds: float) -> None:

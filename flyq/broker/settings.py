@@ -8,6 +8,7 @@ import msgspec
 
 from flyq.model.limits import MAX_OPEN_SEGMENT_FILES, MAX_TRANSACTION_TIMEOUT_MS, MIB
 from flyq.model.messages.broker import CertificateInfo
+from flyq.model.messages.core import NewTopic
 from flyq.replica.core.state import Limits
 from flyq.replica.maintenance.compactor import COMPACTION_DEFAULTS, CompactionSettings
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, IndexerSettings
@@ -36,6 +37,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
         principals: Rules that map client certificates to principals.
         session_ms: The lifetime of a login session.
         volume_id: A name of the data directory's volume that no copy of it has, or an empty string.
+        initial_topics: Topics to create, if they are missing, before the broker is ready.
     """
 
     data_dir: str
@@ -70,3 +72,4 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     """The path of the TLS key that signs password reset requests; empty without TLS."""
     max_transaction_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
     volume_id: str = ""
+    initial_topics: Sequence[NewTopic] = ()

@@ -10,6 +10,7 @@ from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import config_file_option, format_option
 from flyq.cli.common.output import Column, emit, note
 from flyq.cli.common.runtime import settings_environment
+from flyq.cli.startup import choose_startup, kafka_environment_option
 
 
 @click.group(epilog=EXIT_CODES)
@@ -19,13 +20,15 @@ def config() -> None:
 
 @config.command(epilog=EXIT_CODES)
 @config_file_option
+@kafka_environment_option
 @format_option
-def show(config_file: str | None, form: str) -> None:
+def show(config_file: str | None, kafka_environment: bool, form: str) -> None:
     """Show each setting's effective value and source.
 
     Precedence: flag, environment (FLYQ_SECTION__KEY), file, default.
     """
-    settings = load_settings(config_file, settings_environment(), {})
+    startup = choose_startup(config_file, kafka_environment)
+    settings = load_settings(startup.file, settings_environment(), {}, startup.settings)
     rows = [
         {
             "key": key,

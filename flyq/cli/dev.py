@@ -8,33 +8,25 @@ import sys
 from collections.abc import Iterator, Sequence
 
 import click
+from msgspec.structs import replace
 
-from flyq.app.config import (
-    DEFAULT_PORT,
-    KAFKA_PORT,
-    BrokerConfig,
-    BrokerSection,
-    ClientSection,
-    KafkaSection,
-    ListenSection,
-    StorageSection,
-    TelemetrySection,
-)
+from flyq.app.config import DEFAULT_PORT, KAFKA_PORT, BrokerConfig, Override, load_config
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import confirm, yes_option
-from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.common.topic_names import ensure_topic
+from flyq.cli.common.runtime import run_async, settings_environment
 from flyq.cli.serving import create_broker, serve_until_stopped
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.temporary import temporary_directory
 from flyq.model.errors import ReadOnlyFolder, UsageError
+from flyq.model.messages.core import NewTopic
 from flyq.model.names import check_topic_name
 from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE
 from flyq.storage.datadir.quarantine import QUARANTINE
 from flyq.storage.files.directory_names import PARTITION_NAME, TEMPORARY_NAME
 
 HOST = "127.0.0.1"
+_DEFAULTS: list[Override] = [("default", "telemetry.log_level", "warning")]
 
 META_FILE = "flyq.meta"
 LOCK = ".lock"
@@ -52,11 +44,7 @@ _MAX_LISTED_NAMES = 5
 
 @click.command(epilog=EXIT_CODES)
 @click.option(
-    "--port",
-    type=click.IntRange(0, 65_535),
-    default=DEFAULT_PORT,
-    show_default=True,
-    help="Client port; 0 picks a free port.",
+    "--port", type=click.IntRange(0, 65_535), help=f"Client port; 0 picks a free port.  [default: {DEFAULT_PORT}]"
 )
 @click.option("--kafka", is_flag=True, help=f"Also accept Kafka clients, on port {KAFKA_PORT}.")
 @click.option(
@@ -73,59 +61,58 @@ _MAX_LISTED_NAMES = 5
 @click.option(
     "--log-level",
     type=click.Choice(("debug", "info", "warning", "error")),
-    default="warning",
-    show_default=True,
-    help="Minimum log level.",
+    help="Minimum log level.  [default: warning]",
 )
 def dev(
-    port: int,
+    port: int | None,
     kafka: bool,
     kafka_port: int | None,
     data_dir: str | None,
     topics: tuple[str, ...],
     reset: bool,
     yes: bool,
-    log_level: str,
+    log_level: str | None,
 ) -> None:
     """Start a local development broker. Press Ctrl-C to stop it.
 
-    It has no authentication and listens on 127.0.0.1 only. For production, use flyq serve.
+    By default, it has no authentication and listens on 127.0.0.1 only. It applies FLYQ_SECTION__KEY variables, but
+    reads no file. For production, use flyq serve.
     """
     parsed_topics = [_parse_topic(text) for text in topics]
     if reset and data_dir is None:
         raise UsageError("--reset needs --data-dir: a temporary directory always starts empty")
+    flags = {"listen.port": port, "kafka.port": kafka_port, "telemetry.log_level": log_level}
+    if kafka or kafka_port is not None:
+        flags["kafka.enabled"] = True
+    config, origins = load_config(None, settings_environment(), flags, _DEFAULTS)
+    if data_dir is None and origins["broker.data_dir"] != "default":
+        data_dir = config.broker.data_dir
+    if data_dir is None and origins["storage.reserve_bytes"] == "default":
+        # A temporary directory is removed with its broker, so it needs no disk reserve.
+        config = replace(config, storage=replace(config.storage, reserve_bytes=0))
     with _data_directory(data_dir, reset=reset, yes=yes) as directory:
-        config = BrokerConfig(
-            broker=BrokerSection(data_dir=directory),
-            listen=ListenSection(host=HOST, port=port),
-            kafka=KafkaSection(kafka) if kafka_port is None else KafkaSection(True, kafka_port),
-            # A temporary directory is removed with its broker, so it needs no disk reserve.
-            storage=StorageSection() if data_dir is not None else StorageSection(reserve_bytes=0),
-            telemetry=TelemetrySection(log_level=log_level),
-        )
+        config = replace(config, broker=replace(config.broker, data_dir=directory))
         run_async(_run(config, parsed_topics, temporary=data_dir is None))
 
 
 async def _run(config: BrokerConfig, topics: Sequence[tuple[str, int]], *, temporary: bool) -> None:
     broker = create_broker(config)
+    broker.initial_topics = [NewTopic(*topic) for topic in topics]
 
     async def on_started() -> None:
-        if topics:
-            async with Target(ClientSection(bootstrap_servers=broker.address)).connect() as client:
-                for topic, partitions in topics:
-                    await ensure_topic(client, topic, partitions)
         _print_welcome(
             broker.address,
             broker.kafka_address,
             config.broker.data_dir,
             topics[0][0] if topics else "hello",
             temporary=temporary,
+            scheme="https" if config.listen.certificate else "http",
         )
 
     await serve_until_stopped(broker, on_started)
 
 
-def _print_welcome(address: str, kafka: str, directory: str, topic: str, *, temporary: bool) -> None:
+def _print_welcome(address: str, kafka: str, directory: str, topic: str, *, temporary: bool, scheme: str) -> None:
     """Print the address (on the first line, for scripts), three example commands and the dashboard URL."""
     server = "" if address == f"{HOST}:{DEFAULT_PORT}" else f" -b {address}"
     print(f"FlyQ is ready at {address}")
@@ -136,7 +123,7 @@ def _print_welcome(address: str, kafka: str, directory: str, topic: str, *, temp
     print(f"  echo hello | flyq produce {topic} --create-topic{server}")
     print(f"  flyq consume {topic} -o start{server}")
     print(f"  flyq admin topics list{server}")
-    print(f"In a browser: http://{address}/ui")
+    print(f"In a browser: {scheme}://{address}/ui")
     print("Press Ctrl-C to stop.")
     sys.stdout.flush()
 

@@ -5,11 +5,16 @@ from __future__ import annotations
 import click
 
 from flyq.app.config import BrokerConfig, load_config
+from flyq.app.config_values import is_loopback
+from flyq.app.container import Startup, check_data_directory
 from flyq.app.tls import check_tls_files
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.output import note
 from flyq.cli.common.runtime import run_async, settings_environment
 from flyq.cli.serving import create_broker, serve_until_stopped
+from flyq.cli.startup import choose_startup, kafka_environment_option
+from flyq.model.addresses import parse_address
+from flyq.model.listeners import KAFKA, endpoint_name
 
 
 @click.command(epilog=EXIT_CODES)
@@ -30,6 +35,7 @@ from flyq.cli.serving import create_broker, serve_until_stopped
 @click.option("--kafka", is_flag=True, default=None, help="Also accept Kafka clients.")
 @click.option("--kafka-port", metavar="PORT", help="Port for Kafka clients; implies --kafka.  [default: 9092]")
 @click.option("--kafka-advertise", metavar="HOST[:PORT]", help="Address given to Kafka clients; implies --kafka.")
+@kafka_environment_option
 def serve(
     config_file: str | None,
     check_config: bool,
@@ -40,6 +46,7 @@ def serve(
     kafka: bool | None,
     kafka_port: str | None,
     kafka_advertise: str | None,
+    kafka_environment: bool,
 ) -> None:
     """Start a broker. SIGINT or SIGTERM shuts it down gracefully.
 
@@ -48,24 +55,44 @@ def serve(
     flags = {"listen.host": host, "listen.port": port, "listen.insecure": insecure, "broker.data_dir": data_dir}
     if kafka or kafka_port is not None or kafka_advertise is not None:
         flags |= {"kafka.enabled": True, "kafka.port": kafka_port, "kafka.advertise": kafka_advertise}
-    config, _ = load_config(config_file, settings_environment(), flags)
+    startup = choose_startup(config_file, kafka_environment)
+    config, _ = load_config(startup.file, settings_environment(), flags, startup.settings)
+    if startup.listeners:
+        check_data_directory(config.broker.data_dir)
     if check_config:
         check_tls_files(config, note)
         for warning in config.warnings():
             note(f"flyq: warning: {warning}")
         note("the configuration is valid")
         return
-    run_async(_run(config))
+    run_async(_run(config, startup))
 
 
-async def _run(config: BrokerConfig) -> None:
+async def _run(config: BrokerConfig, startup: Startup) -> None:
     broker = create_broker(config)
+    broker.initial_topics = startup.topics
 
     async def on_started() -> None:
         note(f"FlyQ is ready at {broker.address}")
+        if startup.listeners:
+            note(f"One broker, from the KAFKA_* variables. Data is stored in {config.broker.data_dir}")
+            addresses = {KAFKA: broker.kafka_address, **broker.listener_addresses}
+            for name, kafka_name in startup.listeners.items():
+                if address := addresses.get(endpoint_name(KAFKA, name)):
+                    port = config.listeners[name].kafka_port if name else config.kafka.port
+                    note(f"Listener {kafka_name} on port {port} advertises {address}: {_audience(address)}")
+            return
         if broker.kafka_address:
             note(f"Kafka clients: bootstrap.servers={broker.kafka_address}")
         for name, address in broker.listener_addresses.items():
             note(f"Listener {name}: {address}")
 
     await serve_until_stopped(broker, on_started)
+
+
+def _audience(address: str) -> str:
+    """Say which clients can use a listener. They connect to the advertised address, whichever one they started with."""
+    host, port = parse_address(address)
+    if is_loopback(host):
+        return f"for the host, if it publishes port {port}; not other containers"
+    return f"for clients that can reach {host}"

@@ -44,3 +44,11 @@ def test_everything_is_pinned(name: str, wanted: list[str]) -> None:
         version = versions.get(requirement.name.lower())
         assert version is not None, f"deploy/{name} lacks {requirement.name}: make it anew, it says how"
         assert requirement.specifier.contains(version), f"deploy/{name} has {requirement.name} {version}"
+
+
+def test_the_readme_has_the_service_that_the_container_tests_run() -> None:
+    [short], [tested] = (
+        re.findall(r"```yaml\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
+        for page in ("README.md", "docs/guides/containers.md")
+    )
+    assert [line for line in short.splitlines() if line not in tested] == []

@@ -127,6 +127,13 @@ def test_a_kafka_client_reaches_every_broker(deployed: Deployed) -> None:
     assert flyq(deployed, "consume", "from-kafka", "-o", "start", "-e") == b"v\n" * 3
 
 
+async def test_the_health_check_works_with_tls(deployed: Deployed) -> None:
+    async with deployed.cluster() as cluster, asyncio.timeout(60):
+        while (health := cluster.container(2).attrs["State"]["Health"])["Status"] != "healthy":
+            assert health["Status"] == "starting", health
+            await asyncio.sleep(0.2)
+
+
 def test_the_ca_key_is_kept_private(deployed: Deployed) -> None:
     assert deployed.client_file.with_name("authority.key").stat().st_mode & 0o777 == 0o600
 

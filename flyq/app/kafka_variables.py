@@ -1,0 +1,87 @@
+"""The `KAFKA_*` variables of Kafka's container images, read as broker properties. No I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from flyq.model.errors import ConfigError
+
+MANUAL = "docs/guides/containers.md"
+
+_SERVICE_LINK = re.compile(r".*_(SERVICE_(HOST|PORT(_\w+)?)|PORT_\d+_(TCP|UDP|SCTP)(_ADDR|_PORT|_PROTO)?)")
+_WITHOUT_MEANING = re.compile(
+    "|".join(
+        (
+            r"zookeeper\..*|broker\.id\.generation\.enable|reserved\.broker\.max\.id",
+            r"(.*\.)?kraft(\..*)?|cluster\.id|controller\..*|metadata\..*|early\.start\.listeners",
+            r"(.*\.)?opts|(.*\.)?jmx\..*|(tools\.)?log4j.*|home|version",
+            r"inter\.broker\..*|control\.plane\.listener\.name|client\.listener\.name|replica\..*",
+            r"offsets\.topic\..*|transaction\.state\.log\..*|share\.coordinator\.state\.topic\..*",
+            r"confluent\..*\.(replication\.factor|replicas|min\.isr)",
+            r"group\.initial\.rebalance\.delay\.ms|log\.retention\.check\.interval\.ms",
+        )
+    )
+)
+"""ZooKeeper, KRaft, the JVM, replication, internal topics, and delays that FlyQ keeps short anyway."""
+_ALWAYS_IN_EFFECT = {
+    "delete.topic.enable": "true",
+    "log.cleaner.enable": "true",
+    "unclean.leader.election.enable": "false",
+}
+
+
+class Variable(NamedTuple):
+    name: str
+    value: str
+
+    def items(self) -> list[str]:
+        """Split a comma-separated value."""
+        return [item for item in map(str.strip, self.value.split(",")) if item]
+
+    def error(self, problem: str) -> ConfigError:
+        return ConfigError(f"environment {self.name}: {problem}")
+
+
+class KafkaVariables:
+    """Finds variables by property name, with or without Bitnami's `CFG_`, and tracks which have been read."""
+
+    def __init__(self, env: Mapping[str, str]) -> None:
+        self._by_property: dict[str, list[Variable]] = {}
+        self._read: set[str] = set()
+        for name in sorted(env):
+            value = _unquote(env[name].strip())
+            if name.startswith("KAFKA_") and value and not _is_service_link(name, value):
+                key = name.removeprefix("KAFKA_").removeprefix("CFG_").lower().replace("_", ".")
+                self._by_property.setdefault(key, []).append(Variable(name, value))
+
+    def get(self, *keys: str) -> Variable | None:
+        """Return the first of these properties that is set. Raises `ConfigError` if it has two values."""
+        self._read.update(keys)
+        found = next((self._by_property[key] for key in keys if key in self._by_property), None)
+        if found is None:
+            return None
+        if len({variable.value for variable in found}) > 1:
+            raise ConfigError(f"{' and '.join(variable.name for variable in found)} differ; keep one of them")
+        return found[0]
+
+    def ignored(self) -> list[str]:
+        """Return the names of the variables that were not read, although they would change a Kafka broker."""
+        return sorted(
+            variable.name
+            for key, variables in self._by_property.items()
+            if key not in self._read and not _WITHOUT_MEANING.fullmatch(key)
+            for variable in variables
+            if _ALWAYS_IN_EFFECT.get(key) != variable.value.lower()
+        )
+
+
+def _is_service_link(name: str, value: str) -> bool:
+    """Whether Kubernetes has set the variable, because there is a service named `kafka` or `kafka-...`."""
+    return bool(_SERVICE_LINK.fullmatch(name)) or (name.endswith("_PORT") and "://" in value)
+
+
+def _unquote(value: str) -> str:
+    """Remove the quotes that Compose keeps in `- NAME="value"`."""
+    return value[1:-1].strip() if len(value) > 1 and value[0] == value[-1] and value[0] in "\"'" else value
