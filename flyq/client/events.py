@@ -105,7 +105,7 @@ class Notifier:
         elif exception is None:
             log.log(level, "%s: %s", kind, message)
         elif isinstance(exception, str):
-            log.log(level, "%s: %s\n%s", kind, message, exception, extra=facts)
+            log.log(level, "%s: %s%s", kind, message, exception and f"\n{exception}", extra=facts)
         else:
             log.log(level, "%s: %s", kind, message, exc_info=exception, extra=facts)
         if self._callback is None:

@@ -4,14 +4,46 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Sequence
 
+_FLAGS = {
+    "optimize": "O",
+    "dont_write_bytecode": "B",
+    "bytes_warning": "b",
+    "isolated": "I",
+    "ignore_environment": "E",
+    "no_user_site": "s",
+    "no_site": "S",
+    "safe_path": "P",
+}
 _SECRET_PREFIX = "FLYQ_"
 _PACKAGE_PARENT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
 
-def module_command(module: str) -> list[str]:
+def module_command(module: str, options: Sequence[str] = ()) -> list[str]:
     """Return the command that runs `module`. With -P, files in the working directory cannot shadow its imports."""
-    return [sys.executable, "-P", *["-s"] * sys.flags.no_user_site, "-m", module]
+    return [sys.executable, *options, "-P", *["-s"] * sys.flags.no_user_site, "-m", module]
+
+
+def interpreter_options() -> list[str]:
+    """Return the options that make another interpreter run an application as this one does."""
+    options = [f"-{letter}" for name, letter in _FLAGS.items() for _ in range(getattr(sys.flags, name))]
+    options += ["-u"] * getattr(sys.__stderr__, "write_through", False)
+    options += [f"-W{option}" for option in sys.warnoptions]
+    return options + [f"-X{name}" if value is True else f"-X{name}={value}" for name, value in sys._xoptions.items()]
+
+
+def program_command() -> list[str] | None:
+    """Return the command that runs this program again, without arguments, or None if it is no script or module."""
+    main = sys.modules["__main__"]
+    path, spec = getattr(main, "__file__", None), getattr(main, "__spec__", None)
+    if path is None or os.path.basename(path) != os.path.basename(sys.argv[0]) or not os.path.isfile(path):
+        return None
+    if spec is not None and spec.name != "__main__":  # which is a directory's
+        return [sys.executable, *interpreter_options(), "-m", spec.name]
+    # A deploy may later point a symbolic link at another release.
+    directory, name = os.path.split(path)
+    return [sys.executable, *interpreter_options(), os.path.join(os.path.realpath(directory), name)]
 
 
 def module_environment() -> dict[str, str]:

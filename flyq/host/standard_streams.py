@@ -33,6 +33,12 @@ def configure_output_encoding() -> None:
             stream.reconfigure(encoding="utf-8", errors="surrogateescape")
 
 
+def write_lines_at_once() -> None:
+    """Keep no complete line of standard output in a buffer, which a kill would lose."""
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)
+
+
 def flush_standard_streams() -> None:
     for stream in (sys.stdout, sys.stderr):
         with suppress(Exception):  # an application may have closed or replaced it

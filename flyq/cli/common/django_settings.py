@@ -24,8 +24,12 @@ def apply_django_settings(target: Target) -> Target:
     """Apply the settings that no flag, variable or file has set. Raises `ConfigError`."""
     from django.conf import settings
 
-    module = os.environ.get("DJANGO_SETTINGS_MODULE", "the settings")
-    given, origin = getattr(settings, SETTING, {}), f"{SETTING} in {module}"
+    return apply_connection(target, getattr(settings, SETTING, {}))
+
+
+def apply_connection(target: Target, given: object) -> Target:
+    """Like `apply_django_settings`, with the value of the setting."""
+    origin = f"{SETTING} in {os.environ.get('DJANGO_SETTINGS_MODULE', 'the settings')}"
     if not isinstance(given, Mapping):
         raise ConfigError(f'{origin} must be a dict, such as {{"BOOTSTRAP_SERVERS": "localhost:7171"}}')
     values = {}

@@ -3,15 +3,49 @@
 from __future__ import annotations
 
 import logging
+import re
+import sys
+
+_FORMAT = "%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s"
+_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+
+
+class _Formatter(logging.Formatter):
+    """Escapes the control characters that a record's data may have put in a message, except newlines and tabs."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        return _CONTROL.sub(lambda match: f"\\x{ord(match[0]):02x}", super().format(record))
 
 
 def configure_logging(level: str) -> None:
     """Log to standard error, unless the application has configured the root logger."""
-    logging.basicConfig(level=level.upper(), format="%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s")
+    if not logging.root.handlers:
+        handler = logging.StreamHandler()
+        handler.setFormatter(_Formatter(_FORMAT))
+        handler.addFilter(_is_not_on_console)
+        logging.basicConfig(level=level.upper(), handlers=[handler])
+        for other in logging.getLogger("django").handlers:
+            if _writes_to_console(other) and other.formatter is None:  # as Django's default does with `DEBUG`
+                other.setFormatter(handler.formatter)
     for each in map(logging.getLogger, ("flyq", "django.tasks")):
         if each.level == logging.NOTSET:
             each.setLevel(level.upper())
     # By default, `dictConfig` disables every logger that already exists, which would hide failed records.
     for name, logger in list(logging.root.manager.loggerDict.items()):
-        if name.partition(".")[0] == "flyq" and isinstance(logger, logging.Logger):
+        if (name.partition(".")[0] == "flyq" or name == "django.tasks") and isinstance(logger, logging.Logger):
             logger.disabled = False
+
+
+def _is_not_on_console(record: logging.LogRecord) -> bool:
+    """False if a handler of the application has printed the record on its way to the root logger."""
+    logger = logging.getLogger(record.name)
+    while logger.parent is not None:
+        for handler in logger.handlers:
+            if _writes_to_console(handler) and record.levelno >= handler.level and handler.filter(record):
+                return False
+        logger = logger.parent
+    return True
+
+
+def _writes_to_console(handler: logging.Handler) -> bool:
+    return isinstance(handler, logging.StreamHandler) and handler.stream in (sys.stderr, sys.stdout)

@@ -12,8 +12,9 @@ from importlib import import_module
 from typing import Any, NamedTuple
 
 from flyq import codecs
-from flyq.cli.common.django_settings import with_django_settings
+from flyq.cli.common.django_settings import apply_connection, with_django_settings
 from flyq.cli.worker.options import WorkerOptions
+from flyq.client.handlers.failure import FailureLogger
 from flyq.client.handlers.signature import check_parameters, is_async, refuse_generator, signature_of
 from flyq.client.periodic.schedule import Schedule, by_topic
 from flyq.client.retry import Retry
@@ -41,7 +42,10 @@ class Application(NamedTuple):
 
 def load_application(options: WorkerOptions) -> Application:
     """Import the application. Call this outside an event loop, because modules may block. Raises `FlyqError`."""
-    sys.path.insert(0, os.getcwd())
+    if options.launch is None:
+        sys.path.insert(0, os.getcwd())
+    else:
+        sys.path[:] = dict.fromkeys([*options.launch.sys_path, *sys.path, os.getcwd()])
     django_settings = os.environ.get("DJANGO_SETTINGS_MODULE")
     if django_settings:
         with _importing(django_settings):
@@ -70,11 +74,17 @@ def load_application(options: WorkerOptions) -> Application:
 
 def with_connection_settings(options: WorkerOptions) -> WorkerOptions:
     """Add Django's connection settings. With `--isolate`, this process imports only the settings module for them."""
+    if options.launch is not None:
+        return options._replace(target=apply_connection(options.target, options.launch.connection))
     if options.isolate and (module := os.environ.get("DJANGO_SETTINGS_MODULE")):
         sys.path.insert(0, os.getcwd())
         with _importing(module):
             import_module(module)
     return options._replace(target=with_django_settings(options.target))
+
+
+def load_failure_logger(options: WorkerOptions) -> FailureLogger | None:
+    return None if options.launch is None else _import_object("the failure logger", options.launch.failure_logger)
 
 
 def _check_handler(name: str, handler: Any) -> bool:

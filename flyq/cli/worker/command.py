@@ -16,6 +16,7 @@ from flyq.cli.common.options import target_options, usage_errors
 from flyq.cli.common.output import note
 from flyq.cli.common.probes import serve_probes
 from flyq.cli.common.runtime import run_async
+from flyq.cli.worker.launch import Launch
 from flyq.cli.worker.options import WorkerOptions, log
 from flyq.cli.worker.process import WorkerProcess
 from flyq.cli.worker.replacement import restart_in_place
@@ -108,6 +109,7 @@ def worker(
         handler_timeout_ms=_duration_ms("--handler-timeout", handler_timeout or ("1h" if queues else "5m")),
         shutdown_timeout_ms=_duration_ms("--shutdown-timeout", shutdown_timeout),
         max_memory=None if max_memory is None else _memory_limit(max_memory),
+        launch=Launch.from_environment(),
         **others,
     )
     _check(options, drop_failed)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from flyq.cli.common.logs import configure_logging
 from flyq.cli.common.runtime import Target
+from flyq.cli.worker.launch import Launch
 from flyq.client.options import AutoOffsetReset, NewTopic, Ordering
 
 log = logging.getLogger("flyq.worker")
@@ -47,6 +48,7 @@ class WorkerOptions(NamedTuple):
     max_jobs: int | None
     max_memory: int | None
     schedules: str | None = None
+    launch: Launch | None = None
 
     @property
     def exit_seconds(self) -> float:

@@ -29,7 +29,7 @@ from flyq.client.handlers.settings import RunSettings, Supervision, TimeLimit
 from flyq.client.retry import Retry
 from flyq.host.clock import boot_time
 from flyq.host.daemon_executor import DaemonExecutor
-from flyq.host.interpreter import module_command, module_environment
+from flyq.host.interpreter import interpreter_options, module_command, module_environment
 from flyq.host.signals import SignalHandler
 from flyq.host.standard_streams import flush_standard_streams
 from flyq.model.errors import BrokerUnreachable, FlyqError, HandlerFailed, UnknownTopic
@@ -173,9 +173,13 @@ class WorkerProcess:
         if self._application is not None:
             await self._connect_and_run(self._application)
             return
-        options, command = self._options, module_command("flyq.cli.worker.child")
+        options = self._options
         size = options.concurrency or _CHILDREN
-        environment = {**os.environ, **module_environment()}  # the application needs its `FLYQ_` variables
+        if options.launch is None:
+            command = module_command("flyq.cli.worker.child", interpreter_options())
+            environment = {**os.environ, **module_environment()}  # the application needs its `FLYQ_` variables
+        else:
+            command, environment = options.launch.child_command, options.launch.child_environment()
         settings = PoolSettings(command, environment, options, size, options.max_jobs, options.max_memory)
         self._pool = ChildPool(settings, self._fail)
         try:
@@ -224,6 +228,7 @@ class WorkerProcess:
             producer = await stack.enter_async_context(client.producer(transactional_id=options.transactional_id))
         if not application.is_async:
             executor = stack.enter_context(DaemonExecutor(application.concurrency, "flyq-handler"))
+        on_dead_letter = self._pool.log_failure if self._pool is not None and options.launch is not None else None
         return RunSettings(
             application.concurrency,
             options.ordering or "key",
@@ -234,7 +239,7 @@ class WorkerProcess:
             executor=executor,
             producer=producer,
             exactly_once=None if options.transactional_id is None else producer,
-            supervision=Supervision(self._meter.observe if self._measured else None, self._pool),
+            supervision=Supervision(self._meter.observe if self._measured else None, self._pool, on_dead_letter),
             time_limit=TimeLimit(options.handler_timeout_ms / 1000, "--handler-timeout"),
         )
 

@@ -87,7 +87,8 @@ class Attempts:
         self._spans = spans
         self._on_hung = on_hung
         self._take_next = take_next
-        self._on_call, children = settings.supervision or Supervision()
+        self._on_call, children, _ = settings.supervision or Supervision()
+        self._is_isolated = children is not None
         self._tracked_producer = settings.producer if settings.exactly_once is None else None
         self._is_supervised = settings.supervision is not None
         self._is_blocking = settings.has_blocking_producer
@@ -220,7 +221,8 @@ class Attempts:
             raise Abandoned from None
         if call.timed_out_at is not None:
             call.task.uncancel()
-            return self._timeout(call, "", None if type(error) is Abandoned else error)
+            shows_handler = type(error) is not Abandoned and not self._is_isolated
+            return self._timeout(call, "", error if shows_handler else None)
         kind = type(error)
         if issubclass(kind, asyncio.CancelledError):
             if call.task.cancelling():

@@ -17,13 +17,15 @@ from typing import Any
 
 from flyq.client import tracing
 from flyq.client.coroutines import run_returned
+from flyq.client.events import log
 from flyq.client.handlers.call import Call, current_call
 from flyq.client.handlers.callers import exit_fork
 from flyq.client.handlers.child_messages import LENGTH_BYTES, Finished, Ready, frame
-from flyq.client.handlers.failure import Failure, assess
+from flyq.client.handlers.failure import Failure, FailureLogger, assess
 from flyq.client.handlers.remote_producer import AsyncRemoteProducer, RemoteProducer, Request
 from flyq.client.handlers.sends import TrackedSends
 from flyq.client.handlers.signature import is_async
+from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
 from flyq.client.tracing.attempts import AttemptSpans
@@ -83,6 +85,7 @@ class ChildServer:
         deserializer: RecordDeserializer | None,
         retry: Retry,
         spans: AttemptSpans,
+        log_failure: FailureLogger | None,
     ) -> None:
         self._channel = channel
         self._handler = handler
@@ -91,6 +94,7 @@ class ChildServer:
         self._deserializer = deserializer
         self._retry = retry
         self._spans = spans
+        self._log_failure = log_failure
         # One loop serves all calls, because connection pools belong to their loop.
         self._runner = asyncio.Runner(loop_factory=new_event_loop)
 
@@ -101,13 +105,27 @@ class ChildServer:
         channel.send(Ready(self._takes_producer, known, extra))
         with closing(self._runner):
             while channel.is_intact:
-                record, number = channel.receive_call()
-                with self._spans.process(record, number):
-                    failure = copy_context().run(self._attempt, Call(record, number, self._retry.attempts))
-                    if failure is not None:
-                        self._spans.failed(record, failure.error, failure.summary)
+                record, work = channel.receive_call()
+                failure = self._logged(record, work) if isinstance(work, Failure) else self._process(record, work)
                 flush_standard_streams()  # the next call may end with a kill
                 channel.send(Finished(failure and failure._replace(error=None), channel.is_intact))
+
+    def _process(self, record: ConsumerRecord, number: int) -> Failure | None:
+        with self._spans.process(record, number):
+            if (failure := copy_context().run(self._attempt, Call(record, number, self._retry.attempts))) is None:
+                return None
+            self._spans.failed(record, failure.error, failure.summary)
+            may_run_again = failure.is_retriable or failure.postpone_ms is not None
+            return failure if may_run_again else self._logged(record, failure)
+
+    def _logged(self, record: ConsumerRecord, failure: Failure) -> Failure:
+        if self._log_failure is None:
+            return failure
+        try:
+            self._log_failure(record, failure)
+        except Exception:
+            log.warning("a logging handler of the application failed", exc_info=True)
+        return failure._replace(is_logged=True)
 
     def _attempt(self, call: Call) -> Failure | None:
         current_call.set(call)

@@ -1,7 +1,8 @@
 """The messages between a `ChildPool` and its children: pickles, each after its length.
 
 The parent sends its options, and gets `Ready` or a `FlyqError`. For each call, it sends the record and the attempt's
-number, responds to every producer `Request`, and gets `Finished`. No message holds an object of the application.
+number, responds to every producer `Request`, and gets `Finished`. Instead of the number, it may send a final `Failure`
+for the child to log. No message holds an object of the application.
 
 Before a child reads a call, it writes a byte to a second socket, which does not wake the parent. The first socket
 cannot show whether a call began: a dying process closes it before its exit can be seen, and a fork may hold it open.

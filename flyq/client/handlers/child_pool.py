@@ -15,10 +15,11 @@ from typing import Any, NamedTuple
 
 from flyq.client import tracing
 from flyq.client.events import log
-from flyq.client.handlers.call import Call
+from flyq.client.handlers.call import Call, name_of
 from flyq.client.handlers.child_messages import LENGTH_BYTES, Finished, Ready, frame
-from flyq.client.handlers.failure import Failed, describe
+from flyq.client.handlers.failure import Failed, Failure, describe
 from flyq.client.handlers.remote_producer import ProducerServer, Request
+from flyq.client.records import ConsumerRecord
 from flyq.host.clock import boot_time
 from flyq.host.process import resident_bytes
 from flyq.host.process_group import ProcessGroup, describe_exit, reap_orphans
@@ -30,6 +31,8 @@ _POLL_SECONDS = 0.1
 _EXIT_POLL_SECONDS = 0.01
 _EXIT_SECONDS = 10.0
 """The time for a child's exit handlers, which flush its own producers and telemetry."""
+_LOGGING_SECONDS = 60.0
+"""The time for a child to log a failure, which may send mail."""
 _RESTART_SECONDS = 1.0
 _MAX_FAILED_STARTS = 5
 
@@ -115,6 +118,7 @@ class ChildPool:
         self._tasks: list[asyncio.Task[None]] = []
         self._first: asyncio.Future[Ready] = asyncio.get_running_loop().create_future()
         self._starting: dict[int, float] = {}
+        self._logging: set[asyncio.Task[None]] = set()
 
     async def start(self) -> Ready:
         """Wait until the children have imported the application."""
@@ -127,9 +131,13 @@ class ChildPool:
 
     async def aclose(self) -> None:
         self._first.cancel()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        try:
+            if self._logging:
+                await asyncio.wait(self._logging, timeout=_EXIT_SECONDS / 2)
+        finally:
+            for task in (tasks := [*self._logging, *self._tasks]):
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
 
     @property
     def oldest_import(self) -> float:
@@ -181,6 +189,31 @@ class ChildPool:
             child.retired.set()
             call.replacement = child.replaced
         return message
+
+    def log_failure(self, record: ConsumerRecord, failure: Failure) -> None:
+        """A `FailureLogger`. Only children have the application's logging, so the next idle one does the work."""
+        if not failure.is_logged:
+            self._logging.add(task := asyncio.create_task(self._log_in_child(record, failure._replace(error=None))))
+            task.add_done_callback(self._logging.discard)
+
+    async def _log_in_child(self, record: ConsumerRecord, failure: Failure) -> None:
+        while True:
+            if (child := await self._idle.get()).retired.is_set():
+                continue
+            try:
+                async with asyncio.timeout(_LOGGING_SECONDS):
+                    await child.exchange((record, failure))
+            except (EOFError, OSError):  # including the timeout
+                child.process.kill()
+                child.retired.set()
+                await child.ended.wait()
+                if not child.ended_in_call:
+                    continue
+                log.warning("process %d ended while it logged the failure of %s", child.process.pid, name_of(record))
+            else:
+                child.take_start()
+                self._idle.put_nowait(child)
+            return
 
     def _is_too_large(self, child: _Child) -> bool:
         if self._settings.max_memory is None:

@@ -14,6 +14,7 @@ from flyq.client.handlers.call import Call
 from flyq.client.handlers.control import Fail, RetryAfter
 from flyq.client.producer.attempt import OUTPUT_TOPIC
 from flyq.client.producer.misuse import affects_every_record, with_causes
+from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Retry
 from flyq.model.errors import ClientClosed, FlyqError, UndecodableRecord
 
@@ -39,6 +40,7 @@ class Failure(NamedTuple):
         output_errors: Its causes that name an unusable output topic of an exactly-once run.
         was_skipped: Whether the handler was not called, because its previous call for the record still runs.
         postpone_ms: The delay of a `Postpone`.
+        is_logged: Whether a child process has passed it to its `FailureLogger`.
     """
 
     error: BaseException | None
@@ -53,10 +55,17 @@ class Failure(NamedTuple):
     output_errors: tuple[FlyqError, ...] = ()
     was_skipped: bool = False
     postpone_ms: int | None = None
+    is_logged: bool = False
 
     @property
     def for_log(self) -> BaseException | str:
+        if self.is_logged:
+            return ""
         return self.traceback.decode() if self.error is None else self.error
+
+
+FailureLogger = Callable[[ConsumerRecord, Failure], None]
+"""Reports a record's final failure in the application's own log."""
 
 
 class Failed(Exception):
@@ -103,6 +112,8 @@ def assess(error: BaseException, call: Call, retry: Retry) -> Failure:
         return error.failure
     if type(error) is Postpone:
         return assess(error.reason, call, retry)._replace(postpone_ms=error.delay_ms)
+    if issubclass(type(error), Exception):
+        _or_default(lambda: _drop_calling_frames(error), None)
     # These have a meaning to generators and event loops, so they must not be raised again.
     if issubclass(type(error), StopIteration) or not issubclass(type(error), Exception):
         cause, error = error, RuntimeError(f"the handler raised {describe(error).text}")
@@ -116,6 +127,15 @@ def assess(error: BaseException, call: Call, retry: Retry) -> Failure:
         is_closed=any(isinstance(cause, ClientClosed) for cause in causes),
         output_errors=_or_default(lambda: tuple(cause for cause in causes if OUTPUT_TOPIC in cause.details), ()),
     )
+
+
+def _drop_calling_frames(error: BaseException) -> None:
+    """Start the traceback at the application's first frame, if it has one."""
+    entry = error.__traceback__
+    while entry is not None and str(entry.tb_frame.f_globals.get("__name__")).startswith("flyq."):
+        entry = entry.tb_next
+    if entry is not None:
+        BaseException.with_traceback(error, entry)
 
 
 def _decide(error: BaseException, call: Call, retry: Retry) -> tuple[bool, float | None]:

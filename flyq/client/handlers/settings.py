@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from flyq.client.arguments import to_ms
 from flyq.client.handlers.call import Caller
+from flyq.client.handlers.failure import FailureLogger
 from flyq.client.producer.producer import Producer
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
@@ -21,10 +22,12 @@ class Supervision(NamedTuple):
     Attributes:
         on_call: Receives the topic, success and duration of each attempt, in any thread.
         children: Makes the calls in child processes, instead of the run's handler.
+        on_dead_letter: Receives each job whose dead letter is stored, and its failure.
     """
 
     on_call: Callable[[str, bool, float], None] | None = None
     children: Caller | None = None
+    on_dead_letter: FailureLogger | None = None
 
 
 class TimeLimit(NamedTuple):

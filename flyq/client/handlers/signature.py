@@ -22,6 +22,8 @@ def checked_handler(handler: Callable[..., Any] | None, settings: RunSettings) -
     checked = refuse_generator(handler)
     if settings.executor is not None and inspect.iscoroutinefunction(handler):
         raise UsageError("executor is for plain functions; a coroutine function runs on the event loop")
+    if any(kind.__name__ == "InterpreterPoolExecutor" for kind in type(settings.executor).__mro__):  # Python 3.14
+        raise UsageError("handlers cannot run in subinterpreters; use a thread or process pool as the executor")
     if settings.producer is not None:
         _check_producer(settings)
     check_parameters("the handler", handler, takes_producer=settings.producer is not None)

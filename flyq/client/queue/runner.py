@@ -250,6 +250,8 @@ class JobRunner(HandlerRun):
                 del self._kept[next(iter(self._kept))]
             self._jobs.finish(job, RETURN, self._delay_ms(job, DEAD_LETTER_RETRY_SECONDS))
         else:
+            if (supervision := self._settings.supervision) is not None and supervision.on_dead_letter is not None:
+                supervision.on_dead_letter(job.record, failure)
             self._jobs.finish(job, ACCEPT)
 
     @contextmanager

@@ -1,6 +1,7 @@
 """The parts of the contract that only the `run` methods have."""
 
 import asyncio
+import concurrent.futures
 import functools
 import inspect
 import multiprocessing
@@ -34,6 +35,15 @@ def reader_of(client, source, limit_ms=LONG_MS):
     if source == "queue":
         return client.worker("in", group_id="g", job_timeout_ms=limit_ms)
     return client.consumer("in", group_id="g", auto_offset_reset="earliest", max_poll_interval_ms=limit_ms)
+
+
+@SOURCES
+async def test_subinterpreters_are_refused(client, source):
+    name = "InterpreterPoolExecutor"
+    kind = getattr(concurrent.futures, name, None) or type(name, (ThreadPoolExecutor,), {})  # new in Python 3.14
+    async with reader_of(client, source) as reader, asyncio.timeout(HANG_SECONDS):
+        with kind() as pool, pytest.raises(e.UsageError, match="subinterpreters"):
+            await reader.run(print, executor=pool, **ONCE)
 
 
 @SOURCES

@@ -35,3 +35,21 @@ def test_child_runs_the_same_uninstalled_package(tmp_path) -> None:
     )
     printed = subprocess.check_output([sys.executable, str(tmp_path / "main.py")], text=True, timeout=60)
     assert Path(printed.strip()).parent == tmp_path.resolve() / "flyq"
+
+
+SHOW = """
+import subprocess, sys
+from flyq.host.interpreter import program_command
+
+print(sys.flags, sorted(set(sys.warnoptions)), sys._xoptions, sys.stdout.write_through, __file__, flush=True)
+if sys.argv[1:]:
+    subprocess.run(program_command())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("arguments", ["-uOO -bb -Wd -X utf8 -Xint_max_str_digits=700 show.py", "-EBsm show"])
+def test_a_program_runs_again_with_its_options(tmp_path, arguments) -> None:
+    (tmp_path / "show.py").write_text(SHOW)
+    first, second = subprocess.check_output([sys.executable, *arguments.split(), "again"], cwd=tmp_path).splitlines()
+    assert first == second

@@ -1,21 +1,30 @@
-"""`manage.py flyq_worker` replaces its process with `flyq worker --isolate`, whose parent holds no application."""
+"""`manage.py flyq_worker` replaces its process with `flyq worker --isolate`, whose parent holds no application.
+
+Each child runs the same command line again, so that it has whatever `manage.py` sets up.
+"""
 
 from __future__ import annotations
 
 import json
 import os
 import sys
-from argparse import ArgumentParser
+from argparse import SUPPRESS, ArgumentParser
 from itertools import takewhile
 from typing import Any
 
 from django import db
+from django.conf import settings
 from django.core.management import BaseCommand, CommandError
 
-from flyq.host.interpreter import module_command
+from flyq.cli.common.django_settings import SETTING
+from flyq.cli.worker import child
+from flyq.cli.worker.launch import Launch
+from flyq.host.interpreter import interpreter_options, module_command, program_command
 from flyq.host.standard_streams import flush_standard_streams
+from flyq.model.errors import ConfigError
 from flyq.model.nearest import did_you_mean
-from flyq.tasks.django import worker
+from flyq.tasks.django import failures, worker
+from flyq.tasks.django.connection import connection_settings
 
 _WORKER_OPTIONS = {
     "concurrency": ("N", "Number of child processes. Default: 4."),
@@ -32,26 +41,49 @@ _WORKER_OPTIONS = {
 
 class Command(BaseCommand):
     help = "Run the tasks of a FlyQ backend in child processes, until SIGTERM or Ctrl-C."
+    _is_whole_program = False
+    """False if a program with other work calls this command. A child must not repeat that work."""
+
+    def run_from_argv(self, argv: list[str]) -> None:
+        self._is_whole_program = argv[1:] == sys.argv[1:] == sys.orig_argv[1 - len(argv) :]
+        super().run_from_argv(argv)
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         parser.add_argument("--backend", default="default", metavar="ALIAS", help="Entry of TASKS. Default: default.")
         parser.add_argument("-q", "--queue", action="append", help="Queue to work on. Repeatable. Default: all.")
         parser.add_argument("--reload", action="store_true", help="Restart when a Python file changes.")
+        parser.add_argument("--worker-child", help=SUPPRESS)
         for name, (metavar, text) in _WORKER_OPTIONS.items():
             parser.add_argument(f"--{name}", metavar=metavar, help=text)
         parser.set_defaults(attempts=1)  # Django promises no retries, so a task may not expect one
         parser.set_defaults(shutdown_timeout="25s")  # Kubernetes waits for 30 s
 
     def handle(self, *args: Any, backend: str, queue: list[str] | None, reload: bool, **options: Any) -> None:
+        if descriptors := options.get("worker_child"):
+            child.main(descriptors)
+            return
         if not os.environ.get("DJANGO_SETTINGS_MODULE"):
             raise CommandError("set DJANGO_SETTINGS_MODULE, from which the child processes load the settings")
         command = [*module_command("flyq"), "worker", f"{worker.__name__}:handle", "--isolate", *["--reload"] * reload]
         given = {name: options[name.replace("-", "_")] for name in _WORKER_OPTIONS}
         command += [f"--{name}={value}" for name, value in given.items() if value is not None]
         command += [f"--schedules={worker.__name__}:schedules", *_topic_arguments(backend, queue or [])]
+        environment = self._launch().parent_environment()
         db.connections.close_all()
         flush_standard_streams()
-        os.execve(sys.executable, command, {**os.environ, "PYTHONPATH": _project_path()})  # noqa: S606
+        os.execve(sys.executable, command, environment)  # noqa: S606
+
+    def _launch(self) -> Launch:
+        try:
+            connection_settings()  # the system checks may have been skipped
+        except ConfigError as error:
+            raise CommandError(error.message) from None
+        if self._is_whole_program and (program := program_command()):
+            command = [*program, *sys.argv[1:], "--skip-checks", "--worker-child"]
+        else:
+            command = module_command(child.__name__, interpreter_options())
+        connection, path = dict(getattr(settings, SETTING, {})), list(map(os.path.abspath, sys.path))
+        return Launch(connection, command, path, _project_path(), f"{failures.__name__}:log_failure")
 
 
 def _topic_arguments(alias: str, selected: list[str]) -> list[str]:
