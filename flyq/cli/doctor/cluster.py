@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from flyq.cli.admin.raft import current_voters, even_voters_warning
@@ -18,6 +19,7 @@ MAX_RAFT_LAG = 10_000
 """Tolerated lag in Raft entries; a healthy follower is only a few behind."""
 INDEX_STALE_SECONDS = 600
 """Time allowed for a background index build. Matches the FlyqIndexStale alert."""
+_MAX_LISTED_DELETIONS = 5
 _SEVERITY: Mapping[str, str] = {
     codes.UNDER_REPLICATED: WARNING,
     codes.FOLLOWER_LAG: WARNING,
@@ -102,6 +104,21 @@ def partitions(facts: Facts) -> Iterator[Finding]:
     if cluster.controller is not None:  # without a controller, partition state may be stale
         observation = f"{cluster.partitions} have a leader and all replicas in sync"
         yield Finding(OK, codes.UNDER_REPLICATED, "partitions", observation)
+
+
+def undone_deletions(facts: Facts) -> Iterator[Finding]:
+    """Report leaders that serve deleted records, each with the command that deletes them again."""
+    for it in facts.undone_deletions[:_MAX_LISTED_DELETIONS]:
+        observation = (
+            f"the leader serves offsets {it.leader_start} to {it.follower_start - 1}, "
+            f"which broker {it.follower} has deleted"
+        )
+        command = f"delete-records -p {it.partition} --before {it.follower_start} -- {shlex.quote(it.topic)}"
+        advice = f"if you deleted them, run flyq admin partitions {command}; retention repeats its own deletions"
+        yield Finding(WARNING, codes.DELETION_UNDONE, f"{it.topic}-{it.partition}", observation, advice)
+    if rest := len(facts.undone_deletions[_MAX_LISTED_DELETIONS:]):
+        advice = "resolve the listed ones and run flyq doctor again"
+        yield Finding(WARNING, codes.DELETION_UNDONE, f"{rest} more partitions", "the same problem", advice)
 
 
 def groups(facts: Facts) -> Iterator[Finding]:

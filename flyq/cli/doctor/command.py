@@ -12,7 +12,7 @@ from flyq.cli.common.file_errors import naming_file
 from flyq.cli.common.options import format_option, target_options
 from flyq.cli.common.output import Column, emit, note
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.doctor import brokers, cluster, expiry, log_starts, partitioners, racks, transactions
+from flyq.cli.doctor import brokers, cluster, expiry, partitioners, racks, transactions
 from flyq.cli.doctor.bundle import files, pack
 from flyq.cli.doctor.facts import Facts, collect
 from flyq.cli.doctor.finding import Finding, by_severity
@@ -33,7 +33,7 @@ CHECKS = (
     brokers.brokers,
     cluster.raft,
     cluster.partitions,
-    log_starts.undone_deletions,
+    cluster.undone_deletions,
     racks.placement,
     cluster.groups,
     cluster.group_lag,

@@ -2,21 +2,14 @@
 
 from __future__ import annotations
 
-import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from flyq.cli.doctor.finding import WARNING, Finding
-from flyq.model import reasons as codes
-
 if TYPE_CHECKING:
-    from flyq.cli.doctor.facts import Facts
     from flyq.client.admin.admin import Admin
     from flyq.client.admin.topics import BrokerLog
-
-MAX_LISTED = 5
 
 
 class UndoneDeletion(msgspec.Struct):
@@ -57,18 +50,3 @@ def _starts(logs: Iterable[BrokerLog]) -> dict[tuple[str, int, int], int]:
         for it in logs
         if it.log.log_start_offset >= 0
     }
-
-
-def undone_deletions(facts: Facts) -> Iterator[Finding]:
-    """Report each partition with the command that deletes its records again."""
-    for it in facts.undone_deletions[:MAX_LISTED]:
-        observation = (
-            f"the leader serves offsets {it.leader_start} to {it.follower_start - 1}, "
-            f"which broker {it.follower} has deleted"
-        )
-        command = f"delete-records -p {it.partition} --before {it.follower_start} -- {shlex.quote(it.topic)}"
-        advice = f"if you deleted them, run flyq admin partitions {command}; retention repeats its own deletions"
-        yield Finding(WARNING, codes.DELETION_UNDONE, f"{it.topic}-{it.partition}", observation, advice)
-    if rest := len(facts.undone_deletions[MAX_LISTED:]):
-        advice = "resolve the listed ones and run flyq doctor again"
-        yield Finding(WARNING, codes.DELETION_UNDONE, f"{rest} more partitions", "the same problem", advice)
