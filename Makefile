@@ -3,6 +3,7 @@
 #   make test             tests of every area                                    ARGS="-k words"
 #   make test-slow        all other tests, except those of make lint
 #   make test-pure        client, record and protocol tests without the accelerator
+#   make test-debian      the unit tests of make test on Debian 12's Python 3.11.2
 #   make lint             ruff, mypy, and the checks of layers and style
 #   make docs             build the manual in build/manual; any warning fails
 #   make release          build and check the sdist, wheels, chart and image     PYTHONS="python3.12 ..." ARGS=--help
@@ -55,7 +56,7 @@ FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 pyt
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
 .PHONY: demo test test-slow test-pure lint docs release kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions failover soak clean
-.PHONY: kafka-environments install-accelerator install-packages
+.PHONY: test-debian kafka-environments install-accelerator install-packages
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
@@ -71,6 +72,13 @@ test-pure: $(VENV)/.installed-test
 	FLYQ_NO_EXTENSIONS=1 $(PY) -m tests.run_all -m "long or not slow" tests/unit/client tests/unit/records tests/unit/protocol \
 		tests/integration/test_client_*.py tests/integration/sync tests/integration/test_mixed_formats.py tests/integration/kafka/test_data.py \
 		tests/conformance/handlers/test_series.py tests/conformance/handlers/test_unconfirmed.py $(ARGS)
+
+# Its standard library has faults that 3.11.5 fixed. It uses the packages of .venv, which must also have Python 3.11.
+test-debian: $(VENV)/.installed-test
+	/usr/bin/python3.11 -m venv --without-pip --clear $(VENV)/debian
+	echo "import site; site.addsitedir('$(CURDIR)/$(VENV)/lib/python3.11/site-packages')" \
+		> $(VENV)/debian/lib/python3.11/site-packages/shared.pth
+	$(VENV)/debian/bin/python -m tests.run_all -m "not slow" tests/unit $(ARGS)
 
 lint: $(VENV)/.installed-test
 	$(PY) -m pytest $(LINT) $(ARGS)
