@@ -193,7 +193,9 @@ class ChildPool:
     def log_failure(self, record: ConsumerRecord, failure: Failure) -> None:
         """A `FailureLogger`. Only children have the application's logging, so the next idle one does the work."""
         if not failure.is_logged:
-            self._logging.add(task := asyncio.create_task(self._log_in_child(record, failure._replace(error=None))))
+            failure = failure._replace(error=None)
+            task = start_loop("flyq-failure-logger", self._log_in_child, record, failure, on_failure=self._on_failure)
+            self._logging.add(task)
             task.add_done_callback(self._logging.discard)
 
     async def _log_in_child(self, record: ConsumerRecord, failure: Failure) -> None:
