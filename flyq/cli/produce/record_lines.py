@@ -151,7 +151,8 @@ _FIELDS = frozenset(JsonRecord.__struct_fields__)
 _KCAT_FIELDS = frozenset(("topic", "partition", "offset", "tstype", "ts", "broker", "headers", "key", "payload"))
 _KCAT_FIELDS |= {"key_schema_id", "value_schema_id"}  # with -s avro
 _LETTER_FIELDS = {"id", "source_topic", "source_partition", "source_offset", "group", "attempts", "error", "traceback"}
-_ANNOTATIONS = ({"committed"}, {"waiting"}, _LETTER_FIELDS, _LETTER_FIELDS | {"waiting"})
+_LETTERS = (_LETTER_FIELDS, _LETTER_FIELDS | {"name"})  # releases up to 0.5.0 print no name
+_ANNOTATIONS = ({"committed"}, {"waiting"}, *_LETTERS, *(fields | {"waiting"} for fields in _LETTERS))
 """The further fields that FlyQ prints beside a record's offset. They are derived from the record, and hold no data."""
 _INCOMPLETE_MARKERS = ("cut", "key_error", "payload_error")
 """The REST API and kcat add these fields if they do not print the whole record."""

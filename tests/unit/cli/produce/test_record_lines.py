@@ -142,7 +142,7 @@ def test_what_other_commands_print_is_read_without_a_warning(capsys: pytest.Capt
     kcat |= {"headers": ["h", "1"], "key": "k", "payload": "v"}
     for document in (
         *(printed, printed | {"committed": None}, printed | {"waiting": True}),
-        *(letter, letter | {"waiting": True}),
+        *(letter, letter | {"waiting": True}, {field: letter[field] for field in letter.keys() - {"name"}}),
         *(kcat, kcat | {"key_schema_id": 1, "value_schema_id": 2}),
     ):
         assert plain("json")(json.dumps(document).encode()) == Message(b"v", b"k", [("h", b"1")], 2)
