@@ -12,7 +12,7 @@ from array import array
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from functools import cached_property
-from itertools import pairwise
+from itertools import compress, pairwise
 
 from msgspec.structs import replace
 
@@ -23,6 +23,8 @@ from flyq.model.share_runs import MAX_DELIVERY_COUNT, Run
 _HEADER = struct.Struct("<QQQH3B")
 """`since_ms`, the bases of the due times and of the offsets, the number of records, and the width of each column."""
 _TYPE_CODES = {1: "B", 2: "H", 4: "I", 8: "Q"}
+_UNATTEMPTED, _ATTEMPTED = bytes(n < 2 for n in range(256)), bytes(n >= 2 for n in range(256))
+"""Tables that translate the bytes of the last column to flags."""
 
 
 def encode_page(number: int, runs: Sequence[Run], since_ms: int) -> ParkedPage:
@@ -111,11 +113,18 @@ class PageReader:
         if 0 not in data and 1 not in data:
             return (), rows
         later = rows[due:]
-        return [row for row in later if counts[row] < 2], [*rows[:due], *(row for row in later if counts[row] >= 2)]
+        if counts.itemsize == 1 and isinstance(later, range):
+            data = data[later.start :]
+        else:
+            data = bytes([min(counts[row], 2) for row in later])
+        scheduled, others = (compress(later, data.translate(table)) for table in (_UNATTEMPTED, _ATTEMPTED))
+        return [*scheduled], [*rows[:due], *others]
 
-    def first_of(self, rows: Sequence[int]) -> int:
-        """Return the lowest offset in some rows."""
-        return self._base_offset + min(map(self._offsets.__getitem__, rows))
+    def lowest_offset(self, rows: Sequence[int], limit: int) -> int:
+        """Return the lowest offset in some rows, or `limit` if that is lower."""
+        if not rows or limit <= self._base_offset:
+            return limit
+        return min(limit, self._base_offset + min(map(self._offsets.__getitem__, rows)))
 
     def runs_at(self, rows: Sequence[int]) -> Iterator[Run]:
         """Yield the records in some rows, as one run each."""

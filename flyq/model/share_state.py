@@ -39,7 +39,8 @@ def with_scheduled(offset: int, state: ShareState, wall_ms: int) -> ShareState:
     if not count:
         return state
     first = next((run.first for run in runs if not run.is_scheduled(wall_ms)), state.next)
-    first = min([first, *(page.first_of(others) for page, _, others in pages if others)])
+    for page, _, others in pages:
+        first = page.lowest_offset(others, first)
     return replace(state, scheduled=count, first_unscheduled=first)
 
 

@@ -121,7 +121,7 @@ async def test_running_and_retrying_jobs_are_listed(flyq, address, topic):
     assert "no-such-queue" in (await jobs("no-such-queue")).err
 
 
-async def test_scheduled_jobs_are_shown_apart_and_json_keeps_its_values(flyq, address, topic):
+async def test_scheduled_jobs_are_shown_apart_and_json_keeps_its_values(flyq, address, topic, monkeypatch):
     async def table(*command):
         return [line.split() for line in (await asyncio.to_thread(flyq, *command)).out.decode().splitlines()]
 
@@ -132,6 +132,7 @@ async def test_scheduled_jobs_are_shown_apart_and_json_keeps_its_values(flyq, ad
         send = partial(producer.send, topic, partition=0, timestamp=int(time.time() - 86_400) * 1000)
         await send(b"", key=b"k", headers={"flyq-name": "later\x1b", **not_before(7_200)})
         await send(b"", key=b"sooner", headers=not_before(3_600))
+    monkeypatch.setattr("flyq.cli.admin.groups.jobs._LEADER_TIMEOUT_SECONDS", START_SECONDS)
     jobs, describe = ("admin", "groups", "jobs", topic), ("admin", "groups", "describe", topic)
     async with queue(address, topic, [b"fail"], JobCounts(retrying=3, not_due=3, scheduled=2), 8):
         assert [(row[0], row[4]) for row in (await table(*jobs))[1:]] == [
@@ -142,7 +143,8 @@ async def test_scheduled_jobs_are_shown_apart_and_json_keeps_its_values(flyq, ad
         for option, offsets in (("--limit=1", ["2"]), ("--state=retrying", ["2"]), ("--state=scheduled", ["1", "0"])):
             assert [row[row.index(topic) + 2] for row in (await table(*jobs, option))[1:]] == offsets
         path = f"/v1/groups/{topic}/jobs?state=retrying"
-        for found in (await document(*jobs, "--state=retrying"), json.loads(await page(address, f"{path}&names=1"))):
+        named = json.loads(await page(address, f"{path}&names=1", "sooner"))  # a slow read leaves out names
+        for found in (await document(*jobs, "--state=retrying"), named):
             assert sorted(
                 (it["offset"], it["state"], it["scheduled"], it["name"], it["key"]) for it in found["jobs"]
             ) == [

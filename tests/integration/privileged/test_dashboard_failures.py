@@ -119,8 +119,10 @@ async def test_named_jobs_and_letters(cluster, browser, tmp_path):
         run = asyncio.create_task(worker.run(handle, concurrency=8, **options))
         await show(browser, cluster, "dead-letters/dead", "4 letters waiting")
         await show(browser, cluster, "groups/tasks", "1 job scheduled")
-        names = [(await rows(browser, f".{state}", 1))[0][0] for state in ("running", "retrying", "scheduled")]
-        assert names == [invoice, shown := job_name([("flyq-name", odd.encode())]), "shop.tasks.remind"]
+        shown = job_name([("flyq-name", odd.encode())])
+        for state, name in (("running", invoice), ("retrying", shown), ("scheduled", "shop.tasks.remind")):
+            await rows(browser, f".{state}", 1)
+            await browser.until(f"document.querySelector('.{state} td').innerText === {json.dumps(name)}")
         assert await browser.evaluate("[...document.querySelectorAll('.head .warn')].map((it) => it.innerText)") == [
             "1 job retrying"
         ]
