@@ -6,6 +6,7 @@ import zlib
 from collections import Counter
 from collections.abc import Callable
 from itertools import combinations
+from math import comb, log
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -27,6 +28,7 @@ KEY_HASHES: dict[str, Callable[[bytes], int]] = {
 _RECORDS_PER_PARTITION = 1000
 _MIN_EXPLAINED = 0.9
 """Round-robin and added partitions also split keys, but two hashes explain at most about half of those by chance."""
+_MAX_CHANCE = 0.001
 
 
 class KeySample:
@@ -80,6 +82,13 @@ class KeySample:
             if explained[best] >= _MIN_EXPLAINED * len(keys):
                 return len(keys), best
         return len(keys), ()
+
+    def may_be_chance(self, names: tuple[str, ...]) -> bool:
+        """Whether so few keys are split that the hashes `names` may also match partitions chosen in another way."""
+        explained = [self._explains(names, key) for key, partitions in self._partitions.items() if len(partitions) > 1]
+        # One hash may really be in use. Each of the others then hits a key's second partition once in `count` times.
+        ways = comb(len(KEY_HASHES), len(names)) * comb(len(explained), sum(explained))
+        return log(ways) + sum(explained) * log((len(names) - 1) / self._count) > log(_MAX_CHANCE)
 
     def _explains(self, names: tuple[str, ...], key: tuple[int, ...]) -> bool:
         hashes = dict(zip(KEY_HASHES, key, strict=True))

@@ -38,6 +38,7 @@ class SplitKeys(msgspec.Struct):
     sampled: int
     split: int
     hashes: tuple[str, ...]
+    may_be_chance: bool
 
 
 class KeyFacts(msgspec.Struct):
@@ -75,8 +76,11 @@ async def sample_keys(cluster: Cluster, topics: Sequence[m.TopicDescription]) ->
             return
         split, hashes = sample.split()
         if hashes:
-            facts.split.append(SplitKeys(topic.name, _setting(topic, "partitioner"), len(sample), split, hashes))
-        if bytes_left > 0:
+            partitioner, chance = _setting(topic, "partitioner"), sample.may_be_chance(hashes)
+            facts.split.append(SplitKeys(topic.name, partitioner, len(sample), split, hashes, chance))
+        if sample.skipped and not sample:
+            facts.unread[topic.name] = "the latest batches are too large to sample, or invalid"
+        elif bytes_left > 0:
             del facts.unread[topic.name]
 
     with suppress(TimeoutError):

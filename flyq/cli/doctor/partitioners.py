@@ -25,7 +25,10 @@ def mixed_hashes(facts: Facts) -> Iterator[Finding]:
         if KAFKA_MURMUR2 in keys.hashes and KAFKA_CRC32 in keys.hashes:
             fixes.append("give librdkafka's producers partitioner=murmur2_random")
         advice = "; ".join(fixes) or f"the topic has partitioner={wanted} now; check that no producer overrides it"
-        yield Finding(WARNING if fixes else INFO, codes.MIXED_KEY_HASHES, f"topic {keys.topic}", observation, advice)
+        if keys.may_be_chance:
+            advice = f"so few keys can match by chance; only if producers do use these hashes: {advice}"
+        severity = WARNING if fixes and not keys.may_be_chance else INFO
+        yield Finding(severity, codes.MIXED_KEY_HASHES, f"topic {keys.topic}", observation, advice)
     if unread := facts.keys.unread:
         observation = f"the keys of {abbreviate(list(unread))} were not checked: {next(iter(unread.values()))}"
         advice = "check that all producers of a topic hash keys in the same way"

@@ -8,6 +8,7 @@ from flyq.cli.doctor import key_samples
 from flyq.cli.doctor.command import findings
 from flyq.cli.doctor.facts import collect
 from flyq.model.ids import TopicPartition
+from flyq.records import key_sample
 
 pytestmark = pytest.mark.slow
 
@@ -49,6 +50,17 @@ async def test_mixed_hashes_are_reported_with_their_fix(flyq_broker, monkeypatch
         }
         await client.admin.alter_configs("java", {"partitioner": "kafka-murmur2"})
         assert not (await reported())["topic java"].is_problem
+
+        async with client.producer() as producer:
+            for hash_key in key_sample.KEY_HASHES.values():
+                await producer.send("empty", b"", key=b"heartbeat", partition=hash_key(b"heartbeat") % 4)
+        finding = (await reported())["topic empty"]
+        assert not finding.is_problem and "by chance" in finding.advice
+
+    with monkeypatch.context() as patch:
+        patch.setattr(key_sample, "small_body", lambda *arguments: None)
+        [finding] = (await reported()).values()
+        assert not finding.is_problem and "too large to sample" in finding.seen
 
     monkeypatch.setattr(key_samples, "_TOTAL_BYTES", 1)
     [finding] = (await reported()).values()
