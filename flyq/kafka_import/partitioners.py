@@ -7,14 +7,16 @@ from contextlib import nullcontext
 
 from flyq.kafka_import.batches import CHUNK_BYTES
 from flyq.kafka_import.destination import Destination
-from flyq.kafka_import.plan import TopicCopy
+from flyq.kafka_import.plan import PartitionCopy, TopicCopy
 from flyq.kafka_import.report import Report
 from flyq.kafka_import.settings import PARTITIONER
 from flyq.model.limits import KIB
+from flyq.records.header import iter_headers
 from flyq.records.key_sample import KeySample
 
 _PARTITIONS, _OFFSETS, _BYTES = 16, 200, 256 * KIB
 """The sample has the last offsets of some partitions, because older keys may date from a lower partition count."""
+_MIN_RECORDS, _MAX_READS = 50, 8
 
 
 class PartitionerMatcher:
@@ -35,8 +37,7 @@ class PartitionerMatcher:
         sample = KeySample(len(topic.partitions))
         async with self._large_batches if int(configs.get("max.message.bytes", 0)) > CHUNK_BYTES else nullcontext():
             for copy in [copy for copy in topic.partitions if copy.start < copy.end][:_PARTITIONS]:
-                offset = max(copy.start, copy.end - _OFFSETS)
-                sample.add(copy.tp.partition, await self._flyq.read_batches(copy, offset, _BYTES))
+                await self._add_latest(copy, sample)
         state.partitioner, doubt = choose_partitioner(sample, state.partitioner)
         if doubt:
             self._report.warn(
@@ -49,6 +50,17 @@ class PartitionerMatcher:
         if (name := topic.state.partitioner) and name != topic.new.configs.get(PARTITIONER):
             await self._flyq.set_partitioner(topic, name)
             topic.new.configs[PARTITIONER] = topic.state.settings[PARTITIONER] = name
+
+    async def _add_latest(self, copy: PartitionCopy, sample: KeySample) -> None:
+        """Go further back if aborted transactions or compaction have left few records at the last offsets."""
+        end, size = copy.end, 0
+        for _ in range(_MAX_READS):
+            offset = max(copy.start, end - _OFFSETS)
+            sample.add(copy.tp.partition, batches := await self._flyq.read_batches(copy, offset, _BYTES))
+            headers, size = [header for _, header in iter_headers(batches)], size + len(batches)
+            end = headers[0].base_offset if headers else offset
+            if end <= copy.start or size >= _BYTES or sum(header.record_count for header in headers) >= _MIN_RECORDS:
+                return
 
 
 def choose_partitioner(sample: KeySample, earlier: str) -> tuple[str, str]:

@@ -381,20 +381,27 @@ async def test_a_new_leader_that_has_dropped_a_tombstone_does_not_bring_its_key_
     assert [record.key for record in (await contents(m.new))[2]] == [b"b", b"c", b"e"]
 
 
-async def test_a_tombstone_that_was_dropped_between_runs_does_not_bring_its_key_back(m, monkeypatch):
+@pytest.mark.parametrize("interrupted_after", [None, "append", "delete"])
+async def test_a_tombstone_that_was_dropped_between_runs_does_not_bring_its_key_back(m, monkeypatch, interrupted_after):
     """The settings of both runs allow no compaction, but the second lacks offset 0 and its tombstone at offset 3."""
 
     async def fetch(source, leaders, offsets, *arguments):
         return await logs.fetch(source, leaders, {ORDERS: offsets[ORDERS] + (offsets[ORDERS] in (0, 3))}, *arguments)
 
+    async def interrupt():
+        raise Interrupted
+
     await m.run()
     await produce(m.old, "a", None)
     await produce(m.old, "e")
     monkeypatch.setattr("flyq.kafka_import.copier.fetch", fetch)
+    if interrupted_after:
+        after(monkeypatch, interrupted_after, interrupt)
+        with pytest.raises(Interrupted):
+            await m.run(finish=True)
     job = await m.run(finish=True)
-    assert job.report.warnings == [
-        "orders is copied again, because Kafka has compacted new records before they were copied"
-    ]
+    warning = "orders is copied again, because Kafka has compacted new records before they were copied"
+    assert job.report.warnings == ([] if interrupted_after == "delete" else [warning])
     assert [record.key for record in (await contents(m.new))[2]] == [b"b", b"c", b"e"]
     assert (await m.new.admin.group_offsets("billing"))[ORDERS].offset == 2
 

@@ -4,7 +4,11 @@ from random import Random
 
 import pytest
 
-from flyq.kafka_import.partitioners import choose_partitioner
+from flyq.kafka_import.partitioners import PartitionerMatcher, choose_partitioner
+from flyq.kafka_import.plan import Action, TopicCopy
+from flyq.kafka_import.report import Report
+from flyq.kafka_import.state import TopicState
+from flyq.model.messages.core import NewTopic
 from flyq.records import key_sample
 from flyq.records.builder import BatchBuilder, hole_batch
 from flyq.records.header import CONTROL
@@ -45,7 +49,7 @@ def test_one_hash(count, name):
 @pytest.mark.parametrize("names", [(JAVA, NATIVE), (LIBRDKAFKA, NATIVE), (JAVA, LIBRDKAFKA)])
 def test_two_hashes(count, names):
     sample = sampled(count, *names)
-    assert sample.split()[1] == names
+    assert sample.split()[1] == names and not sample.may_be_chance(names)
     name, doubt = choose_partitioner(sample, "earlier")
     assert name == "earlier" and doubt.startswith("no known hash matches all 100")
 
@@ -59,6 +63,34 @@ def test_keys_that_are_split_for_other_reasons(count):
     for producers in ("round-robin", "round-robin"), ((JAVA, count - 1), JAVA), ((NATIVE, count // 2), NATIVE):
         split, hashes = sampled(count, *producers).split()
         assert split and not hashes
+
+
+@pytest.mark.parametrize("count", [2, 3, 12])
+def test_a_few_keys_in_explicit_partitions_prove_nothing(count):
+    random, matches = Random(1), []
+    for number in range(100):
+        sample = KeySample(count)
+        for key in random.sample(KEYS, 1 + number % 3):
+            for partition in random.sample(range(count), 2):
+                sample.add(partition, batch([key]))
+        if hashes := sample.split()[1]:
+            matches.append(sample.may_be_chance(hashes))
+    assert matches and all(matches)
+
+
+async def test_the_import_looks_past_offsets_without_records():
+    """Each partition ends with an aborted transaction."""
+
+    class Copies:
+        async def read_batches(self, copy, offset, max_bytes):
+            keys = [key for key in KEYS if KEY_HASHES[JAVA](key) % 2 == copy.tp.partition]
+            return memoryview(batch(keys) * (offset < len(keys)) + hole_batch(len(keys), copy.end - 1, 0))
+
+    topic = TopicCopy(NewTopic("t", 2), "", Action.CREATE, TopicState("t", 0), None, {})
+    for copy in topic.partitions:
+        copy.end = 10_000
+    await PartitionerMatcher(Copies(), report := Report()).choose(topic)
+    assert (topic.state.partitioner, report.warnings) == (JAVA, [])
 
 
 def test_too_few_keys_to_decide():
