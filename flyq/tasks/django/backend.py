@@ -24,7 +24,7 @@ from flyq.model.names import check_topic_name
 from flyq.outbox.django import publish
 from flyq.tasks.django.checks import check_backend
 from flyq.tasks.django.connection import Connection, with_connection
-from flyq.tasks.django.discovery import check_importable, find_task
+from flyq.tasks.django.discovery import find_task, warn_unless_importable
 from flyq.tasks.django.options import Options, convert
 from flyq.tasks.django.outbox import ask_briefly, check_size, unpublished_events
 from flyq.tasks.django.results import read_events, result_of, task_or_placeholder
@@ -83,8 +83,8 @@ class Backend(BaseTaskBackend):
                 `details["outcome"]` is `"not written"`.
         """
         self.validate_task(task)
-        check_importable(task.func.__module__)  # which this process has imported, but a worker may not have
         find_task(task.module_path)
+        warn_unless_importable(task.module_path)
         now, topic = timezone.now().timestamp(), check_topic_name(self.config.queue_topic(task.queue_name))
         arguments = normalize_json(args), normalize_json(kwargs)
         job = Job(uuid4().hex, task.module_path, *arguments, self.alias, task.queue_name, now)

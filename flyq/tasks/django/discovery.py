@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import ast
 import os
+import re
 import site
 import sys
-from collections.abc import Iterator
 from functools import cache
 from importlib import import_module
-from importlib.machinery import ModuleSpec, PathFinder
+from importlib.machinery import PathFinder
 from importlib.util import find_spec
 from typing import Any
 
@@ -18,6 +17,9 @@ from django.conf import settings
 from django.tasks import Task
 from django.tasks.exceptions import InvalidTask
 
+from flyq.client.events import log
+
+_IMPORT = r"(from django\.tasks|import django\.tasks|from django import .*tasks)\b"
 _PROGRAMS = frozenset({"manage", "setup", "conftest", "wsgi", "asgi"})
 """The usual names of files that lie in a package, but start or configure a program when they are imported."""
 
@@ -36,39 +38,49 @@ def import_task_modules() -> None:
 def find_task(path: str) -> Task:
     """Raises `InvalidTask`, or the error of importing the task's module."""
     module, _, name = path.rpartition(".")
-    if module == "__main__" or module not in sys.modules:
-        check_importable(module)
+    if (module == "__main__" or module not in sys.modules) and (reason := _refusal(module, name)):
+        raise InvalidTask(f"a worker cannot import the module {module[:200]!r}: {reason}")
     task = vars(import_module(module)).get(name)
     if issubclass(type(task), Task):  # `isinstance` would evaluate a lazy object
         return task
     raise InvalidTask(f"{path[:200]!r} is not a function that is declared with @task from django.tasks")
 
 
-@cache  # only of the modules that pass
-def check_importable(module: str) -> None:
-    """Raise `InvalidTask` unless a record may make a worker import the module. This imports nothing."""
-    if reason := _refusal(module):
-        raise InvalidTask(f"a worker cannot import the module {module[:200]!r}: {reason}")
+@cache  # once for each task
+def warn_unless_importable(path: str) -> None:
+    """A sender cannot refuse such a task, because it does not know which modules the workers have imported."""
+    module, _, name = path.rpartition(".")
+    if reason := _refusal(module, name):
+        log.warning("the task %s fails unless workers import its module when they start: %s", path, reason)
 
 
-def _refusal(module: str) -> str | None:
+def _refusal(module: str, name: str) -> str | None:
+    """Return why a record may not make a worker import the module. This imports neither it nor its packages."""
     parts = module.split(".")
     if "__main__" in parts:
         return "it is a script; move the task to a module"
+    if not all(part.isidentifier() for part in parts):
+        return "that is not the name of a module"
     packages = *(app.name for app in apps.get_app_configs()), _project_package()
-    if known := next((package for package in packages if f"{module}.".startswith(f"{package}.")), None):
-        top, rest = getattr(sys.modules.get(known), "__spec__", None), parts[known.count(".") + 1 :]
-    else:
-        top, rest = PathFinder.find_spec(parts[0]), parts[1:]  # other finders can import modules while they search
-    spec = top if all(part.isidentifier() for part in parts) else None
+    known = next((package for package in packages if f"{module}.".startswith(f"{package}.")), None)
+    first = known or parts[0]
+    top: Any = getattr(sys.modules[first], "__spec__", None) if first in sys.modules else find_spec(parts[0])
+    spec, rest = top, parts[first.count(".") + 1 :]
     for part in rest:
         spec = spec and PathFinder.find_spec(part, list(spec.submodule_search_locations or ()))
-    if spec is None or top is None or not (known or _is_in_project(spec.origin or "")):
-        return "it is not in the project or in INSTALLED_APPS"
+    if spec is None:
+        return "there is no such module"
+    is_own = known or _is_in_project(spec.origin or "")
     is_in_package = known or (top.origin is not None and top.submodule_search_locations is not None)
-    if (is_in_package and _PROGRAMS.isdisjoint(rest)) or "django.tasks" in _imports(spec):
+    if is_own and is_in_package and _PROGRAMS.isdisjoint(rest):
         return None
-    return "it may be a script; import django.tasks in it, or move the task to an installed app"
+    if is_own:
+        patterns, reason = [rf"[ \t]*{_IMPORT}"], "it may be a script; import django.tasks in it"
+    else:
+        patterns = [_IMPORT, rf"(async )?def {re.escape(name)}\b"]
+        reason = "it is not in the project or in INSTALLED_APPS, and does not declare the task with django.tasks"
+    source = (hasattr(spec.loader, "get_source") and spec.loader.get_source(spec.name)) or ""
+    return None if all(re.search(f"^{pattern}", source, re.MULTILINE) for pattern in patterns) else reason
 
 
 def _project_package() -> str:
@@ -89,12 +101,3 @@ def _is_in_project(file: str) -> bool:
         return True  # a sender that calls `settings.configure` has no such directory; a worker always has one
     locations = spec.submodule_search_locations or [spec.origin]
     return file.startswith(tuple(os.path.join(os.path.dirname(location), "") for location in locations))
-
-
-def _imports(spec: ModuleSpec) -> Iterator[str]:
-    """Yield the first two parts of each name that the module's source imports."""
-    loader: Any = spec.loader
-    for node in ast.walk(ast.parse((hasattr(loader, "get_source") and loader.get_source(spec.name)) or "")):
-        if isinstance(node, ast.Import | ast.ImportFrom):
-            prefix = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
-            yield from (".".join(f"{prefix}{alias.name}".split(".")[:2]) for alias in node.names)

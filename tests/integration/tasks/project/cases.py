@@ -53,8 +53,17 @@ class Broker:
         self.process.communicate()
 
 
+@pytest.fixture(scope="module")
+def library(tmp_path_factory):
+    """A directory outside the project, from which this process and the worker import."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(directory := tmp_path_factory.mktemp("library"))
+        patch.setenv("PYTHONPATH", str(directory))
+        yield directory
+
+
 @pytest.fixture(scope="module", autouse=True)
-def broker(tmp_path_factory):
+def broker(tmp_path_factory, library):
     """The worker starts before the broker, and outside the project's directory."""
     options = "--queue=default", "--concurrency=1", "--attempts=2", "--backoff=1ms"
     command = [sys.executable, tasks.ROOT / "manage.py", "flyq_worker", *options]
@@ -240,36 +249,61 @@ def test_a_record_imports_no_script_or_library(client, module):
 
 
 OWN_DECORATOR = "from shop.decorators import background as task"
+INDENTED_IMPORT = "try:\n    from django.tasks import task\nexcept ImportError:\n    pass"
 
 
 @pytest.mark.parametrize(
-    ("module", "head", "runs"),
+    ("module", "head"),
     [
-        ("shop.mail", OWN_DECORATOR, True),
-        ("shop.jobs.mail", OWN_DECORATOR, True),
-        ("common.mail", OWN_DECORATOR, True),
-        ("shop.accounts.setup", "from django.tasks import task", True),
-        ("indented", "try:\n    from django.tasks import task\nexcept ImportError:\n    pass", True),
-        ("loose.mail", "from django import tasks\ntask = tasks.task", True),
-        ("loose.other", OWN_DECORATOR, False),
-        ("shop.asgi", OWN_DECORATOR, False),
+        ("shop.mail", OWN_DECORATOR),
+        ("shop.jobs.mail", OWN_DECORATOR),
+        ("common.mail", OWN_DECORATOR),
+        ("shop.accounts.setup", "from django.tasks import task"),
+        ("indented", INDENTED_IMPORT),
+        ("loose.mail", "from django import tasks\ntask = tasks.task"),
     ],
 )
-def test_enqueue_accepts_what_a_worker_runs(module, head, runs):
+def test_enqueue_accepts_what_a_worker_runs(module, head, caplog):
     write_module("common.__init__", "")
     write_module(module, f"{head}\n@task\ndef work(): return __name__")
-    if runs:
-        assert finished(importlib.import_module(module).work.enqueue()).return_value == module
+    assert finished(importlib.import_module(module).work.enqueue()).return_value == module
+    assert "import its module" not in caplog.text
+
+
+def test_a_task_of_a_library_that_is_not_an_app(library, caplog):
+    (library / "mailer").mkdir()
+    (library / "mailer/__init__.py").touch()
+    (library / "mailer/jobs.py").write_text("from django.tasks import task\n@task\ndef work(): return 1")
+    assert finished(importlib.import_module("mailer.jobs").work.enqueue()).return_value == 1
+    assert "import its module" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("module", "source"),
+    [
+        ("other_name", "from django.tasks import task\ndef other(): pass"),
+        ("other_framework", "from invoke import task\ndef work(): pass"),
+        ("optional", f"{INDENTED_IMPORT}\ndef work(): pass"),
+    ],
+)
+def test_a_record_imports_no_library_that_does_not_declare_its_task(client, library, module, source):
+    (library / f"{module}.py").write_text(f"raise SystemExit('imported')\n{source}")
+    job, long_ago = {"id": "x", "task": f"{module}.work"}, timezone.now() - timedelta(minutes=15)
+    send(client, "tasks.default", job, module, timestamp=long_ago)
+    assert b"does not declare the task" in letter(client, module)["flyq-error"]
+
+
+@pytest.mark.parametrize("module", ["loose.other", "shop.asgi", "wrapped"])
+def test_a_task_that_only_a_worker_with_its_module_runs(library, module, caplog):
+    source = f"{OWN_DECORATOR}\n@task\ndef work(): return __name__"
+    if module == "wrapped":
+        (library / "wrapped.py").write_text(source)
     else:
-        with pytest.raises(InvalidTask, match="may be a script"):
-            importlib.import_module(module).work.enqueue()
-
-
-def test_enqueue_refuses_a_task_outside_the_project(tmp_path, monkeypatch):
-    (tmp_path / "library.py").write_text("from django.tasks import task\n@task\ndef work(): pass")
-    monkeypatch.syspath_prepend(tmp_path)
-    with pytest.raises(InvalidTask, match="INSTALLED_APPS"):
-        importlib.import_module("library").work.enqueue()
+        write_module(module, source)
+    write_module(loader := f"shop.load_{module[-4:]}", f"import {module}\n{source}")
+    finished(importlib.import_module(loader).work.enqueue())
+    assert [finished(sys.modules[module].work.enqueue()).return_value for _ in range(2)] == [module] * 2
+    assert caplog.text.count(f"{module}.work fails unless workers import its module") == 1
 
 
 def test_a_task_that_is_declared_with_a_priority():
