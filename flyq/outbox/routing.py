@@ -30,7 +30,7 @@ def bind_for(session: Session, table: sa.Table, written: Set[sa.Connection]) -> 
         {bind for each in bound or [table] for bind in _write_bind(session, each)},
     ]
     if not any(routes):  # as in a sharded session, which routes only mapped objects
-        routes = [set(binds.values()) or used]
+        routes = [set(binds.values()) or _bind(session) or used]
     candidates = _first_among(routes, written)
     if not candidates and written and not bound:
         # A router that looks only at flushes sends the application's other statements to its default bind.

@@ -1,7 +1,7 @@
 """Checks that an outbox row joins the SQLAlchemy transaction that saves the application's data.
 
 A session commits each of its connections separately. So if its transaction writes any data, every outbox row must be
-on a connection with such data. That is checked for each new row, after each flush and before the commit.
+on a connection with such data. That is checked at the commit, because the data may be written in any order.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import logging
 import re
 from dataclasses import dataclass, field
 from typing import Any
-from weakref import WeakKeyDictionary, ref
+from weakref import WeakKeyDictionary, WeakSet, ref
 
 import sqlalchemy as sa
 from sqlalchemy.orm import Session, SessionTransaction
@@ -20,8 +20,14 @@ from flyq.outbox import routing
 from flyq.outbox.rows import NOT_IN_TRANSACTION
 
 _log = logging.getLogger("flyq.outbox")
+_COMMENTS = r"(?>\s|--.*|/\*(?s:.*?)\*/)*+"
 _TEXT_WRITE = re.compile(
-    r"(?>\s|--.*|/\*(?s:.*?)\*/)*+(?:WITH\b(?s:.*?)[()]\s*)?(?:INSERT|UPDATE|DELETE|MERGE|REPLACE|CALL)\s+[^\s(]", re.I
+    _COMMENTS + r"(?:WITH\b(?s:.*?)[()]\s*)?(?:INSERT|UPDATE|DELETE|MERGE|REPLACE|CALL)\s+[^\s(]", re.I
+)
+_POSSIBLE_WRITE = re.compile(
+    _COMMENTS + r"(?:(?:ALTER|COPY|CREATE|DO|DROP|EXEC|EXECUTE|LOAD|REFRESH|TRUNCATE)\b"
+    r"|SELECT\s+(?:(?s:.*?)\bFROM\s+)??(?!(?:avg|cast|coalesce|count|exists|max|min|sum)\b)[\w.\"]+\()",
+    re.I,
 )
 
 
@@ -31,29 +37,37 @@ class _Work:
 
     written: set[sa.Connection] = field(default_factory=set)
     """The connections that have the application's data."""
+    possibly_written: set[sa.Connection] = field(default_factory=set)
+    """The connections that may have data: they ran a database function, or were in use outside this session."""
     rows: dict[sa.Connection, str] = field(default_factory=dict)
     """The connections that have outbox rows, each with its latest topic."""
+    is_committing: bool = False
 
     def add(self, other: _Work) -> None:
         self.written |= other.written
+        self.possibly_written |= other.possibly_written
         self.rows |= other.rows
 
 
 _work: WeakKeyDictionary[SessionTransaction, _Work] = WeakKeyDictionary()
 _sessions: WeakKeyDictionary[sa.Connection, ref[Session]] = WeakKeyDictionary()
+_warned: WeakSet[sa.Engine] = WeakSet()
+"""The engines whose separate commits have been logged. An audit database would cause that in every transaction."""
 
 
 def insert(session: Session, table: sa.Table, columns: dict[str, Any]) -> None:
-    """Store a row with the session's data. Raises `UsageError` if they would not commit together."""
+    """Store a row with the session's data. The commit raises `UsageError` if they would not commit together."""
     session.flush()  # The row's id must be drawn after the application's row locks, which order the transactions.
     _adopt_earlier_connections(session)
-    work = _all_work(session)
-    connection = _connection(session, routing.bind_for(session, table, work.written))
-    work.rows[connection] = columns["topic"]
-    _require_together(session, work)
+    bind = routing.bind_for(session, table, _all_work(session).written)
+    connection = _connection(session, bind)
     require_transaction(connection)
     connection.execute(table.insert(), columns)
-    _current_work(session).rows[connection] = columns["topic"]
+    work = _current_work(session)
+    work.rows[connection] = columns["topic"]
+    if isinstance(bind, sa.Connection):  # its owner, or another session, may have written the data
+        work.possibly_written.add(connection)
+    _check(session)
 
 
 def _adopt_earlier_connections(session: Session) -> None:
@@ -61,7 +75,7 @@ def _adopt_earlier_connections(session: Session) -> None:
     for connection in routing.used_connections(session):
         if connection not in _sessions and (root := session.get_transaction()):
             _began(session, root, connection)
-            _work.setdefault(root, _Work()).written.add(connection)
+            _work.setdefault(root, _Work()).possibly_written.add(connection)
 
 
 def _connection(session: Session, bind: sa.Engine | sa.Connection) -> sa.Connection:
@@ -74,7 +88,7 @@ def _connection(session: Session, bind: sa.Engine | sa.Connection) -> sa.Connect
 
 def _require_together(session: Session, work: _Work) -> None:
     for connection, topic in work.rows.items():
-        if work.written and connection not in work.written and not session.twophase:
+        if work.written and connection not in work.written | work.possibly_written and not session.twophase:
             raise UsageError(
                 f"the record for {topic} and the data would commit separately: the session writes the outbox to "
                 f"{_urls({connection})}, but the data to another connection, of {_urls(work.written)}. Route "
@@ -133,15 +147,36 @@ def _began(session: Session, _transaction: object, connection: sa.Connection) ->
 def _executed(connection: sa.Connection, _cursor: object, sql: str, _values: object, context: Any, _many: bool) -> None:
     if (owner := _sessions.get(connection)) is None or (session := owner()) is None:
         return
-    if (getattr(context, "is_crud", False) or _TEXT_WRITE.match(sql)) and "flyq_outbox" not in sql:
+    # A connection that the application has passed in outlives the session's transaction.
+    if "flyq_outbox" in sql or connection not in routing.used_connections(session):
+        return
+    if getattr(context, "is_crud", False) or _TEXT_WRITE.match(sql):
         _current_work(session).written.add(connection)
+        if not session._flushing:
+            _check(session)
+    elif _POSSIBLE_WRITE.match(sql):
+        _current_work(session).possibly_written.add(connection)
+
+
+@sa.event.listens_for(Session, "before_commit")
+def _committing(session: Session) -> None:
+    # The event does not name its transaction. It comes twice in a savepoint that an outer commit releases.
+    work = _current_work(session)
+    if work.is_committing and (root := session.get_transaction()):
+        work = _work.setdefault(root, _Work())
+    work.is_committing = True
+    _check(session)
 
 
 @sa.event.listens_for(Session, "after_flush_postexec")
-@sa.event.listens_for(Session, "before_commit")
 def _check(session: Session, _flush: object = None) -> None:
-    """The data may be written after the row. A commit's own flush follows `before_commit`."""
-    _require_together(session, _all_work(session))
+    """Check a commit that has no flush left. Its own flush, and other hooks, follow `before_commit`."""
+    root = session.get_transaction()
+    if root is None or root not in _work or not _work[root].is_committing:
+        return
+    work = _all_work(session)
+    if work.rows and not (session.new or session.dirty or session.deleted):
+        _require_together(session, work)
 
 
 @sa.event.listens_for(Session, "after_rollback")
@@ -155,10 +190,14 @@ def _committed(session: Session) -> None:
     if session.in_nested_transaction():
         return
     work = _all_work(session)
-    if work.rows and len(work.written) > 1 and not session.twophase:
+    data = work.written or work.possibly_written
+    engines = {connection.engine for connection in work.rows}
+    if data and len(data | work.rows.keys()) > 1 and not session.twophase and not _warned.issuperset(engines):
+        _warned.update(engines)
         _log.warning(
-            "a transaction wrote to %s, which commit separately, and its records commit only with the data of %s; %s",
-            *(_urls(work.written), _urls(set(work.rows)), routing.CHOOSE),
+            "a transaction used connections of %s, which commit separately, and its records commit only with the data "
+            "of %s; %s. This is logged once",
+            *(_urls(data | work.rows.keys()), _urls(set(work.rows)), routing.CHOOSE),
         )
     _forget(session)
 

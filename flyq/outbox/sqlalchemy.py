@@ -82,8 +82,8 @@ def publish(
         value_serializer: The same for the value.
 
     Raises:
-        UsageError: The session is asynchronous or in autocommit mode, it is unclear which database to use, or the
-            record and the data would commit separately. If the data is written later, the flush or commit raises this.
+        UsageError: The session is asynchronous or in autocommit mode, or it is unclear which database to use. The
+            session's commit raises this if the record and the data would commit separately.
         InvalidRecord: An argument has the wrong type, or a serializer failed.
     """
     _insert(session, new_columns(topic, value, key, headers, RecordSerializer.of(key_serializer, value_serializer)))

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import subprocess
 import sys
 
@@ -23,6 +24,11 @@ class Base(DeclarativeBase):
 
 class Order(Base):
     __tablename__ = "orders"
+    id = mapped_column(sa.Integer, primary_key=True)
+
+
+class Audit(Base):
+    __tablename__ = "audit"
     id = mapped_column(sa.Integer, primary_key=True)
 
 
@@ -143,8 +149,10 @@ def test_a_read_from_the_replica_does_not_attract_the_record(engines, kind):
 def test_a_read_from_the_outboxs_database_does_not_count_as_data(engines):
     with pytest.raises(UsageError, match="separately"), sessionmaker(**KINDS["router by model"](*engines))() as session:
         session.execute(sa.text("WITH t AS (SELECT replace ('a', 'a', 'b')) SELECT 'update t' FROM t"))
+        session.scalar(sa.select(sa.func.count()).select_from(sa.table("orders")))
         session.add(Order())
         publish(session, "orders", "1")
+        session.commit()
 
 
 def test_the_record_follows_a_statement_that_a_router_takes_for_a_read(engines):
@@ -185,8 +193,9 @@ def test_a_savepoint_counts_unless_it_is_rolled_back(engines):
         with session.begin_nested() as savepoint:
             session.execute(sa.text("INSERT INTO orders VALUES (1)"))
             savepoint.rollback()
+        publish(session, "orders", "1")
         with pytest.raises(UsageError, match="commit separately"):
-            publish(session, "orders", "1")
+            session.commit()
 
 
 @pytest.mark.parametrize("kind", sorted(KINDS.keys() - SEPARATE))
@@ -221,6 +230,87 @@ def test_data_in_two_shards_is_refused(engines):
         publish(session, "orders", "1")
 
 
+@pytest.mark.parametrize("steps", list(itertools.permutations(["audit", "publish", "data"])), ids=" ".join)
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_an_audit_table_in_another_database_may_be_written_at_any_point(engines, steps, is_nested, caplog):
+    with Session(engines[0], binds={Audit: engines[1]}) as session:
+        actions = {
+            "audit": lambda: session.add(Audit()),
+            "publish": lambda: publish(session, "orders", "1"),
+            "data": lambda: session.add(Order()),
+        }
+        for _ in range(2):
+            for step in steps:
+                session.flush()
+                with session.begin_nested() if is_nested else contextlib.nullcontext():
+                    actions[step]()
+            session.commit()
+    assert (contents(*engines), caplog.text.count("commit separately")) == ([(2, 2), (0, 0)], 1)
+
+
+@pytest.mark.parametrize("query", [sa.select(sa.func.abs(1)), sa.text("SELECT * FROM json_each('[1]')")])
+def test_a_database_function_may_have_written_the_data(engines, query, caplog):
+    with Session(engines[0], binds={Audit: engines[1]}) as session, session.begin():
+        session.execute(query)
+        session.add(Audit())
+        publish(session, "orders", "1")
+    assert waiting(engines[0]) == 1 and "commit separately" in caplog.text
+
+
+def test_a_database_function_on_another_connection_is_reported(engines, caplog):
+    with sessionmaker(**KINDS["router by flush"](*engines)).begin() as session:
+        session.execute(sa.select(sa.func.abs(1)))
+        publish(session, "orders", "1")
+    assert waiting(engines[0]) == 1 and "commit separately" in caplog.text
+
+
+def test_the_owner_of_a_connection_may_have_written_the_data(engines):
+    with engines[0].begin() as connection:
+        connection.execute(sa.insert(Order))
+        with Session(connection, binds={Audit: engines[1]}) as session, session.begin():
+            session.add(Audit())
+            publish(session, "orders", "1")
+    assert contents(*engines) == [(1, 1), (0, 0)]
+
+
+def test_a_reused_session_joins_its_connection_again(engines):
+    with engines[0].connect() as connection, Session(connection, join_transaction_mode="control_fully") as session:
+        for _ in range(2):
+            with session.begin():
+                connection.execute(sa.insert(Order))
+                publish(session, "orders", "1")
+    assert contents(*engines) == [(2, 2), (0, 0)]
+
+
+@pytest.mark.parametrize("late", ["record", "statement", "object", "savepoint"])
+def test_work_during_the_commit_is_checked(engines, late):
+    session = Session(**KINDS["binds by model"](*engines))
+    hooks = {
+        "record": lambda _: publish(session, "orders", "1"),
+        "statement": lambda _: session.execute(sa.insert(Order).values(id=1)),
+        "object": lambda _: session.add(Order()),
+        "savepoint": lambda _: None,
+    }
+    sa.event.listen(session, "before_commit", hooks[late])
+    with pytest.raises(UsageError, match="commit separately"), session, session.begin():
+        if late != "record":
+            publish(session, "orders", "1")
+        if late == "savepoint":
+            session.begin_nested()  # still open at the commit
+        if late in ("record", "savepoint"):
+            session.add(Order())
+    assert late == "savepoint" or contents(*engines) == [(0, 0), (0, 0)]  # sqlite3 commits an outermost savepoint
+    assert waiting(engines[1]) == 0
+
+
+def test_a_router_that_needs_a_model_for_statements_uses_its_default(engines):
+    options = router(lambda _, mapper, clause: engines[0] if clause is None else {Order: engines[0]}[mapper.class_])
+    with sessionmaker(**options).begin() as session:
+        publish(session, "orders", "1")
+        session.add(Order())
+    assert contents(*engines) == [(1, 1), (0, 0)]
+
+
 async def test_apublish_refuses_a_synchronous_session():
     with pytest.raises(UsageError, match="AsyncSession or AsyncConnection, not Session"):
         await apublish(Session(), "orders", "1")
@@ -231,13 +321,16 @@ import sqlalchemy as sa, sqlalchemy.orm
 session, data = sa.orm.Session(sa.create_engine("sqlite://")), sa.create_engine("sqlite://")
 for statement in "CREATE TABLE orders (id)", "INSERT INTO orders VALUES (1)":
     session.execute(sa.text(statement), bind_arguments={"bind": data})
-from flyq.outbox.sqlalchemy import publish
+from flyq.outbox.sqlalchemy import add_tables, publish
+add_tables(metadata := sa.MetaData())
+metadata.create_all(session.bind)
 publish(session, "orders", "1")
+session.commit()
 """
 
 
 @pytest.mark.slow
-def test_data_that_was_written_before_the_import_counts():
+def test_data_that_was_written_before_the_import_is_reported():
     command = [sys.executable, "-c", LATE_IMPORT]
     result = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=START_SECONDS)
-    assert "would commit separately" in result.stderr
+    assert result.returncode == 0 and "commit separately" in result.stderr
