@@ -50,7 +50,7 @@ def find_task(path: str) -> Task:
 def warn_unless_importable(path: str) -> None:
     """A sender cannot refuse such a task, because it does not know which modules the workers have imported."""
     module, _, name = path.rpartition(".")
-    if reason := _refusal(module, name):
+    if apps.apps_ready and (reason := _refusal(module, name)):  # a script may enqueue without `django.setup`
         log.warning("the task %s fails unless workers import its module when they start: %s", path, reason)
 
 

@@ -270,6 +270,13 @@ def test_enqueue_accepts_what_a_worker_runs(module, head, caplog):
     assert "import its module" not in caplog.text
 
 
+def test_a_script_enqueues_without_django_setup():
+    write_module("shop.plain", "from django.tasks import task\n@task\ndef work(): return 1")
+    command = [sys.executable, "-c", "from shop.plain import work; print(work.enqueue().id)"]
+    printed = subprocess.run(command, cwd=tasks.ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
+    assert finished(importlib.import_module("shop.plain").work.get_result(printed.strip())).return_value == 1
+
+
 def test_a_task_of_a_library_that_is_not_an_app(library, caplog):
     (library / "mailer").mkdir()
     (library / "mailer/__init__.py").touch()
