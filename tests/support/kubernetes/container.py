@@ -47,6 +47,7 @@ def _options(engine: docker.APIClient, pod: PodInputs, spec: Container, binds: l
         "environment": environment,
         "hostname": pod.spec.hostname or pod.name,
         "user": f"{user}:{group}" if user != "" else None,
+        "healthcheck": {"Test": ["NONE"]},  # a kubelet ignores the image's health check
         "host_config": host,
         "networking_config": {"EndpointsConfig": {NETWORK: {"IPAMConfig": {"IPv4Address": pod.address}}}},
     }
