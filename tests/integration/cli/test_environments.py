@@ -119,17 +119,21 @@ async def test_a_broker_is_not_ready_until_its_topics_exist(tmp_path: Path, monk
 
 
 def test_dev_and_a_program_take_flyq_variables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    variables = {"FLYQ_LOG__RETENTION_MS": "90d", "FLYQ_BROKER__DATA_DIR": "kept", "FLYQ_LISTEN__PORT": "1"}
+    of_another_broker = {"FLYQ_BROKER__DATA_DIR": "real", "FLYQ_CLUSTER__BROKERS": "1@127.0.0.1:1:2"}
+    variables = {"FLYQ_LOG__RETENTION_MS": "90d", "FLYQ_LISTEN__PORT": "1", **of_another_broker}
+    (tmp_path / "real").mkdir()
     with running("dev", "--port", "0", "-t", "orders", cwd=tmp_path, **variables) as process:
         monkeypatch.setenv("FLYQ_BOOTSTRAP_SERVERS", address := read_line(process.stdout).split()[-1].decode())
         assert not address.endswith(":1")
         with flyq.sync.connect(**flyq.connection_settings()) as client:
             configs = client.admin.describe_topics(["orders"])["orders"].configs
         assert configs["retention.ms"].value == str(90 * 86_400_000)
-        assert stop(process)[0] == 0
+        code, _, log = stop(process)
+    assert code == 0
+    assert f"ignoring {', '.join(of_another_broker)}:" in log.decode()
     with running("dev", "--port", "0", "--reset", "-y", cwd=tmp_path, **variables) as process:
         assert b"--reset needs --data-dir" in process.communicate(timeout=START_SECONDS)[1]
-    assert (tmp_path / "kept/orders-0").is_dir()
+    assert list((tmp_path / "real").iterdir()) == []
 
 
 @pytest.mark.parametrize(
