@@ -31,8 +31,8 @@ RUN [ -z "$DIST" ] || /opt/flyq/bin/python -I -c 'import flyq.host._compiled' \
 FROM ${BASE:-python:3.12-slim}
 COPY --from=build /opt/flyq /opt/flyq
 # A new volume gets the owner of the directory that it is mounted on. The others are where Kafka's images keep data.
-RUN mkdir -p /var/lib/flyq /var/lib/kafka/data /bitnami/kafka/data /kafka \
-    && chown -R 10001:10001 /var/lib/flyq /var/lib/kafka /bitnami /kafka
+RUN mkdir -p /var/lib/flyq /var/lib/kafka/data /bitnami/kafka/data /kafka /tmp/kafka-logs /tmp/kraft-combined-logs \
+    && chown -R 10001:10001 /var/lib/flyq /var/lib/kafka /bitnami /kafka /tmp/kafka-logs /tmp/kraft-combined-logs
 ENV PATH=/opt/flyq/bin:$PATH PYTHONUNBUFFERED=1
 USER 10001:10001
 WORKDIR /var/lib/flyq

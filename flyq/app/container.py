@@ -23,8 +23,11 @@ KAFKA_VOLUMES = {
     "/bitnami/kafka": "/bitnami/kafka/data",
     "/bitnami": "/bitnami/kafka/data",
     "/kafka": "/kafka",
+    **{path: path for path in ("/tmp/kafka-logs", "/tmp/kraft-combined-logs")},  # noqa: S108 - only if mounted
 }
 """Where the users of Kafka's images mount a volume, and the data directory in it."""
+KAFKA_CONFIG_DIRECTORIES = ("/mnt/shared/config", "/bitnami/kafka/config", "/opt/bitnami/kafka/config")
+"""Where the Apache and Bitnami images look for a mounted `server.properties`."""
 _KAFKA_FILES = ("meta.properties", "__cluster_metadata-0", "recovery-point-offset-checkpoint")
 _LISTENER_VARIABLES = [
     f"KAFKA_{prefix}{name}"
@@ -54,6 +57,12 @@ def container_startup(given_file: str | None, env: Mapping[str, str]) -> Startup
     # A member that has lost only its file must not start on another, empty directory.
     for name in ("data", "flyq-data"):
         check_mode(fs, f"{home}/{name}", standalone=True)
+    for directory in KAFKA_CONFIG_DIRECTORIES:
+        if fs.exists(properties := f"{directory}/server.properties"):
+            raise ConfigError(
+                f"FlyQ does not read {properties}, which may set security or retention; move its settings to KAFKA_* "
+                f"variables, and remove the file; see {MANUAL}"
+            )
     found = translate(env, machine.canonical_host_name)
     if found is None:
         raise ConfigError(

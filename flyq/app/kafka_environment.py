@@ -34,6 +34,7 @@ _LARGER_UNITS = {
 """The properties that apply if the one in milliseconds is unset, in order of precedence, with their units."""
 _SIZE_LIMITS = {"log.max_message_bytes": MAX_BATCH_BYTES, "log.segment_bytes": MAX_SEGMENT_BYTES}
 _REPLICA_COUNTS = ("default.replication.factor", "min.insync.replicas")
+_INTERNAL_REPLICA_COUNTS = ("offsets.topic.replication.factor", "transaction.state.log.replication.factor")
 _NUMBER = re.compile(r"-?[0-9]{1,19}")
 _ONE_BROKER = (
     "KAFKA_* variables can only set up a single broker; use one FlyQ service, or create a cluster as in "
@@ -80,6 +81,12 @@ def translate(env: Mapping[str, str], host_name: Callable[[], str]) -> KafkaEnvi
                 f"{name} belongs to a cluster member, but there is no configuration file; restore the member's files. "
                 f"{_ONE_BROKER}"
             )
+    for name in ("KAFKA_LOG_CLEANUP_POLICY", "KAFKA_CFG_LOG_CLEANUP_POLICY"):
+        if name in env and variables.get("log.cleanup.policy") is None:
+            raise ConfigError(
+                f"environment {name} is empty, which can mean that Kafka deletes nothing; write delete or compact, "
+                "and set KAFKA_LOG_RETENTION_MS=-1 to keep all records"
+            )
     names = _listener_names(listeners)
     settings = [*_listener_settings(names), *_broker_settings(variables, warnings)]
     log_dirs, topics = variables.get("log.dirs", "log.dir"), _topics(variables, env)
@@ -93,17 +100,31 @@ def _refuse_cluster(variables: KafkaVariables, warnings: list[str]) -> None:
     for key in ("controller.quorum.voters", "controller.quorum.bootstrap.servers", "initial.controllers"):
         if (voters := variables.get(key)) and len(voters.items()) > 1:
             raise voters.error(f"there are {len(voters.items())} voters, but {_ONE_BROKER}")
+    _refuse_other_node(variables)
     roles = variables.get("process.roles")
     if roles and {role.lower() for role in roles.items()} != {"broker", "controller"}:
         raise roles.error(f"a node with only the role {roles.value[:100]} needs other nodes, but {_ONE_BROKER}")
-    # With ZooKeeper, no variable lists the other brokers. Only the number of replicas shows that they exist.
-    for key in _REPLICA_COUNTS if roles else (*_REPLICA_COUNTS, "offsets.topic.replication.factor"):
-        if (count := variables.get(key)) and _number(count) > 1:
+    # With ZooKeeper, no variable lists the other brokers, but the number of replicas shows that they exist.
+    internal = None if roles else variables.get(*_INTERNAL_REPLICA_COUNTS)
+    for count in (*map(variables.get, _REPLICA_COUNTS), internal):
+        if count and _number(count) > 1:
             if not roles:
                 raise count.error(f"{count.value} replicas need several brokers, but {_ONE_BROKER}")
             warnings.append(f"{count.name} has no effect: a single broker keeps one replica")
-    if not roles and (node := variables.get("node.id", "broker.id")) and _number(node) > 1:
-        warnings.append(f"{node.name} is {node.value}; if there are other brokers, this one shares no topics with them")
+
+
+def _refuse_other_node(variables: KafkaVariables) -> None:
+    """Raise `ConfigError` if the node's id shows that it joins a cluster which another node starts."""
+    if (node := variables.get("node.id", "broker.id")) is None:
+        return
+    if voter := variables.get("controller.quorum.voters", "initial.controllers"):
+        if voter.value.partition("@")[0].strip() != node.value:
+            raise voter.error(f"the voter is not this node, whose {node.name} is {node.value[:20]}, but {_ONE_BROKER}")
+    elif (shared := variables.get("zookeeper.connect", "controller.quorum.bootstrap.servers")) and _number(node) > 1:
+        raise node.error(
+            f"id {node.value} suggests several brokers, but {_ONE_BROKER}. If this is the only broker, remove "
+            f"{shared.name}"
+        )
 
 
 def _number(variable: Variable) -> int:
@@ -145,6 +166,8 @@ def _broker_settings(variables: KafkaVariables, warnings: list[str]) -> Iterator
         if unit := next((unit for other, unit in units.items() if variables.get(other) == variable), None):
             value = _number(variable) * unit
         if _NUMBER.fullmatch(str(value)):
+            if key == "log.retention_ms" and int(value) == 0:
+                raise variable.error("0 would delete every record at once; to keep records without a limit, write -1")
             if key in ("log.retention_ms", "log.retention_bytes"):
                 value = max(int(value), -1)  # to Kafka, every negative value means no limit
             if key in _SIZE_LIMITS and int(value) > _SIZE_LIMITS[key]:

@@ -57,8 +57,11 @@ class KafkaVariables:
                 self._by_property.setdefault(key, []).append(Variable(name, value))
 
     def get(self, *keys: str) -> Variable | None:
-        """Return the first of these properties that is set. Raises `ConfigError` if it has two values."""
+        """Return the first of these properties that is set. Raises `ConfigError` if its value is not known."""
         self._read.update(keys)
+        for key in keys:
+            if files := self._by_property.get(f"{key}.file"):  # Bitnami's image reads the value from that file
+                raise files[0].error(f"FlyQ does not read values from files; set {files[0].name[:-5]} instead")
         found = next((self._by_property[key] for key in keys if key in self._by_property), None)
         if found is None:
             return None

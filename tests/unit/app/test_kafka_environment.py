@@ -102,6 +102,20 @@ def test_without_a_declared_listener_there_is_no_broker(text: str) -> None:
         ("KAFKA_PROCESS_ROLES=controller", "needs other nodes"),
         ("KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=3", "several brokers"),
         ("KAFKA_DEFAULT_REPLICATION_FACTOR=2", "several brokers"),
+        ("KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR=3", "several brokers"),
+        ("KAFKA_BROKER_ID=2\nKAFKA_ZOOKEEPER_CONNECT=zookeeper:2181", "only broker, remove KAFKA_ZOOKEEPER_CONNECT"),
+        (
+            "KAFKA_NODE_ID=2\nKAFKA_PROCESS_ROLES=broker,controller\nKAFKA_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS=a:1",
+            "several brokers",
+        ),
+        ("KAFKA_CFG_CONTROLLER_QUORUM_VOTERS=0@a:1\nKAFKA_CFG_NODE_ID=1", "not this node"),
+        ("KAFKA_CFG_LISTENER_SECURITY_PROTOCOL_MAP_FILE=/run/map", "set KAFKA_CFG_LISTENER_SECURITY_PROTOCOL_MAP in"),
+        ("KAFKA_CFG_LISTENERS_FILE=/run/listeners", "does not read values from files"),
+        ("KAFKA_CFG_CONTROLLER_QUORUM_VOTERS_FILE=/run/voters", "does not read values from files"),
+        ("KAFKA_LOG_RETENTION_HOURS_FILE=/run/hours", "does not read values from files"),
+        ("KAFKA_LOG_RETENTION_HOURS=0", "write -1"),
+        ("KAFKA_LOG_CLEANUP_POLICY=", "is empty"),
+        ('KAFKA_CFG_LOG_CLEANUP_POLICY=""', "is empty"),
         ("FLYQ_CLUSTER__BROKERS=1@a:1:2", "cluster member"),
         ("FLYQ_PEER__HOST=0.0.0.0", "cluster member"),
         ("KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://0.0.0.0:9092", "cannot connect to 0.0.0.0"),
@@ -195,9 +209,8 @@ def test_warnings_name_what_has_no_effect_but_show_no_value() -> None:
     assert ": KAFKA_DELETE_TOPIC_ENABLE, KAFKA_OFFSETS_RETENTION_MINUTES, KAFKA_SSL_KEY_PASSWORD;" in ignored
 
 
-def test_a_second_broker_id_gets_a_warning() -> None:
-    [warning] = translated(LISTENER | {"KAFKA_BROKER_ID": "2", "KAFKA_ZOOKEEPER_CONNECT": "zookeeper:2181"}).warnings
-    assert "KAFKA_BROKER_ID is 2; if there are other brokers" in warning
+def test_a_single_broker_may_have_any_id_without_zookeeper() -> None:
+    assert configured(LISTENER | {"KAFKA_BROKER_ID": "1001"}).broker.id == 1001
 
 
 @pytest.mark.parametrize(
@@ -237,6 +250,13 @@ def test_a_file_takes_precedence_over_the_variables(volume: Path) -> None:
         container_startup(None, LISTENER | {"FLYQ_CONFIG": str(file)})
 
 
+def test_a_mounted_server_properties_is_refused(volume: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(container, "KAFKA_CONFIG_DIRECTORIES", [str(volume)])
+    (volume / "server.properties").write_text("listeners=SASL_SSL://:9092\n")
+    with pytest.raises(ConfigError, match=r"does not read .*server\.properties"):
+        container_startup(None, {"ALLOW_PLAINTEXT_LISTENER": "yes"})
+
+
 def test_a_member_that_lost_its_volume_does_not_start(volume: Path) -> None:
     (client := volume / "client.toml").write_text("[client]\nuser = 'admin'\n")
     env = {"FLYQ_KAFKA__ENABLED": "true", "FLYQ_LISTEN__INSECURE": "true", "FLYQ_CONFIG": str(client)}
@@ -257,6 +277,7 @@ def test_a_member_that_lost_its_file_does_not_start_elsewhere(volume: Path) -> N
         ("", "", "VOLUME/data", ""),
         ("/var/lib/kafka/data", "", "/var/lib/kafka/data", ""),
         ("/bitnami", "", "/bitnami/kafka/data", ""),
+        ("/tmp/kraft-combined-logs", "", "/tmp/kraft-combined-logs", ""),  # noqa: S108 - never opened
         ("/kafka", "/kafka/logs", "/kafka/logs", ""),
         ("/kafka", "/kafka-logs", "/kafka-logs", "the volume at /kafka keeps no data"),
         ("", "/first, /second", "/first", "only /first"),
