@@ -63,6 +63,7 @@ class WorkerProcess:
         self._exit_timer: threading.Timer | None = None
         self._started = False
         self._stopping = False
+        self._shutdown_deadline = 0.0
         self._fatal: FlyqError | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -144,6 +145,7 @@ class WorkerProcess:
         if self._stopping or self._task is None:
             return
         self._stopping = True
+        self._shutdown_deadline = boot_time() + self._options.shutdown_timeout_ms / 1000
         log.info("stopping; running handlers have %g s to finish", self._options.shutdown_timeout_ms / 1000)
         self._task.cancel()
         self._limit_exit()
@@ -166,6 +168,7 @@ class WorkerProcess:
 
     def _interrupt(self) -> None:
         if self._stopping and self._task is not None:
+            self._shutdown_deadline = 0.0
             self._task.cancel()  # a second cancellation makes the run abandon its handlers
         self.stop()
 
@@ -188,7 +191,7 @@ class WorkerProcess:
             application = Application(None, True, ready.takes_producer, size, retry, None, None, ready.extra)
             await self._connect_and_run(application)
         finally:
-            await self._pool.aclose()
+            await self._pool.aclose(self._shutdown_deadline - boot_time())
 
     async def _connect_and_run(self, application: Application) -> None:
         options, delay = self._options, _FIRST_RECONNECT_SECONDS

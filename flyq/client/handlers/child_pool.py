@@ -129,12 +129,15 @@ class ChildPool:
             self._idle.put_nowait(child)
         return self._first.result()
 
-    async def aclose(self) -> None:
+    async def aclose(self, spare_seconds: float) -> None:
+        """Failures that are not yet logged may use the `spare_seconds`, because a child must first import again."""
         self._first.cancel()
         try:
             if self._logging:
-                await asyncio.wait(self._logging, timeout=_EXIT_SECONDS / 2)
+                await asyncio.wait(self._logging, timeout=max(spare_seconds, _EXIT_SECONDS / 2))
         finally:
+            if self._logging:
+                log.warning("%d dead letters may be missing from the application's log", len(self._logging))
             for task in (tasks := [*self._logging, *self._tasks]):
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)

@@ -39,8 +39,19 @@ sys.path.append(os.path.abspath("vendor"))
 MANAGE = "import builtins; builtins.ADDRESS = {address!r}\nexecute_from_command_line(sys.argv)"
 SCRIPT = "print('other work', flush=True)\ndjango.setup()\ncall_command('flyq_worker', *sys.argv[2:])"
 TASKS = """
-import os, sys, threading
+import os, sys, threading, time
 from django.tasks import task
+
+if os.path.exists("slow"):
+    time.sleep(6)
+
+@task
+def crashes_in_the_shutdown():
+    open("slow", "w").close()
+    print("began")
+    while "stopping" not in open("log").read():
+        time.sleep(0.05)
+    os._exit(7)
 
 @task
 def describe():
@@ -136,3 +147,12 @@ def test_each_final_failure_is_one_error_in_djangos_logging(project):
     assert log.count("shop.tasks.raises state=RUNNING") == log.count(", in raises") == 1
     assert "printed before the crash" in log
     assert "\x1b" not in log
+
+
+def test_a_stopping_worker_logs_a_crash_although_the_import_is_slow(project):
+    project.start(MANAGE, options=[f"--shutdown-timeout={HANG_SECONDS:.0f}s"])
+    project.enqueue("crashes_in_the_shutdown")
+    project.wait_for("began")
+    project.worker.terminate()
+    assert project.worker.wait() == 0
+    assert project.read("errors").count("crashes_in_the_shutdown state=FAILED") == 1, project.read()
