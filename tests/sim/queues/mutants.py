@@ -167,7 +167,7 @@ MUTANTS = {
     "q15_the_cursor_is_not_stored": _parking(PageReader.take, "self._rows[count - 1] + 1", "0"),
     "q15_a_trim_is_not_stored": _parking(Parked.checkpoint, 'data=b""', 'data=b"", start=0', ("retention",)),
     "q15_due_times_are_forgotten": _parking(Share.park, "add(runs,", "add([replace(r, due_ms=1) for r in runs],"),
-    "q15_attempts_are_forgotten": _parking(PageReader.peek, "self._counts[row]", "0"),
+    "q15_attempts_are_forgotten": _parking(PageReader.runs_at, "self._counts[row]", "0"),
     "q15_an_absorbed_page_is_lost": _parking(Parked.add, "runs = [", "_ = ["),
     "q15_data_is_sent_once": _parking(Parked.checkpoint, "page.number > stored_seq", "page.number == seq"),
     "q15_changes_are_sent_once": _parking(Parked.checkpoint, "_changed_seq > stored_seq", "_changed_seq == seq"),
