@@ -70,7 +70,7 @@ test-slow: $(VENV)/.installed-test
 
 test-pure: $(VENV)/.installed-test
 	FLYQ_NO_EXTENSIONS=1 $(PY) -m tests.run_all -m "long or not slow" tests/unit/client tests/unit/records tests/unit/protocol \
-		tests/integration/test_client_*.py tests/integration/sync tests/integration/test_mixed_formats.py tests/integration/kafka/test_data.py \
+		tests/integration/client tests/integration/sync tests/integration/reads/test_mixed_formats.py tests/integration/kafka/test_data.py \
 		tests/conformance/handlers/test_series.py tests/conformance/handlers/test_unconfirmed.py $(ARGS)
 
 # Its standard library has faults that 3.11.5 fixed. It uses the packages of .venv, which must also have Python 3.11.

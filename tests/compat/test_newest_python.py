@@ -14,12 +14,12 @@ pytestmark = pytest.mark.slow
 TESTS = [
     "tests/unit/client/consumer/test_iteration.py",
     "tests/unit/host/test_cached_reads.py",
-    "tests/integration/test_client_consumer.py",
-    "tests/integration/test_client_group_runs.py",
-    "tests/integration/test_client_mid_batch.py",
-    "tests/integration/test_client_producer.py",
-    "tests/integration/test_client_transactions.py",
-    "tests/integration/test_producer_lookups.py",
+    "tests/integration/client/test_consumer.py",
+    "tests/integration/client/test_group_runs.py",
+    "tests/integration/client/test_mid_batch.py",
+    "tests/integration/client/test_producer.py",
+    "tests/integration/client/test_transactions.py",
+    "tests/integration/client/test_producer_lookups.py",
     "tests/integration/sync",
     "tests/integration/cluster/test_kills.py",
 ]

@@ -22,7 +22,7 @@ from bench.soak.sequence import SequenceChecker, numbered_values
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 
 def trend_over_an_hour(name: str, value: Callable[[float], float]) -> Trend:

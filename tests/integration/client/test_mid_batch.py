@@ -13,7 +13,7 @@ import pytest
 
 from flyq import Retry, TopicPartition
 from flyq.model.errors import HandlerFailed
-from tests.integration.test_client_groups import connect, fill, member
+from tests.integration.client.test_groups import connect, fill, member
 from tests.support.fake_broker import FakeBroker
 from tests.support.fake_groups import FakeGroups
 from tests.support.timeouts import HANG_SECONDS, LONG_MS

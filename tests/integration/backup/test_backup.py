@@ -27,7 +27,7 @@ from tests.support.backups import COMPACTED, ORDERS, back_up, broker, compact, c
 from tests.support.commands import environment
 from tests.support.kafka_batches import fetch_batches, kafka_batch, produce_batch, sample
 
-GOLDEN = Path(__file__).parents[1] / "formats" / "backup_v1"
+GOLDEN = Path(__file__).parents[2] / "formats" / "backup_v1"
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from flyq.client.api import Client
 from flyq.client.records import ConsumerRecord
 from flyq.model import errors as e
 from flyq.protocol import apis
-from tests.integration.test_client_groups import connect, fill, member, until
+from tests.integration.client.test_groups import connect, fill, member, until
 from tests.support.fake_broker import HANG, Events, FakeBroker
 from tests.support.fake_groups import FakeGroups
 from tests.support.timeouts import HANG_SECONDS, LONG_MS

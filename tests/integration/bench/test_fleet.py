@@ -23,7 +23,7 @@ from flyq.testing import FlyqBroker
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 TARGETS = make_targets(full=False)
 
 

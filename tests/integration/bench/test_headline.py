@@ -15,7 +15,7 @@ from bench.headline.report import Results, RowResult, Session, target_line
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 TARGETS = make_targets(full=False)
 OWN, KAFKA = Row(Setup(), "produce", "flyq", "send"), Row(Setup(), "produce", "kafka", "confluent")
 

@@ -17,7 +17,7 @@ from bench.source_tree import SourceTree, make_tree
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 
 def test_every_benchmark_runs_once() -> None:
