@@ -7,8 +7,8 @@ from flyq.protocol.throttling import WRITE_RATE_APIS, Throttling
 
 PROBE_SECONDS = 1.0
 """How often a throttled client asks whether its quota was raised."""
-_MAX_UNCONFIRMED_BYTES = 2 * MIB
-_MAX_UNCONFIRMED_WRITES = 64
+_MAX_OUTSTANDING_BYTES = 2 * MIB
+_MAX_OUTSTANDING_WRITES = 64
 
 
 class ClientThrottle:
@@ -60,4 +60,4 @@ class ClientThrottle:
         """Whether further acks=0 writes could exceed what the broker holds, and so block the requests behind them."""
         writes, size = self.sent[0] - self.confirmed[0], self.sent[1] - self.confirmed[1]
         # A high quota gets a larger window, so that the round trips do not limit the client.
-        return writes > _MAX_UNCONFIRMED_WRITES or size > max(_MAX_UNCONFIRMED_BYTES, self.write_rate)
+        return writes > _MAX_OUTSTANDING_WRITES or size > max(_MAX_OUTSTANDING_BYTES, self.write_rate)

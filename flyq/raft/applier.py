@@ -28,7 +28,7 @@ ResultCallback: TypeAlias = Callable[[int, Any], None]
 
 
 class EntrySource(Protocol):
-    """The Raft log entries that are held in memory."""
+    """The Raft log entries that are kept in memory."""
 
     def entries(self, first: int, last: int) -> tuple[Entry, ...]:
         """Return the entries from `first` to `last`, inclusive."""

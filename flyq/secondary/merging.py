@@ -58,7 +58,7 @@ def merged_summary(field: str, files: Sequence[IndexFile]) -> PartSummary:
 def merged_postings(files: Sequence[IndexFile]) -> Iterator[Postings]:
     """Yield the merged postings (indexed terms, each with the offsets of its records) in term order.
 
-    Only one block per file is held in memory. Raises `IndexDamaged`.
+    Only one block per file is kept in memory. Raises `IndexDamaged`.
     """
     sources = [file.chunks() for file in files]
     current_chunks = [next(source, None) for source in sources]

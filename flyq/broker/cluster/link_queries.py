@@ -1,7 +1,7 @@
 """Send and serve the queries of a `LinkSurvey` (B11).
 
 A DESCRIBE_LINKS request has the body `[]`. Its response is a `LinkView` in milliseconds:
-`[silent or null, [[broker id, unconfirmed] ...]]`.
+`[silent or null, [[broker id, ping age] ...]]`.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class LinkQueries:
     async def respond(self, peer: int, body: bytes, payload: memoryview) -> CallResponse:
         """Handle DESCRIBE_LINKS."""
         view = self._survey.view(peer, self._measure(), self._clock.monotonic())
-        ages = [[broker, ceil(age * 1000)] for broker, age in view.unconfirmed.items()]
+        ages = [[broker, ceil(age * 1000)] for broker, age in view.ping_ages.items()]
         return cbor.encode([None if view.silent == inf else ceil(view.silent * 1000), ages]), ()
 
     async def _query(self, broker: int) -> None:

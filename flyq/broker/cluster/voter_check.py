@@ -53,7 +53,7 @@ class VoterCheck:
         self.confirmed = True
 
     def check_image(self, image: MetadataImage) -> None:
-        """Raise `ConfigError` if an unconfirmed list lacks a registered founder."""
+        """Raise `ConfigError` if the list is still in doubt and lacks a registered founder."""
         # The brokers in `roster.added` joined as observers, so the list need not name them.
         if not self.confirmed and image.brokers.keys() - image.roster.added - set(self._voters):
             raise self._mismatch_error(image)

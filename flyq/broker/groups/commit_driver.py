@@ -23,8 +23,8 @@ from flyq.raft.interfaces import Applied
 T = TypeVar("T")
 
 _MAX_COLLECT_SECONDS = 0.003
-"""How long commits that are due may be held while every event loop iteration brings more."""
-_UNCONFIRMED = "the commit was not confirmed in time; commit again, with the same epoch and seq"
+"""How long commits that are due may be delayed while every event loop iteration brings more."""
+_TIMED_OUT = "the commit was not confirmed in time; commit again, with the same epoch and seq"
 
 
 class CommitDriver:
@@ -61,7 +61,7 @@ class CommitDriver:
         future: EagerFuture[T] = EagerFuture(loop=self._loop)
         queue, now = self._queues[type(commit)], self._now()
         queue.add(future, commit, now)
-        self._expects_more = bool(self._pending)  # a lone commit is never held
+        self._expects_more = bool(self._pending)  # a lone commit is never delayed
         self._pending[future] = make_response
         self._timer.add(future, timeout)
         self._schedule(queue, now)
@@ -105,7 +105,7 @@ class CommitDriver:
         try:
             outcome = (await self._propose(encode_command(batch.command))).result
             if not isinstance(outcome, Outcome):
-                raise OutcomeUnknown(_UNCONFIRMED)
+                raise OutcomeUnknown(_TIMED_OUT)
             done = queue.done(batch.number, outcome.reply.unwrap()["results"])
         except FlyqError as error:
             done = queue.failed(batch.number, error)
@@ -126,4 +126,4 @@ class CommitDriver:
                 future.settle(make_response(result))
 
     def _time_out(self, future: Any) -> None:
-        self._complete([CommitResult(future, (), OutcomeUnknown(_UNCONFIRMED))])
+        self._complete([CommitResult(future, (), OutcomeUnknown(_TIMED_OUT))])

@@ -156,7 +156,7 @@ class GroupDriver:
 
     def _execute_output(self, output: Output) -> None:
         if isinstance(output, Propose):
-            # The coordinator repeats unconfirmed proposals every second, so skip one that is already in flight.
+            # The coordinator repeats a proposal every second until it applies, so skip one that is in flight.
             if output.purpose not in self._proposals_in_flight:
                 self._proposals_in_flight.add(output.purpose)
                 self._spawn(self._propose_for_coordinator(output))

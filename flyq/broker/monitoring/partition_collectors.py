@@ -122,8 +122,8 @@ class PartitionCollector:
                 max(0, state.built_ms) / 1000,
             )
             _add(logs, labels, log_values)
-            if partition.leads and (held := log.high_watermark - log.last_stable_offset) > 0:
-                unstable.add(labels, held)
+            if partition.leads and (records := log.high_watermark - log.last_stable_offset) > 0:
+                unstable.add(labels, records)
             _add(indexes, (*labels, OFFSET_INDEX), index_values)
             yield None
         for metric in (*logs, *indexes, unstable):

@@ -326,7 +326,9 @@ async def _back_up(job: BackupRun, directory: BackupDirectory, dry_run: bool) ->
         document = _describe(directory, manifest) | {"result": "backed up", "copied_bytes": job.copied_bytes}
     return document | {
         "retention": None if job.stored_retention is None else as_options(job.stored_retention),
-        "removed": [{"backup_id": b.backup_id, "replaced_ms": b.replaced_ms, "held": b.held} for b in job.removed],
+        "removed": [
+            {"backup_id": b.backup_id, "replaced_ms": b.replaced_ms, "held": b.is_sole_copy} for b in job.removed
+        ],
         "warnings": job.warnings,
     }
 

@@ -12,11 +12,17 @@ from flyq.model.errors import CorruptState, FlyqError, UnknownTopic, Unsupported
 from flyq.model.nearest import did_you_mean
 
 
-def describe(manifest: Manifest, *, held: bool = False) -> BackupInfo:
+def describe(manifest: Manifest, *, is_sole_copy: bool = False) -> BackupInfo:
     size, topics = sum(file.size for file in manifest.files()), tuple(manifest.partitions)
     cluster_id = manifest.metadata.cluster_id
     return BackupInfo(
-        manifest.backup_id, cluster_id, manifest.created_ms, size, topics, held, unconfirmed=bool(manifest.guest)
+        manifest.backup_id,
+        cluster_id,
+        manifest.created_ms,
+        size,
+        topics,
+        is_sole_copy,
+        unconfirmed=bool(manifest.guest),
     )
 
 
@@ -29,12 +35,12 @@ def list_backups(directory: BackupDirectory, on_error: Callable[[FlyqError], Non
     except (CorruptState, UnsupportedVersion) as error:
         on_error(error)
     history = latest.history if latest else None
-    not_held = {backup.backup_id for backup in history or () if not backup.held}
+    ordinary = {backup.backup_id for backup in history or () if not backup.is_sole_copy}
     for backup_id in directory.earlier_ids(latest):
         try:
             if (manifest := directory.read_earlier(backup_id)) is not None:
                 manifest.guest = _guest(manifest, history)
-                yield describe(manifest, held=backup_id not in not_held)
+                yield describe(manifest, is_sole_copy=backup_id not in ordinary)
         except (CorruptState, UnsupportedVersion) as error:
             on_error(error)
 

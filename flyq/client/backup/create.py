@@ -103,8 +103,8 @@ class BackupRun:
     async def preview(self, now_ms: int) -> ClusterMetadata:
         """Like `validate`, but also set `removed` and `warnings`."""
         metadata = await self.validate()
-        retention, hold = self._retention_for(metadata), bool(self._all_losses(metadata))
-        await asyncio.to_thread(self._history.select, retention, now_ms, hold_previous=hold)
+        retention, has_losses = self._retention_for(metadata), bool(self._all_losses(metadata))
+        await asyncio.to_thread(self._history.select, retention, now_ms, previous_is_sole_copy=has_losses)
         self.warnings += self._protection_warnings()
         return metadata
 
@@ -398,7 +398,7 @@ class BackupRun:
         if self._checkpoints is not None:
             self._checkpoints.flush()  # so that the listing includes the last checkpoint
         losses = self._all_losses(manifest.metadata)
-        listing = self._history.commit(manifest, retention, hold_previous=bool(losses))
+        listing = self._history.commit(manifest, retention, previous_is_sole_copy=bool(losses))
         if losses and self.previous is not None:
             fate = f"is kept as {manifest_name(self.previous.backup_id)}"
             if all(backup.backup_id != self.previous.backup_id for backup in manifest.history or ()):

@@ -81,11 +81,13 @@ class History:
         ]
         return dict(takewhile(lambda item: item[0] != backup.backup_id, guests))
 
-    def select(self, retention: Retention, now_ms: int, *, hold_previous: bool) -> tuple[list[KeptBackup], set[str]]:
+    def select(
+        self, retention: Retention, now_ms: int, *, previous_is_sole_copy: bool
+    ) -> tuple[list[KeptBackup], set[str]]:
         """Return the backups before a new one, newest first, and the IDs of those to keep. Changes no file."""
         if self.latest is None:
             return [], set()
-        replaced = KeptBackup(self.latest.backup_id, max(now_ms, self.latest.created_ms), hold_previous)
+        replaced = KeptBackup(self.latest.backup_id, max(now_ms, self.latest.created_ms), previous_is_sole_copy)
         replaced.guest = self.latest.guest
         earlier = [replace(backup, pinned=False) for backup in (replaced, *self._earlier(self.latest, now_ms))]
         for backup in earlier:
@@ -106,11 +108,11 @@ class History:
         self.expired = [backup for backup in present if backup.backup_id not in kept]
         return earlier, kept
 
-    def commit(self, manifest: Manifest, retention: Retention, *, hold_previous: bool) -> dict[str, int]:
+    def commit(self, manifest: Manifest, retention: Retention, *, previous_is_sole_copy: bool) -> dict[str, int]:
         """Make `manifest` the latest backup, and set its history. Return the listing to pass to `prune`."""
         previous, now_ms = self.latest, manifest.created_ms
         self._require_unchanged()
-        earlier, kept = self.select(retention, now_ms, hold_previous=hold_previous)
+        earlier, kept = self.select(retention, now_ms, previous_is_sole_copy=previous_is_sole_copy)
         manifest.guest = self.guest
         manifest.history = list(self._with_files(manifest, earlier, kept))
         data = encode_manifest(manifest)
@@ -196,7 +198,9 @@ class History:
 
     def _earlier(self, previous: Manifest, now_ms: int) -> list[KeptBackup]:
         if previous.history is None:  # FlyQ 0.2 kept a manifest only if the cluster had lost records
-            return [KeptBackup(backup_id, now_ms, held=True) for backup_id in self._directory.earlier_ids(previous)]
+            return [
+                KeptBackup(backup_id, now_ms, is_sole_copy=True) for backup_id in self._directory.earlier_ids(previous)
+            ]
         return previous.history
 
     def _exists(self, backup: KeptBackup) -> bool:

@@ -67,9 +67,10 @@ class PartitionBackup(msgspec.Struct, omit_defaults=True):
 class KeptBackup(msgspec.Struct, omit_defaults=True):
     """An earlier backup, which was the latest until `replaced_ms`.
 
-    `held` is set if it may hold the only copy of a deleted topic or a truncated partition. `files` names its data
-    files that no newer backup uses, so that a run need not read its manifest. It is None if they are not known.
-    `guest` is as in `Manifest`. `pinned` marks the owner's last backup while a guest has the latest one.
+    `is_sole_copy` is set if it may hold the only copy of a deleted topic or a truncated partition; users see it
+    as "held". `files` names its data files that no newer backup uses, so that a run need not read its manifest. It is
+    None if they are not known. `guest` is as in `Manifest`. `pinned` marks the owner's last backup while a guest has
+    the latest one.
 
     `before_restart` is set if the next backup may be from a copy of this one's disks. The backup does not expire
     before `protected_until_ms`, which also ends that mark.
@@ -77,7 +78,7 @@ class KeptBackup(msgspec.Struct, omit_defaults=True):
 
     backup_id: BackupId
     replaced_ms: int
-    held: bool = False
+    is_sole_copy: bool = msgspec.field(default=False, name="held")
     files: list[str] | None = None
     pinned: bool = False
     guest: Id = 0

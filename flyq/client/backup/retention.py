@@ -22,12 +22,12 @@ class Retention:
 
     Age counts from when a backup was replaced, so the first run after a long pause does not remove its predecessor.
     If neither limit is set, both have defaults, and a backup that may hold the only copy of lost records is kept too.
-    `keep_held` keeps such a backup whatever the limits.
+    `keep_sole_copies` keeps such a backup whatever the limits.
     """
 
     keep: int | None = None
     keep_for_ms: int | None = None
-    keep_held: bool = False
+    keep_sole_copies: bool = False
 
     def __post_init__(self) -> None:
         if self.keep is not None and self.keep < 1:
@@ -42,11 +42,13 @@ class Retention:
     def kept(self, earlier: Sequence[KeptBackup], now_ms: int) -> list[KeptBackup]:
         """Return the backups to keep. `earlier` excludes the latest backup, and has the newest first."""
         count, age_ms = (_DEFAULT_COUNT, _DEFAULT_AGE_MS) if self.is_default else (self.keep or 1, self.keep_for_ms)
-        keep_held = self.keep_held or self.is_default
+        keep_sole_copies = self.keep_sole_copies or self.is_default
         return [
             backup
             for rank, backup in enumerate(earlier, 2)
-            if rank <= count or (age_ms and now_ms - backup.replaced_ms < age_ms) or (keep_held and backup.held)
+            if rank <= count
+            or (age_ms and now_ms - backup.replaced_ms < age_ms)
+            or (keep_sole_copies and backup.is_sole_copy)
         ]
 
 
@@ -60,7 +62,7 @@ def choose_retention(requested: Retention, latest: Manifest | None) -> tuple[Ret
     if latest is None or not requested.is_default:
         return requested, StoredRetention(requested.keep, requested.keep_for_ms)
     if latest.retention is not None:
-        return Retention(latest.retention.keep, latest.retention.keep_for_ms, keep_held=True), latest.retention
+        return Retention(latest.retention.keep, latest.retention.keep_for_ms, keep_sole_copies=True), latest.retention
     # An earlier release wrote `latest`. If that run kept more than the default, it had options that are not known.
     history = latest.history or []
     return KEEP_ALL, StoredRetention() if requested.kept(history, latest.created_ms) == history else None

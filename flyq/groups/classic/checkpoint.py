@@ -18,7 +18,7 @@ PART_BYTES = MAX_COMMAND_BYTES - 80 * KIB
 
 
 class Baseline(NamedTuple):
-    """A group's members as of the last stored checkpoint, both as held in memory and as stored in the metadata.
+    """A group's members as of the last stored checkpoint, both as kept in memory and as stored in the metadata.
 
     The next checkpoint compares only the members that have changed since then.
     """

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from flyq.groups.classic.checkpoint import Baseline, Checkpoint, restore
-from flyq.groups.classic.group import ClassicGroup, HeldResponse
+from flyq.groups.classic.group import ClassicGroup, DelayedResponse
 from flyq.groups.coordinator import MAX_PENDING_JOINS, JoinRateLimiter
 from flyq.groups.members import PROPOSAL_RETRY_SECONDS, MemberResponse, Moment, Output, Propose, Token, printable
 from flyq.metadata.commands.group_commands import SetClassicGroup, StoredMember
@@ -141,7 +141,7 @@ class ClassicCoordinator:
         self.check(request.group, moment)
         entry = self._entry(request.group, moment)
         entry.due = 0.0
-        entry.group.responses.append(HeldResponse(token, b"", entry.group.leave(request.members, moment.now)))
+        entry.group.responses.append(DelayedResponse(token, b"", entry.group.leave(request.members, moment.now)))
         self._store(entry, moment)
 
     def fence(self, group_id: bytes, member_id: bytes, moment: Moment) -> bool:

@@ -39,7 +39,7 @@ ISSUED_ID_SECONDS = 6.0
 """How long a member id issued with `MemberIdRequired` stays valid. A rebalance waits for the client to join with it."""
 
 
-class HeldResponse(NamedTuple):
+class DelayedResponse(NamedTuple):
     """A response that is delayed until the group state that it describes is stored in the metadata (O6).
 
     `token` is the caller's opaque identifier for the request that is being answered.
@@ -73,7 +73,7 @@ class ClassicGroup:
         self.members = {m.member: Member(m, now + m.session_ms / 1000 + FAILOVER_GRACE_SECONDS) for m in members}
         self.snapshot = PersistentMap((member_id, m.stored) for member_id, m in self.members.items())
         """The `stored` part of every member. It is immutable, so it can be written to the metadata without a copy."""
-        self.responses: list[HeldResponse] = []
+        self.responses: list[DelayedResponse] = []
         self.issued_ids: dict[bytes, float] = {}
         """The expiry time of each member id that was issued with `MemberIdRequired` and has not joined yet."""
         self._instances = {m.stored.instance: m for m in self.members.values() if m.stored.instance is not None}
@@ -214,7 +214,7 @@ class ClassicGroup:
 
     def _respond(self, member: Member, response: Message | FlyqError, now: float) -> None:
         if member.waiting is not None:
-            self.responses.append(HeldResponse(member.waiting, member.stored.member, response))
+            self.responses.append(DelayedResponse(member.waiting, member.stored.member, response))
             member.waiting = None
             self._waiting_count -= 1
             member.extend_session(now)
@@ -236,7 +236,7 @@ class ClassicGroup:
         is_retry = phase == "syncing" or (phase == "stable" and new.member != self.generation.leader)
         if is_retry and new.protocols == old.protocols:
             member.extend_session(now)
-            self.responses.append(HeldResponse(token, new.member, self._join_response(new.member)))
+            self.responses.append(DelayedResponse(token, new.member, self._join_response(new.member)))
         else:
             self._wait_for_generation(token, member, now)
 
@@ -253,7 +253,7 @@ class ClassicGroup:
         # support `skip_assignment`, the response names its old member id as the leader, so that it acts as a follower.
         response = self._join_response(new.member) if can_skip else JoinGroupResponse(new.member, before)
         response.skip_assignment = bool(response.members)
-        self.responses.append(HeldResponse(token, new.member, response))
+        self.responses.append(DelayedResponse(token, new.member, response))
 
     # -- rebalances -----------------------------------------------------------------------------------------
 

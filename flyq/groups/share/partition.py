@@ -337,10 +337,10 @@ class SharePartition:
             self._check_session(holder, acknowledgements, log_start)
         refused, repeated = [], []
         for ack in acknowledgements:
-            held, lost, absent = self._match(holder, ack, log_start, issued)
+            matched, lost, absent = self._match(holder, ack, log_start, issued)
             repeated += [(first, end - 1, ack.token) for first, end in absent]
             refused += [(first, end - 1, ack.token) for first, end in lost]
-            for first, end in held:
+            for first, end in matched:
                 if ack.action == ACCEPT:
                     self._finish(first, end, "accepted")
                     continue
@@ -382,7 +382,7 @@ class SharePartition:
 
         A third list has the ranges of a native accept that are in no run, and so are finished or parked.
         """
-        held: list[tuple[int, int]] = []
+        matched: list[tuple[int, int]] = []
         lost: list[tuple[int, int]] = []
         absent: list[tuple[int, int]] = []
         may_repeat = ack.action == ACCEPT and not isinstance(holder, SessionLocks)
@@ -397,11 +397,11 @@ class SharePartition:
                 stop, ranges = min(end, self.next if run is None else run.first), absent if may_repeat else lost
             else:
                 applies = self._holds(run, holder, ack.token) or (may_be_late and run.state in _LATE_ACCEPT_STATES)
-                stop, ranges = min(end, run.end), held if applies else lost
+                stop, ranges = min(end, run.end), matched if applies else lost
                 position += 1
             ranges.append((ranges.pop()[0] if ranges and ranges[-1][1] == offset else offset, stop))
             offset = stop
-        return held, lost, absent
+        return matched, lost, absent
 
     def _holds(self, run: LiveRun, holder: Holder, token: int) -> bool:
         if isinstance(holder, SessionLocks):

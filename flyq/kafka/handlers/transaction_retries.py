@@ -49,7 +49,7 @@ async def run_with_retries(call: Call, message: TransactionRequest, response: ty
 
 async def _retry(call: Call, message: TransactionRequest, response: type[R]) -> R:
     loop, peer = asyncio.get_running_loop(), call.peer
-    seen, deadline, unconfirmed = peer.seen_index, loop.time() + RETRY_SECONDS, False
+    seen, deadline, may_have_applied = peer.seen_index, loop.time() + RETRY_SECONDS, False
     while True:
         try:
             return await call.run(message, response)
@@ -57,24 +57,26 @@ async def _retry(call: Call, message: TransactionRequest, response: type[R]) -> 
             is_stale = isinstance(error, TransactionNotReady)
             if transaction_code(call, error) is not RETRY or loop.time() > deadline:
                 raise
-            if is_stale and not _explains_refusal(call, message, unconfirmed):
+            if is_stale and not _explains_refusal(call, message, may_have_applied):
                 raise
             await asyncio.sleep(HOLD_SECONDS)
             if call.session.disconnected or call.broker.served_ids.last_index(message.transactional_id) > seen:
                 raise  # the client has abandoned this connection
             if not is_stale:  # the client has seen no response, so the next attempt is checked as this one was
-                peer.seen_index, unconfirmed = seen, True
+                peer.seen_index, may_have_applied = seen, True
 
 
-def _explains_refusal(call: Call, message: TransactionRequest, unconfirmed: bool) -> bool:
+def _explains_refusal(call: Call, message: TransactionRequest, may_have_applied: bool) -> bool:
     """Return whether a current request has a reason to come here after the transaction has changed elsewhere.
 
-    `unconfirmed` says that an earlier attempt may have made that change.
+    `may_have_applied` says that an earlier attempt may have made that change.
     """
     partition = _coordinated_partition(call, message)
     # After a refusal, the client aborts. That abort would refuse the next offsets too, and so on without end.
     follows_refusal = isinstance(message, TransactionOffsetsRequest) and call.session.offsets_refused
-    return partition is not None and (unconfirmed or follows_refusal or call.session.coordinator_has_changed(partition))
+    return partition is not None and (
+        may_have_applied or follows_refusal or call.session.coordinator_has_changed(partition)
+    )
 
 
 def _coordinated_partition(call: Call, message: TransactionRequest) -> OffsetsPartition | None:

@@ -1,4 +1,4 @@
-"""Remembers which producer last held each expired or evicted transactional id, because only it may continue (T2).
+"""Remembers which producer last owned each expired or evicted transactional id, because only it may continue (T2).
 
 A job that takes a new id for every checkpoint drops ids without end, so entries are small and kept in two generations.
 When the recent generation is full, it becomes the older one, and the previous older one is forgotten.

@@ -522,7 +522,7 @@ class SegmentInfo(Message):
 
     `stale` means that the segment was indexed with a strategy other than the topic's current one, or that its index
     must be rebuilt for another reason. The fields after `stale` are set only if `details` was requested, and -1 means
-    unknown. `is_open` means that the log file is open, and `is_mapped` that the index is mapped or held in memory.
+    unknown. `is_open` means that the log file is open, and `is_mapped` that the index is mapped or kept in memory.
     """
 
     base_offset: int

@@ -27,7 +27,7 @@ _MICROSECONDS = 1_000_000
 class LinkState(NamedTuple):
     """The measurements of the connection to one peer. The defaults describe a disconnected peer."""
 
-    unconfirmed: float = inf
+    ping_age: float = inf
     """The age of the newest ping that has a response. It grows if either direction fails."""
     silent: float = inf
     """The time since anything was received."""

@@ -30,7 +30,7 @@ class LocatedBatch(NamedTuple):
     Attributes:
         whole: A batch with exactly these records, if there is one.
         layout: The records' positions in the uncompressed body. It is None for fewer than two records.
-        memory: An estimate of the bytes held, apart from the stored batch.
+        memory: An estimate of the bytes in use, apart from the stored batch.
     """
 
     header: BatchHeader

@@ -41,14 +41,14 @@ class Connectivity(NamedTuple):
 
     def partly_reachable(self) -> set[int]:
         """Return the running brokers with a failing link. A dead or paused broker is silent on both ports instead."""
-        return self.running() & {broker for broker, _, state in self.links() if state.unconfirmed >= FAILING_SECONDS}
+        return self.running() & {broker for broker, _, state in self.links() if state.ping_age >= FAILING_SECONDS}
 
     def reached(self) -> dict[int, float]:
         """Return the brokers without a failing link, each with the time since both ports were known to work."""
         return {
             broker: age
             for broker, state in self.peer.items()
-            if (age := max(state.unconfirmed, self.raft.get(broker, _DISCONNECTED).unconfirmed)) < FAILING_SECONDS
+            if (age := max(state.ping_age, self.raft.get(broker, _DISCONNECTED).ping_age)) < FAILING_SECONDS
         }
 
     def peer_port_delivers(self, broker: int) -> bool:

@@ -20,7 +20,7 @@ class LinkView(NamedTuple):
 
     silent: float
     """The time since anything arrived from the caller on the peer port."""
-    unconfirmed: Mapping[int, float]
+    ping_ages: Mapping[int, float]
     """For each broker that the responder reaches, the time since both ports were known to work."""
 
 
@@ -41,10 +41,10 @@ class LinkSurvey:
         """Return the brokers to query now."""
         if now - self._queried_at < QUERY_SECONDS:
             return []
-        if is_controller and any(state.unconfirmed >= LATE_SECONDS for _, _, state in measured.links()):
+        if is_controller and any(state.ping_age >= LATE_SECONDS for _, _, state in measured.links()):
             brokers = measured.running()
         else:
-            brokers = {broker for broker, state in measured.peer.items() if LATE_SECONDS <= state.unconfirmed < inf}
+            brokers = {broker for broker, state in measured.peer.items() if LATE_SECONDS <= state.ping_age < inf}
         if brokers:
             self._queried_at = now
         return sorted(brokers)
@@ -56,12 +56,12 @@ class LinkSurvey:
 
     def record(self, broker: int, view: LinkView, sent_at: float, measured: Connectivity, now: float) -> float | None:
         """Record a response. If it shows a full peer link, return the time at which both directions delivered data."""
-        self._others_reached_at[broker] = {other: sent_at - age for other, age in view.unconfirmed.items()}
+        self._others_reached_at[broker] = {other: sent_at - age for other, age in view.ping_ages.items()}
         state = measured.peer.get(broker)
         if state is None or not state.connected:
             return None
         delivered_at = min(now - state.silent, sent_at - view.silent)
-        if delivered_at < now - state.unconfirmed + LATE_SECONDS:
+        if delivered_at < now - state.ping_age + LATE_SECONDS:
             return None
         self._full_at[broker] = delivered_at
         return delivered_at
@@ -85,7 +85,7 @@ class LinkSurvey:
 
     def _with_full_links(self, measured: Connectivity, now: float) -> Connectivity:
         full = {
-            broker: state._replace(unconfirmed=min(state.unconfirmed, age))
+            broker: state._replace(ping_age=min(state.ping_age, age))
             for broker, state in measured.peer.items()
             if state.connected and (age := now - self._full_at.get(broker, -inf)) < FULL_LINK_SECONDS
         }

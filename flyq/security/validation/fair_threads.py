@@ -57,7 +57,7 @@ class FairThreads:
     def _work(self) -> None:
         """Run calls until none is eligible.
 
-        A call held back by its owner's thread limit is picked up when one of that owner's running calls finishes.
+        A call delayed by its owner's thread limit is picked up when one of that owner's running calls finishes.
         """
         while (found := self._next()) is not None:
             owner, (future, call) = found

@@ -20,7 +20,7 @@ CLEAN = "clean"
 DUE = "due"
 
 
-class HeldBack(NamedTuple):
+class BlockedSegments(NamedTuple):
     """The bytes and number of segments that cannot be compacted yet, and the reason."""
 
     reason: str
@@ -40,7 +40,7 @@ class CompactionBacklog(NamedTuple):
         ratio: The value that is compared with min.cleanable.dirty.ratio.
         compacted_to: The first offset that has not been compacted.
         tombstones_due: Whether any tombstones have expired.
-        held: The segments that cannot be compacted yet, grouped by reason.
+        blocked: The segments that cannot be compacted yet, grouped by reason.
         due: Whether the topic's compaction strategy would start a pass now.
         next_eligible_in_ms: The time until the next segment is older than min.compaction.lag.ms, or -1 if no sealed
             segment is too recent.
@@ -55,7 +55,7 @@ class CompactionBacklog(NamedTuple):
     ratio: float
     compacted_to: int
     tombstones_due: bool
-    held: tuple[HeldBack, ...]
+    blocked: tuple[BlockedSegments, ...]
     due: bool
     next_eligible_in_ms: int
 
@@ -79,14 +79,14 @@ def backlog_of(
     """
     size = sum(segment.size for segment in segments)
     if not config.compacts:
-        held = (HeldBack(NOT_COMPACTED, size, len(segments)),) if size else ()
-        return CompactionBacklog(size, 0, size, 0, 0, 0, 0.0, view.compacted_to, False, held, False, -1)
+        blocked = (BlockedSegments(NOT_COMPACTED, size, len(segments)),) if size else ()
+        return CompactionBacklog(size, 0, size, 0, 0, 0, 0.0, view.compacted_to, False, blocked, False, -1)
     compactable_end = view.segments[-1].next_offset if view.segments else segments[0].base_offset
-    held_back = [segment for segment in segments if segment.base_offset >= compactable_end]
+    ineligible = [segment for segment in segments if segment.base_offset >= compactable_end]
     sizes: dict[str, list[int]] = {}
-    for reason, segment in _reasons(held_back, config, now_ms, high_watermark, first_open):
+    for reason, segment in _reasons(ineligible, config, now_ms, high_watermark, first_open):
         sizes.setdefault(reason, []).append(segment.size)
-    too_recent = [s.max_timestamp for s in held_back if _is_too_recent(s, config, now_ms)]
+    too_recent = [s.max_timestamp for s in ineligible if _is_too_recent(s, config, now_ms)]
     dirty = sum(segment.size for segment in segments if segment.next_offset > view.compacted_to)
     return CompactionBacklog(
         size=size,
@@ -98,8 +98,8 @@ def backlog_of(
         ratio=view.dirty_ratio,
         compacted_to=view.compacted_to,
         tombstones_due=view.tombstones_due,
-        held=tuple(
-            HeldBack(reason, sum(segment_sizes), len(segment_sizes))
+        blocked=tuple(
+            BlockedSegments(reason, sum(segment_sizes), len(segment_sizes))
             for reason, segment_sizes in sizes.items()
             if sum(segment_sizes)
         ),
@@ -114,11 +114,11 @@ def _is_too_recent(segment: SegmentInfo, config: TopicConfig, now_ms: int) -> bo
 
 
 def _reasons(
-    held_back: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int, first_open: int
+    ineligible: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int, first_open: int
 ) -> Iterator[tuple[str, SegmentInfo]]:
-    """Yield why each segment is held back. A segment that is otherwise eligible gets its predecessor's reason."""
+    """Yield why each segment is blocked. A segment that is otherwise eligible gets its predecessor's reason."""
     reason = ACTIVE
-    for segment in held_back:
+    for segment in ineligible:
         if not segment.sealed:
             reason = ACTIVE
         elif segment.next_offset > high_watermark:
@@ -142,7 +142,7 @@ def compaction_status(backlog: CompactionBacklog, config: TopicConfig) -> tuple[
         return BELOW_DIRTY_RATIO, (
             f"the dirty ratio is {backlog.ratio:.2f}; min.cleanable.dirty.ratio is {config.min_cleanable_dirty_ratio:g}"
         )
-    reasons = [held.reason for held in backlog.held]
+    reasons = [part.reason for part in backlog.blocked]
     if ABOVE_HIGH_WATERMARK in reasons:
         return (
             ABOVE_HIGH_WATERMARK,

@@ -719,7 +719,7 @@ class Log:
             if header.leader_epoch != self.leader_epochs.epoch_at(offset) or header.leader_epoch < 0:
                 self._reject_epoch(header.leader_epoch)
             offset = header.next_offset
-        if self.leader_epochs.write_unconfirmed:
+        if self.leader_epochs.needs_rewrite:
             self._reject_epoch(self.leader_epochs.latest)
         return self._write(data, batches, base, offset, now_ms)
 

@@ -22,7 +22,7 @@ class SegmentDetails(NamedTuple):
     """A segment's details, with -1 for unknown values and times in milliseconds.
 
     `first_timestamp` is that of the record with the lowest offset. The other times and `is_open` describe the log file.
-    `is_mapped` means that the index is memory-mapped or, as for the active segment, held in memory.
+    `is_mapped` means that the index is memory-mapped or, as for the active segment, kept in memory.
     """
 
     records: int = -1

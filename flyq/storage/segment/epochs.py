@@ -22,7 +22,7 @@ NO_END = 2**63 - 1
 """An offset above all real ones, such as the end offset of the latest epoch."""
 UNKNOWN_EPOCH = -1
 """Epoch of offsets below the first entry."""
-WRITE_UNCONFIRMED = -2
+NEEDS_REWRITE = -2
 """Returned by `latest` in place of an epoch after a failed write, when the file may differ from memory."""
 
 
@@ -43,7 +43,7 @@ class LeaderEpochCache:
         self._fs = fs
         self._path = f"{directory}/{EPOCH_FILE}"
         self._state = _freeze(entries)
-        self.write_unconfirmed = False
+        self.needs_rewrite = False
         """Set after a failed write, when the file may differ from memory. The next append must rewrite it first."""
 
     @classmethod
@@ -71,10 +71,10 @@ class LeaderEpochCache:
 
     @property
     def latest(self) -> int:
-        """The newest epoch, -1 if there is none, or -2 while `write_unconfirmed` is set."""
+        """The newest epoch, -1 if there is none, or -2 while `needs_rewrite` is set."""
         entries = self._state[2]
-        if self.write_unconfirmed:
-            return WRITE_UNCONFIRMED
+        if self.needs_rewrite:
+            return NEEDS_REWRITE
         return entries[-1].epoch if entries else UNKNOWN_EPOCH
 
     def span(self, offset: int) -> tuple[int, int]:
@@ -116,25 +116,25 @@ class LeaderEpochCache:
         latest = entries[-1].epoch if entries else UNKNOWN_EPOCH
         if epoch < latest:
             raise FencedLeaderEpoch(f"leader epoch {epoch} is older than {latest}", {"epoch": latest})
-        if epoch == latest and not self.write_unconfirmed:
+        if epoch == latest and not self.needs_rewrite:
             return
         if epoch != latest:
             entries = (*(entry for entry in entries if entry.start < start), EpochEntry(epoch, start))
-        self.write_unconfirmed = True
+        self.needs_rewrite = True
         self._write(entries)
-        self.write_unconfirmed = False
+        self.needs_rewrite = False
 
     def truncate_from_end(self, log_end: int) -> bool:
         """Drop entries at or beyond `log_end` (S4, F5); True if there were any."""
         return self._keep(tuple(entry for entry in self.entries if entry.start < log_end))
 
     def forget_beyond(self, log_end: int) -> None:
-        """Durably drop the epochs that start at or beyond `log_end`. Also rewrite the file if `write_unconfirmed`.
+        """Durably drop the epochs that start at or beyond `log_end`. Also rewrite the file if `needs_rewrite`.
 
-        If the write fails, the entries are still dropped in memory, and `write_unconfirmed` is set.
+        If the write fails, the entries are still dropped in memory, and `needs_rewrite` is set.
         """
         entries = tuple(entry for entry in self.entries if entry.start < log_end)
-        if self.write_unconfirmed or len(entries) < len(self.entries):
+        if self.needs_rewrite or len(entries) < len(self.entries):
             self.replace(entries)
 
     def truncate_from_start(self, log_start: int) -> bool:
@@ -144,10 +144,10 @@ class LeaderEpochCache:
         return self._keep(entries[max(i - 1, 0) :])
 
     def replace(self, entries: tuple[EpochEntry, ...]) -> None:
-        """Durably replace all entries. A failed write still changes them in memory, and sets `write_unconfirmed`."""
-        self.write_unconfirmed, self._state = True, _freeze(entries)
+        """Durably replace all entries. A failed write still changes them in memory, and sets `needs_rewrite`."""
+        self.needs_rewrite, self._state = True, _freeze(entries)
         self._write(entries)
-        self.write_unconfirmed = False
+        self.needs_rewrite = False
 
     def _keep(self, entries: tuple[EpochEntry, ...]) -> bool:
         if len(entries) == len(self.entries):

@@ -1,4 +1,4 @@
-"""Which Raft outputs are held until the next tick (RF1b)."""
+"""Which Raft outputs are deferred until the next tick (RF1b)."""
 
 from __future__ import annotations
 

@@ -139,7 +139,7 @@ def _fill_info(info: CompactionInfo, partition: Partition, backlog: CompactionBa
     info.dirty_ratio, info.min_dirty_ratio = round(backlog.ratio, 4), config.min_cleanable_dirty_ratio
     info.compacted_to, info.tombstones_due = backlog.compacted_to, backlog.tombstones_due
     # The segments that cannot be compacted now, grouped by reason.
-    info.held = [HeldBack(*held) for held in backlog.held]
+    info.held = [HeldBack(*part) for part in backlog.blocked]
     running = compactor.running
     if running is not None and running.partition_id == partition.id:
         info.running = _pass_info(running.report, 0, compactor.seconds_since(running.started_at))

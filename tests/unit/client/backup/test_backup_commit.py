@@ -54,7 +54,7 @@ class Bucket:
                 manifest = Manifest(
                     secrets.token_hex(8), 0, metadata, {"t": [PartitionBackup(files[0].base_offset, files)]}
                 )
-                history.prune(manifest, history.commit(manifest, Retention(keep), hold_previous=False))
+                history.prune(manifest, history.commit(manifest, Retention(keep), previous_is_sole_copy=False))
             except FlyqError:
                 history.remove_leftovers()
                 raise
@@ -264,7 +264,7 @@ def test_deleting_a_manifest_frees_its_files_and_other_objects_stay():
 )
 def test_retention(retention, today, expected):
     replaced = {"a": 10, "b": 8, "c": 4, "d": 3, "e": 0}
-    earlier = [KeptBackup(name, day * DAY, held=name == "e") for name, day in replaced.items()]
+    earlier = [KeptBackup(name, day * DAY, is_sole_copy=name == "e") for name, day in replaced.items()]
     assert "".join(backup.backup_id for backup in retention.kept(earlier, today * DAY)) == expected
 
 

@@ -24,7 +24,7 @@ def test_a_link_is_slow_only_while_every_round_trip_is_long():
     pair = Pair()
     assert not pair.exchange(0.5, WINDOW_SAMPLES - 1).slow
     state = pair.exchange(0.5, 1)
-    assert state.slow and state.round_trip == state.unconfirmed == pytest.approx(0.5)
+    assert state.slow and state.round_trip == state.ping_age == pytest.approx(0.5)
     assert not pair.exchange(0.01, 1).slow
     assert not pair.exchange(0.5, WINDOW_SAMPLES - 1).slow
 
@@ -55,4 +55,4 @@ def test_a_body_without_times_confirms_the_link_but_measures_nothing(body):
 def test_a_time_in_the_future_does_not_confirm_later_pings():
     link = RoundTrips(0.0)
     link.record_pong(b"\xff" * 16, 1.0)
-    assert link.state(1.0, 3.0).unconfirmed == 2.0
+    assert link.state(1.0, 3.0).ping_age == 2.0

@@ -14,8 +14,8 @@ from flyq.storage.compaction.backlog import (
     DUE,
     NOT_COMPACTED,
     WITHIN_MIN_LAG,
+    BlockedSegments,
     CompactionBacklog,
-    HeldBack,
     backlog_of,
     compaction_status,
 )
@@ -44,11 +44,11 @@ def make_backlog(
     return backlog_of(segments, view, settings, NOW, high)
 
 
-def test_the_active_segment_is_held_back() -> None:
+def test_the_active_segment_is_ineligible() -> None:
     found = make_backlog(100, 50, 7)
     assert (found.size, found.clean, found.dirty, found.cleanable) == (157, 0, 157, 150)
     assert (found.pass_bytes, found.segments, found.ratio) == (150, 2, 1.0)
-    assert found.held == (HeldBack(ACTIVE, 7, 1),)
+    assert found.blocked == (BlockedSegments(ACTIVE, 7, 1),)
     assert found.due and found.has_work
     assert compaction_status(found, config())[0] == DUE
 
@@ -61,14 +61,14 @@ def test_compacted_segments_are_clean() -> None:
     assert "0.25" in reason and "0.5" in reason
     assert found.has_work  # on demand it is done all the same
     done = make_backlog(300, 100, 0, clean=20)
-    assert (done.dirty, done.cleanable, done.held, done.has_work) == (0, 0, (), False)
+    assert (done.dirty, done.cleanable, done.blocked, done.has_work) == (0, 0, (), False)
     assert compaction_status(done, config())[0] == CLEAN
 
 
 def test_above_the_high_watermark() -> None:
     found = make_backlog(100, 100, 100, 5, high=15)
     assert found.cleanable == 100
-    assert found.held == (HeldBack(ABOVE_HIGH_WATERMARK, 200, 2), HeldBack(ACTIVE, 5, 1))
+    assert found.blocked == (BlockedSegments(ABOVE_HIGH_WATERMARK, 200, 2), BlockedSegments(ACTIVE, 5, 1))
     nothing = make_backlog(100, 5, high=5)
     assert compaction_status(nothing, config())[0] == ABOVE_HIGH_WATERMARK
     assert not nothing.has_work
@@ -79,7 +79,7 @@ def test_a_young_segment_blocks_later_ones() -> None:
     found = make_backlog(100, 100, 100, 5, settings=settings, newest=NOW - 10_001)
     # the first two are old enough: at NOW - 10,001 and NOW - 10,000
     assert found.cleanable == 200
-    assert found.held == (HeldBack(WITHIN_MIN_LAG, 100, 1), HeldBack(ACTIVE, 5, 1))
+    assert found.blocked == (BlockedSegments(WITHIN_MIN_LAG, 100, 1), BlockedSegments(ACTIVE, 5, 1))
     assert found.next_eligible_in_ms == 1
     young = make_backlog(100, 5, settings=settings, newest=NOW)
     state, reason = compaction_status(young, settings)
@@ -94,7 +94,7 @@ def test_an_old_segment_behind_a_young_one_waits_with_it() -> None:
         SegmentInfo(0, 10, 100, NOW, True), SegmentInfo(10, 20, 70, 0, True), SegmentInfo(20, 20, 0, -1, False),
     ]  # fmt: skip
     found = backlog_of(segments, CompactionView((), 0, -1, False), settings, NOW, 20)
-    assert found.held == (HeldBack(WITHIN_MIN_LAG, 170, 2),)
+    assert found.blocked == (BlockedSegments(WITHIN_MIN_LAG, 170, 2),)
 
 
 def test_tombstones_alone_are_a_reason() -> None:
@@ -107,13 +107,13 @@ def test_a_topic_that_is_not_compacted() -> None:
     settings = config(cleanup_policy="delete")
     found = make_backlog(100, 100, 5, settings=settings, due=True)
     assert (found.cleanable, found.segments, found.due, found.has_work) == (0, 0, False, False)
-    assert found.held == (HeldBack(NOT_COMPACTED, 205, 3),)
+    assert found.blocked == (BlockedSegments(NOT_COMPACTED, 205, 3),)
     assert compaction_status(found, settings) == (NOT_COMPACTED, "cleanup.policy is delete")
 
 
 def test_only_the_active_segment() -> None:
     found = make_backlog(50)
-    assert found.held == (HeldBack(ACTIVE, 50, 1),)
+    assert found.blocked == (BlockedSegments(ACTIVE, 50, 1),)
     assert compaction_status(found, config())[0] == ACTIVE
     assert compaction_status(make_backlog(0), config())[0] == CLEAN
 

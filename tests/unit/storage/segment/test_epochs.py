@@ -9,7 +9,7 @@ from pytest import MonkeyPatch
 
 from flyq.host.os_filesystem import OsFile, OsFileSystem
 from flyq.model.errors import CorruptState, FencedLeaderEpoch
-from flyq.storage.segment.epochs import NO_END, WRITE_UNCONFIRMED, EpochEntry, LeaderEpochCache
+from flyq.storage.segment.epochs import NEEDS_REWRITE, NO_END, EpochEntry, LeaderEpochCache
 
 ENTRIES = (EpochEntry(1, 0), EpochEntry(4, 10), EpochEntry(5, 20))
 
@@ -70,7 +70,7 @@ def test_after_a_failed_write_the_epoch_is_unverified(cache: LeaderEpochCache, m
     monkeypatch.setattr(OsFile, "sync", full)
     with pytest.raises(OSError):
         cache.begin(6, 30)
-    assert cache.latest == WRITE_UNCONFIRMED  # the file may name 6 already: no append of 5 may follow
+    assert cache.latest == NEEDS_REWRITE  # the file may name 6 already: no append of 5 may follow
     monkeypatch.undo()
     cache.begin(5, 30)
     assert cache.latest == 5 and cache.entries == ENTRIES
