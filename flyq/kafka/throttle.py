@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from flyq.net.throttle import MAX_HOLD_SECONDS, ConnectionThrottle
+from flyq.net.throttle import MAX_THROTTLE_SECONDS, ConnectionThrottle
 from flyq.protocol.assembler import Frame
 from flyq.security.quotas import BYTES_OUT, OTHER_RATES, READ_RATES, WRITE_RATES
 
@@ -30,13 +30,13 @@ class MutingThrottle(ConnectionThrottle):
     _fetch_is_skipped = False
 
     def must_wait(self, frame: Frame, rates: Sequence[str]) -> bool:
-        """Return whether the next frame must be held."""
+        """Return whether the next frame must wait for a quota."""
         if self.is_closed or not rates:
             return False
         now = self._loop.time()
         if BYTES_OUT in rates:
             self._inherit_debt(now, (BYTES_OUT,))
-        self._inherit_debt(now, rates, min(max_throttle_time(rates), MAX_HOLD_SECONDS))
+        self._inherit_debt(now, rates, min(max_throttle_time(rates), MAX_THROTTLE_SECONDS))
         self._update_read_pause(now)
         return self.reads_paused and not self._memory_is_needed(frame)
 

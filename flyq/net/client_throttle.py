@@ -57,7 +57,7 @@ class ClientThrottle:
 
     @property
     def needs_confirmation(self) -> bool:
-        """Whether further acks=0 writes could exceed what the broker holds, and so block the requests behind them."""
+        """Whether further acks=0 writes could exceed what the broker queues, and so block the requests behind them."""
         writes, size = self.sent[0] - self.confirmed[0], self.sent[1] - self.confirmed[1]
         # A high quota gets a larger window, so that the round trips do not limit the client.
         return writes > _MAX_OUTSTANDING_WRITES or size > max(_MAX_OUTSTANDING_BYTES, self.write_rate)

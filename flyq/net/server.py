@@ -34,7 +34,7 @@ from flyq.net.closing import Action, Event, State, keeps_lingering, transition
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.deadlines import Deadlines
 from flyq.net.eager_future import EagerFuture, outcome
-from flyq.net.holding import HoldingThrottle
+from flyq.net.native_throttle import NativeThrottle
 from flyq.net.registry import ConnectionRegistry
 from flyq.net.scheduler import Outbox
 from flyq.net.throttle import ConnectionThrottle
@@ -190,7 +190,7 @@ class BaseServerConnection(FrameConnection, Generic[T]):
             should_read = True  # finish the frame that has reserved memory, so that the memory is released soon
         else:
             should_read = not (
-                len(self._waiting) > self._throttle.held
+                len(self._waiting) > self._throttle.throttled_frames
                 or (self._writing_paused and not self._state.is_draining)
                 or self._in_flight >= limits.MAX_PIPELINED_REQUESTS
             )
@@ -453,13 +453,13 @@ class BaseServerConnection(FrameConnection, Generic[T]):
                 self._registry.budget.release(frame.cost)
 
 
-class ServerConnection(BaseServerConnection[HoldingThrottle]):
+class ServerConnection(BaseServerConnection[NativeThrottle]):
     """A connection that speaks the native protocol."""
 
     __slots__ = ("_delayed_failure", "_last_sent")
 
     def __init__(self, registry: ConnectionRegistry, peer: Peer) -> None:
-        super().__init__(registry, peer, FrameAssembler, HoldingThrottle, PRODUCE.key)
+        super().__init__(registry, peer, FrameAssembler, NativeThrottle, PRODUCE.key)
         self._last_sent = self._loop.time()
         self._delayed_failure: Callable[[], None] | None = None  # sends the response to a failed login
 

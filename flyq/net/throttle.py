@@ -4,7 +4,7 @@ As in Kafka, a request is charged when it starts, and its connection must then w
 its usage beyond the quota, is repaid. Other connections of the same user do not extend that time, so no connection
 starves. Each rate has its own wait, and delays only the APIs that it measures.
 
-`net/holding.py` enforces the waits for the native protocol, and `kafka/throttle.py` for Kafka's.
+`net/native_throttle.py` enforces the waits for the native protocol, and `kafka/throttle.py` for Kafka's.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from flyq.protocol.budget import RECEIVE_BUFFER, ByteBudget
 from flyq.protocol.request import Peer
 from flyq.security.quotas import BYTES_IN, BYTES_OUT, ClientQuota
 
-MAX_HOLD_SECONDS = 10.0
+MAX_THROTTLE_SECONDS = 10.0
 """The longest that a request waits without its client having been told to. Clients time out much later, after 30 s."""
 BACKLOG_SECONDS = 2.0
-"""A request this soon after a held or refused request was probably sent before the client learned of the throttling."""
+"""A request this soon after a throttled or refused request was probably sent before the client knew to wait."""
 POLL_SECONDS = 1.0
 """The interval at which a throttled connection checks for a raised quota or a shortage of memory."""
 
@@ -49,25 +49,25 @@ class ConnectionThrottle(ABC):
 
     Attributes:
         reads_paused: The socket must not be read now.
-        held: The number of queued frames that wait for a quota without keeping the socket from being read.
+        throttled_frames: The queued frames that wait for a quota without keeping the socket from being read.
         is_closed: The connection is closing, so requests are charged but no longer delayed.
     """
 
     def __init__(
         self, find_quota: Callable[[Peer], ClientQuota], peer: Peer, budget: ByteBudget, resume: Callable[[], None]
     ) -> None:
-        """`find_quota` looks up a peer's quota. `resume` is called when held requests may start again."""
+        """`find_quota` looks up a peer's quota. `resume` is called when throttled requests may start again."""
         self._find_quota = find_quota
         self._peer = peer
         self._budget = budget
         self._resume = resume
         self._loop = asyncio.get_running_loop()
         self._due: dict[str, float] = {}  # for each rate, the time until which requests wait
-        self._last_held_at = -math.inf
+        self._last_throttled_at = -math.inf
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = math.inf
         self.reads_paused = self.is_closed = False
-        self.held = 0
+        self.throttled_frames = 0
 
     @cached_property
     def quota(self) -> ClientQuota:
@@ -75,10 +75,10 @@ class ConnectionThrottle(ABC):
 
     def is_backlogged(self, now: float) -> bool:
         """Return whether the connection is throttled, or was so recently that requests may still be queued up."""
-        return self._timer is not None or now - self._last_held_at < BACKLOG_SECONDS
+        return self._timer is not None or now - self._last_throttled_at < BACKLOG_SECONDS
 
     def close(self) -> None:
-        self.is_closed, self.reads_paused, self.held = True, False, 0
+        self.is_closed, self.reads_paused, self.throttled_frames = True, False, 0
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -110,7 +110,7 @@ class ConnectionThrottle(ABC):
             self.quota.sent(size, now)
 
     def _memory_is_needed(self, frame: Frame) -> bool:
-        """Return whether other clients need the request memory that holding `frame` would occupy."""
+        """Return whether other clients need the request memory that `frame` would occupy while throttled."""
         budget = self._budget
         return budget.is_contended or (frame.cost > RECEIVE_BUFFER and budget.used > budget.limit // 4)
 
@@ -134,6 +134,6 @@ class ConnectionThrottle(ABC):
 
     def _wake(self) -> None:
         self._timer = None
-        self._last_held_at = now = self._loop.time()
+        self._last_throttled_at = now = self._loop.time()
         self._update_read_pause(now)
         self._resume()

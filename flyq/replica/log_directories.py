@@ -54,7 +54,7 @@ class LogDirectories:
         self._context = context
         self._to_remove: dict[PartitionId, str] = {}
         """Partitions whose removal failed, with the reason."""
-        self.held: set[PartitionId] = set()
+        self.in_doubt: set[PartitionId] = set()
         """Partitions whose removal waits for a comparison with the leader's log (A11)."""
         self._purge_error = ""
         self.quarantined: list[str] = []
@@ -134,7 +134,7 @@ class LogDirectories:
 
     def removal_pending(self, partition: PartitionId) -> bool:
         """Whether this partition's directory will be deleted later."""
-        return partition in self._to_remove or partition in self.held
+        return partition in self._to_remove or partition in self.in_doubt
 
     def cancel_removal(self, partitions: Iterable[PartitionId]) -> None:
         """Stop retrying the removal of these partitions."""

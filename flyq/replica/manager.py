@@ -527,7 +527,7 @@ class PartitionManager:
         try:
             await self._log_dirs.retry()
             await self._log_dirs.clear_redundant_tails(self.directory.online.values())
-            await self.removed_replicas.compare_held()
+            await self.removed_replicas.compare_logs()
             await self._retry_creation(sorted(self._creation_failed))
         except StorageFailed as error:
             self.context.on_fatal(error)

@@ -58,7 +58,7 @@ def shared_end(first: _Epochs, second: _Epochs, end: int) -> int:
 
 
 class RemovedReplicas:
-    """Holds back the deletion of removed replicas that are in doubt, until each is compared with its leader's log."""
+    """Delays the deletion of removed replicas that are in doubt, until each is compared with its leader's log."""
 
     def __init__(
         self, broker_id: int, context: ReplicaContext, directory: PartitionDirectory, log_dirs: LogDirectories
@@ -76,14 +76,14 @@ class RemovedReplicas:
             self._trusted[partition] = image.brokers, image.roster.removed
 
     async def remove(self, partitions: Iterable[PartitionId]) -> None:
-        """Delete logs that are not in use, but hold those that are in doubt. Raises `StorageFailed`."""
+        """Delete logs that are not in use, but keep those that are in doubt. Raises `StorageFailed`."""
         deleted = []
         for partition in partitions:
             if self._is_in_doubt(partition):
                 _log.info("partition %s moved away; its log is kept until it is compared with the leader's", partition)
-                self._log_dirs.held.add(partition)
+                self._log_dirs.in_doubt.add(partition)
                 self._context.maintenance_requested.set()
-            elif partition not in self._log_dirs.held:  # `compare_held` may be reading it
+            elif partition not in self._log_dirs.in_doubt:  # `compare_logs` may be reading it
                 deleted.append(partition)
             self._trusted.pop(partition, None)
         await self._log_dirs.remove(deleted)
@@ -105,10 +105,10 @@ class RemovedReplicas:
             if key != self._me
         )
 
-    async def compare_held(self) -> None:
-        """Set aside what the leaders lack, and delete the held logs. Failures are retried. Raises `StorageFailed`."""
+    async def compare_logs(self) -> None:
+        """Set aside what the leaders lack, and delete the logs in doubt. Retries failures. Raises `StorageFailed`."""
         unreachable: set[int | None] = {None}
-        for partition in sorted(self._log_dirs.held):
+        for partition in sorted(self._log_dirs.in_doubt):
             state = self._directory.image.partition(partition)
             if state is not None:  # otherwise the topic was deleted
                 if state.leader in unreachable:
@@ -123,7 +123,7 @@ class RemovedReplicas:
                     _log.debug("the log of partition %s is still kept: %s", partition, error.message)
                     continue
             await self._log_dirs.remove([partition])
-            self._log_dirs.held.discard(partition)
+            self._log_dirs.in_doubt.discard(partition)
 
     async def _keep_missing(self, state: PartitionState) -> None:
         if (log := self._context.logs.logs.get(state.id)) is not None:

@@ -38,7 +38,7 @@ PROMPT_COMMANDS = 2
 """The number of commands in flight at which new operations start to be queued. With two, a single producer can add
 partitions while the markers of its previous transaction are still being reported."""
 BUSY_LINGER_SECONDS = 0.02
-"""The longest time that an operation stays queued, so that a lost command does not hold up later operations."""
+"""The longest time that an operation stays queued, so that a lost command does not delay later operations."""
 BATCH_BYTES = MAX_COMMAND_BYTES // 4
 """The size limit of a batch of operations. A larger operation gets a command of its own."""
 MAX_OPERATION_BYTES = MAX_COMMAND_BYTES // 2 - 1024

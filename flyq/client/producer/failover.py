@@ -92,7 +92,7 @@ class Failover:
         return bool(overdue)
 
     def on_in_flight_limit(self, queues: Sequence[PartitionQueue], broker: int) -> None:
-        """Note that queues are held back by the broker's in-flight limit.
+        """Note that queues wait because of the broker's in-flight limit.
 
         If the broker is already suspected of having failed, look for new leaders for these queues too. The search
         starts after `suspect_seconds`, unless a write from the queue succeeds first.

@@ -294,7 +294,7 @@ class Sender:
             # Limit unsent data: the transport copies it into a buffer that does not count towards `buffer_memory`.
             backed_up = broker_requests.in_flight > 1 and connection.unsent > _MAX_UNSENT_BYTES
             backed_up = backed_up or (broker_requests.in_flight > 0 and self._request_size.is_reduced)
-            # The broker would hold or refuse whatever exceeds one second of a write quota.
+            # The broker would throttle or refuse whatever exceeds one second of a write quota.
             backed_up = backed_up or 0 < rate <= broker_requests.bytes_in_flight
             if backed_up or broker_requests.in_flight >= self._max_in_flight:
                 broker_requests.wait(queues[index:])

@@ -1,4 +1,4 @@
-"""Holds a producer's records, in order, while the metadata of their topic is fetched.
+"""Buffers a producer's records, in order, while the metadata of their topic is fetched.
 
 Once the metadata arrives, the records are routed: each is assigned a partition and appended to a batch.
 """

@@ -458,7 +458,7 @@ class Writer:
         try:
             async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
                 lookups = self._unrouted.lookups()
-                while lookups:  # a slow lookup must not hold back the records of other topics
+                while lookups:  # a slow lookup must not delay the records of other topics
                     self.accumulator.skip_linger(self._time())
                     self.sender.send_if_due()
                     _, lookups = await asyncio.wait(lookups, return_when=asyncio.FIRST_COMPLETED)

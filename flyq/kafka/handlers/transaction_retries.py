@@ -21,7 +21,7 @@ R = TypeVar("R", bound=Message)
 
 LAST_VERSION = 1
 """The highest version of these APIs that KafkaJS uses. librdkafka and later versions retry by themselves."""
-HOLD_SECONDS = 0.25
+BACKOFF_SECONDS = 0.25
 """The wait before a retry. Most clients close the connection of a request that they abandon, and after a stall the end
 of the stream arrives just after the delayed request."""
 RETRY_SECONDS = 10.0
@@ -59,7 +59,7 @@ async def _retry(call: Call, message: TransactionRequest, response: type[R]) -> 
                 raise
             if is_stale and not _explains_refusal(call, message, may_have_applied):
                 raise
-            await asyncio.sleep(HOLD_SECONDS)
+            await asyncio.sleep(BACKOFF_SECONDS)
             if call.session.disconnected or call.broker.served_ids.last_index(message.transactional_id) > seen:
                 raise  # the client has abandoned this connection
             if not is_stale:  # the client has seen no response, so the next attempt is checked as this one was

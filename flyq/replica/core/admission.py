@@ -1,6 +1,6 @@
 """Decide whether a producer's batches may be written, given the state of its transaction (T3, T5).
 
-The produce service uses `early_write` to hold a request until the metadata admits it. The leader then calls
+The produce service uses `early_write` to delay a request until the metadata admits it. The leader then calls
 `check_admitted` immediately before the append, because the transaction may have changed while the request waited in
 workers and queues. The image is this broker's copy of the cluster metadata, and may lag behind the controller's.
 """

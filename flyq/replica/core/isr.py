@@ -21,8 +21,8 @@ LAG_SECONDS = 5.0
 PROPOSAL_RETRY_SECONDS = 1.0
 NEARLY_CAUGHT_UP_SECONDS = 0.25
 """A new replica at most this far behind may be proposed for the ISR before it reaches the high watermark (A10)."""
-HOLD_SECONDS = 1.0
-"""During a reassignment, a proposal is held (not sent) for up to this long while its members catch up (A10)."""
+PROPOSAL_DELAY_SECONDS = 1.0
+"""During a reassignment, a proposal is delayed for up to this long while its members catch up (A10)."""
 
 
 def quorum(isr: Iterable[int], proposed: Iterable[int] | None) -> frozenset[int]:
@@ -67,8 +67,8 @@ class IsrProposer:
         self.proposal: IsrProposal | None = None
         self.catch_up_offset = NONE
         """During a reassignment, the log end offset that members should reach before the proposal is sent (A10)."""
-        self.held_until: float | None = None
-        """When the hold expires, or None if no proposal is held. A held proposal has never been sent (A10)."""
+        self.delayed_until: float | None = None
+        """When the delay expires, or None if no proposal is delayed. A delayed proposal has never been sent (A10)."""
         self.withdrawn_at = self._sent_at = float("-inf")
 
     @property
@@ -80,19 +80,19 @@ class IsrProposer:
         """Clear the proposal if `state` has a higher partition epoch, and return whether it was cleared."""
         if self.proposal is None or state.partition_epoch <= self.proposal.partition_epoch:
             return False
-        self.proposal, self.catch_up_offset, self.held_until = None, NONE, None
+        self.proposal, self.catch_up_offset, self.delayed_until = None, NONE, None
         return True
 
-    def hold(self, log_end: int, now: float) -> None:
-        """Hold the new proposal: do not send it until `release` is called."""
-        self.catch_up_offset, self.held_until = log_end, now + HOLD_SECONDS
+    def delay(self, log_end: int, now: float) -> None:
+        """Do not send the new proposal until `release` is called."""
+        self.catch_up_offset, self.delayed_until = log_end, now + PROPOSAL_DELAY_SECONDS
 
     def release(self) -> None:
-        self.held_until = None
+        self.delayed_until = None
 
     def withdraw(self, now: float) -> None:
-        """Drop a held proposal. This is safe only because it was never sent."""
-        self.proposal, self.catch_up_offset, self.held_until, self.withdrawn_at = None, NONE, None, now
+        """Drop a delayed proposal. This is safe only because it was never sent."""
+        self.proposal, self.catch_up_offset, self.delayed_until, self.withdrawn_at = None, NONE, None, now
 
     def propose(self, state: PartitionState, isr: Iterable[int], incarnations: Mapping[int, int]) -> None:
         """Open a proposal to change the ISR to `isr`."""
@@ -109,15 +109,15 @@ class IsrProposer:
 
     def due(self, now: float) -> IsrProposal | None:
         """Return the proposal if it must be sent or resent now."""
-        if self.proposal is None or self.held_until is not None or now - self._sent_at < PROPOSAL_RETRY_SECONDS:
+        if self.proposal is None or self.delayed_until is not None or now - self._sent_at < PROPOSAL_RETRY_SECONDS:
             return None
         self._sent_at = now
         return self.proposal
 
     def next_due(self) -> float:
-        """Return when the proposal must next be sent, or when its hold expires."""
-        if self.held_until is not None:
-            return self.held_until
+        """Return when the proposal must next be sent, or when its delay expires."""
+        if self.delayed_until is not None:
+            return self.delayed_until
         return self._sent_at + PROPOSAL_RETRY_SECONDS if self.proposal is not None else float("inf")
 
 

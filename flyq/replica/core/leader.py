@@ -184,7 +184,7 @@ class Leader:
             for peer in sorted(comparison.awaited):
                 self.pusher.probe_log_end(peer, now)
             return
-        if proposer.held_until is not None:
+        if proposer.delayed_until is not None:
             proposer.withdraw(now.seconds)
         if proposer.proposal is None and not isinstance(self._store.busy, MoveStart):
             successor = comparison.successor(self.state, self._store.log.log_start_offset)
@@ -237,7 +237,7 @@ class Leader:
         disk_full_at = self.produce_queue.disk_full_at
         if self.produce_queue.drain(now):
             self._appended(now)
-        elif not self.produce_queue.is_holding:  # a duplicate batch may be acknowledged at once (P3)
+        elif not self.produce_queue.is_delaying:  # a duplicate batch may be acknowledged at once (P3)
             self.produce_queue.complete_up_to(self._acks_leader_offset(self._store.position), self._acks_all_offset())
         if self.produce_queue.disk_full_at != disk_full_at:
             self.resign(now)
@@ -303,7 +303,7 @@ class Leader:
             self._maybe_propose_isr(now)
             if advanced:
                 self._schedule_push_if_needed(now)
-        if self.produce_queue.is_holding:
+        if self.produce_queue.is_delaying:
             self.append_queued(now)
         return advanced
 
@@ -356,8 +356,8 @@ class Leader:
             and self._may_join(broker, 0)
         )
 
-    def _review_held_proposal(self, expired: bool, now: Now) -> None:
-        """Decide whether to send a held (delayed) ISR proposal, once its members catch up or the delay expires (A10).
+    def _review_delayed_proposal(self, expired: bool, now: Now) -> None:
+        """Decide whether to send a delayed ISR proposal, once its members catch up or the delay expires (A10).
 
         It is sent only if every added member may join the ISR (L7). If not, it is withdrawn when the delay expires.
         """
@@ -404,12 +404,12 @@ class Leader:
                 incarnations[self._shared.me] = self._shared.incarnation
                 self.isr_proposer.propose(self.state, new_isr, incarnations)
                 if self.state.reassignment is not None and not new_isr < set(isr):
-                    self.isr_proposer.hold(log.log_end_offset, now.seconds)
+                    self.isr_proposer.delay(log.log_end_offset, now.seconds)
                 self._members = quorum(self.state.isr, self.isr_proposer.proposed)
                 self.pusher.update(self.state, self._members, now)
                 self._schedule_push()
-        if self.isr_proposer.held_until is not None:
-            self._review_held_proposal(now.seconds >= self.isr_proposer.held_until, now)
+        if self.isr_proposer.delayed_until is not None:
+            self._review_delayed_proposal(now.seconds >= self.isr_proposer.delayed_until, now)
         proposal = self.isr_proposer.due(now.seconds)
         if proposal is not None:
             self._store.out.isr_proposals.append(proposal)
@@ -439,8 +439,8 @@ class Leader:
             self._drain_and_reevaluate(now)
 
     def _drain_and_reevaluate(self, now: Now) -> None:
-        # `reevaluate` appends held requests, and resigns if they find the disk full.
-        if not self.produce_queue.is_holding and self.produce_queue.drain(now):
+        # `reevaluate` appends delayed requests, and resigns if they find the disk full.
+        if not self.produce_queue.is_delaying and self.produce_queue.drain(now):
             self._schedule_push()
         self.reevaluate(now)
 

@@ -131,11 +131,13 @@ class SlowBrokerRelief:
         if now < self._due_at or (self.ignored is None and round_trip < LEASE_SECONDS - BROKER_HEARTBEAT_SECONDS):
             return None
         self._due_at = now + RECHECK_SECONDS
-        held = [
+        hosted = [
             state for topic in image.topics_by_id.values() for state in topic.partitions if broker in state.replicas
         ]
-        spare = [state for state in held if len(set(state.isr) - image.impaired - {broker}) >= image.min_insync(state)]
-        self.ignored = broker if len(spare) == len(held) else None
+        spare = [
+            state for state in hosted if len(set(state.isr) - image.impaired - {broker}) >= image.min_insync(state)
+        ]
+        self.ignored = broker if len(spare) == len(hosted) else None
         led = [PartitionAtEpoch(*state.id, state.leader_epoch) for state in spare if state.leader == broker]
         # Below `LEASE_SECONDS`, the broker still holds its lease some of the time.
         return Resign(broker, led[:MAX_PARTITIONS_PER_COMMAND]) if led and round_trip >= LEASE_SECONDS else None

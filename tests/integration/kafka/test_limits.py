@@ -81,7 +81,7 @@ def write(value: bytes, acks: int = -1):
 @pytest.mark.slow
 @pytest.mark.parametrize("acks", [0, -1])
 async def test_writes_under_a_quota_are_complete_and_in_order(rig, monkeypatch, acks) -> None:
-    monkeypatch.setattr("flyq.kafka.throttle.MAX_HOLD_SECONDS", 0.0)
+    monkeypatch.setattr("flyq.kafka.throttle.MAX_THROTTLE_SECONDS", 0.0)
     await rig.client.admin.alter_quota("User:app", {"bytes_in_per_second": MIB})
     values = [bytes(MIB + 100 * KIB), *(b"%-20000d" % number for number in range(10))]
     async with raw_client(rig.broker.kafka_address) as raw:
@@ -219,7 +219,7 @@ async def test_a_stop_appends_the_unacknowledged_writes_that_a_quota_delayed(rig
         await log_in(throttled_client)
         await throttled_client.call(write(bytes(MIB)))
         await log_in(raw)
-        monkeypatch.setattr("flyq.kafka.throttle.MAX_HOLD_SECONDS", 600.0)
+        monkeypatch.setattr("flyq.kafka.throttle.MAX_THROTTLE_SECONDS", 600.0)
         for number in range(60):
             raw.send(MetadataRequest() if number == metadata_at else write(bytes(20 * KIB), 0))
         await until(lambda: any(connection._waiting for connection in rig.registry.connections))
@@ -245,7 +245,7 @@ async def test_a_closing_connection_is_read_while_writes_arrive_and_the_password
 
 async def test_a_request_quota_does_not_keep_heartbeats_waiting_behind_other_requests(rig, monkeypatch) -> None:
     monkeypatch.setattr("flyq.kafka.throttle.MAX_REQUEST_THROTTLE_SECONDS", 0.05)
-    monkeypatch.setattr("flyq.kafka.throttle.MAX_HOLD_SECONDS", 600.0)
+    monkeypatch.setattr("flyq.kafka.throttle.MAX_THROTTLE_SECONDS", 600.0)
     await rig.client.admin.alter_quota("User:app", {"requests_per_second": 1})
     async with raw_client(rig.broker.kafka_address) as raw, asyncio.timeout(20):
         await log_in(raw)

@@ -55,7 +55,7 @@ MUTANTS = {
     ),
     "b9_coordinators_without_a_lease_stay": Mutant(
         "follower: peer+raft slow, default topics",
-        FunctionEdit(SlowBrokerRelief.tick, "len(spare) == len(held)", "False"),
+        FunctionEdit(SlowBrokerRelief.tick, "len(spare) == len(hosted)", "False"),
     ),
     "b8_the_views_of_others_are_ignored": Mutant(
         "controller and two of five: peer+raft cut both",

@@ -94,6 +94,6 @@ def a9_incomplete_replicas_count() -> Patches:
 
 
 @mutant
-def a10_proposals_are_not_held() -> Patches:
+def a10_proposals_are_not_delayed() -> Patches:
     """A10: a replica that has nearly caught up is proposed at once."""
-    yield leader.IsrProposer, "hold", lambda self, log_end, now: None
+    yield leader.IsrProposer, "delay", lambda self, log_end, now: None

@@ -136,7 +136,7 @@ async def test_connections_of_one_sender_wait_together_and_heartbeats_pass() -> 
 
 
 async def test_requests_that_cannot_be_held_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.net.holding.MAX_HOLD_SECONDS", 0.2)
+    monkeypatch.setattr("flyq.net.native_throttle.MAX_THROTTLE_SECONDS", 0.2)
     broker = Broker(bytes_in_per_second=KIB)
     async with connected(broker) as (client,):
         began = asyncio.get_running_loop().time()
@@ -186,7 +186,7 @@ async def test_a_stop_does_not_wait_for_held_requests() -> None:
 
 @pytest.mark.parametrize("memory", [MIB, 64 * MIB])
 async def test_unacknowledged_writes_are_never_refused(monkeypatch: pytest.MonkeyPatch, memory: int) -> None:
-    monkeypatch.setattr("flyq.net.holding.MAX_HOLD_SECONDS", 0.0)
+    monkeypatch.setattr("flyq.net.native_throttle.MAX_THROTTLE_SECONDS", 0.0)
     broker, sizes = Broker(bytes_in_per_second=4 * MIB), [300 * KIB + n for n in range(18)]
     broker.registry.budget.limit = memory
     async with connected(broker) as (client,):
@@ -210,8 +210,8 @@ async def test_a_muted_connection_does_not_keep_scarce_memory() -> None:
 
 
 async def test_a_write_does_not_overtake_a_refused_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.net.holding.MAX_HOLD_SECONDS", 0.0)
-    monkeypatch.setattr("flyq.net.holding.BACKLOG_SECONDS", 60.0)
+    monkeypatch.setattr("flyq.net.native_throttle.MAX_THROTTLE_SECONDS", 0.0)
+    monkeypatch.setattr("flyq.net.native_throttle.BACKLOG_SECONDS", 60.0)
     broker = Broker(bytes_in_per_second=KIB)
     async with connected(broker) as (client,):
         await produce(client, 100 * KIB)
@@ -246,7 +246,7 @@ async def test_held_unacknowledged_writes_outlast_timeouts_and_their_connection(
         (connection,) = broker.registry.connections
         for size in sizes:
             send(client, size)
-        await until(lambda: connection._throttle.held == 2)
+        await until(lambda: connection._throttle.throttled_frames == 2)
         client.last_received = 0.0
         connection.check_deadlines(asyncio.get_running_loop().time() + 600)
         await until(lambda: client.last_received > 0)  # a heartbeat
@@ -320,8 +320,8 @@ async def test_a_released_client_is_paused_only_if_it_only_writes() -> None:
 
 
 async def test_removing_the_last_quota_does_not_let_a_write_overtake_a_refused_one(monkeypatch) -> None:
-    monkeypatch.setattr("flyq.net.holding.MAX_HOLD_SECONDS", 0.0)
-    monkeypatch.setattr("flyq.net.holding.BACKLOG_SECONDS", 60.0)
+    monkeypatch.setattr("flyq.net.native_throttle.MAX_THROTTLE_SECONDS", 0.0)
+    monkeypatch.setattr("flyq.net.native_throttle.BACKLOG_SECONDS", 60.0)
     broker = Broker(bytes_in_per_second=KIB)
     async with connected(broker) as (client,):
         await produce(client, MIB)

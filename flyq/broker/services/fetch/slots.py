@@ -73,7 +73,7 @@ class Slot:
         elif (stable if owner.reader.committed else watermark) > self.next_offset:
             self.idle = False
             owner.fetch.wake()
-        elif self.partition is not None:  # an open transaction holds the new records back
+        elif self.partition is not None:  # the new records are behind an open transaction
             self.partition.watchers[self] = None
 
     def changed(self) -> None:

@@ -1,6 +1,6 @@
-"""Holds transactional writes until this broker's metadata allows them to be appended (T3, T5).
+"""Delays transactional writes until this broker's metadata allows them to be appended (T3, T5).
 
-A write is early, and is held, in three cases: this broker has not yet applied the change that added the partition to
+A write is early, and is delayed, in three cases: this broker has not yet applied the change that added the partition to
 the transaction, this broker must add the partition itself, or the metadata does not yet show that the previous
 transaction's marker is replicated. Each producer's writes to a partition are released in the order in which they
 arrived. Other producers do not wait for them.
@@ -35,11 +35,11 @@ from flyq.model.messages.core import ProduceRequest
 from flyq.records.header import TRANSACTIONAL, BatchHeader
 from flyq.replica.core.admission import Verdict, early_write, refusal
 
-HOLD_SECONDS = 5.0
+MAX_DELAY_SECONDS = 5.0
 BARRIER_DELAY_SECONDS = 0.1
 """How long a write waits before it requests a Raft barrier. The metadata change that it needs usually arrives first."""
 _TIMEOUT_FRACTION = 0.9
-"""A hold ends before the request's timeout, so that the client learns that nothing was written."""
+"""A delay ends before the request's timeout, so that the client learns that nothing was written."""
 _FINAL_ERRORS = (FencedProducer, InvalidTransactionState, TransactionLimitReached, UnknownTransactionalId)
 
 
@@ -87,20 +87,20 @@ class TransactionalRequest:
 
 
 class EarlyWrites:
-    """The held writes of one broker. They count towards the request memory limit, because their requests stay open."""
+    """A broker's delayed writes. They count towards the request memory limit, because their requests stay open."""
 
     def __init__(self, metadata: TransactionMetadata) -> None:
         self._metadata = metadata
-        self._last_held: dict[_Stream, asyncio.Future[FlyqError | None]] = {}
-        """For each stream, a future for its newest held write. The result is None once released, or else the error."""
+        self._last_delayed: dict[_Stream, asyncio.Future[FlyqError | None]] = {}
+        """For each stream, a future for its newest delayed write. Its result is None once released, or the error."""
         self._confirming: set[asyncio.Task[FlyqError | None]] = set()
 
     def begin(self, transactional_id: bytes, message: ProduceRequest) -> TransactionalRequest:
         """Return the state that the request's partitions share."""
-        seconds = min(HOLD_SECONDS, message.timeout_ms / 1000 * _TIMEOUT_FRACTION)
+        seconds = min(MAX_DELAY_SECONDS, message.timeout_ms / 1000 * _TIMEOUT_FRACTION)
         return TransactionalRequest(transactional_id, message, asyncio.get_running_loop().time() + seconds)
 
-    def hold(
+    def delay(
         self,
         request: TransactionalRequest,
         partition: ServedPartition,
@@ -117,16 +117,16 @@ class EarlyWrites:
         if request.message.acks != -1:
             raise InvalidRequest(f"transactional batches require acks=-1, not {request.message.acks}")
         stream = _Stream(request.transactional_id, header.producer_id, header.producer_epoch, partition.id)
-        previous, verdict = self._last_held.get(stream), self._verdict(stream)
+        previous, verdict = self._last_delayed.get(stream), self._verdict(stream)
         if previous is None and verdict is Verdict.ADMIT:
             return None
         if previous is None and verdict is Verdict.CONFIRM:
             confirmation = request.confirmations.setdefault((stream.producer_id, stream.epoch), _Confirmation())
         else:
-            confirmation = _Confirmation()  # needed only if the transaction ends during the hold
+            confirmation = _Confirmation()  # needed only if the transaction ends during the delay
         confirmation.partitions.append(partition.id)
         loop = asyncio.get_running_loop()
-        ended = self._last_held[stream] = loop.create_future()
+        ended = self._last_delayed[stream] = loop.create_future()
 
         async def run() -> Any:
             name = f"{partition.topic}-{partition.id.partition}"
@@ -138,8 +138,8 @@ class EarlyWrites:
                 appended = append()
             finally:
                 ended.set_result(error)
-                if self._last_held.get(stream) is ended:
-                    del self._last_held[stream]
+                if self._last_delayed.get(stream) is ended:
+                    del self._last_delayed[stream]
             return await appended
 
         return loop.create_task(run(), name="flyq-early-write")
@@ -200,7 +200,7 @@ class EarlyWrites:
     ) -> FlyqError | None:
         """Add the partitions to the transaction if the client asked for that, or else wait for a Raft barrier."""
         metadata, add = self._metadata, request.message.add_partitions
-        deadline = asyncio.get_running_loop().time() + HOLD_SECONDS
+        deadline = asyncio.get_running_loop().time() + MAX_DELAY_SECONDS
         unique = sorted({(topic_id, number) for topic_id, number in partitions})
         if add and len(unique) > MAX_PARTITIONS_PER_TRANSACTION:
             return TransactionLimitReached(

@@ -137,7 +137,7 @@ class ProduceHandler:
     ) -> Outcome:
         """Append to one partition. Errors are returned, not raised, so that the other partitions proceed.
 
-        `single` stays unused if the append is queued or held.
+        `single` stays unused if the append is queued or delayed.
         """
         acks, magic = request.message.acks, request.message.format
         try:
@@ -158,8 +158,8 @@ class ProduceHandler:
             if transaction is not None:
                 epoch = produce_partition.leader_epoch
                 append = partial(self._queue_append, partition, data, batches, acks, epoch, prepare)
-                if held := self._early_writes.hold(transaction, partition, batches[0][1], append):
-                    return held
+                if delayed := self._early_writes.delay(transaction, partition, batches[0][1], append):
+                    return delayed
             # Queue the append if it must wait: for a worker, for an earlier append to the partition, or for the
             # cluster to activate the feature level that allows Kafka's batch format.
             if (

@@ -1,4 +1,4 @@
-"""Transactional produce requests: validation, holds, `add` and refusals (T3, T5)."""
+"""Transactional produce requests: validation, delays, `add` and refusals (T3, T5)."""
 
 from __future__ import annotations
 
@@ -43,8 +43,10 @@ class Rig:
         self.controller_answers.set()
         self.failure: e.FlyqError | None = None
         world.configure(image=lambda: self.image)
-        self.holds = EarlyWrites(TransactionMetadata(lambda: self.image, self._barrier, self._add, self.changes.wait))
-        self._handler = ProduceHandler(world.logs, KafkaLevel(world.cluster), self.holds)
+        self.early_writes = EarlyWrites(
+            TransactionMetadata(lambda: self.image, self._barrier, self._add, self.changes.wait)
+        )
+        self._handler = ProduceHandler(world.logs, KafkaLevel(world.cluster), self.early_writes)
         self._make_request = make_request
 
     def catch_up(self) -> None:
@@ -95,7 +97,7 @@ async def run_ready_tasks() -> None:
 
 @pytest.fixture
 def rig(world: Any, fake_partition: Any, make_request: Any, monkeypatch: pytest.MonkeyPatch) -> Rig:
-    monkeypatch.setattr(early_writes, "HOLD_SECONDS", 60.0)
+    monkeypatch.setattr(early_writes, "MAX_DELAY_SECONDS", 60.0)
     monkeypatch.setattr(early_writes, "BARRIER_DELAY_SECONDS", 0.0)
     return Rig(world, fake_partition, make_request)
 
@@ -158,7 +160,7 @@ async def test_checks_and_rewrites_keep_the_flag(rig, producer, config):
     assert bool(header.codec) == ("compression_type" in config)
 
 
-# -- holds --------------------------------------------------------------------------------------------------------
+# -- delays -------------------------------------------------------------------------------------------------------
 
 
 async def test_a_lagging_leader_waits_for_its_image_without_a_barrier(rig, monkeypatch):
@@ -170,7 +172,9 @@ async def test_a_lagging_leader_waits_for_its_image_without_a_barrier(rig, monke
     rig.catch_up()
     second = rig.send(batch(producer, 1))  # admitted on arrival, but must not overtake
     assert await codes(first, second) == [0, 0]
-    assert rig.written() == [(producer[1], 0), (producer[1], 1)] and rig.calls == [] and not rig.holds._last_held
+    assert (
+        rig.written() == [(producer[1], 0), (producer[1], 1)] and rig.calls == [] and not rig.early_writes._last_delayed
+    )
 
 
 async def test_a_barrier_admits_a_write_that_the_image_refused(rig):
@@ -179,13 +183,13 @@ async def test_a_barrier_admits_a_write_that_the_image_refused(rig):
 
 async def test_t5_writes_wait_in_order_for_the_report_and_other_producers_do_not(rig, producer):
     producer, other = rig.cluster.end(producer), rig.cluster.begin(b"other")
-    held = [rig.send(batch(producer, sequence), add_partitions=True) for sequence in range(3)]
+    delayed = [rig.send(batch(producer, sequence), add_partitions=True) for sequence in range(3)]
     await rig.called.wait()
     await run_ready_tasks()
     assert await codes(rig.send(batch(other), name=b"other")) == [0] and rig.written() == [(other[1], 0)]
     rig.cluster.report()
     rig.catch_up()
-    assert await codes(*held) == [0, 0, 0]
+    assert await codes(*delayed) == [0, 0, 0]
     assert rig.written()[1:] == [(producer[1], sequence) for sequence in range(3)] and len(rig.calls) == 1
 
 
@@ -194,13 +198,13 @@ async def test_one_add_covers_the_missing_partitions_of_a_request(rig, producer)
     assert rig.calls == [AddToTransaction(*producer, rig.cluster.keys[1:])]
 
 
-async def test_a_hold_that_expires_fails_the_writes_behind_it(rig, producer):
+async def test_a_delay_that_expires_fails_the_writes_behind_it(rig, producer):
     producer = rig.cluster.end(producer)
     rig.cluster.ok(AddToTransaction(*producer, rig.cluster.keys[:1]))
     rig.catch_up()
-    early_writes.HOLD_SECONDS = 0.0  # the fixture restores it
+    early_writes.MAX_DELAY_SECONDS = 0.0  # the fixture restores it
     first = rig.send(batch(producer))
-    early_writes.HOLD_SECONDS = 60.0
+    early_writes.MAX_DELAY_SECONDS = 60.0
     second = rig.send(batch(producer, 1))
     assert await codes(first, second) == [e.TransactionNotReady.code] * 2
     rig.cluster.report()
@@ -208,7 +212,7 @@ async def test_a_hold_that_expires_fails_the_writes_behind_it(rig, producer):
     assert await codes(rig.send(batch(producer))) == [0] and rig.written() == [(producer[1], 0)]
 
 
-async def test_a_write_is_not_held_beyond_the_timeout_of_its_request(rig):
+async def test_a_write_is_not_delayed_beyond_the_timeout_of_its_request(rig):
     producer = rig.cluster.init()
     rig.controller_answers.clear()
     reply = await rig.send(batch(producer), add_partitions=True, timeout_ms=0)
@@ -216,7 +220,7 @@ async def test_a_write_is_not_held_beyond_the_timeout_of_its_request(rig):
         await reply.payload_released
     await rig.called.wait()
     rig.controller_answers.set()
-    await asyncio.gather(*rig.holds._confirming)
+    await asyncio.gather(*rig.early_writes._confirming)
     await run_ready_tasks()
     assert rig.written() == [] and rig.cluster.transaction().opened
 
@@ -258,7 +262,7 @@ async def test_without_the_controller_a_refusal_is_retriable(rig, failure, add):
     assert result.error == e.TransactionNotReady.code and "no quorum" in result.message
 
 
-async def test_a_transaction_that_ends_during_the_hold_refuses_the_write(rig, producer):
+async def test_a_transaction_that_ends_during_the_delay_refuses_the_write(rig, producer):
     reply = rig.send(batch(rig.cluster.end(producer)), add_partitions=True)
     await rig.called.wait()
     await run_ready_tasks()

@@ -4,7 +4,7 @@ import pytest
 
 from flyq.metadata.image.image import Reassignment
 from flyq.replica.core.copying import STALLED_SECONDS
-from flyq.replica.core.isr import HOLD_SECONDS
+from flyq.replica.core.isr import PROPOSAL_DELAY_SECONDS
 from flyq.replica.core.lease import EndlessLease
 from flyq.replica.core.messages import GAP
 from tests.support.replicas import Bench
@@ -81,5 +81,5 @@ def test_a_replica_that_always_trails_joins_with_every_acknowledged_record():
 
 def test_writes_resume_if_that_replica_goes_silent():
     bench = nearly_in_sync()
-    bench.advance(HOLD_SECONDS)
+    bench.advance(PROPOSAL_DELAY_SECONDS)
     assert "during" in bench.outcomes() and bench.log.high_watermark == RECORDS + 2 and not bench.out.isr_proposals

@@ -1,4 +1,4 @@
-"""A busy leader with near followers holds small requests until the previous append commits (L15)."""
+"""A busy leader with near followers delays small requests until the previous append commits (L15)."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def commit(bench):
     return bench.outcomes()
 
 
-def test_held_requests_share_a_flush_and_a_push_and_wait_for_their_own_commit(bench):
+def test_delayed_requests_share_a_flush_and_a_push_and_wait_for_their_own_commit(bench):
     assert list(commit(bench)) == ["first"]
     assert [push.high_watermark for push in bench.pushes(2)] == [BUSY]
     assert [type(step) for step in bench.run()] == [Sync] and not bench.outcomes()
@@ -61,19 +61,19 @@ def test_held_requests_share_a_flush_and_a_push_and_wait_for_their_own_commit(be
 
 
 @pytest.mark.parametrize("case", [{"requests": BUSY - 1}, {"policy": "os"}, {"distance": 0.02}], ids=str)
-def test_nothing_is_held_where_waiting_costs_more_than_it_saves(case):
+def test_nothing_is_delayed_where_waiting_costs_more_than_it_saves(case):
     bench = leader(**case)
     bench.produce("a")
     assert len(bench.pushes(2)) == 1
 
 
 def test_a_silent_follower_delays_the_append_only_briefly(bench):
-    assert bench.replica.next_due() == bench.now.seconds + produce.HOLD_SECONDS
-    bench.advance(produce.HOLD_SECONDS)
+    assert bench.replica.next_due() == bench.now.seconds + produce.MAX_DELAY_SECONDS
+    bench.advance(produce.MAX_DELAY_SECONDS)
     assert bench.log.log_end_offset == BUSY + 2 and not bench.outcomes()
 
 
-@pytest.mark.parametrize("limit", ["MAX_HELD_BYTES", "MAX_COMBINED_REQUEST_BYTES", None])
+@pytest.mark.parametrize("limit", ["MAX_DELAYED_BYTES", "MAX_COMBINED_REQUEST_BYTES", None])
 def test_a_request_that_must_not_wait_releases_the_others_in_order(bench, monkeypatch, limit):
     if limit:
         monkeypatch.setattr(produce, limit, 200)
@@ -82,14 +82,14 @@ def test_a_request_that_must_not_wait_releases_the_others_in_order(bench, monkey
     assert [outcomes[name][0] - BUSY for name in ("a", "b", "c" * 150)] == [0, 1, 2]
 
 
-def test_the_retry_of_a_held_request_is_appended_once(bench):
+def test_the_retry_of_a_delayed_request_is_appended_once(bench):
     bench.produce("a", producer=(7, 0, 0))
     commit(bench)
     assert commit(bench)["a"] == (BUSY, BUSY + 1) and bench.log.log_end_offset == BUSY + 2
     assert bench.shared.uncommitted_requests == 0
 
 
-def test_held_requests_fail_unwritten_when_the_epoch_ends(bench):
+def test_delayed_requests_fail_unwritten_when_the_epoch_ends(bench):
     bench.apply_state(leader_epoch=2, leader=2)
     errors = [outcome.error for outcome in bench.out.outcomes if outcome.request != "first"]
     assert [(type(error), error.details) for error in errors] == [(NotLeader, {})] * 2
@@ -97,9 +97,9 @@ def test_held_requests_fail_unwritten_when_the_epoch_ends(bench):
 
 
 @pytest.mark.parametrize("times_out", [False, True])
-def test_held_requests_that_find_the_disk_full_make_the_leader_resign(bench, times_out):
+def test_delayed_requests_that_find_the_disk_full_make_the_leader_resign(bench, times_out):
     bench.fs.limit_space(10)
-    bench.advance(produce.HOLD_SECONDS * times_out)
+    bench.advance(produce.MAX_DELAY_SECONDS * times_out)
     outcomes = commit(bench)
     assert outcomes["a"] == outcomes["b"] == "StorageFull" and len(bench.out.resigns) == 1
 

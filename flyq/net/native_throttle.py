@@ -1,8 +1,8 @@
 """Enforce rate quotas on a native connection, which carries a client's reads, writes, commits and heartbeats.
 
-A request that must wait is held in the connection's queue while the socket is still read, and requests that its quota
-does not measure overtake it. A held request that expects a response is refused after `MAX_HOLD_SECONDS`, before the
-client times out and resends it.
+A request that must wait stays in the connection's queue while the socket is still read, and requests that its quota
+does not measure overtake it. A throttled request that expects a response is refused after `MAX_THROTTLE_SECONDS`,
+before the client times out and resends it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 
 from flyq.model.errors import BrokerBusy
 from flyq.model.limits import MAX_PIPELINED_REQUESTS
-from flyq.net.throttle import BACKLOG_SECONDS, MAX_HOLD_SECONDS, POLL_SECONDS, ConnectionThrottle
+from flyq.net.throttle import BACKLOG_SECONDS, MAX_THROTTLE_SECONDS, POLL_SECONDS, ConnectionThrottle
 from flyq.protocol.apis import API_VERSIONS, APIS, AUTHENTICATE, FETCH, GROUP_HEARTBEAT, PRODUCE, SHARE_FETCH
 from flyq.protocol.assembler import Frame
 from flyq.protocol.budget import ByteBudget
@@ -25,10 +25,10 @@ from flyq.security.quotas import BYTES_IN, OTHER_RATES, WRITE_RATES, ClientQuota
 _RATES = {api.key: rates_of(api.request) for api in APIS.values() if api.key not in EXEMPT_APIS}
 _IDENTIFYING_APIS = (API_VERSIONS.key, AUTHENTICATE.key)
 _READ_AHEAD_SHARE = 6
-"""One connection's held acks=0 writes may occupy one part in this many of the request memory."""
+"""One connection's throttled acks=0 writes may occupy one part in this many of the request memory."""
 
 
-class HoldingThrottle(ConnectionThrottle):
+class NativeThrottle(ConnectionThrottle):
     """Chooses the next request of a native connection.
 
     Attributes:
@@ -40,8 +40,8 @@ class HoldingThrottle(ConnectionThrottle):
         self, find_quota: Callable[[Peer], ClientQuota], peer: Peer, budget: ByteBudget, resume: Callable[[], None]
     ) -> None:
         super().__init__(find_quota, peer, budget, resume)
-        self._held_since: dict[int, float] = {}  # by the `id` of each held frame
-        # The latest period in which held requests kept the socket from being read.
+        self._throttled_since: dict[int, float] = {}  # by the `id` of each throttled frame
+        # The latest period in which throttled requests kept the socket from being read.
         self._blocked_since = self._blocked_until = -math.inf
         self._refuses_writes_until = self._reads_paused_until = -math.inf
         self._pausing_rates: Sequence[str] = ()
@@ -50,34 +50,36 @@ class HoldingThrottle(ConnectionThrottle):
 
     def take_next(self, queue: deque[Frame], is_acks0_write: Callable[[Frame], bool]) -> Frame | None:
         """Remove and return the first frame that need not wait. If it is a request, call `charge_request` next."""
-        now, self._refuse_next_request, self.held = self._loop.time(), False, 0
+        now, self._refuse_next_request, self.throttled_frames = self._loop.time(), False, 0
         if self.is_closed:
             first = queue.popleft()
             self._refuse_next_request = self._follows_refused_write(first, now) and not is_acks0_write(first)
             return first
-        # A request that was behind held ones in the socket may have been sent when reading stopped.
+        # A request that was behind throttled ones in the socket may have been sent when reading stopped.
         arrived = self._blocked_since if now < self._blocked_until else now
-        held_rates: dict[Sequence[str], Frame] = {}  # requests with the same rates stay in order
+        throttled_rates: dict[Sequence[str], Frame] = {}  # requests with the same rates stay in order
         for index, frame in enumerate(queue):
             key, is_request = frame.header.api_key, frame.header.kind == Kind.REQUEST
             # A login overtakes nothing, so that a request runs with the identity under which it was sent.
             if index >= MAX_PIPELINED_REQUESTS or (index and is_request and key in _IDENTIFYING_APIS):
                 break
-            since = self._held_since.setdefault(id(frame), arrived)
+            since = self._throttled_since.setdefault(id(frame), arrived)
             if not is_request:
-                if WRITE_RATES in held_rates and key in (0, PRODUCE.key):  # its echo confirms the writes before it
+                if WRITE_RATES in throttled_rates and key in (0, PRODUCE.key):  # its echo confirms the writes before it
                     continue
             elif (rates := _RATES.get(key)) and (
-                rates in held_rates or self._must_wait(frame, now, since, is_acks0_write)
+                rates in throttled_rates or self._must_wait(frame, now, since, is_acks0_write)
             ):
-                held_rates.setdefault(rates, frame)
+                throttled_rates.setdefault(rates, frame)
                 continue
-            del queue[index], self._held_since[id(frame)]
-            self.is_active = bool(self._held_since) or self._refuse_next_request or now < self._refuses_writes_until
+            del queue[index], self._throttled_since[id(frame)]
+            self.is_active = (
+                bool(self._throttled_since) or self._refuse_next_request or now < self._refuses_writes_until
+            )
             return frame
         else:
-            self.held = len(queue)
-        self._hold(queue, now, held_rates.get(WRITE_RATES), is_acks0_write)
+            self.throttled_frames = len(queue)
+        self._limit_read_ahead(queue, now, throttled_rates.get(WRITE_RATES), is_acks0_write)
         return None
 
     def _must_wait(self, frame: Frame, now: float, since: float, is_acks0_write: Callable[[Frame], bool]) -> bool:
@@ -86,16 +88,16 @@ class HoldingThrottle(ConnectionThrottle):
         delay, follows_refused_write = self._delay(now, rates), self._follows_refused_write(frame, now)
         if delay <= 0 and not follows_refused_write:
             return False
-        self._last_held_at = now
+        self._last_throttled_at = now
         memory_is_needed = self._memory_is_needed(frame)
-        if is_acks0_write(frame):  # it cannot be refused, so it starts early if it cannot be held
+        if is_acks0_write(frame):  # it cannot be refused, so it starts early if it cannot stay queued
             if memory_is_needed:
                 self._pause_reads(now, rates, math.inf)
             if memory_is_needed or delay <= 0:
                 return False
             self._wake_in(now, delay)
             return True
-        remaining = since + MAX_HOLD_SECONDS - now
+        remaining = since + MAX_THROTTLE_SECONDS - now
         if remaining > 0 and not (memory_is_needed or follows_refused_write):
             self._wake_in(now, min(delay, remaining))
             return True
@@ -104,7 +106,7 @@ class HoldingThrottle(ConnectionThrottle):
             self._pause_reads(now, rates, POLL_SECONDS)
         return False
 
-    def _hold(
+    def _limit_read_ahead(
         self, queue: deque[Frame], now: float, first_write: Frame | None, is_acks0_write: Callable[[Frame], bool]
     ) -> None:
         """Decide whether to read on while every queued frame waits."""
@@ -112,14 +114,14 @@ class HoldingThrottle(ConnectionThrottle):
         is_full = sum(frame.cost for frame in queue) > self._budget.limit // _READ_AHEAD_SHARE
         # Large writes that expect a response need no such limit, because they are refused when memory is needed.
         if is_full and (first_write is None or is_acks0_write(first_write)):
-            self.held = 0
+            self.throttled_frames = 0
         until = now + POLL_SECONDS + BACKLOG_SECONDS
-        if not self.held:
+        if not self.throttled_frames:
             if now >= self._blocked_until:
                 self._blocked_since = now
             self._blocked_until = until
         # The writes that were pipelined behind a refused one may not have been reached yet.
-        if now < self._refuses_writes_until and (first_write is not None or not self.held):
+        if now < self._refuses_writes_until and (first_write is not None or not self.throttled_frames):
             self._refuses_writes_until = until
 
     def _follows_refused_write(self, frame: Frame, now: float) -> bool:
@@ -156,7 +158,7 @@ class HoldingThrottle(ConnectionThrottle):
         refusing = max(0.0, self._refuses_writes_until - now) if key == PRODUCE.key else 0.0
         delay = max(self._delay(now, rates), refusing)
         # `throttle_ms` pauses all of a released client's requests, even after the quota is raised. So its requests are
-        # held instead, unless it only writes: a held write occupies memory, and is sent again if it is refused.
+        # queued instead, unless it only writes: a queued write occupies memory, and is sent again if it is refused.
         if rates == WRITE_RATES and not self._consumes:
             pause = delay
         else:
