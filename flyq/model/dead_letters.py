@@ -35,7 +35,7 @@ _FORMAT = b"settled1"
 _MAX_ERROR_TYPE_LENGTH = 100
 
 
-class Failure(NamedTuple):
+class FailureHeaders(NamedTuple):
     """What a dead letter's headers report. A field is None if its header is missing or malformed.
 
     `by_broker` means that a broker wrote the letter for a share group, with the headers of KIP-1191.
@@ -52,7 +52,7 @@ class Failure(NamedTuple):
     by_broker: bool
 
     @classmethod
-    def of(cls, headers: Sequence[tuple[str, bytes | None]]) -> Failure:
+    def of(cls, headers: Sequence[tuple[str, bytes | None]]) -> FailureHeaders:
         # A record that has failed in both ways has both kinds of headers. The later ones describe this failure.
         origins = [name for name, _ in headers if name in ORIGIN_HEADERS]
         by_broker = bool(origins) and origins[-1].startswith(KAFKA_PREFIX)

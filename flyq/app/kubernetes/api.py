@@ -79,7 +79,7 @@ class _Secret(msgspec.Struct):
     data: dict[str, bytes] = {}
 
 
-class _Failure(msgspec.Struct):
+class _ErrorBody(msgspec.Struct):
     message: str
 
 
@@ -180,7 +180,7 @@ class HttpApi:
             return None
         if response.status not in (200, 201):
             try:
-                reason = msgspec.json.decode(content, type=_Failure).message[:500]
+                reason = msgspec.json.decode(content, type=_ErrorBody).message[:500]
             except msgspec.DecodeError:
                 reason = content[:500].decode(errors="replace")
             raise NotAvailable(f"the Kubernetes API refused {method} {path} with status {response.status}: {reason}")

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from flyq.cli.common.group_names import id_text
 from flyq.cli.common.record_format import record_document
 from flyq.client.records import ConsumerRecord
-from flyq.model.dead_letters import KAFKA_PREFIX, LETTER_HEADERS, REPLAY_HEADER, Failure
+from flyq.model.dead_letters import KAFKA_PREFIX, LETTER_HEADERS, REPLAY_HEADER, FailureHeaders
 from flyq.model.job_names import job_name
 from flyq.records.message import Headers
 
@@ -17,11 +17,11 @@ class Letter(NamedTuple):
     """A record of a dead-letter topic."""
 
     record: ConsumerRecord
-    failure: Failure
+    failure: FailureHeaders
 
     @classmethod
     def of(cls, record: ConsumerRecord) -> Letter:
-        return cls(record, Failure.of(record.headers))
+        return cls(record, FailureHeaders.of(record.headers))
 
     @property
     def id(self) -> str:

@@ -30,7 +30,7 @@ _POLL_SECONDS = 0.1
 _RESTART_SECONDS = 1.0
 
 
-class _Failure(NamedTuple):
+class _ChildError(NamedTuple):
     """An error that a restart would only repeat."""
 
     message: str
@@ -108,7 +108,7 @@ class Supervisor:
                 self._exit_code = self._exit_code or failure.exit_code
                 self._stop_children()
 
-    async def _run_child(self, number: int) -> _Failure | None:
+    async def _run_child(self, number: int) -> _ChildError | None:
         child, pipe = self._start_child(number)
         restarts, loaded, failure, alive = self.statuses[number].restarts, False, None, True
         with pipe:
@@ -119,7 +119,7 @@ class Supervisor:
                 with suppress(EOFError, OSError):
                     while pipe.poll():
                         message = pipe.recv()
-                        if isinstance(message, _Failure):
+                        if isinstance(message, _ChildError):
                             failure = message
                         else:
                             self.statuses[number], loaded = message._replace(restarts=restarts), True
@@ -132,9 +132,9 @@ class Supervisor:
         if failure is not None:
             return failure
         if self._kill_at is not None:
-            return None if code in (OK, -signal.SIGTERM) or not loaded else _Failure(ending, FAILED)
+            return None if code in (OK, -signal.SIGTERM) or not loaded else _ChildError(ending, FAILED)
         if not loaded and code >= 0:
-            return _Failure(f"{ending} while it imported the application", FAILED)
+            return _ChildError(f"{ending} while it imported the application", FAILED)
         log.warning("%s; starting another", ending)
         self.statuses[number] = Status(boot_time(), restarts=restarts + 1)
         await asyncio.sleep(_RESTART_SECONDS)
@@ -160,7 +160,7 @@ def _child_main(options: WorkerOptions, measured: bool, pipe: Connection) -> Non
         process.run_loop(_run_and_report(process, pipe))
     except FlyqError as error:
         with suppress(OSError):
-            pipe.send(_Failure(error.message, exit_code_of(error)))
+            pipe.send(_ChildError(error.message, exit_code_of(error)))
         sys.exit(FAILED)
 
 

@@ -31,7 +31,7 @@ cdef extern from "Python.h":
 cdef int CLOCK = BOOT_CLOCK
 cdef dict ATTEMPTS_GLOBALS = vars(attempts_module)
 cdef str REPLAY_HEADER = dead_letters.REPLAY_HEADER
-cdef object Delivery = batch.Delivery, RecordOutput = outputs.RecordOutput, current_attempt = attempt.current_attempt
+cdef object Delivery = batch.Delivery, RecordOutput = outputs.RecordOutput, current_output = attempt.current_output
 cdef object HeldSends = sends_module.HeldSends, TrackedSends = sends_module.TrackedSends
 cdef object TrackedProducer = sends_module.TrackedProducer
 
@@ -163,12 +163,12 @@ cdef class HeldOutcomes(Outcomes):
 
     cdef object outputs, owned, generation, previous
     cdef double max_bytes
-    cdef dict held, ready
+    cdef dict early, ready
     cdef bint keeps_records
 
     def __init__(self, tracker, outputs, max_bytes, bint keeps_records):
         Outcomes.__init__(self, tracker)
-        self.owned, self.generation, self.held = tracker.owned, tracker.generation, tracker.held
+        self.owned, self.generation, self.early = tracker.owned, tracker.generation, tracker.early
         self.outputs, self.ready, self.max_bytes, self.keeps_records = outputs, outputs._ready, max_bytes, keeps_records
 
     cdef bint store(self, call, order_key, now) except -1:
@@ -186,7 +186,7 @@ cdef class HeldOutcomes(Outcomes):
         Outcomes.store(self, call, order_key, now)
         sends = self.next_sends(sends)
         SENDS.set(call, sends)
-        PyContextVar_Set(current_attempt, sends)
+        PyContextVar_Set(current_output, sends)
         CONTEXT.set(call, PyContext_CopyCurrent())
         return True
 
@@ -206,7 +206,7 @@ cdef class HeldOutcomes(Outcomes):
         PyObject_GC_UnTrack(<void*>sends)  # its content is immutable, so it cannot be part of a cycle
         offset, queue = OFFSET.get(record), self.ready.get(self.owned)
         entry = RecordOutput(offset, EPOCH.get(record), sends, size, record if self.keeps_records else None)
-        if queue is None or self.held or offset is not self.order[0] or self.generation != GENERATION.get(self.outputs):
+        if queue is None or self.early or offset is not self.order[0] or self.generation != GENERATION.get(self.outputs):
             self.outputs.add(self.tracker, entry)
         else:
             queue.append(entry)
@@ -242,12 +242,12 @@ cdef class FastPath:
             REGISTERED, FINISHED_ANY = slots(type(current), "registered finished_any")
         attempts, settings = runner.attempts, runner._settings
         self.outcomes, self.current, self.view, self.deadline = outcomes, current, view, deadline
-        self.owned, self.tracker, self.records, holds_keys = polled
+        self.owned, self.tracker, self.records, keys_are_reserved = polled
         self.pop_record, self.cancelling = self.records.popleft, task.cancelling
         self.context, self.membership = runner._context, runner._session.membership
         self.handler, self.hung, self.forks = attempts.series_handler, attempts.hung, attempts._forks
         self.deserializer, self.by_partition = settings.deserializer, settings.ordering == "partition"
-        self.busy_keys, self.checks_keys, self.defers = runner._scheduler._queues, not holds_keys, runner._may_defer
+        self.busy_keys, self.checks_keys, self.defers = runner._scheduler._queues, not keys_are_reserved, runner._may_defer
 
     async def run(self, call, result):
         """Await `result`, which the call's handler has returned, and then the handlers of further records."""

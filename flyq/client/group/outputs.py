@@ -1,7 +1,7 @@
 """Decides which output belongs in the next transaction of an exactly-once run. No I/O.
 
 A record's *output* is what its handler sends. A transaction must contain the output of exactly those records that its
-offsets cover. Handlers finish out of order, so a record's output is *held* until all earlier records of its partition
+offsets cover. Handlers finish out of order, so a record's output is *early* until all earlier records of its partition
 have finished, and is then *ready*. A commit therefore never waits for a handler, and a slow record delays only its own
 partition. A transaction takes a prefix of each partition's ready output.
 """
@@ -46,15 +46,15 @@ class RecordOutput(msgspec.Struct, gc=False, eq=False):
 
 
 class OutputTracker(CommitTracker):
-    """A `CommitTracker` with the held output of its records, by offset."""
+    """A `CommitTracker` with the early output of its records, by offset."""
 
-    __slots__ = ("generation", "held", "owned")
+    __slots__ = ("early", "generation", "owned")
 
     def __init__(self, owned: AssignedPartition, generation: int) -> None:
         super().__init__()
         self.owned = owned
         self.generation = generation
-        self.held: dict[int, RecordOutput] = {}
+        self.early: dict[int, RecordOutput] = {}
 
 
 class Limits(NamedTuple):
@@ -94,24 +94,24 @@ class Outputs:
 
     Attributes:
         size: Its approximate memory in bytes.
-        held_size: The part of `size` that is not ready.
+        early_size: The part of `size` that is not ready.
         stops_at_rejections: Whether a rejected record and the later records of its partition must stay uncommitted.
     """
 
-    __slots__ = ("_assignments", "_generation", "_holding", "_ready", "held_size", "size", "stops_at_rejections")
+    __slots__ = ("_assignments", "_generation", "_ready", "_with_early", "early_size", "size", "stops_at_rejections")
 
     def __init__(self, assignments: AssignmentState) -> None:
         self.size = 0
-        self.held_size = 0
+        self.early_size = 0
         self.stops_at_rejections = False
         self._assignments = assignments
         self._generation = 0
         self._ready: dict[AssignedPartition, deque[RecordOutput]] = {}
         """The partitions take turns in this order."""
-        self._holding: dict[AssignedPartition, OutputTracker] = {}
+        self._with_early: dict[AssignedPartition, OutputTracker] = {}
 
     def new_tracker(self, owned: AssignedPartition) -> OutputTracker:
-        if (previous := self._holding.get(owned)) is not None:
+        if (previous := self._with_early.get(owned)) is not None:
             self._release(previous, is_replaced=True)
         return OutputTracker(owned, self._generation)
 
@@ -124,37 +124,37 @@ class Outputs:
         if tracker is not owned.tracker:
             self._release(tracker, is_replaced=True)
             entry.in_order = False
-        elif tracker.held or entry.offset != tracker._order[0]:
-            tracker.held[entry.offset] = entry
-            self.held_size += entry.size
-            self._holding[owned] = tracker
+        elif tracker.early or entry.offset != tracker._order[0]:
+            tracker.early[entry.offset] = entry
+            self.early_size += entry.size
+            self._with_early[owned] = tracker
             return
         (self._ready.get(owned) or self._queue(owned)).append(entry)
 
     def _queue(self, owned: AssignedPartition) -> deque[RecordOutput]:
         return self._ready.setdefault(owned, deque())
 
-    def release_held(self) -> None:
-        """Make the held output ready if all earlier records of its partition have finished."""
-        for owned, tracker in list(self._holding.items()):
+    def release_early(self) -> None:
+        """Make the early output ready if all earlier records of its partition have finished."""
+        for owned, tracker in list(self._with_early.items()):
             self._release(tracker, is_replaced=tracker is not owned.tracker or owned.is_removed)
 
     def _release(self, tracker: OutputTracker, *, is_replaced: bool) -> None:
-        # After a seek, the offset no longer depends on the tracker, so nothing is gained by holding its output.
-        if not tracker.held:
+        # After a seek, the offset no longer depends on the tracker, so nothing is gained by delaying its output.
+        if not tracker.early:
             return
         end, queue = tracker.committable or 0, self._queue(tracker.owned)
-        for offset in sorted(offset for offset in tracker.held if offset < end or is_replaced):
-            entry = tracker.held.pop(offset)
+        for offset in sorted(offset for offset in tracker.early if offset < end or is_replaced):
+            entry = tracker.early.pop(offset)
             entry.in_order = offset < end
-            self.held_size -= entry.size
+            self.early_size -= entry.size
             queue.append(entry)
-        if not tracker.held:
-            del self._holding[tracker.owned]
+        if not tracker.early:
+            del self._with_early[tracker.owned]
 
     def take(self, output: Output, limits: Limits, step_size: float) -> bool:
         """Move about `step_size` bytes of ready output, and their offsets, to `output`. Return whether more fits."""
-        self.release_held()
+        self.release_early()
         finished = self._assignments.offsets_to_commit()
         for owned in finished.keys() - self._ready.keys():
             self._ready[owned] = deque()
@@ -250,5 +250,5 @@ class Outputs:
         """Drop all output, including that of handlers that are still running. Every partition must be rewound."""
         self._generation += 1
         self._ready.clear()
-        self._holding.clear()
-        self.size = self.held_size = 0
+        self._with_early.clear()
+        self.size = self.early_size = 0

@@ -16,7 +16,7 @@ class KeyedScheduler(Generic[T]):
         self._concurrency = concurrency
         self._queues: dict[Hashable, deque[T]] = {}
         self._empty: deque[T] = deque()
-        """Stands for the queue of a held key until an item is added, because a deque is slow to create."""
+        """Stands for the queue of a reserved key until an item is added, because a deque is slow to create."""
         self._ready: deque[Hashable] = deque()
         self._running_keys: set[Hashable] = set()
         self.waiting = 0
@@ -44,12 +44,12 @@ class KeyedScheduler(Generic[T]):
     def has_slot(self, order_key: Hashable) -> bool:
         return order_key in self._running_keys
 
-    def hold(self, order_key: Hashable) -> None:
+    def reserve(self, order_key: Hashable) -> None:
         """Like `occupy`, for an item that does not count towards `concurrency`."""
         self._queues.setdefault(order_key, self._empty)
 
-    def advance_held(self, order_keys: Iterable[Hashable]) -> list[T]:
-        """Finish the items of held keys, and return the next item of each key that has one. Those keys stay held."""
+    def advance_reserved(self, order_keys: Iterable[Hashable]) -> list[T]:
+        """Finish the items of reserved keys, and return the next item of each key. Such a key stays reserved."""
         queues, following = self._queues, []
         for order_key in order_keys:
             if queue := queues.pop(order_key):
@@ -59,8 +59,8 @@ class KeyedScheduler(Generic[T]):
         return following
 
     def occupy(self, order_key: Hashable) -> None:
-        """Mark the key as running an item that started without `take`. The key must be unused, or held for the item."""
-        self.hold(order_key)
+        """Mark the key as running an item that started without `take`. The key must be unused, or reserved for it."""
+        self.reserve(order_key)
         self._running_keys.add(order_key)
 
     def add(self, order_key: Hashable, item: T) -> None:

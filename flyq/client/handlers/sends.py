@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from flyq.client.events import log
-from flyq.client.producer.attempt import Attempt, Send
+from flyq.client.producer.attempt import AttemptOutput, Send
 from flyq.client.producer.batch import Batch, Delivery
 from flyq.client.producer.misuse import NOT_AWAITED, misuse
 from flyq.client.producer.producer import marked_as_coroutine_function
@@ -173,7 +173,7 @@ def _set_from_thread(loop: asyncio.AbstractEventLoop, event: asyncio.Event) -> N
         loop.call_soon_threadsafe(event.set)
 
 
-class HeldSends(Attempt, kw_only=True):
+class HeldSends(AttemptOutput, kw_only=True):
     """The sends of one attempt of an exactly-once run, which its producer holds for a transaction."""
 
     producer: Any

@@ -2,7 +2,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Generic, TypeVar
 
 from flyq.client.producer.accumulator import Accumulator
-from flyq.client.producer.attempt import Attempt, Send, _Topic
+from flyq.client.producer.attempt import AttemptOutput, Send, _Topic
 from flyq.client.producer.batch import Batch, Delivery
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.producer.transactional import TransactionalWriter
@@ -17,7 +17,7 @@ def encode_columns(
     values: list[bytes | None],
     headers: bytearray,
 ) -> tuple[bytearray, int]: ...
-def hold(attempt: Attempt, topics: dict[str, _Topic], record: Record, overhead: int, /) -> Delivery | None: ...
+def hold(attempt: AttemptOutput, topics: dict[str, _Topic], record: Record, overhead: int, /) -> Delivery | None: ...
 def tracked_send(proxy_type: type, sends_type: type) -> Callable[..., Coroutine[Any, Any, Any]]: ...
 
 class PendingSend:

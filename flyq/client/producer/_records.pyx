@@ -258,7 +258,7 @@ cdef inline uint32_t crc32c(key) noexcept:
 cdef Slot BUFFERED, APPENDED, QUEUES, COUNT, PARTITIONER, RUN, BATCH_LIMIT, RECORD_LIMIT, OPEN
 cdef Slot SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS, BATCH, INDEX
 cdef Slot HOLDER, HELD, HELD_SIZE, UNSTARTED, UNCHECKED
-cdef object sticky_key_hash, key_hash, current_attempt, complete_send, plain_send, tracing_api
+cdef object sticky_key_hash, key_hash, current_output, complete_send, plain_send, tracing_api
 cdef Py_ssize_t held_overhead
 
 
@@ -267,7 +267,7 @@ cdef int find_slots() except -1:
     global BUFFERED, APPENDED, QUEUES, COUNT, PARTITIONER, RUN, BATCH_LIMIT, RECORD_LIMIT, OPEN
     global SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS, BATCH, INDEX
     global HOLDER, HELD, HELD_SIZE, UNSTARTED, UNCHECKED
-    global sticky_key_hash, key_hash, current_attempt, complete_send, plain_send, tracing_api, held_overhead
+    global sticky_key_hash, key_hash, current_output, complete_send, plain_send, tracing_api, held_overhead
     from flyq.client.partitioner import KeyHash, StickyKeyHash
     from flyq.client.producer import attempt, producer
     from flyq.client.producer.accumulator import Accumulator
@@ -281,9 +281,9 @@ cdef int find_slots() except -1:
     OPEN = Slot(PartitionQueue, "open")
     SIZE, KEYS, VALUES, HEADERS, EXPLICIT = slots(Batch, "size keys values headers explicit")
     TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS = slots(Batch, "timestamp _run_starts _run_timestamps")
-    current_attempt, complete_send, held_overhead = attempt.current_attempt, attempt.complete_send, attempt._OVERHEAD
+    current_output, complete_send, held_overhead = attempt.current_output, attempt.complete_send, attempt._OVERHEAD
     plain_send, tracing_api = producer.PLAIN_SEND, producer.TRACING_API
-    HOLDER, HELD, HELD_SIZE, UNSTARTED, UNCHECKED = slots(attempt.Attempt, "holder sends size unstarted unchecked")
+    HOLDER, HELD, HELD_SIZE, UNSTARTED, UNCHECKED = slots(attempt.AttemptOutput, "holder sends size unstarted unchecked")
     BATCH, INDEX = slots(Delivery, "_batch _index")
     return 0
 
@@ -606,7 +606,7 @@ cdef class HoldingSender:
 
     def send(self, topic=REQUIRED, value=None, *, key=None, headers=None, partition=None, timestamp=None):
         require_topic(topic)
-        attempt = get_value(current_attempt)
+        attempt = get_value(current_output)
         if attempt is None or HOLDER.get(attempt) is not self.holder or tracing_api in self.modules:
             return self.python_send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
         cdef HeldSend pending = HeldSend.__new__(HeldSend)

@@ -40,8 +40,8 @@ _OVERHEAD = 100 + PER_RECORD
 """The approximate memory of a held record, apart from its key, value and headers."""
 
 
-class Attempt(msgspec.Struct, eq=False):
-    """One call of a handler.
+class AttemptOutput(msgspec.Struct, eq=False):
+    """The records that one call of a handler has sent.
 
     Attributes:
         sends: The records sent so far, or None once the call has ended.
@@ -60,8 +60,8 @@ class Attempt(msgspec.Struct, eq=False):
     on_late_send: Callable[[FlyqError], None] | None = None
 
 
-current_attempt: ContextVar[Attempt | None] = ContextVar("flyq_attempt", default=None)
-"""The attempt to which the caller belongs. Tasks that a handler starts inherit it."""
+current_output: ContextVar[AttemptOutput | None] = ContextVar("flyq_output", default=None)
+"""The output of the attempt to which the caller belongs. Tasks that a handler starts inherit it."""
 
 
 class _Topic(NamedTuple):
@@ -117,7 +117,7 @@ class SendHolder:
         """Discard the cached topic limits, so that they are read from the client's metadata again."""
         self._topics = {}
 
-    def hold(self, attempt: Attempt, record: Record, serializer: RecordSerializer | None = None) -> Delivery:
+    def hold(self, attempt: AttemptOutput, record: Record, serializer: RecordSerializer | None = None) -> Delivery:
         """Add a record to the attempt, and return a `Delivery` that is already done.
 
         The record is written only after the handler returns, so a handler that waited for the write would deadlock.
@@ -174,7 +174,7 @@ class SendHolder:
     def _limit(self, view: TopicView) -> int:
         return min(self._max_bytes, view.max_message_bytes or self._max_bytes)
 
-    async def check(self, attempt: Attempt) -> None:
+    async def check(self, attempt: AttemptOutput) -> None:
         """Validate the attempt's `unchecked` records. Raises `UnknownTopic`, `RecordTooLarge` or `UsageError`."""
         sends, attempt.unchecked = attempt.unchecked, []
         for send in sends:

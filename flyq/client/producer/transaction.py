@@ -291,7 +291,7 @@ class Transaction:
         self._end(commit=True, offsets=pending)
         await self._driver.wait(self._owner.cluster.settings.request_timeout_ms / 1000)
         if self._outcome is None:
-            raise self._driver.unconfirmed()
+            raise self._driver.unknown_outcome()
         if self._outcome != "committed":
             raise self._abort_error() from self._error
 

@@ -72,7 +72,7 @@ class TransactionDriver:
             assert state.identity is not None
             return state.identity
         if state.outcome is None:
-            raise self.unconfirmed()
+            raise self.unknown_outcome()
         if self._task is None and self._last_error is not None:
             raise self._last_error
         raise RequestTimedOut(f"transactional id {self.name} is not ready after {seconds:g} s{self._last_failure()}")
@@ -89,7 +89,7 @@ class TransactionDriver:
         if self._task is not None:
             await asyncio.wait([self._task], timeout=seconds)
 
-    def unconfirmed(self) -> OutcomeUnknown:
+    def unknown_outcome(self) -> OutcomeUnknown:
         """Return the error for a commit that is still being retried."""
         return OutcomeUnknown(
             f"transactional id {self.name}: the commit is not confirmed and may have been applied"

@@ -13,7 +13,7 @@ from typing import Any
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
-from flyq.client.producer.attempt import Attempt, Send, SendHolder, current_attempt
+from flyq.client.producer.attempt import AttemptOutput, Send, SendHolder, current_output
 from flyq.client.producer.batch import Delivery
 from flyq.client.producer.misuse import ALREADY_OPEN, NO_TRANSACTION, misuse, stop_current_run
 from flyq.client.producer.queues import Span
@@ -32,7 +32,7 @@ _RECORDS_PER_STEP = 5_000
 
 
 class TransactionalWriter:
-    """Adds records to the open transaction, or buffers them in the handler's `Attempt` in an exactly-once run."""
+    """Adds records to the open transaction, or buffers them in the handler's `AttemptOutput` in an exactly-once run."""
 
     def __init__(self, cluster: Cluster, settings: ProducerSettings, serializer: RecordSerializer | None) -> None:
         assert settings.transactional_id is not None
@@ -177,7 +177,7 @@ class TransactionalWriter:
     # -- sending ------------------------------------------------------------------------------------------
 
     def send_nowait(self, record: Record) -> Delivery:
-        attempt = current_attempt.get()
+        attempt = current_output.get()
         if attempt is not None and attempt.holder is self.holder:
             return self.holder.hold(attempt, record, self._serializer)
         transaction = self._open_transaction()
@@ -193,7 +193,7 @@ class TransactionalWriter:
     # These three are not `async def`, so that they can notice a call whose coroutine is never awaited.
 
     def send(self, record: Record) -> Coroutine[Any, Any, Delivery]:
-        attempt = current_attempt.get()
+        attempt = current_output.get()
         if attempt is None or attempt.holder is not self.holder:
             return self._send_one(self._expect(), False, record)
         attempt.unstarted.append(None)
@@ -284,12 +284,12 @@ class TransactionalWriter:
 
     # -- exactly-once runs --------------------------------------------------------------------------------
 
-    def attempt(self) -> Attempt | None:
+    def attempt(self) -> AttemptOutput | None:
         """Return the caller's handler attempt, if it belongs to a run with this producer."""
-        attempt = current_attempt.get()
+        attempt = current_output.get()
         return attempt if attempt is not None and attempt.holder is self.holder else None
 
-    async def _hold_one(self, attempt: Attempt, record: Record) -> Delivery:
+    async def _hold_one(self, attempt: AttemptOutput, record: Record) -> Delivery:
         attempt.unstarted.pop()
         delivery = self.holder.hold(attempt, record, self._serializer)
         if attempt.unchecked:
@@ -297,7 +297,7 @@ class TransactionalWriter:
         return delivery
 
     def hold_many(
-        self, attempt: Attempt, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare
+        self, attempt: AttemptOutput, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare
     ) -> SendResults:
         try:
             deliveries = [
@@ -311,7 +311,7 @@ class TransactionalWriter:
         parts: list[Part] = [(range(count), [Span(deliveries[0]._batch, 0, count)])] if count else []
         return SendResults(count, parts)
 
-    async def _check_held(self, attempt: Attempt) -> None:
+    async def _check_held(self, attempt: AttemptOutput) -> None:
         try:
             await self.holder.check(attempt)
         except FlyqError as error:

@@ -13,7 +13,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leader_watch import SUSPECT_SECONDS
 from flyq.client.group.member import PartitionKey
 from flyq.client.handlers.call import name_of, position_of
-from flyq.client.queue.held_jobs import HeldJob, Outcome
+from flyq.client.queue.locked_jobs import LockedJob, Outcome
 from flyq.client.queue.ranges import merge, split_refused
 from flyq.client.queue.routes import Routes
 from flyq.client.queue.shared import Shared, is_fatal
@@ -94,7 +94,7 @@ class Acknowledger:
         """Raises `FlyqError` if jobs from this broker could not be acknowledged, as under a connection quota."""
         await self._cluster.connection(broker)
 
-    async def still_locked(self, broker: int, jobs: list[HeldJob]) -> list[HeldJob]:
+    async def still_locked(self, broker: int, jobs: list[LockedJob]) -> list[LockedJob]:
         """Renew the locks of jobs that have not started, and return those that were valid. Raises `FlyqError`."""
         outcomes = _by_partition(Outcome(job, RENEW) for job in jobs)
         response = await self._request(broker, outcomes, flush=False)
@@ -242,7 +242,7 @@ class Acknowledger:
             if outcome.job.suspect:
                 shared.notify()  # other jobs may have waited for it
 
-    def _report_lost(self, jobs: list[HeldJob], reason: str) -> None:
+    def _report_lost(self, jobs: list[LockedJob], reason: str) -> None:
         for job in jobs:
             job.is_lost = True
         if jobs:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.queue.acknowledger import Acknowledger
 from flyq.client.queue.fetcher import JobFetcher
-from flyq.client.queue.held_jobs import PREFETCH_SECONDS
+from flyq.client.queue.locked_jobs import PREFETCH_SECONDS
 from flyq.client.queue.routes import Routes
 from flyq.client.queue.shared import Shared
 from flyq.client.settings import ConsumerSettings

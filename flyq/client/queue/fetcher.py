@@ -22,7 +22,7 @@ from flyq.client.group.member import PartitionKey
 from flyq.client.handlers.call import position_of
 from flyq.client.queue.acknowledger import MAX_JOBS_PER_REQUEST, Acknowledger
 from flyq.client.queue.due_times import NOT_BEFORE, wait_of, wall_ms
-from flyq.client.queue.held_jobs import PREFETCH_SECONDS, START_SECONDS, HeldJob
+from flyq.client.queue.locked_jobs import PREFETCH_SECONDS, START_SECONDS, LockedJob
 from flyq.client.queue.ranges import jobs_of
 from flyq.client.queue.routes import Routes
 from flyq.client.queue.shared import Shared, is_fatal
@@ -72,7 +72,7 @@ class _Leader:
 
 
 @dataclass(slots=True)
-class _Failure:
+class _FetchBackoff:
     since: float
     count: int = 0
     retry_at: float = 0.0
@@ -89,7 +89,7 @@ class JobFetcher:
         self._acknowledger = acknowledger
         self._settings = settings
         self._brokers: dict[int, _Leader] = defaultdict(_Leader)
-        self._failures: dict[PartitionKey, _Failure] = {}
+        self._failures: dict[PartitionKey, _FetchBackoff] = {}
         self._leaders = routes.leaders
         self._regroup_at = 0.0
         self._fetch_ids = count(1 + int.from_bytes(os.urandom(7)))
@@ -226,9 +226,9 @@ class JobFetcher:
 
     def _read(
         self, broker: int, request: ShareFetchRequest, response: ShareFetchResponse, payload: memoryview
-    ) -> list[HeldJob]:
+    ) -> list[LockedJob]:
         self._shared.jobs.set_lock_duration(response.lock_ms)
-        jobs: list[HeldJob] = []
+        jobs: list[LockedJob] = []
         failed = set()
         for result in response.partitions:
             key, data, payload = (result.topic_id, result.partition), payload[: result.size], payload[result.size :]
@@ -246,7 +246,7 @@ class JobFetcher:
                 self._shared.emit("fetch_recovered", f"broker {broker} serves jobs again", broker=broker)
         return jobs
 
-    def _jobs_in(self, result: ShareFetchResult, data: memoryview) -> list[HeldJob]:
+    def _jobs_in(self, result: ShareFetchResult, data: memoryview) -> list[LockedJob]:
         key, tp = (
             (result.topic_id, result.partition),
             TopicPartition(self._routes.names[result.topic_id], result.partition),
@@ -266,7 +266,7 @@ class JobFetcher:
             self._shared.fail(type(error)(f"{tp}: {error.message}", error.details))
             raise
 
-    async def _deliver(self, broker: int, jobs: list[HeldJob], locked_since: float) -> None:
+    async def _deliver(self, broker: int, jobs: list[LockedJob], locked_since: float) -> None:
         """Pass jobs to the application. `locked_since` is the earliest time at which their locks can have begun."""
         shared = self._shared
         # After a slow transfer or a pause of this process, another worker may already have finished them.
@@ -281,7 +281,7 @@ class JobFetcher:
         shared.jobs.received(jobs)
         shared.notify()
 
-    def _postpone_early(self, jobs: list[HeldJob]) -> list[HeldJob]:
+    def _postpone_early(self, jobs: list[LockedJob]) -> list[LockedJob]:
         """Give the jobs that are not due back to their leader, and return the others."""
         shared, now_ms = self._shared, wall_ms()
         due, warnings, records = [], [], []
@@ -304,7 +304,7 @@ class JobFetcher:
         self._routes.doubt(broker)
         if is_fatal(error):
             self._shared.fail(error)
-        failures = [self._failures.setdefault(key, _Failure(now)) for key in keys]
+        failures = [self._failures.setdefault(key, _FetchBackoff(now)) for key in keys]
         delay = self._cluster.backoff.delay(1 + min((failure.count for failure in failures), default=0))
         is_temporary = error.retriable or isinstance(error, UnknownMember)  # the heartbeats rejoin
         names = []

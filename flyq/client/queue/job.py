@@ -8,7 +8,7 @@ from typing import Generic
 
 from flyq.client.arguments import checked, to_seconds
 from flyq.client.handlers.control import MAX_DELAY_MS
-from flyq.client.queue.held_jobs import HeldJob
+from flyq.client.queue.locked_jobs import LockedJob
 from flyq.client.records import AnyRecord, ConsumerRecord
 from flyq.client.serialization import RecordDeserializer
 from flyq.model.errors import UsageError
@@ -21,12 +21,12 @@ class Job(Generic[K, V]):
 
     def __init__(
         self,
-        held: HeldJob,
+        locked: LockedJob,
         deserializer: RecordDeserializer | None,
-        acknowledge: Callable[[HeldJob, int, int], Awaitable[None]],
+        acknowledge: Callable[[LockedJob, int, int], Awaitable[None]],
     ) -> None:
-        self._held = held
-        self._record: AnyRecord = held.record
+        self._locked = locked
+        self._record: AnyRecord = locked.record
         self._deserializer = deserializer
         self._acknowledge = acknowledge
 
@@ -34,13 +34,13 @@ class Job(Generic[K, V]):
     def record(self) -> ConsumerRecord[K, V]:
         """The record. Raises `UndecodableRecord` if a deserializer fails; the job can still be acknowledged."""
         if self._deserializer is not None:
-            self._record, self._deserializer = self._deserializer.deserialize(self._held.record), None
+            self._record, self._deserializer = self._deserializer.deserialize(self._locked.record), None
         return self._record
 
     @property
     def attempt(self) -> int:
         """The number of this attempt, from 1. Only `Worker.run` limits it."""
-        return self._held.count
+        return self._locked.count
 
     async def accept(self) -> None:
         """Finish the job. Once this returns, the job is never delivered again.
@@ -52,7 +52,7 @@ class Job(Generic[K, V]):
             UsageError: The job was already acknowledged.
             ClientClosed: The worker is closed.
         """
-        await self._acknowledge(self._held, ACCEPT, 0)
+        await self._acknowledge(self._locked, ACCEPT, 0)
 
     @checked
     async def release(self, *, delay: float | timedelta = 0) -> None:
@@ -68,7 +68,7 @@ class Job(Generic[K, V]):
         delay_ms = to_seconds(delay or 0) * 1000
         if not 0 <= delay_ms <= MAX_DELAY_MS:
             raise UsageError(f"delay must be between 0 seconds and 24 days, not {delay!r}")
-        await self._acknowledge(self._held, RELEASE, round(delay_ms))
+        await self._acknowledge(self._locked, RELEASE, round(delay_ms))
 
     async def reject(self) -> None:
         """Give up on the job. The broker drops it, unless the group sets `errors.deadletterqueue.topic.name`.
@@ -76,4 +76,4 @@ class Job(Generic[K, V]):
         Raises:
             FlyqError: See `accept`.
         """
-        await self._acknowledge(self._held, REJECT, 0)
+        await self._acknowledge(self._locked, REJECT, 0)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from operator import attrgetter
 
 from flyq.client.group.member import PartitionKey
-from flyq.client.queue.held_jobs import HeldJob, Outcome
+from flyq.client.queue.locked_jobs import LockedJob, Outcome
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import CorruptBatch
 from flyq.model.messages.share import Acknowledgement, Acquired
@@ -14,12 +14,12 @@ from flyq.model.messages.share import Acknowledgement, Acquired
 _ORDER = attrgetter("job.token", "job.record.offset")
 
 
-def jobs_of(key: PartitionKey, acquired: Sequence[Acquired], records: Iterable[ConsumerRecord]) -> list[HeldJob]:
+def jobs_of(key: PartitionKey, acquired: Sequence[Acquired], records: Iterable[ConsumerRecord]) -> list[LockedJob]:
     """Pair each lock with its record. Raises `CorruptBatch` if a record is missing."""
     by_offset = {record.offset: record for record in records}
     try:
         return [
-            HeldJob(key, by_offset[offset], run.count, run.token, run.suspect, run.alone)
+            LockedJob(key, by_offset[offset], run.count, run.token, run.suspect, run.alone)
             for run in acquired
             for offset in range(run.first, run.last + 1)
         ]

@@ -19,7 +19,7 @@ from flyq.client.handlers.control import MAX_DELAY_MS
 from flyq.client.handlers.failure import ExecutorFailed, Failure, describe
 from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, PASS_SECONDS, HandlerRun, log_failure
 from flyq.client.handlers.settings import RunSettings
-from flyq.client.queue.held_jobs import HeldJob
+from flyq.client.queue.locked_jobs import LockedJob
 from flyq.client.queue.session import WorkerSession
 from flyq.client.records import ConsumerRecord
 from flyq.host.clock import boot_time
@@ -121,7 +121,7 @@ class JobRunner(HandlerRun):
             self._jobs.free_handler()
             self._dispatch()
 
-    async def _attempt(self, job: HeldJob) -> None:
+    async def _attempt(self, job: LockedJob) -> None:
         call = Call(job.record, job.count, self._settings.retry.attempts, job, asyncio.current_task())
         if not self._pass_deadline and self._settings.executor is None:
             self._pass_deadline = job.since + PASS_SECONDS
@@ -181,7 +181,7 @@ class JobRunner(HandlerRun):
         is_starved = starved > 0 and starved + len(hung) == len(self.attempts.running)
         return lacks_threads or is_starved or len(hung) >= self._settings.slots
 
-    def _postpone(self, job: HeldJob, failure: Failure) -> bool:
+    def _postpone(self, job: LockedJob, failure: Failure) -> bool:
         """Return the job if its handler asked for that, unless retention could remove it meanwhile."""
         if (delay_ms := failure.postpone_ms) is None or not self._shared.retentions.outlasts(job.record, delay_ms):
             return False
@@ -191,7 +191,7 @@ class JobRunner(HandlerRun):
         self._jobs.finish(job, RETURN, delay_ms)
         return True
 
-    async def _on_still_running(self, job: HeldJob, failure: Failure) -> None:
+    async def _on_still_running(self, job: LockedJob, failure: Failure) -> None:
         """The job has returned to the process in which its handler hangs."""
         seconds = self._settings.time_limit.seconds
         if self._is_supervised and self._jobs.running_count == 1:  # a new process interrupts no other job
@@ -202,7 +202,7 @@ class JobRunner(HandlerRun):
         else:
             await self._on_failure(job, job.count, failure._replace(delay=seconds))
 
-    def _on_crash(self, job: HeldJob, error: BaseException) -> None:
+    def _on_crash(self, job: LockedJob, error: BaseException) -> None:
         """Stop the run. If the job may be the cause it uses an attempt, or it would stop workers forever."""
         blameless = isinstance(error, ExecutorFailed | KeyboardInterrupt | asyncio.CancelledError)
         if not blameless or isinstance(error.__cause__, BrokenExecutor):
@@ -211,7 +211,7 @@ class JobRunner(HandlerRun):
             self._jobs.finish(job, RETURN)
         self._stop_with_failure(job.record, error, "the job stays in the queue")
 
-    async def _on_failure(self, job: HeldJob, attempt: int, failure: Failure) -> None:
+    async def _on_failure(self, job: LockedJob, attempt: int, failure: Failure) -> None:
         record = job.record
         with self._stopping_on_error(job):
             delay = self._retry_delay(record, attempt, failure)
@@ -233,13 +233,13 @@ class JobRunner(HandlerRun):
             else:
                 await self._write_dead_letter(job, attempt, failure)
 
-    async def _write_in_background(self, job: HeldJob, attempt: int, failure: Failure) -> None:
+    async def _write_in_background(self, job: LockedJob, attempt: int, failure: Failure) -> None:
         with self._stopping_on_error(job):
             await self._write_dead_letter(job, attempt, failure)
         self._background_letters -= 1
         self._dispatch()
 
-    async def _write_dead_letter(self, job: HeldJob, attempt: int, failure: Failure) -> None:
+    async def _write_dead_letter(self, job: LockedJob, attempt: int, failure: Failure) -> None:
         try:
             with self._spans.after_failure(job.record):
                 await self._dead_letters.send(job.record, attempt, failure)
@@ -255,13 +255,13 @@ class JobRunner(HandlerRun):
             self._jobs.finish(job, ACCEPT)
 
     @contextmanager
-    def _stopping_on_error(self, job: HeldJob) -> Iterator[None]:
+    def _stopping_on_error(self, job: LockedJob) -> Iterator[None]:
         try:
             yield
         except Exception as error:
             self._stop_with_failure(job.record, error, "the job stays in the queue")
             self._jobs.finish(job, RETURN)
 
-    def _delay_ms(self, job: HeldJob, seconds: float) -> int:
+    def _delay_ms(self, job: LockedJob, seconds: float) -> int:
         delay_ms = min(round(seconds * 1000), MAX_DELAY_MS)
         return self._shared.retentions.shorten(job.record, delay_ms, self._cluster.events)

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 
 from flyq.client.events import EventKind, Notifier
-from flyq.client.queue.held_jobs import HeldJob
+from flyq.client.queue.locked_jobs import LockedJob
 from flyq.client.queue.retentions import Retentions
 from flyq.client.queue.shared_jobs import SharedJobs
 from flyq.host.tasks import report_failure
@@ -46,7 +46,7 @@ class Shared:
         self.error: FlyqError | None = None
         self.wake_driver: Callable[[], None] = lambda: None
         self.on_change: Callable[[], None] = lambda: None
-        self.on_overdue: Callable[[HeldJob], None] = lambda job: None
+        self.on_overdue: Callable[[LockedJob], None] = lambda job: None
         self._events = events
         self._loop = asyncio.get_running_loop()
 
@@ -66,7 +66,7 @@ class Shared:
     def notify(self) -> None:
         self.post(lambda: self.on_change())
 
-    def overdue(self, job: HeldJob) -> None:
+    def overdue(self, job: LockedJob) -> None:
         self.post(lambda: self.on_overdue(job))
 
     def emit(self, kind: EventKind, message: str, **facts: Any) -> None:

@@ -1,4 +1,4 @@
-"""Owns a worker's `HeldJobs`, which its event loop, handler threads and heartbeat thread all change.
+"""Owns a worker's `LockedJobs`, which its event loop, handler threads and heartbeat thread all change.
 
 No one thread can own it: locks must be renewed while the event loop is blocked, and a round trip to another thread
 costs more than a short job.
@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple
 
-from flyq.client.queue.held_jobs import HeldJob, HeldJobs, Outcome
+from flyq.client.queue.locked_jobs import LockedJob, LockedJobs, Outcome
 from flyq.host.clock import boot_time
 from flyq.model.errors import FlyqError
 from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RETURN
@@ -30,10 +30,10 @@ class Wanted(NamedTuple):
 
 
 class SharedJobs:
-    """Any thread may call any method, and each is atomic. Those without a docstring are as in `HeldJobs`."""
+    """Any thread may call any method, and each is atomic. Those without a docstring are as in `LockedJobs`."""
 
     def __init__(self, job_seconds: float, wake_driver: Callable[[], None]) -> None:
-        self._jobs = HeldJobs(job_seconds)
+        self._jobs = LockedJobs(job_seconds)
         self._lock = threading.Lock()
         self._wake_driver = wake_driver
         self._confirmed: Counter[int] = Counter()
@@ -65,7 +65,7 @@ class SharedJobs:
         if lock_ms:
             self._jobs.lock_seconds = lock_ms / 1000
 
-    def is_exhausted(self, job: HeldJob) -> bool:
+    def is_exhausted(self, job: LockedJob) -> bool:
         return self._jobs.is_exhausted(job)
 
     # -- for the application ---------------------------------------------------------------------------------
@@ -95,12 +95,16 @@ class SharedJobs:
         self._wake_unless_busy()
         return count
 
-    def take(self) -> HeldJob | None:
+    def take(self) -> LockedJob | None:
         with self._lock:
             return self._jobs.take(boot_time())
 
     def finish(
-        self, job: HeldJob, action: int, delay_ms: int = 0, on_settled: Callable[[FlyqError | None], None] | None = None
+        self,
+        job: LockedJob,
+        action: int,
+        delay_ms: int = 0,
+        on_settled: Callable[[FlyqError | None], None] | None = None,
     ) -> bool:
         """Send a job's outcome. Return False, changing nothing, if the job is not running."""
         with self._lock:
@@ -113,27 +117,27 @@ class SharedJobs:
             self._wake_driver()
         return True
 
-    def accept_and_take(self, job: HeldJob) -> HeldJob | None:
+    def accept_and_take(self, job: LockedJob) -> LockedJob | None:
         with self._lock:
             following = self._jobs.accept_and_take(job, boot_time())
         if following is not None and not self._jobs.has_enough:
             self._wake_driver()
         return following
 
-    def forget(self, job: HeldJob) -> None:
+    def forget(self, job: LockedJob) -> None:
         with self._lock:
             self._jobs.forget(job)
 
-    def restart_timeout(self, job: HeldJob) -> None:
+    def restart_timeout(self, job: LockedJob) -> None:
         with self._lock:
             if job in self._jobs.running:
                 self._jobs.restart_timeout(job, boot_time())
 
-    def is_running(self, job: HeldJob) -> bool:
+    def is_running(self, job: LockedJob) -> bool:
         with self._lock:
             return job in self._jobs.running
 
-    def running(self) -> list[HeldJob]:
+    def running(self) -> list[LockedJob]:
         with self._lock:
             return list(self._jobs.running)
 
@@ -150,7 +154,7 @@ class SharedJobs:
 
     # -- for the heartbeat thread ----------------------------------------------------------------------------
 
-    def review(self, now: float) -> tuple[bool, list[HeldJob]]:
+    def review(self, now: float) -> tuple[bool, list[LockedJob]]:
         """Apply all timers. Return whether the application must call `startable`, and the newly overdue jobs."""
         with self._lock:
             return self._jobs.return_unstarted(now) | self._jobs.review_suspect(now), self._jobs.newly_overdue(now)
@@ -161,20 +165,20 @@ class SharedJobs:
             has_suspect = jobs.suspect is not None
             return Wanted(jobs.demand(now), jobs.has_enough, jobs.is_active, jobs.max_deliveries, has_suspect)
 
-    def received(self, jobs: list[HeldJob]) -> None:
+    def received(self, jobs: list[LockedJob]) -> None:
         with self._lock:
             self._jobs.received(jobs, boot_time())
 
-    def give_back(self, jobs: list[HeldJob]) -> None:
+    def give_back(self, jobs: list[LockedJob]) -> None:
         with self._lock:
             for job in jobs:
                 self._jobs.give_back(job)
 
-    def postpone(self, job: HeldJob, delay_ms: int) -> None:
+    def postpone(self, job: LockedJob, delay_ms: int) -> None:
         with self._lock:
             self._jobs.postpone(job, delay_ms, boot_time())
 
-    def renewable(self) -> list[HeldJob]:
+    def renewable(self) -> list[LockedJob]:
         with self._lock:
             return self._jobs.renewable()
 

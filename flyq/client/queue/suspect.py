@@ -9,7 +9,7 @@ from math import inf
 from flyq.model.limits import MAX_UNFINISHED_RECORDS
 
 MIN_WAIT_SECONDS = 1.0
-"""A suspect that cannot start is returned after this long. Each further wait that holds back jobs is twice as long."""
+"""A suspect that cannot start is returned after this long. Each further wait that delays jobs is twice as long."""
 _WORK_PER_WAIT = 9
 """After waiting in vain for its running jobs, a worker works this many times as long before it waits again."""
 _MAX_CONFIRMATION_SECONDS = 30.0
@@ -19,8 +19,8 @@ _MAX_CONFIRMATION_SECONDS = 30.0
 class Stage(Enum):
     NONE = auto()
     DEFERRED = auto()
-    """It must run alone, but holds back no job. It starts only if the worker becomes idle."""
-    HELD = auto()
+    """It must run alone, but delays no job. It starts only if the worker becomes idle."""
+    WAITING = auto()
     """It waits for a free handler or, if it must run alone, for all running jobs."""
     ANNOUNCED = auto()
     """Its `START` awaits confirmation."""
@@ -47,7 +47,7 @@ class SuspectGate:
         self._drain_seconds = MIN_WAIT_SECONDS
         self._drain_failed_at = self._next_drain_at = -inf
 
-    def hold(self, attempt: Hashable, now: float, *, alone: bool, busy_since: float) -> None:
+    def begin(self, attempt: Hashable, now: float, *, alone: bool, busy_since: float) -> None:
         """Begin with a suspect.
 
         `attempt` is equal for deliveries of the same attempt. The oldest running job started at `busy_since`.
@@ -56,17 +56,17 @@ class SuspectGate:
             del self._first_seen[next(iter(self._first_seen))]
         waited = now - self._first_seen.setdefault(attempt, now)
         if not alone:
-            stage, seconds = Stage.HELD, MIN_WAIT_SECONDS + waited
+            stage, seconds = Stage.WAITING, MIN_WAIT_SECONDS + waited
         elif busy_since < self._drain_failed_at or now < self._next_drain_at:
             stage, seconds = Stage.DEFERRED, MIN_WAIT_SECONDS
         else:
-            stage, seconds = Stage.HELD, self._drain_seconds
+            stage, seconds = Stage.WAITING, self._drain_seconds
         self._attempt, self.must_run_alone, self._return_at = attempt, alone, now + seconds
         self.enter(stage, now)
 
     def back_off(self, now: float) -> None:
         """Record that the suspect could not start in time."""
-        if self.stage is Stage.HELD and self.must_run_alone:
+        if self.stage is Stage.WAITING and self.must_run_alone:
             self._drain_failed_at, self._next_drain_at = now, now + _WORK_PER_WAIT * self._drain_seconds
             self._drain_seconds *= 2
 
@@ -84,11 +84,11 @@ class SuspectGate:
             return False
         self.must_run_alone = False
         if self.stage is Stage.DEFERRED:
-            self.stage = Stage.HELD
+            self.stage = Stage.WAITING
         return True
 
     def limit_confirmation(self, now: float) -> bool:
-        """Let other jobs run if a finished suspect's outcome stays unconfirmed. Return whether that is new."""
+        """Let other jobs run if a finished suspect's outcome stays unsettled. Return whether that is new."""
         if self.stage is not Stage.FINISHED or not self.must_run_alone:
             return False
         self.must_run_alone = now < self.since + _MAX_CONFIRMATION_SECONDS
@@ -96,7 +96,7 @@ class SuspectGate:
 
     @property
     def is_pending(self) -> bool:
-        return self.stage in (Stage.DEFERRED, Stage.HELD, Stage.ANNOUNCED)
+        return self.stage in (Stage.DEFERRED, Stage.WAITING, Stage.ANNOUNCED)
 
     @property
     def blocks_others(self) -> bool:
@@ -104,7 +104,7 @@ class SuspectGate:
         return self.stage is not Stage.DEFERRED and (self.must_run_alone or self.is_pending)
 
     def may_announce(self, free: int, running: int) -> bool:
-        return self.stage in (Stage.DEFERRED, Stage.HELD) and free > 0 and not (self.must_run_alone and running)
+        return self.stage in (Stage.DEFERRED, Stage.WAITING) and free > 0 and not (self.must_run_alone and running)
 
     def must_return(self, now: float) -> bool:
         """Whether to let another worker try."""

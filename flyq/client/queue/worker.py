@@ -19,8 +19,8 @@ from flyq.client.handlers.settings import RunSettings, TimeLimit
 from flyq.client.periodic.schedule import Schedule, by_topic
 from flyq.client.periodic.scheduler import Scheduler
 from flyq.client.producer.producer import Producer
-from flyq.client.queue.held_jobs import HeldJob
 from flyq.client.queue.job import Job
+from flyq.client.queue.locked_jobs import LockedJob
 from flyq.client.queue.runner import JobRunner
 from flyq.client.queue.session import WorkerSession
 from flyq.client.queue.shared import Shared
@@ -278,11 +278,11 @@ class Worker(Generic[K, V]):
                 shared.on_change, shared.on_overdue = self._changed.set, self._on_overdue
                 shared.raise_error()
                 jobs.resume(self._readers, None)
-                if (held := jobs.take()) is not None:
+                if (locked := jobs.take()) is not None:
                     if self._warn_if_unacknowledged and jobs.running_count >= _UNACKNOWLEDGED_JOBS:
                         self._warn_if_unacknowledged = False
                         log.warning(_UNACKNOWLEDGED, jobs.running_count)
-                    return Job(held, self._deserializer, self._acknowledge)
+                    return Job(locked, self._deserializer, self._acknowledge)
                 shared.wake_driver()
                 self._changed.clear()
                 await self._changed.wait()
@@ -294,15 +294,15 @@ class Worker(Generic[K, V]):
     def _return_unseen(self, job: Job[K, V] | None) -> None:
         """Return a job that an interrupted call of `flyq.sync` took."""
         if job is not None:
-            self._jobs.finish(job._held, RETURN)
+            self._jobs.finish(job._locked, RETURN)
 
-    def _on_overdue(self, job: HeldJob) -> None:
+    def _on_overdue(self, job: LockedJob) -> None:
         if self._jobs.finish(job, RELEASE):
             self._cluster.events.emit(
                 "lock_lost", f"{name_of(job.record)}: {_OVERDUE}", records=[position_of(job.record)]
             )
 
-    async def _acknowledge(self, job: HeldJob, action: int, delay_ms: int) -> None:
+    async def _acknowledge(self, job: LockedJob, action: int, delay_ms: int) -> None:
         self._check_open()
         if delay_ms:
             self._shared.retentions.check_release(job.record, delay_ms)

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from flyq.host.filesystem import Buffer
-from flyq.model.dead_letters import Failure, Settled
+from flyq.model.dead_letters import FailureHeaders, Settled
 from flyq.model.group_lag import age_seconds
 from flyq.model.job_names import job_name
 from flyq.model.limits import MAX_GROUP_ID, MIB
@@ -39,7 +39,7 @@ class ListedLetter(NamedTuple):
 
     @classmethod
     def of(cls, partition: int, record: StoredRecord) -> ListedLetter:
-        failure = Failure.of(record.headers)
+        failure = FailureHeaders.of(record.headers)
         return cls(
             record.timestamp,
             partition,

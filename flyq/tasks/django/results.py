@@ -13,7 +13,7 @@ from django.tasks.exceptions import InvalidTask, InvalidTaskBackend
 
 from flyq import sync
 from flyq.client.records import ConsumerRecord
-from flyq.model.dead_letters import Failure
+from flyq.model.dead_letters import FailureHeaders
 from flyq.model.errors import UnknownTopic
 from flyq.tasks.django.discovery import find_task
 from flyq.tasks.django.options import TICK_INDEX, Options
@@ -98,7 +98,7 @@ def _dead_letter(client: sync.Client, options: Options, job_id: str) -> Event | 
     field, value = (TICK_INDEX, tick) if schedule else ("key", job_id)
     for letter in _lookup(client, options.dead_letter_topic, field, value):
         if letter.key == (schedule or job_id).encode():
-            failure = Failure.of(letter.headers)
+            failure = FailureHeaders.of(letter.headers)
             kind = "builtins.TimeoutError" if failure.error_type == "TimeoutError" else "flyq.errors.HandlerFailed"
             error = kind, failure.traceback or failure.error or ""
             return Event("FAILED", letter.timestamp / 1000, failure.source_offset or 0, error=error)

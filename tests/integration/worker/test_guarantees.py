@@ -20,7 +20,7 @@ import flyq
 from flyq import Client, ConsumerRecord
 from flyq.client import api
 from flyq.client.cluster.bootstrap import parse_bootstrap
-from flyq.client.queue.held_jobs import HeldJobs
+from flyq.client.queue.locked_jobs import LockedJobs
 from flyq.testing import FlyqBroker
 from tests.support.client_transactions import until
 from tests.support.cluster import ProcessCluster
@@ -144,7 +144,7 @@ async def test_a_resumed_worker_starts_no_job_that_another_has_finished(
 async def test_a_job_that_outlasts_its_lock_runs_once(
     client: Client, flyq_broker: FlyqBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(HeldJobs, "renewable", lambda self: [])  # as if the handler held the GIL
+    monkeypatch.setattr(LockedJobs, "renewable", lambda self: [])  # as if the handler held the GIL
     await client.admin.alter_group("g", {"share.record.lock.duration.ms": 1_000})
     await flyq_broker.aio.send("jobs", b"v")
     starts = []

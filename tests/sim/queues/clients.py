@@ -1,11 +1,11 @@
-"""Native workers, on the production `HeldJobs` and ranges, and a model of Kafka's share consumers."""
+"""Native workers, on the production `LockedJobs` and ranges, and a model of Kafka's share consumers."""
 
 from __future__ import annotations
 
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from flyq.client.queue.held_jobs import HeldJob, HeldJobs, Outcome
+from flyq.client.queue.locked_jobs import LockedJob, LockedJobs, Outcome
 from flyq.client.queue.ranges import jobs_of, merge, split_refused
 from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RENEW, RETURN, Acknowledgement
 from tests.sim.queues.broker import Acknowledge, Fetch
@@ -142,11 +142,11 @@ class KafkaConsumer(Client):
 
 
 class Worker(Client):
-    """Follows `worker.run`. The `record` of each `HeldJob` is the oracle's `Delivery`."""
+    """Follows `worker.run`. The `record` of each `LockedJob` is the oracle's `Delivery`."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
-        self.jobs = HeldJobs(3600)
+        self.jobs = LockedJobs(3600)
         self.jobs.lock_seconds = world.draw.lock_seconds
         self.jobs.resume(self.concurrency, world.draw.attempts)
         self._ending: set[int] = set()
@@ -202,7 +202,7 @@ class Worker(Client):
         else:
             self._hold(broker, [job for batch in batches for job in batch])
 
-    def _check_locks(self, broker: int, batches: list[list[HeldJob]], locked: list[HeldJob]) -> None:
+    def _check_locks(self, broker: int, batches: list[list[LockedJob]], locked: list[LockedJob]) -> None:
         def done(refused: Any) -> None:
             if refused is None:
                 for outcome in renewals:
@@ -217,7 +217,7 @@ class Worker(Client):
         else:
             self._hold(broker, locked)
 
-    def _hold(self, broker: int, jobs: list[HeldJob]) -> None:
+    def _hold(self, broker: int, jobs: list[LockedJob]) -> None:
         for job in jobs:
             job.record.received_at = self.world.now
         self.jobs.received(jobs, self.world.now)
@@ -227,7 +227,7 @@ class Worker(Client):
 
     # -- handlers ---------------------------------------------------------------------------------------------
 
-    def _run(self, job: HeldJob) -> None:
+    def _run(self, job: LockedJob) -> None:
         if self.jobs.is_exhausted(job):
             self.after(0.005, self._write_letter, job)
         elif self.world.draw.page_records and self.world.rng.random() < 0.3:  # the job has a later due time
@@ -235,11 +235,11 @@ class Worker(Client):
         else:
             self.after(self.duration(job.record), self._finish, job)
 
-    def _defer(self, job: HeldJob) -> None:
+    def _defer(self, job: LockedJob) -> None:
         if job in self.jobs.running:
             self._conclude(job, RETURN, self.world.rng.choice((300, 800, 1500, 3000)))
 
-    def _finish(self, job: HeldJob) -> None:
+    def _finish(self, job: LockedJob) -> None:
         if job not in self.jobs.running or (action := self.verdict(job.record)) is None:
             return
         if action != RELEASE:
@@ -251,7 +251,7 @@ class Worker(Client):
         else:
             self._write_letter(job)
 
-    def _write_letter(self, job: HeldJob) -> None:
+    def _write_letter(self, job: LockedJob) -> None:
         if job not in self.jobs.running:
             return
         if self.world.can_write_letter():
@@ -260,7 +260,7 @@ class Worker(Client):
         else:
             self.after(0.3, self._write_letter, job)
 
-    def _conclude(self, job: HeldJob, action: int, delay_ms: int = 0) -> None:
+    def _conclude(self, job: LockedJob, action: int, delay_ms: int = 0) -> None:
         self.world.oracle.ended(job.record)
         self.jobs.finish(Outcome(job, action, delay_ms), self.world.now)
         self.jobs.free += 1

@@ -23,7 +23,7 @@ from flyq.broker.services.queues.log_view import CachedLogView
 from flyq.broker.services.queues.service import Queues
 from flyq.broker.services.queues.upkeep import Upkeep
 from flyq.client.queue import ranges
-from flyq.client.queue.held_jobs import HeldJobs
+from flyq.client.queue.locked_jobs import LockedJobs
 from flyq.client.queue.suspect import SuspectGate
 from flyq.groups.share.leader import ShareLeader as Leader
 from flyq.groups.share.lease import DeliveryLease as Lease
@@ -112,16 +112,18 @@ MUTANTS = {
     "q6_only_last_attempts_are_suspects": Mutant(Share._is_suspect, "- 2", "- 1"),
     "q6_suspects_share_a_response": Mutant(Share.acquire, "not self._is_suspect(run, demand.attempts)", "True"),
     "q6_a_session_gets_two_suspects": Mutant(Share.holds_suspect, "run.holder is holder", "False"),
-    "q6_a_worker_keeps_two_suspects": Mutant(HeldJobs.received, "self.suspect is not None", "False", _KILLS),
+    "q6_a_worker_keeps_two_suspects": Mutant(LockedJobs.received, "self.suspect is not None", "False", _KILLS),
     "q6_an_unstarted_suspect_loses_an_attempt": Mutant(Share._lock, "is_suspect or is_last", "is_last"),
     "q6_a_shared_last_attempt_counts": Mutant(Share._lock, "is_suspect or is_last", "is_suspect", _KILLS),
     "q6_a_start_is_ignored": Mutant(Share.acknowledge, "run.state = RunState.LOCKED", "pass", planned=True),
     "q6_a_last_attempt_joins_jobs": Mutant(SuspectGate.may_announce, "self.must_run_alone", "False", planned=True),
-    "q6_jobs_join_a_last_attempt": Mutant(HeldJobs._is_exclusive, "self.suspect is not None", "False", _KILLS),
-    "q6_a_waiting_suspect_idles_handlers": Mutant(HeldJobs.review_suspect, "self._gate.back_off(now)", "pass", _KILLS),
+    "q6_jobs_join_a_last_attempt": Mutant(LockedJobs._is_exclusive, "self.suspect is not None", "False", _KILLS),
+    "q6_a_waiting_suspect_idles_handlers": Mutant(
+        LockedJobs.review_suspect, "self._gate.back_off(now)", "pass", _KILLS
+    ),
     "q7_kafka_attempts_are_unlimited": Mutant(Share._unlock, "run.count >= self.settings.attempts", "False"),
     "q7_kafka_attempts_end_early": Mutant(Share._unlock, "run.count >=", "run.count + 1 >="),
-    "q7_worker_attempts_are_unlimited": Mutant(HeldJobs.is_exhausted, "0 < self.max_deliveries < job.count", "False"),
+    "q7_worker_attempts_are_unlimited": Mutant(LockedJobs.is_exhausted, "0 < self.max_deliveries < job.count", "False"),
     "q7_the_verdict_is_not_stored": Mutant(encode_runs, "run.state +", "run.state * (run.state not in DEAD_STATES) +"),
     "q7_copies_precede_the_checkpoint": Mutant(Share.dead_records, "self._is_settled(run)", "True", _STALLS),
     "q7_a_refused_letter_stays_first": Mutant(Share.dead_records, "if run.failure:", "if False:"),
@@ -156,10 +158,10 @@ MUTANTS = {
     "q11_every_fetch_completes_its_batch": Mutant(Share.acquire, "demand.whole_batches", "True"),
     "q11_further_batches_follow": Mutant(Share._take_new, "while wanted > 0", "while wanted + extra > 0"),
     "q12_consumers_can_join": Mutant(group_membership.join_group, "elif group.share", "elif False", _RESETS),
-    "q13_unstarted_jobs_are_kept": Mutant(HeldJobs.return_unstarted, "if not waiting", "if True"),
-    "q13_running_jobs_are_not_renewed": Mutant(HeldJobs.renewable, "not job.is_lost", "False", planned=True),
-    "q13_a_running_job_starts_again": Mutant(HeldJobs.received, "self._started.get", "{}.get", _PAUSES),
-    "q13_a_repeat_is_never_returned": Mutant(HeldJobs._allow_repeat, "job in self._repeats", "False", _PAUSES),
+    "q13_unstarted_jobs_are_kept": Mutant(LockedJobs.return_unstarted, "if not waiting", "if True"),
+    "q13_running_jobs_are_not_renewed": Mutant(LockedJobs.renewable, "not job.is_lost", "False", planned=True),
+    "q13_a_running_job_starts_again": Mutant(LockedJobs.received, "self._started.get", "{}.get", _PAUSES),
+    "q13_a_repeat_is_never_returned": Mutant(LockedJobs._allow_repeat, "job in self._repeats", "False", _PAUSES),
     "q14_the_delay_is_ignored": Mutant(Share._take_new, "span.due_ms > wall_ms", "False"),
     "q15_the_offset_passes_parked_records": _parking(Share.checkpoint, "self.parked.first", "None"),
     "q15_a_new_leader_forgets_pages": _parking(Parked.__init__, "read_pages(pages, lost_from)", "[]", _STALLS),

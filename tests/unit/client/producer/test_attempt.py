@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from flyq.client.producer.attempt import _OVERHEAD, Attempt, SendHolder, _plain_headers_size
+from flyq.client.producer.attempt import _OVERHEAD, AttemptOutput, SendHolder, _plain_headers_size
 from flyq.client.producer.columns import encode_headers
 from flyq.client.settings import ProducerSettings
 from flyq.host import accelerator
@@ -48,14 +48,14 @@ FIELDS = [
 def holder_with_cached_topic() -> SendHolder:
     view = SimpleNamespace(partitions=range(3), max_message_bytes=20_000)
     holder = SendHolder(SimpleNamespace(cache=SimpleNamespace(topics={"t": view})), ProducerSettings(), None)
-    holder.hold(Attempt(holder), PLAIN)
+    holder.hold(AttemptOutput(holder), PLAIN)
     return holder
 
 
 @pytest.mark.parametrize("field", range(len(PLAIN)))
 def test_the_accelerator_holds_the_same_records(field: int, monkeypatch: pytest.MonkeyPatch) -> None:
     def outcome(value: Any) -> Any:
-        attempt = Attempt(holder)
+        attempt = AttemptOutput(holder)
         try:
             result = holder.hold(attempt, (*PLAIN[:field], value, *PLAIN[field + 1 :])).result()
         except FlyqError as error:
@@ -70,8 +70,8 @@ def test_the_accelerator_holds_the_same_records(field: int, monkeypatch: pytest.
 
 def test_the_accelerator_holds_a_plain_record_until_the_attempt_ends() -> None:
     compiled = pytest.importorskip("flyq.client.producer._records")
-    attempt = Attempt(holder := holder_with_cached_topic())
+    attempt = AttemptOutput(holder := holder_with_cached_topic())
     assert compiled.hold(attempt, holder._topics, PLAIN, _OVERHEAD) is not None
-    assert attempt.sends == [PLAIN] and Attempt(holder).sends == []
+    assert attempt.sends == [PLAIN] and AttemptOutput(holder).sends == []
     attempt.sends = None
     assert compiled.hold(attempt, holder._topics, PLAIN, _OVERHEAD) is None

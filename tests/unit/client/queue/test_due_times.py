@@ -8,7 +8,7 @@ import pytest
 import flyq
 from flyq.client.queue import due_times
 from flyq.client.queue.due_times import NOT_BEFORE, Retention, wait_of
-from flyq.client.queue.held_jobs import HeldJob, HeldJobs
+from flyq.client.queue.locked_jobs import LockedJob, LockedJobs
 from flyq.model.messages.share import RETURN
 
 HOUR, DAY = 3_600_000, 86_400_000
@@ -65,8 +65,8 @@ def test_a_malformed_header_is_reported(value):
 
 
 def test_postponed_jobs_enlarge_the_next_fetch():
-    jobs = HeldJobs(3600)
+    jobs = LockedJobs(3600)
     jobs.resume(1, None)
-    jobs.postpone(HeldJob((1, 0), record(), 1, 1), 500, 0)
+    jobs.postpone(LockedJob((1, 0), record(), 1, 1), 500, 0)
     assert [(outcome.action, outcome.delay_ms) for outcome in jobs.take_outcomes()] == [(RETURN, 500)]
     assert (jobs.take(0), jobs.unsettled, jobs.demand(0), jobs.demand(1)) == (None, 1, 2, 1)

@@ -8,26 +8,28 @@ from hypothesis import strategies as st
 
 from flyq import ConsumerRecord
 from flyq.client.queue.acknowledger import MAX_JOBS_PER_REQUEST
-from flyq.client.queue.held_jobs import HeldJob, HeldJobs, Outcome
 from flyq.client.queue.job import MAX_DELAY_MS
+from flyq.client.queue.locked_jobs import LockedJob, LockedJobs, Outcome
 from flyq.client.queue.ranges import merge, split_refused
 from flyq.model.limits import MAX_METADATA
 from flyq.model.messages.share import ACCEPT, RELEASE, RETURN, START, AcknowledgedPartition, ShareAcknowledgeRequest
 from flyq.protocol.codec import encode_message
 
 
-def job(offset: int, count: int = 1, token: int = 1, *, suspect: bool = False) -> HeldJob:
-    return HeldJob((1, 0), ConsumerRecord("t", 0, offset, 0, None, b""), count, token, suspect, suspect and count >= 5)
+def job(offset: int, count: int = 1, token: int = 1, *, suspect: bool = False) -> LockedJob:
+    return LockedJob(
+        (1, 0), ConsumerRecord("t", 0, offset, 0, None, b""), count, token, suspect, suspect and count >= 5
+    )
 
 
-def holding(free: int, *received: HeldJob, attempts: int | None = 5) -> HeldJobs:
-    jobs = HeldJobs(3600)
+def holding(free: int, *received: LockedJob, attempts: int | None = 5) -> LockedJobs:
+    jobs = LockedJobs(3600)
     jobs.resume(free, attempts)
     jobs.received(received, 0)
     return jobs
 
 
-def returned(jobs: HeldJobs) -> list[int]:
+def returned(jobs: LockedJobs) -> list[int]:
     return [outcome.job.record.offset for outcome in jobs.take_outcomes() if outcome.action == RETURN]
 
 
@@ -61,7 +63,7 @@ def test_no_job_starts_after_the_process_was_paused() -> None:
     assert (jobs.take(60), returned(jobs)) == (None, [0])
 
 
-def confirm(jobs: HeldJobs, now: float = 0) -> list[tuple[int, int]]:
+def confirm(jobs: LockedJobs, now: float = 0) -> list[tuple[int, int]]:
     jobs.review_suspect(now)
     jobs.settled(outcomes := jobs.take_outcomes(), now)
     return [(outcome.job.record.offset, outcome.action) for outcome in outcomes]
@@ -101,7 +103,7 @@ def test_the_last_attempt_of_a_suspect_runs_alone(attempts: int | None) -> None:
     assert jobs.take(0)
 
 
-def test_an_unconfirmed_last_attempt_only_delays_other_partitions() -> None:
+def test_an_unsettled_last_attempt_only_delays_other_partitions() -> None:
     jobs = holding(8, job(0, 5, suspect=True))
     confirm(jobs)
     suspect = jobs.take(0)

@@ -30,7 +30,7 @@ MIN_DELIVERIES = 3
 _RENEWAL_SECONDS = 2.0
 
 
-class HeldJob(msgspec.Struct, eq=False, gc=False):
+class LockedJob(msgspec.Struct, eq=False, gc=False):
     """A locked record.
 
     Attributes:
@@ -55,14 +55,14 @@ class HeldJob(msgspec.Struct, eq=False, gc=False):
 class Outcome(msgspec.Struct, eq=False, gc=False):
     """An action on a job that its leader has not confirmed. `on_settled` gets the error, or None once it is stored."""
 
-    job: HeldJob
+    job: LockedJob
     action: int
     delay_ms: int = 0
     on_settled: Callable[[FlyqError | None], None] | None = None
     is_repeated: bool = False
 
 
-class HeldJobs:
+class LockedJobs:
     """One worker's jobs. Times are monotonic seconds.
 
     Attributes:
@@ -77,9 +77,9 @@ class HeldJobs:
         self.free = 0
         self.max_deliveries = 0
         self.lock_seconds = 30.0
-        self.waiting: deque[HeldJob] = deque()
-        self.running: dict[HeldJob, None] = {}
-        self.suspect: HeldJob | None = None
+        self.waiting: deque[LockedJob] = deque()
+        self.running: dict[LockedJob, None] = {}
+        self.suspect: LockedJob | None = None
         self._gate = SuspectGate()
         self.unsettled = 0
         self._job_seconds = job_seconds
@@ -87,9 +87,9 @@ class HeldJobs:
         self._finished_at: deque[float] = deque(maxlen=MAX_PREFETCH)
         self._start_seconds = START_SECONDS
         self._is_stalled = False
-        self._started: dict[tuple[PartitionKey, int], HeldJob] = {}
+        self._started: dict[tuple[PartitionKey, int], LockedJob] = {}
         """The jobs that are running or whose accept is unsettled, by partition and offset."""
-        self._repeats: dict[HeldJob, HeldJob] = {}
+        self._repeats: dict[LockedJob, LockedJob] = {}
         """By their earlier delivery."""
 
     # -- for the application ---------------------------------------------------------------------------------
@@ -113,7 +113,7 @@ class HeldJobs:
             return int(self.free > 0 and self.suspect in self.waiting)
         return min(self.free, len(self.waiting))
 
-    def take(self, now: float) -> HeldJob | None:
+    def take(self, now: float) -> LockedJob | None:
         """Start the next job, if there is one and a handler is free."""
         self.return_unstarted(now)  # after a pause of the process, their locks may have ended
         if self.startable() <= 0:
@@ -121,7 +121,7 @@ class HeldJobs:
         self.free -= 1
         return self._start_next(now)
 
-    def _start_next(self, now: float) -> HeldJob:
+    def _start_next(self, now: float) -> LockedJob:
         job = self.waiting.popleft()
         job.since, self._start_seconds = now, START_SECONDS
         self.running[job] = None
@@ -138,7 +138,7 @@ class HeldJobs:
         self._outcomes.append(outcome)
         self.unsettled += 1
 
-    def accept_and_take(self, job: HeldJob, now: float) -> HeldJob | None:
+    def accept_and_take(self, job: LockedJob, now: float) -> LockedJob | None:
         """Give a successful handler its next job. Return None, changing nothing, unless an ordinary one is waiting."""
         if not self.waiting or (self.suspect is not None and self._gate.stage is not Stage.DEFERRED):
             return None
@@ -148,14 +148,14 @@ class HeldJobs:
         self._is_stalled = False
         return self._start_next(now)
 
-    def forget(self, job: HeldJob) -> None:
+    def forget(self, job: LockedJob) -> None:
         """Let a running job's lock expire, as if the process had died."""
         del self.running[job]
         self._allow_repeat(job)
         if job is self.suspect:
             self._end_suspect()
 
-    def _allow_repeat(self, job: HeldJob) -> None:
+    def _allow_repeat(self, job: LockedJob) -> None:
         """The broker knows whether the job must run again. If not, it ignores the repeat's return."""
         position = job.key, job.record.offset
         if (latest := self._started.pop(position, job)) is not job:
@@ -163,12 +163,12 @@ class HeldJobs:
         if job in self._repeats:
             self.give_back(self._repeats.pop(job))
 
-    def restart_timeout(self, job: HeldJob, now: float) -> None:
+    def restart_timeout(self, job: LockedJob, now: float) -> None:
         del self.running[job]  # keeps `running` ordered by `since`
         job.since, job.is_overdue = now, False
         self.running[job] = None
 
-    def is_exhausted(self, job: HeldJob) -> bool:
+    def is_exhausted(self, job: LockedJob) -> bool:
         """Whether the job goes to the dead letters without another call of the handler (Q7)."""
         return 0 < self.max_deliveries < job.count
 
@@ -192,7 +192,7 @@ class HeldJobs:
         """Whether so many jobs are waiting that the next fetch can be later, and larger."""
         return len(self.waiting) > self.free + len(self._finished_at) // 2
 
-    def received(self, jobs: Iterable[HeldJob], now: float) -> None:
+    def received(self, jobs: Iterable[LockedJob], now: float) -> None:
         for job in jobs:
             # Fetches at two brokers can each bring a suspect.
             if not self.is_active or (job.suspect and self.suspect is not None):
@@ -207,17 +207,17 @@ class HeldJobs:
                 self.suspect = job
                 if not self.is_exhausted(job):
                     since = next((each.since for each in self.running), now)
-                    self._gate.hold((job.key, job.record.offset, job.count), now, alone=job.alone, busy_since=since)
+                    self._gate.begin((job.key, job.record.offset, job.count), now, alone=job.alone, busy_since=since)
                     continue
             job.since = now
             self.waiting.append(job)
 
-    def give_back(self, job: HeldJob, delay_ms: int = 0) -> None:
+    def give_back(self, job: LockedJob, delay_ms: int = 0) -> None:
         """Return a job that is neither waiting nor running."""
         self._outcomes.append(Outcome(job, RETURN, delay_ms))
         self.unsettled += 1
 
-    def postpone(self, job: HeldJob, delay_ms: int, now: float) -> None:
+    def postpone(self, job: LockedJob, delay_ms: int, now: float) -> None:
         """Return a job that is not due. It counts as finished, so that fetches grow while such jobs keep arriving."""
         self._finished_at.append(now)
         self.give_back(job, delay_ms)
@@ -240,12 +240,12 @@ class HeldJobs:
             return True
         return is_released or self._gate.limit_confirmation(now)
 
-    def _announce(self, job: HeldJob, now: float) -> None:
+    def _announce(self, job: LockedJob, now: float) -> None:
         self._gate.enter(Stage.ANNOUNCED, now)
         self._outcomes.append(Outcome(job, START))
         self.unsettled += 1
 
-    def _return_suspect(self, job: HeldJob) -> None:
+    def _return_suspect(self, job: LockedJob) -> None:
         self._gate.reset()
         self.give_back(job)
 
@@ -265,7 +265,7 @@ class HeldJobs:
             self._start_seconds = min(2 * self._start_seconds, self.lock_seconds / 3)
         return True
 
-    def newly_overdue(self, now: float) -> list[HeldJob]:
+    def newly_overdue(self, now: float) -> list[LockedJob]:
         overdue = []
         for job in self.running:
             if now - job.since < self._job_seconds:
@@ -280,10 +280,10 @@ class HeldJobs:
     def renewal_seconds(self) -> float:
         return min(_RENEWAL_SECONDS, self.lock_seconds / 3)
 
-    def renewable(self) -> list[HeldJob]:
-        held = [self.suspect] if self.suspect is not None and self._gate.is_pending else []
-        held += self._repeats.values()
-        return [job for job in (*self.running, *held) if not job.is_lost and not job.is_overdue]
+    def renewable(self) -> list[LockedJob]:
+        unstarted = [self.suspect] if self.suspect is not None and self._gate.is_pending else []
+        unstarted += self._repeats.values()
+        return [job for job in (*self.running, *unstarted) if not job.is_lost and not job.is_overdue]
 
     def take_outcomes(self) -> list[Outcome]:
         outcomes, self._outcomes = self._outcomes, []
@@ -302,7 +302,7 @@ class HeldJobs:
             elif self._gate.stage is Stage.ANNOUNCED:
                 self._on_started(outcome.job, now)
 
-    def _on_started(self, job: HeldJob, now: float) -> None:
+    def _on_started(self, job: LockedJob, now: float) -> None:
         if now - self._gate.since > self.lock_seconds * 2 / 3:  # after a pause of the process, the lock may have ended
             self._announce(job, now)
             return
