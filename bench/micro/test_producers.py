@@ -8,7 +8,8 @@ from pytest_benchmark.fixture import BenchmarkFixture
 from bench.micro.records import TYPICAL, make_batch
 from flyq.records.header import BatchHeader, parse_header
 from flyq.storage.producers.sequence_check import check_sequences
-from flyq.storage.producers.state import WINDOW, ProducerTable
+from flyq.storage.producers.state import ProducerTable
+from flyq.storage.producers.window import WINDOW
 
 PRODUCERS = 1000
 

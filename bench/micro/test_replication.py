@@ -7,7 +7,8 @@ from pytest_benchmark.fixture import BenchmarkFixture
 from bench.micro.records import TYPICAL, make_batch
 from flyq.host.filesystem import Buffer
 from flyq.records.header import stamp
-from flyq.replica.core.messages import PartitionPush, PeerFrame, decode_frame, encode_frame, pushed_batches
+from flyq.replica.core.frame_codec import decode_frame, encode_frame, pushed_batches
+from flyq.replica.core.messages import PartitionPush, PeerFrame
 from flyq.replica.peers.wire import PeerKind, decode_message, encode_message
 
 PUSHES, OFFSET = 10, 1_000_000

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container
+from typing import Final
 
 from flyq.model.messages.broker import ExpiredInfo
 from flyq.model.request import StageTimer
+from flyq.model.topic_config import TopicConfig
+from flyq.records.header import BatchHeader
 from flyq.telemetry.catalogue import registration_args
 from flyq.telemetry.metrics import Cell, HistogramCell, Metrics
 
-_MAX_EXPIRED_TOPICS = 100
+_MAX_EXPIRED_TOPICS: Final = 100
 
 
 class TopicCells:
@@ -26,6 +29,15 @@ class TopicCells:
         """Records that were older than `retention.ms` when they arrived."""
         self.expired_at_ms = 0
         """When the latest of those records arrived."""
+
+    def received(self, config: TopicConfig, size: int, batches: list[tuple[int, BatchHeader]], now_ms: int) -> None:
+        """Count produced batches of `size` bytes in total."""
+        self.received_bytes.value += size
+        for _, header in batches:
+            self.received_records.value += header.record_count
+            if header.max_timestamp < now_ms - config.retention_ms and config.expiry_ms is not None:
+                self.expired_records += header.record_count
+                self.expired_at_ms = now_ms
 
 
 class BrokerMetrics:

@@ -8,47 +8,19 @@ import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeVar
 
-import msgspec
 from msgspec.structs import replace
 
-from flyq.host.filesystem import Buffer
 from flyq.kafka.codec import Message, decode, encode, fields
 from flyq.kafka.errors import NO_OVERRIDES, Overrides, kafka_code
+from flyq.kafka.replies import Body, Result
 from flyq.kafka.session import Call
 from flyq.kafka.wire import Reader
 from flyq.model.errors import FlyqError
-from flyq.model.request import R_co, Reply, ServiceResult
-from flyq.net.eager_future import EagerFuture, outcome
 
 Q = TypeVar("Q", bound=Message)
 R = TypeVar("R", bound=Message)
-
-Body: TypeAlias = list[Buffer] | None
-"""An encoded response without its header, or None if the request has no response."""
-
-
-class PendingReply(msgspec.Struct, frozen=True):
-    """A response that can be encoded once a service's `future` is done. See `when_replied`."""
-
-    future: asyncio.Future[Any]
-    call: Call
-    respond: Callable[[Call, Reply[Any]], Body]
-    refuse: Callable[[Call, FlyqError], Body] | None
-
-    def encode(self) -> Body | Exception:
-        """Return the response, or the exception that prevents one."""
-        try:
-            if type(reply := outcome(self.future)) is Reply:
-                return self.respond(self.call, reply)
-            assert isinstance(reply, Exception)
-            return self.refuse(self.call, reply) if self.refuse is not None and isinstance(reply, FlyqError) else reply
-        except Exception as error:
-            return error
-
-
-Result: TypeAlias = Body | PendingReply | Awaitable[Body]
 
 
 @dataclass(frozen=True)
@@ -125,24 +97,6 @@ def api(
         return _encode(call, await result, throttled)
 
     return Api(key, title, versions, flexible, request, response, serve, throttled, pipelined, errors)
-
-
-def when_replied(
-    call: Call,
-    result: ServiceResult[R_co],
-    respond: Callable[[Call, Reply[R_co]], Body],
-    refuse: Callable[[Call, FlyqError], Body] | None = None,
-) -> Result:
-    """Encode a service's reply as soon as it is available, without creating an asyncio task for that.
-
-    `refuse`, if given, encodes the response if the service fails.
-    """
-    if isinstance(result, EagerFuture):
-        return PendingReply(result, call, respond, refuse)
-    if isinstance(result, Reply):
-        return respond(call, result)
-    assert result is not None
-    return PendingReply(asyncio.ensure_future(result), call, respond, refuse)
 
 
 def _encode(call: Call, response: Message, throttled: bool) -> Body:

@@ -9,8 +9,10 @@ leader has refused a batch, and the client then begins its retry with this one.
 
 from __future__ import annotations
 
-MAX_STREAMS = 4_096
-_SEQUENCE_MODULUS = 2**31
+from typing import Final
+
+MAX_STREAMS: Final = 4_096
+_SEQUENCE_MODULUS: Final = 2**31
 
 
 class BatchOrder:

@@ -10,18 +10,19 @@ import asyncio
 import ipaddress
 import logging
 from collections import deque
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from flyq.host.clock import stopwatch
 from flyq.host.filesystem import Buffer
-from flyq.kafka.api import Api, Body, PendingReply, Result
+from flyq.kafka.api import Api
 from flyq.kafka.apis import API_VERSIONS, APIS, supported_versions
 from flyq.kafka.codec import encode
 from flyq.kafka.errors import Code
 from flyq.kafka.framing import WRONG_PORT, KafkaAssembler
 from flyq.kafka.handlers import sasl
+from flyq.kafka.replies import Body, PendingReply, Result
 from flyq.kafka.session import Call, KafkaBroker, Session
 from flyq.kafka.throttle import MutingThrottle
 from flyq.kafka.wire import INT16, INT32, Reader
@@ -49,15 +50,21 @@ from flyq.security.quotas import OTHER_RATES, READ_RATES, WRITE_RATES
 
 _log = logging.getLogger("flyq.kafka")
 
-_COPY_BELOW = 16 * limits.KIB
+_COPY_BELOW: Final = 16 * limits.KIB
 """Smaller pieces of a response are joined, which is cheaper than writing them separately."""
-_PRODUCE, _FETCH, _SHARE_FETCH = 0, 1, 78
-_RATES: dict[int, tuple[str, ...]] = {key: OTHER_RATES for key, api in APIS.items() if api.throttled}
-_RATES |= {_PRODUCE: WRITE_RATES, _FETCH: READ_RATES, _SHARE_FETCH: READ_RATES}
+_PRODUCE: Final = 0
+_FETCH: Final = 1
+_SHARE_FETCH: Final = 78
+_RATES: Final[dict[int, tuple[str, ...]]] = {
+    **{key: OTHER_RATES for key, api in APIS.items() if api.throttled},
+    _PRODUCE: WRITE_RATES,
+    _FETCH: READ_RATES,
+    _SHARE_FETCH: READ_RATES,
+}
 """The rate quotas that apply to each API. As in Kafka, a byte quota does not delay metadata requests and commits."""
-_PIPELINED_APIS = frozenset(key for key, api in APIS.items() if api.pipelined)
-_HANDSHAKE_APIS = frozenset(api.key for api in (API_VERSIONS, *sasl.APIS))
-_SERVICE_APIS = {
+_PIPELINED_APIS: Final = frozenset(key for key, api in APIS.items() if api.pipelined)
+_HANDSHAKE_APIS: Final = frozenset(api.key for api in (API_VERSIONS, *sasl.APIS))
+_SERVICE_APIS: Final = {
     (key, version): (api, api.is_flexible(version))
     for key, api in APIS.items()
     if key not in _HANDSHAKE_APIS
@@ -66,24 +73,32 @@ _SERVICE_APIS = {
 """For each supported key and version of the other APIs: the API, and whether it uses the flexible encoding."""
 
 
-class _Exchange(msgspec.Struct):
+class _Exchange:
     """A request whose response has not been sent yet.
 
     `key` is the API key, and `cost` the bytes of request memory that the request holds. `stages` times the request's
     processing stages, if it is sampled for latency metrics.
     """
 
-    connection: KafkaConnection
-    key: int
-    cost: int
-    arrived: float
-    api: Api | None = None
-    call: Call | None = None
-    stages: Stages | None = None
-    response_header: bytes = b""
-    done: bool = False
-    result: Body | Exception = None
-    pending: PendingReply | None = None
+    __slots__ = (
+        "api", "arrived", "call", "connection", "cost", "done", "key", "pending", "response_header", "result", "stages",
+    )  # fmt: skip
+
+    def __init__(self, connection: KafkaConnection, key: int, cost: int, arrived: float) -> None:
+        self.connection = connection
+        self.key = key
+        self.cost = cost
+        self.arrived = arrived
+        self.api: Api | None = None
+        self.call: Call | None = None
+        self.stages: Stages | None = None
+        self.response_header = b""
+        self.done = False
+        self.result: Body | Exception = None
+        self.pending: PendingReply | None = None
+
+    def on_task_done(self, task: asyncio.Future[Any]) -> None:
+        self.connection._finish(self, outcome(task))
 
     def on_reply(self, _: object = None) -> None:
         pending, self.pending = self.pending, None
@@ -243,7 +258,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
             task = asyncio.ensure_future(result)
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
-            task.add_done_callback(lambda done: self._finish(exchange, outcome(done)))
+            task.add_done_callback(exchange.on_task_done)
 
     def _dispatch(self, frame: Frame, exchange: _Exchange) -> Result:
         session, registry, version = self._session, self._registry, frame.header.api_version

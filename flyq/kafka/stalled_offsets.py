@@ -18,8 +18,9 @@ import inspect
 import logging
 from collections.abc import Awaitable
 
-from flyq.kafka.api import Api, Body, Result
+from flyq.kafka.api import Api
 from flyq.kafka.codec import decode
+from flyq.kafka.replies import Body, Result
 from flyq.kafka.session import Call
 from flyq.kafka.tables.produce import InitProducerIdRequest
 from flyq.kafka.tables.transactions import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, EndTxnRequest

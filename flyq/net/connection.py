@@ -51,12 +51,10 @@ def _join_small(buffers: Sequence[Buffer]) -> Iterator[Buffer]:
 
 
 class FrameConnection(asyncio.BufferedProtocol):
-    """Owns the transport and sends frames. Subclasses consume the received frames from `self._assembler`."""
+    """Owns the transport and sends frames. Subclasses consume the received frames from `self._assembler`.
 
-    __slots__ = (
-        "_assembler", "_loop", "_tls_transport", "_transport", "_uses_writelines", "_writing_paused", "closed",
-        "is_closed", "last_received",
-    )  # fmt: skip
+    The class has no `__slots__`, because compiled classes could not inherit from it then.
+    """
 
     def __init__(self, assembler: FrameAssembler) -> None:
         self._assembler = assembler

@@ -11,14 +11,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from functools import cached_property
+from typing import Final
 
 from flyq.model.limits import KIB
 
-_MAX_OUTBOX_BYTES = 64 * KIB
+_MAX_OUTBOX_BYTES: Final = 64 * KIB
 """An `Outbox` that contains more than this is sent at once."""
-_MAX_GROUP_CONNECTIONS = 32
-_MAX_GROUP_SECONDS = 0.02
+_MAX_GROUP_CONNECTIONS: Final = 32
+_MAX_GROUP_SECONDS: Final = 0.02
 """At either limit, the responses so far are written before more requests are served. Those clients can then prepare
 their next requests while the broker serves the others."""
 
@@ -35,10 +35,13 @@ class Scheduler:
         self._is_scheduled = False
         self._deferred: list[Callable[[], None]] = []
         self._sends: list[Callable[[], None]] = []
+        self._running_loop: asyncio.AbstractEventLoop | None = None
 
-    @cached_property
+    @property
     def _loop(self) -> asyncio.AbstractEventLoop:
-        return asyncio.get_running_loop()  # cached, because Python 3.11 makes a system call for each lookup
+        if self._running_loop is None:  # kept, because Python 3.11 makes a system call for each lookup
+            self._running_loop = asyncio.get_running_loop()
+        return self._running_loop
 
     def serve(self, serve: Callable[[], None]) -> None:
         """Call `serve` now if it is the first call in this iteration, and otherwise at the end of the iteration."""

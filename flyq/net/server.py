@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from flyq.host.clock import stopwatch
 from flyq.host.filesystem import Buffer
@@ -50,11 +50,11 @@ _log = logging.getLogger("flyq.net")
 TURN_SECONDS = 0.005
 """How long one connection's backlog of requests is served before yielding to other connections."""
 
-_KEEPALIVE_SECONDS = 20.0
+_KEEPALIVE_SECONDS: Final = 20.0
 """How often a client with a backlog of unread requests is sent a heartbeat. Clients may close after 22.5 s without
 receiving data, and their heartbeats are not echoed while they are queued behind the backlog."""
-_NO_DATA = memoryview(b"")
-_POLLRDHUP = getattr(select, "POLLRDHUP", 0)
+_NO_DATA: Final = memoryview(b"")
+_POLLRDHUP: Final = getattr(select, "POLLRDHUP", 0)
 
 T = TypeVar("T", bound=ConnectionThrottle)
 _HandlerResult: TypeAlias = "Reply | Exception | None"
@@ -577,10 +577,15 @@ class ServerConnection(BaseServerConnection[NativeThrottle]):
         if result is None or type(result) is Reply:
             self._finish(api, frame, arrived, stages, result)
         elif isinstance(result, EagerFuture):
-            result.set_listener(lambda: self._finish(api, frame, arrived, stages, outcome(result)))
+            result.set_listener(partial(self._finish_future, api, frame, arrived, stages, result))
         else:
             future = asyncio.ensure_future(result)  # type: ignore[arg-type]
-            future.add_done_callback(lambda done: self._finish(api, frame, arrived, stages, outcome(done)))
+            future.add_done_callback(partial(self._finish_future, api, frame, arrived, stages))
+
+    def _finish_future(
+        self, api: Api | None, frame: Frame, arrived: float, stages: Stages | None, done: asyncio.Future[Any]
+    ) -> None:
+        self._finish(api, frame, arrived, stages, outcome(done))
 
     def _finish(
         self, api: Api | None, frame: Frame, arrived: float, stages: Stages | None, result: _HandlerResult

@@ -595,8 +595,8 @@ class PartitionManager:
         self.directory.online.clear()
         try:
             if self.driver is not None:
-                await self.driver.stop(
-                    BrokerShuttingDown("the broker is stopping; the outcome of the write is unknown")
+                await stop_driver(
+                    self.driver, BrokerShuttingDown("the broker is stopping; the outcome of the write is unknown")
                 )
             await self.context.run(self.context.flusher.close)
             failure = self.context.flusher.failure
@@ -615,3 +615,11 @@ class PartitionManager:
         """Durably mark the replicas that cannot be trusted after a disk failure (S3)."""
         replicas = self.driver.engine.replicas if self.driver is not None else {}
         await self.context.run(mark_untrusted_replicas, dict(self._logs.logs), dict(replicas), self._logs)
+
+
+async def stop_driver(driver: ReplicationDriver, error: FlyqError) -> None:
+    """Stop accepting input, wait for running steps, and fail pending requests with `error`."""
+    driver.stop_inputs()
+    await driver.runner.stop()
+    driver.end_roles(error)
+    await driver.peer_digests.finish()

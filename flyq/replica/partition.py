@@ -29,7 +29,6 @@ from flyq.records.header import BatchHeader
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.outputs import WriteOutcome
-from flyq.replica.core.produce import MAX_COMBINED_REQUEST_BYTES
 from flyq.replica.core.replica import Replica
 from flyq.replica.driver import BUSY_TICK_SECONDS, PendingWrite, ReplicationDriver
 from flyq.replica.waiters import Watchers
@@ -230,12 +229,7 @@ class Partition:
                 raise StorageFull(f"the disk has no room for {len(data)} bytes; send smaller batches or free space")
             self._resign_for_full_disk()
             raise StorageFull(self._context.disk_full)
-        driver, pending = self._driver, pending or PendingWrite()
-        defer = may_defer and driver.is_combining and len(data) <= MAX_COMBINED_REQUEST_BYTES
-        driver.engine.produce(self.id, pending, data, batches, acks, driver.now(), defer)
-        if not defer:
-            driver.execute_outputs()
-        return pending.result(driver.loop)
+        return self._driver.produce(self.id, pending or PendingWrite(), data, batches, acks, may_defer)
 
     def _resign_for_full_disk(self) -> None:
         """Give up leadership because the disk is full (L2, M12).

@@ -21,7 +21,7 @@ from flyq.host.bulk_writes import reporting_progress
 from flyq.model.errors import LogClosed, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.replica.context import REPLICATION_READ_THREADS, ReplicaContext
-from flyq.replica.core.outputs import (
+from flyq.replica.core.steps import (
     MarkDamaged,
     MoveStart,
     ReadAhead,

@@ -11,7 +11,7 @@ from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader, parse_header
 from flyq.records.markers import is_marker
 from flyq.replica.core.messages import NONE
-from flyq.replica.core.outputs import (
+from flyq.replica.core.steps import (
     ApplyConfig,
     BeginEpoch,
     CompareBatch,

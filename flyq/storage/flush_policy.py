@@ -12,22 +12,24 @@ With `group` and `interval`, an append waits while it would exceed flush.max.unf
 from __future__ import annotations
 
 from collections import deque
-
-import msgspec
+from typing import Final
 
 from flyq.model.topic_config import TopicConfig
 
-MAX_MARKS = 256
+MAX_MARKS: Final = 256
 """The most unflushed appends that are tracked individually, each with a `_Mark`. Later appends are merged into the last
 mark, so their bytes count as unflushed for longer."""
 
 
-class _Mark(msgspec.Struct, frozen=True, gc=False):
+class _Mark:
     """An unflushed append: the log end offset and cumulative bytes after it, and its time in seconds."""
 
-    end_offset: int
-    total_bytes: int
-    time: float
+    __slots__ = ("end_offset", "time", "total_bytes")
+
+    def __init__(self, end_offset: int, total_bytes: int, time: float) -> None:
+        self.end_offset = end_offset
+        self.total_bytes = total_bytes
+        self.time = time
 
 
 class FlushPolicy:

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from flyq.host.clock import stopwatch
 from flyq.telemetry.catalogue import COUNTER, GAUGE, HISTOGRAM, METRICS
@@ -39,7 +39,7 @@ class Cell:
     __slots__ = ("value",)
 
     def __init__(self) -> None:
-        self.value: float = 0
+        self.value: Any = 0  # not `float`: compiled code would convert an `int`, which is exported differently
 
 
 class HistogramCell:

@@ -11,7 +11,8 @@ from flyq.records.isolation.aborted_ranges import AbortedRanges
 from flyq.storage.compaction.strategy import Marks
 from flyq.storage.files.log_types import RecoveryReport
 from flyq.storage.log.log import Log
-from flyq.storage.producers.state import ProducerTable, SeenBatch
+from flyq.storage.producers.state import ProducerTable
+from flyq.storage.producers.window import SeenBatch
 
 
 class AbortedRange(NamedTuple):

@@ -14,9 +14,10 @@ from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.replica.core.messages import OK, PartitionAck, PartitionPush
-from flyq.replica.core.outputs import Now, Outbox, Step
+from flyq.replica.core.outputs import Now, Outbox
 from flyq.replica.core.replica import Replica
 from flyq.replica.core.state import Limits, ReplicationState
+from flyq.replica.core.steps import Step
 from flyq.replica.steps import perform
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity

@@ -13,10 +13,11 @@ from operator import attrgetter
 from typing import Any
 
 from flyq.host.filesystem import Buffer
-from flyq.kafka.api import Api, Body, Result, when_replied
+from flyq.kafka.api import Api
 from flyq.kafka.codec import encode
 from flyq.kafka.errors import Code, Overrides, kafka_code, partition_code
 from flyq.kafka.leader_hints import LeaderHints
+from flyq.kafka.replies import Body, Result, when_replied
 from flyq.kafka.session import Call
 from flyq.kafka.tables import fetch as t
 from flyq.kafka.wire import INT32, Reader, pack_length, pack_string, partition_count

@@ -6,10 +6,11 @@ import struct
 from collections.abc import Iterable
 from functools import partial
 
-from flyq.kafka.api import Api, Body, Result, api, when_replied
+from flyq.kafka.api import Api, api
 from flyq.kafka.commit_request import read_commit
 from flyq.kafka.errors import Code, kafka_code
 from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, optional_bytes, text, with_loop_yields
+from flyq.kafka.replies import Body, Result, when_replied
 from flyq.kafka.session import Call
 from flyq.kafka.tables import group_offsets as t
 from flyq.kafka.tables.transactions import TxnCommitTopic

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from uuid import uuid4
 
-from flyq.kafka.api import Api, Body, Result, api, when_replied
+from flyq.kafka.api import Api, api
 from flyq.kafka.errors import Code, kafka_code
 from flyq.kafka.handlers.group_common import (
     GROUP_ERRORS,
@@ -16,6 +16,7 @@ from flyq.kafka.handlers.group_common import (
     with_loop_yields,
 )
 from flyq.kafka.handlers.transaction_common import transactional_id
+from flyq.kafka.replies import Body, Result, when_replied
 from flyq.kafka.session import Call
 from flyq.kafka.tables import groups as t
 from flyq.kafka.tables.share_groups import ShareGroupHeartbeatRequest

@@ -5,14 +5,14 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from functools import partial
+from typing import Final
 
-import msgspec
-
-from flyq.kafka.api import Api, Body, Result, when_replied
+from flyq.kafka.api import Api
 from flyq.kafka.errors import Code, Overrides, kafka_code
 from flyq.kafka.handlers.transaction_common import may_use, transactional_id
 from flyq.kafka.leader_hints import LeaderHints
 from flyq.kafka.produce_request import read_produce
+from flyq.kafka.replies import Body, Result, when_replied
 from flyq.kafka.session import Call
 from flyq.kafka.tables import produce as t
 from flyq.kafka.wire import INT32, Reader, pack_length, pack_string
@@ -24,30 +24,30 @@ from flyq.model.request import Reply
 from flyq.model.security import ResourceKind
 from flyq.records.header import MAGIC_KAFKA, check_batch
 
-_RESULT = struct.Struct(">ihqqq")
+_RESULT: Final = struct.Struct(">ihqqq")
 """Partition, error code, base offset, log append time and log start offset."""
-_FIRST_LOG_START_VERSION = 5
-_FIRST_HINT_VERSION = 10
-_LEADER_TAG = 0
-_ERRORS_WITH_LOG_START = (
+_FIRST_LOG_START_VERSION: Final = 5
+_FIRST_HINT_VERSION: Final = 10
+_LEADER_TAG: Final = 0
+_ERRORS_WITH_LOG_START: Final = (
     Code.INVALID_RECORD, Code.INVALID_TIMESTAMP, Code.INVALID_PRODUCER_EPOCH, Code.OUT_OF_ORDER_SEQUENCE_NUMBER,
 )  # fmt: skip
 """From the log start offset, a producer can tell whether retention has removed its earlier batches."""
-_LOCAL_TIMEOUT_MS = 30_000
+_LOCAL_TIMEOUT_MS: Final = 30_000
 """The timeout for acks=0 and acks=1. Kafka ignores the request's own timeout for those, so it may have any value."""
-_MAX_RECORD_ERROR_MESSAGES = 10
+_MAX_RECORD_ERROR_MESSAGES: Final = 10
 """How many of a partition's record errors carry the message. For the rest, clients use the partition's message."""
-_RETRY = Code.NOT_ENOUGH_REPLICAS
+_RETRY: Final = Code.NOT_ENOUGH_REPLICAS
 """The code for temporary failures, because every Kafka client retries it and knows that nothing was written."""
 _ERRORS: Overrides = {
     **dict.fromkeys((e.BrokerBusy, e.NotAvailable, e.TransactionNotReady), _RETRY),
     e.CorruptLog: Code.KAFKA_STORAGE_ERROR,
 }
-_TRANSACTIONS_V2 = 12
+_TRANSACTIONS_V2: Final = 12
 """From this version on, a transactional producer follows KIP-890: the leader adds the partition to the transaction."""
 
 
-class _Write(msgspec.Struct, gc=False):
+class _Write:
     """One partition of a request.
 
     `stream` identifies an idempotent producer's batches to this partition, and is None for other producers.
@@ -57,21 +57,22 @@ class _Write(msgspec.Struct, gc=False):
     `may_resume` lets the batch start at any sequence number if the partition does not know its producer (P6).
     """
 
-    topic_id: int | None
-    partition: int
-    batch: memoryview
-    sequence: int
-    stream: int | None = None
-    is_transactional: bool = False
-    is_oldest_unacked: bool = False
-    is_retry: bool = False
-    may_resume: bool = False
-    code: int = 0
-    message: str | None = None
-    offset: int = -1
-    append_time: int = -1
-    log_start: int = -1
-    invalid_records: Sequence[int] = ()
+    __slots__ = (
+        "append_time", "batch", "code", "invalid_records", "is_oldest_unacked", "is_retry", "is_transactional",
+        "log_start", "may_resume", "message", "offset", "partition", "sequence", "stream", "topic_id",
+    )  # fmt: skip
+
+    def __init__(self, topic_id: int | None, partition: int, batch: memoryview, sequence: int) -> None:
+        self.topic_id = topic_id
+        self.partition = partition
+        self.batch = batch
+        self.sequence = sequence
+        self.stream: int | None = None
+        self.is_transactional = self.is_oldest_unacked = self.is_retry = self.may_resume = False
+        self.code = 0
+        self.message: str | None = None
+        self.offset = self.append_time = self.log_start = -1
+        self.invalid_records: Sequence[int] = ()
 
 
 _Topics = list[tuple[bytes, list[_Write]]]
@@ -241,8 +242,8 @@ def _result_suffix(version: int, message: str | None, invalid_records: Sequence[
     return b"".join(parts) + text
 
 
-_SUCCESS_RESULT_SUFFIX = [_result_suffix(version, None) for version in range(13)]
-_ONE_SUCCESS = [
+_SUCCESS_RESULT_SUFFIX: Final = [_result_suffix(version, None) for version in range(13)]
+_ONE_SUCCESS: Final = [
     (b"\2", suffix + bytes(6)) if version >= 9 else (INT32.pack(1), suffix + bytes(4))
     for version, suffix in enumerate(_SUCCESS_RESULT_SUFFIX)
 ]
@@ -275,4 +276,4 @@ def _error_code(call: Call, write: _Write, result: m.ProduceResult) -> Code:
 
 
 # Versions 0 to 2 are advertised because old librdkafka does not compress without them.
-APIS = (Api(0, "Produce", (0, 12), 9, t.ProduceRequest, t.ProduceResponse, produce, pipelined=True),)
+APIS: Final = (Api(0, "Produce", (0, 12), 9, t.ProduceRequest, t.ProduceResponse, produce, pipelined=True),)

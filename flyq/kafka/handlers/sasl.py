@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 
 from flyq.host.filesystem import Buffer
-from flyq.kafka.api import Body, api
+from flyq.kafka.api import api
 from flyq.kafka.errors import Code
+from flyq.kafka.replies import Body
 from flyq.kafka.session import Call, Session
 from flyq.kafka.tables import handshake as t
 from flyq.model import security

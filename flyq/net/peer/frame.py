@@ -7,25 +7,25 @@ large ones get their own. Frames have no checksum because TLS protects their int
 from __future__ import annotations
 
 import struct
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FrameTooLarge, MalformedFrame
 
-_HEAD = struct.Struct(">IB")
+_HEAD: Final = struct.Struct(">IB")
 
-KIND_HELLO = 1
-KIND_MESSAGE = 2
-KIND_PING = 3
-KIND_PONG = 4
-KIND_CONTROL = 5
-KINDS = (KIND_HELLO, KIND_MESSAGE, KIND_PING, KIND_PONG, KIND_CONTROL)
-CONTROL_OFFER = b"control"
+KIND_HELLO: Final = 1
+KIND_MESSAGE: Final = 2
+KIND_PING: Final = 3
+KIND_PONG: Final = 4
+KIND_CONTROL: Final = 5
+KINDS: Final = (KIND_HELLO, KIND_MESSAGE, KIND_PING, KIND_PONG, KIND_CONTROL)
+CONTROL_OFFER: Final = b"control"
 """The body of a ping whose sender accepts `KIND_CONTROL`. Releases up to 0.4.0 treat it as an ordinary ping."""
 
-INITIAL_BUFFER_SIZE = 2_048
+INITIAL_BUFFER_SIZE: Final = 2_048
 """The size of a reader's buffer until its peer is identified."""
-_LARGE_FRAME_THRESHOLD = 32 * 1024
+_LARGE_FRAME_THRESHOLD: Final = 32 * 1024
 """A frame gets its own buffer if its missing bytes exceed this number, or half the size of the reader's buffer."""
 
 

@@ -9,16 +9,17 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Iterable
+from typing import Final
 
 from flyq.host.filesystem import Buffer
 from flyq.security.tls.peer_tls import TlsPipe
 
-_SMALL_BYTES = 32 * 1024
+_SMALL_BYTES: Final = 32 * 1024
 """Buffers up to this size are joined with their neighbours, because a system call costs more than the copy."""
-_MAX_JOINED_BYTES = 128 * 1024
-_CHUNK_BYTES = 256 * 1024
+_MAX_JOINED_BYTES: Final = 128 * 1024
+_CHUNK_BYTES: Final = 256 * 1024
 """A large buffer is written in slices of at most this size."""
-_MAX_FLUSH_BYTES = 1024 * 1024
+_MAX_FLUSH_BYTES: Final = 1024 * 1024
 """A flush yields to the event loop after writing this many bytes."""
 
 

@@ -14,14 +14,14 @@ from typing import TypeAlias
 
 from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import CorruptBatch, FlyqError, InvalidBatch, KeyRequired, RecordTooLarge, UnsupportedCodec
+from flyq.model.errors import CorruptBatch, InvalidBatch, KeyRequired, RecordTooLarge, UnsupportedCodec
 from flyq.model.limits import KIB, MAX_BATCH_BYTES, SMALL_BODY_BYTES
 from flyq.records.builder import LARGEST_TIMESTAMP
 from flyq.records.decoding import bounded, budget
 from flyq.records.decoding.slices import Slices, slice_body
 from flyq.records.formats import compression, kafka_body
 from flyq.records.formats.kafka_body import Scan
-from flyq.records.header import CODEC_MASK, HEADER_SIZE, MAGIC, PREFIX_SIZE, BatchHeader, parse_header, seal
+from flyq.records.header import HEADER_SIZE, MAGIC, BatchHeader, parse_header, seal
 from flyq.records.reader import check_decodable, undecodable_error
 
 if accelerator.ENABLED:
@@ -34,63 +34,10 @@ INLINE_BYTES = 256 * KIB
 MAX_REPORTED_RECORDS = 10_000
 """Most record positions listed in one error. By default, librdkafka's batches have at most this many records."""
 
-_MIN_COST_BYTES = 2 * KIB  # each decompression has a fixed cost
-_PYTHON_RECORD_COST_BYTES = 128  # without the accelerator, each record also has a fixed cost
-_TYPICAL_COMPRESSION_RATIO = 4
+MIN_COST_BYTES = 2 * KIB  # each decompression has a fixed cost
 _LZ4 = compression.codec_number("lz4")
 _LZ4_FLAGS_AT, _LZ4_INDEPENDENT_BLOCKS = HEADER_SIZE + 4, 0x20
 _LINKED_BLOCKS_MESSAGE = "Kafka's Java client cannot read lz4 frames with linked blocks"
-
-
-class InlineCheck:
-    """Validates the batches of one request on the event loop, as long as that is cheaper than using a worker."""
-
-    __slots__ = ("_remaining_bytes",)
-
-    def __init__(self) -> None:
-        self._remaining_bytes = INLINE_BYTES
-
-    def accepts(self, data: memoryview, batches: Batches, keyed: bool) -> bool:
-        """Return True if all records are valid, after correcting maximum timestamps in `data` and `batches`.
-
-        False means that the records are invalid or too expensive to check here. The caller must then use `RecordCheck`.
-        `keyed` is whether every record needs a key.
-        """
-        for number, (position, header) in enumerate(batches):
-            end = position + header.batch_length + PREFIX_SIZE
-            if accelerator.ENABLED and not header.attributes & CODEC_MASK:  # the scan is about as cheap as the CRC
-                delta = _transcode.scan(data[position + HEADER_SIZE : end], header.magic, header.record_count, keyed)
-            else:
-                delta = self._scan(data[position:end], header, keyed)
-            if delta is None or not 0 <= (largest := header.base_timestamp + delta) <= LARGEST_TIMESTAMP:
-                return False
-            if largest != header.max_timestamp:
-                batches[number] = position, _set_max_timestamp(data[position:end], header, largest)
-        return True
-
-    def _scan(self, batch: memoryview, header: BatchHeader, keyed: bool) -> int | None:
-        codec, limit = header.codec, self._remaining_bytes
-        cost = max(
-            _MIN_COST_BYTES if codec else 0,
-            0 if accelerator.ENABLED else _PYTHON_RECORD_COST_BYTES * header.record_count,
-        )
-        if max(cost, len(batch) * (_TYPICAL_COMPRESSION_RATIO if codec else 1)) > limit or _has_linked_blocks(
-            batch, header
-        ):
-            return None
-        # The allowance stays at 0 if reading the body fails, because the attempt may have done all the allowed work.
-        self._remaining_bytes = 0
-        try:
-            body = bounded.small_body(batch, header, limit)
-            if body is None:
-                return None
-            self._remaining_bytes = limit - max(len(body), cost)
-            if accelerator.ENABLED:
-                return _transcode.scan(body, header.magic, header.record_count, keyed)
-            scan = python_scan(body, header.magic, header.record_count, keyed)
-        except FlyqError:
-            return None
-        return scan.largest_timestamp_delta if scan.sequential and not scan.keyless else None
 
 
 class RecordCheck:
@@ -139,7 +86,7 @@ class RecordCheck:
             batch = self._data[position : position + header.size]
             try:
                 with bounded.open_body(batch, header) as body:
-                    remaining_bytes -= max(len(body), _MIN_COST_BYTES)
+                    remaining_bytes -= max(len(body), MIN_COST_BYTES)
                     parts.append(self._check_batch(batch, header, body))
             except CorruptBatch as error:
                 # The traceback's stack frames would keep the decompressed body in memory.
@@ -154,7 +101,7 @@ class RecordCheck:
 
     def _check_batch(self, batch: memoryview, header: BatchHeader, body: Buffer) -> memoryview | bytearray:
         """Return `batch`, or a rewritten copy."""
-        if _has_linked_blocks(batch, header):
+        if has_linked_blocks(batch, header):
             raise CorruptBatch(_LINKED_BLOCKS_MESSAGE)
         magic, count, limit = header.magic, header.record_count, self._max_batch_bytes
         delta = _transcode.scan(body, magic, count, self._keyed) if accelerator.ENABLED else None
@@ -169,7 +116,7 @@ class RecordCheck:
             largest = self._now_ms
         if scan.sequential:  # the offset deltas are 0, 1, 2, ... and need no correction
             if largest != header.max_timestamp:
-                _set_max_timestamp(batch, header, largest)
+                set_max_timestamp(batch, header, largest)
             return batch
         pieces = kafka_body.renumber_records(body, count)
         rewritten = bounded.build_batch(header._replace(max_timestamp=largest), pieces, header.codec, limit)
@@ -188,7 +135,7 @@ def check_stored(batch: Buffer, header: BatchHeader) -> None:
         check_decodable(header)
         with bounded.open_body(batch, header) as body, slice_body(header, body):  # slicing decodes every record
             if header.magic != MAGIC:
-                if _has_linked_blocks(batch, header):
+                if has_linked_blocks(batch, header):
                     raise CorruptBatch(_LINKED_BLOCKS_MESSAGE)
                 kafka_body.scan_body(body, header.record_count, keyed=False)
     except (CorruptBatch, UnsupportedCodec) as error:
@@ -217,13 +164,15 @@ def python_scan(body: Buffer, magic: int, count: int, keyed: bool) -> Scan:
     return Scan(largest, keyless)
 
 
-def _has_linked_blocks(batch: Buffer, header: BatchHeader) -> bool:
+def has_linked_blocks(batch: Buffer, header: BatchHeader) -> bool:
+    """Return whether a Kafka batch is an lz4 frame whose blocks depend on each other."""
     if header.magic == MAGIC or header.codec != _LZ4 or len(batch) <= _LZ4_FLAGS_AT:
         return False
     return not batch[_LZ4_FLAGS_AT] & _LZ4_INDEPENDENT_BLOCKS
 
 
-def _set_max_timestamp(batch: memoryview, header: BatchHeader, timestamp: int) -> BatchHeader:
+def set_max_timestamp(batch: memoryview, header: BatchHeader, timestamp: int) -> BatchHeader:
+    """Correct a batch in place, and return its new header."""
     seal(batch, header._replace(max_timestamp=timestamp), header.codec)
     return parse_header(batch)
 

@@ -13,7 +13,7 @@ from flyq.metadata.image.transaction_image import TransactionsImage, Transaction
 from flyq.model.errors import FlyqError, InvalidTransactionState, TransactionNotReady, UnknownTransactionalId
 from flyq.model.ids import PartitionId
 from flyq.records.header import TRANSACTIONAL, BatchHeader
-from flyq.replica.core.store import ReplicaLog
+from flyq.storage.log.replica_log import ReplicaLog
 
 
 class Verdict(enum.Enum):

@@ -12,7 +12,7 @@ from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.model.feature_levels import LOG_COMPARISON_LEVEL
 from flyq.replica.core.messages import AHEAD, NONE, PartitionAck, PartitionPush
 from flyq.replica.core.state import ReplicationState
-from flyq.replica.core.store import ReplicaLog
+from flyq.storage.log.replica_log import ReplicaLog
 
 COMPARISON_SECONDS = 5.0
 """How long a restarted leader waits for the other replicas before it serves."""

@@ -40,6 +40,7 @@ from flyq.records.fingerprints import start_fingerprint
 from flyq.records.header import BatchHeader, parse_header
 from flyq.records.markers import is_marker
 from flyq.replica.core.comparison import compares_logs, is_ahead, supersedes
+from flyq.replica.core.frame_codec import pushed_batches
 from flyq.replica.core.messages import (
     AHEAD,
     DIVERGED,
@@ -51,23 +52,22 @@ from flyq.replica.core.messages import (
     PartitionAck,
     PartitionPush,
     copy_if_small_slice,
-    pushed_batches,
 )
-from flyq.replica.core.outputs import (
+from flyq.replica.core.outputs import Now
+from flyq.replica.core.state import ReplicationState
+from flyq.replica.core.steps import (
     BeginEpoch,
     CompareBatch,
     FlushAll,
     ForgetEpochs,
     MoveStart,
     NarrowReport,
-    Now,
     Prepare,
     Reset,
     SetAside,
     Step,
     Truncate,
 )
-from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import Store
 from flyq.storage.producers.snapshot import decode_snapshot
 from flyq.storage.producers.state import ProducerTable

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flyq.replica.core.messages import NONE, PartitionAck
-from flyq.replica.core.outputs import MoveStart
+from flyq.replica.core.steps import MoveStart
 from flyq.replica.core.store import FOREVER, Store
 
 RETRY_SECONDS = 1.0

@@ -10,6 +10,7 @@ A replica's position is the offset up to which it counts as having the records: 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final
 
 from flyq.metadata.commands.commands import IsrProposal
 from flyq.metadata.image.image import PartitionState
@@ -18,10 +19,10 @@ from flyq.replica.core.progress import Progress
 
 LAG_SECONDS = 5.0
 """Like replica.lag.time.max.ms: the leader proposes to remove a member that has not been caught up for this long."""
-PROPOSAL_RETRY_SECONDS = 1.0
-NEARLY_CAUGHT_UP_SECONDS = 0.25
+PROPOSAL_RETRY_SECONDS: Final = 1.0
+NEARLY_CAUGHT_UP_SECONDS: Final = 0.25
 """A new replica at most this far behind may be proposed for the ISR before it reaches the high watermark (A10)."""
-PROPOSAL_DELAY_SECONDS = 1.0
+PROPOSAL_DELAY_SECONDS: Final = 1.0
 """During a reassignment, a proposal is delayed for up to this long while its members catch up (A10)."""
 
 

@@ -12,7 +12,7 @@ The ELR (eligible leader replicas) are replicas that have left the ISR but may s
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from flyq.metadata.commands.commands import PartitionAtEpoch
 from flyq.metadata.controller.reassignments import can_complete
@@ -45,25 +45,16 @@ from flyq.replica.core.isr import (
     without_unreachable,
 )
 from flyq.replica.core.messages import AHEAD, FENCED, NONE, NOT_READY, PartitionAck
-from flyq.replica.core.outputs import (
-    BeginEpoch,
-    FlushAll,
-    MoveStart,
-    Now,
-    Prepare,
-    ReadAhead,
-    ReleaseReserve,
-    Step,
-    WriteOutcome,
-)
+from flyq.replica.core.outputs import Now, WriteOutcome
 from flyq.replica.core.produce import ACKS_ALL, ACKS_LEADER, Batches, ProduceQueue
 from flyq.replica.core.push import Pusher
 from flyq.replica.core.state import ReplicationState
+from flyq.replica.core.steps import BeginEpoch, FlushAll, MoveStart, Prepare, ReadAhead, ReleaseReserve, Step
 from flyq.replica.core.store import FOREVER, Store
 from flyq.storage.files.log_types import ReadResult
 from flyq.storage.producers.snapshot import ProducerRows
 
-DISK_FULL_BACKOFF_SECONDS = 5.0
+DISK_FULL_BACKOFF_SECONDS: Final = 5.0
 """How long produce requests are rejected after an append has found the disk full (L2)."""
 
 

@@ -7,12 +7,12 @@ its lease has expired before it serves the request.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-BROKER_HEARTBEAT_SECONDS = 0.3
-LEASE_SECONDS = 1.0
+BROKER_HEARTBEAT_SECONDS: Final = 0.3
+LEASE_SECONDS: Final = 1.0
 """Shorter than the broker session timeout (1.5 s), so the lease expires before the controller fences the broker."""
-MAX_UNACKNOWLEDGED = 16
+MAX_UNACKNOWLEDGED: Final = 16
 """The maximum number of unacknowledged heartbeats whose send times are remembered."""
 
 

@@ -9,54 +9,58 @@ from __future__ import annotations
 
 from collections import deque
 from operator import attrgetter
-
-import msgspec
+from typing import Final
 
 from flyq.model.limits import MAX_READ_BATCHES, MIB
 from flyq.records.header import HEADER_SIZE, count_batches
 from flyq.replica.core.messages import MAX_ENTRIES, PartitionAck, PartitionPush, PeerFrame
 
-HEARTBEAT_SECONDS = 0.1
-UNREACHABLE_SECONDS = 3.0
+HEARTBEAT_SECONDS: Final = 0.1
+UNREACHABLE_SECONDS: Final = 3.0
 """A peer is unreachable if it has confirmed no frame that was sent within this time (L8)."""
-FULL_LINK_SECONDS = 5.0
+FULL_LINK_SECONDS: Final = 5.0
 """A link counts as full for this long after it was last found so (B11), which lets its followers catch up."""
-NEAR_SECONDS, STILL_NEAR_SECONDS, NEAR_EXPIRY_SECONDS = 0.003, 0.015, 30.0
+NEAR_SECONDS: Final = 0.003
+STILL_NEAR_SECONDS: Final = 0.015
+NEAR_EXPIRY_SECONDS: Final = 30.0
 """A peer becomes near with one round trip within the first time, and stays so until none has been within the second for
 the third (L15). Load lengthens round trips, and must not end the merging that relieves it."""
-LINK_WINDOW_BYTES = 16 * MIB
+LINK_WINDOW_BYTES: Final = 16 * MIB
 """With this many bytes in flight to a peer, each partition sends one small push at a time (L12). Busy partitions would
 otherwise overflow the send queue, and delay all others."""
-FRAME_BYTES = MIB
-FRAME_BATCHES = 2 * MAX_READ_BATCHES
+FRAME_BYTES: Final = MIB
+FRAME_BATCHES: Final = 2 * MAX_READ_BATCHES
 """Limit the pushes in one frame, because a peer processes a frame without yielding to its event loop."""
-_UNCOUNTED_BYTES = min(FRAME_BYTES, FRAME_BATCHES * HEADER_SIZE)
+_UNCOUNTED_BYTES: Final = min(FRAME_BYTES, FRAME_BATCHES * HEADER_SIZE)
 """Pushes of this total size are within both limits, so their batches need not be counted."""
-_SIZE = attrgetter("size")
-CATCH_UP_BYTES = 8 * MIB
+_SIZE: Final = attrgetter("size")
+CATCH_UP_BYTES: Final = 8 * MIB
 """Limits the bytes of catch-up pushes in flight to one peer, across all partitions. A catch-up push goes to a replica
 that is neither in the ISR nor proposed for it. Other pushes do not count towards the limit, because busy
 partitions would then starve the replicas that are catching up."""
-BACKLOG_RETRY_SECONDS = 0.02
+BACKLOG_RETRY_SECONDS: Final = 0.02
 """The minimum wait before a partition tries again to push to a backlogged peer."""
-RETRY_SPACING_SECONDS = 0.0005
+RETRY_SPACING_SECONDS: Final = 0.0005
 """The minimum interval between the retries of different partitions that wait for the same peer. Thousands of
 partitions may be waiting, and the peer may never respond."""
-_MAX_TRACKED_FRAMES = 4_096
+_MAX_TRACKED_FRAMES: Final = 4_096
 """The most in-flight frames tracked per peer. At 1,000 frames a second, this covers `UNREACHABLE_SECONDS` (L8)."""
 
 
-class _SentFrame(msgspec.Struct, frozen=True, gc=False):
+class _SentFrame:
     """A frame in flight.
 
     When the peer echoes `seq`, it has received everything sent up to the time `sent_at`. `catch_up_bytes` is the
     running total of catch-up bytes sent up to and including this frame, and `pushed_bytes` that of all pushes.
     """
 
-    seq: int
-    sent_at: float
-    catch_up_bytes: int
-    pushed_bytes: int
+    __slots__ = ("catch_up_bytes", "pushed_bytes", "sent_at", "seq")
+
+    def __init__(self, seq: int, sent_at: float, catch_up_bytes: int, pushed_bytes: int) -> None:
+        self.seq = seq
+        self.sent_at = sent_at
+        self.catch_up_bytes = catch_up_bytes
+        self.pushed_bytes = pushed_bytes
 
 
 class Link:

@@ -17,7 +17,7 @@ from flyq.metadata.image.transaction_image import TransactionDecision
 from flyq.model.errors import CorruptLog
 from flyq.model.feature_levels import TRANSACTION_HISTORY_LEVEL
 from flyq.records.isolation.transactions import OpenTransaction
-from flyq.replica.core.store import ReplicaLog
+from flyq.storage.log.replica_log import ReplicaLog
 from flyq.storage.segment.epochs import UNKNOWN_EPOCH
 
 _NO_DECISION = 0

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from itertools import starmap
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from flyq.metadata.commands.transaction_commands import ReportMarker, ReportMarkerAt
 from flyq.metadata.image.image import PartitionState
@@ -28,9 +28,9 @@ from flyq.replica.core.outputs import Now, SweptTransaction
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, Store
 
-MAX_MARKERS_PER_APPEND = 256
-REPORT_RETRY_SECONDS = 1.0
-DISK_RETRY_SECONDS = 1.0
+MAX_MARKERS_PER_APPEND: Final = 256
+REPORT_RETRY_SECONDS: Final = 1.0
+DISK_RETRY_SECONDS: Final = 1.0
 
 
 class _Marker(NamedTuple):

@@ -9,20 +9,21 @@ offset at which the next push (message with batches) starts.
 from __future__ import annotations
 
 from collections import deque
+from typing import Final
 
 from flyq.model.token_bucket import Throttle
 from flyq.replica.core.copying import NewReplica
 from flyq.replica.core.messages import NONE
 
-RESEND_SECONDS = 0.5
+RESEND_SECONDS: Final = 0.5
 """How long the leader waits for an ack before it pushes again. TCP loses a push only when the connection breaks."""
-NOT_READY_SECONDS = 0.1
+NOT_READY_SECONDS: Final = 0.1
 """The backoff after a follower reports that its metadata is behind."""
-WATERMARK_SECONDS = 0.02
+WATERMARK_SECONDS: Final = 0.02
 """The minimum interval between pushes that carry only a high watermark. Under steady writes, the high watermark is
 sent with the records; separate pushes and their acks would double the number of frames."""
-WINDOW_PUSHES = 16
-WINDOW_BYTES = 4 * 1024 * 1024
+WINDOW_PUSHES: Final = 16
+WINDOW_BYTES: Final = 4 * 1024 * 1024
 """Limits in-flight pushes per follower and partition. The window hides latency and bounds the follower's memory."""
 
 

@@ -8,6 +8,7 @@ offset `matched`, and is on disk below the offset `flushed`. A new replica is on
 from __future__ import annotations
 
 from operator import attrgetter
+from typing import Final
 
 from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import CorruptLog
@@ -16,21 +17,22 @@ from flyq.model.token_bucket import Throttle
 from flyq.replica.core.copying import STALLED_SECONDS, THROTTLED_PUSH_BYTES, NewReplica
 from flyq.replica.core.isr import LAG_SECONDS, must_leave, quorum
 from flyq.replica.core.messages import AHEAD, DIVERGED, GAP, NONE, NOT_READY, OK, PartitionAck, PartitionPush
-from flyq.replica.core.outputs import MoveStart, Now, ReadAhead
+from flyq.replica.core.outputs import Now
 from flyq.replica.core.progress import NOT_READY_SECONDS, RESEND_SECONDS, WATERMARK_SECONDS, Progress
 from flyq.replica.core.state import ReplicationState
+from flyq.replica.core.steps import MoveStart, ReadAhead
 from flyq.replica.core.store import FOREVER, Store
 from flyq.replica.core.tail import BatchRange
 from flyq.storage.files.log_types import ReadResult
 from flyq.storage.producers.snapshot import ProducerRows, encode_snapshot
 
-IMPAIRED_PUSH_BYTES = 16 * KIB
+IMPAIRED_PUSH_BYTES: Final = 16 * KIB
 """The push size for a follower with a full or stalled disk. Small, because the follower may drop every push."""
-SHARED_PUSH_BYTES = 64 * KIB
+SHARED_PUSH_BYTES: Final = 64 * KIB
 """The push size beyond the window of the peer's link (L12). A push always holds at least one batch."""
 
-_NO_DATA = b""
-_NEXT_OFFSET = attrgetter("next")
+_NO_DATA: Final = b""
+_NEXT_OFFSET: Final = attrgetter("next")
 
 
 class Pusher:

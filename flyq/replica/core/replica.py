@@ -19,12 +19,13 @@ from flyq.model.topic_config import TopicConfig
 from flyq.replica.core.follower import Follower
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.messages import PartitionAck, PartitionPush, copy_if_empty
-from flyq.replica.core.outputs import (
+from flyq.replica.core.outputs import Now
+from flyq.replica.core.state import ReplicationState
+from flyq.replica.core.steps import (
     ApplyConfig,
     CompareBatch,
     MarkDamaged,
     MarkUnflushed,
-    Now,
     ReadAhead,
     Roll,
     SetAside,
@@ -32,9 +33,9 @@ from flyq.replica.core.outputs import (
     Swap,
     Sync,
 )
-from flyq.replica.core.state import ReplicationState
-from flyq.replica.core.store import FOREVER, ReplicaLog, Store
+from flyq.replica.core.store import FOREVER, Store
 from flyq.storage.compaction.cleaner import PreparedSwap
+from flyq.storage.log.replica_log import ReplicaLog
 
 RETRY_SECONDS = 1.0
 """The retry interval for a step that found the disk full, and for a request to drop a damaged replica."""

@@ -1,4 +1,4 @@
-"""A replica's non-blocking log interface and its in-flight disk work: at most one exclusive step and one flush.
+"""A replica's log and its in-flight disk work: at most one exclusive step and one flush.
 
 A step is a disk operation that runs in a worker thread. An exclusive step blocks appends until it completes.
 
@@ -9,22 +9,17 @@ leader computes the high watermark (L5).
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Protocol
+from typing import Final
 
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
-from flyq.model.topic_config import TopicConfig
-from flyq.records.header import BatchHeader
-from flyq.records.isolation.transactions import OpenTransaction
 from flyq.replica.core.messages import NONE
-from flyq.replica.core.outputs import (
+from flyq.replica.core.outputs import Now, Outbox
+from flyq.replica.core.steps import (
     ApplyConfig,
     FlushAll,
     MarkUnflushed,
     MoveStart,
-    Now,
-    Outbox,
     Reset,
     Roll,
     SetAside,
@@ -32,64 +27,12 @@ from flyq.replica.core.outputs import (
     Sync,
     Truncate,
 )
-from flyq.storage.files.log_types import AppendResult, ReadResult
+from flyq.storage.files.log_types import AppendResult
 from flyq.storage.flush_policy import FlushPolicy, needs_unflushed_marker
-from flyq.storage.producers.snapshot import ProducerRows
-from flyq.storage.producers.state import ProducerTable
-from flyq.storage.segment.epochs import LeaderEpochCache
+from flyq.storage.log.replica_log import ReplicaLog
 
-FOREVER = float("inf")
+FOREVER: Final = float("inf")
 _REMOVES_RECORDS = Truncate | Reset
-
-
-class ReplicaLog(Protocol):
-    """The non-blocking part of `flyq.storage.log.log.Log`, which documents these members."""
-
-    config: TopicConfig
-    leader_epochs: LeaderEpochCache
-    producers: ProducerTable
-
-    @property
-    def log_start_offset(self) -> int: ...
-    @property
-    def log_end_offset(self) -> int: ...
-    @property
-    def flushed_offset(self) -> int: ...
-    @property
-    def high_watermark(self) -> int: ...
-    @property
-    def last_stable_offset(self) -> int: ...
-    @property
-    def has_transactions(self) -> bool: ...
-    @property
-    def open_transactions(self) -> Mapping[int, OpenTransaction]: ...
-    @property
-    def high_watermark_epoch(self) -> int: ...
-    @property
-    def log_start_advanced_in_epoch(self) -> int: ...
-    @property
-    def fingerprinted_start(self) -> tuple[int, int]: ...
-    @property
-    def tombstone_horizon(self) -> int: ...  # compaction may have removed tombstones below this offset
-    @property
-    def reset_epoch_and_generation(
-        self,
-    ) -> tuple[int, int]: ...  # the leader's (epoch, compaction generation) at the last reset
-
-    # `producer_rows` returns the producer state before `start_offset`, as the rows of a producer snapshot.
-    def producer_rows(self, start_offset: int) -> ProducerRows: ...
-    def check_sequences(self, batches: Sequence[tuple[int, BatchHeader]], may_evict: bool) -> list[int] | None: ...
-    def raise_high_watermark(self, value: int, leader_epoch: int) -> None: ...
-    def mark_flushed(self, end: int) -> None: ...
-    def ready_to_append(self, size: int, now_ms: int) -> bool: ...
-    def append(
-        self, data: bytearray | memoryview, batches: Sequence[tuple[int, BatchHeader]], leader_epoch: int, now_ms: int
-    ) -> AppendResult: ...
-    def append_stamped(
-        self, data: bytes | bytearray | memoryview, batches: Sequence[tuple[int, BatchHeader]], now_ms: int
-    ) -> AppendResult: ...
-    def epochs_to_begin(self, batches: Sequence[tuple[int, BatchHeader]]) -> list[tuple[int, int]]: ...
-    def read(self, offset: int, max_bytes: int, up_to: int, *, cached_only: bool = False) -> ReadResult | None: ...
 
 
 class Store:

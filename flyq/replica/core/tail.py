@@ -7,22 +7,24 @@ A broker's caches together hold at most `MAX_BYTES` bytes and `MAX_APPENDS` appe
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-
-import msgspec
+from typing import Final
 
 from flyq.host.filesystem import Buffer
 from flyq.replica.core.messages import copy_if_small_slice
 
 MAX_BYTES = 16 * 1024 * 1024
-MAX_APPENDS = 4096
+MAX_APPENDS: Final = 4096
 
 
-class BatchRange(msgspec.Struct, frozen=True, gc=False):
+class BatchRange:
     """Whole record batches that cover the offsets [start_offset, next_offset)."""
 
-    data: Buffer
-    start_offset: int
-    next_offset: int
+    __slots__ = ("data", "next_offset", "start_offset")
+
+    def __init__(self, data: Buffer, start_offset: int, next_offset: int) -> None:
+        self.data = data
+        self.start_offset = start_offset
+        self.next_offset = next_offset
 
 
 class Tails:

@@ -35,7 +35,8 @@ from flyq.net.peer.round_trips import LinkState
 from flyq.net.peer.tls import Address, TlsTransport
 from flyq.net.peer.transport import PROCESS_ID_SIZE, Hello, LinkSettings, Receiver, Refusal
 from flyq.protocol.codec import decode_error, encode_error
-from flyq.replica.core.messages import PeerFrame, decode_frame, encode_frame
+from flyq.replica.core.frame_codec import decode_frame, encode_frame
+from flyq.replica.core.messages import PeerFrame
 from flyq.replica.peers.calls import InFlightCalls, Quota, Response
 from flyq.replica.peers.wire import MAX_PEER_MESSAGE, PeerKind, PeerMessage, decode_message, encode_message
 from flyq.security.tls.identity import Identity

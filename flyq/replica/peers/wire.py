@@ -2,8 +2,8 @@
 
 A frame is a one-way replication message. A call is a request, which gets a response or an error.
 
-A message is `kind:u8 correlation:u32 method:u16 head_size:u32 head payload`, big-endian. `messages.encode_frame`
-defines the head and payload of a frame; the method defines those of a call or response. An error has no payload,
+A message is `kind:u8 correlation:u32 method:u16 head_size:u32 head payload`, big-endian. `frame_codec` defines
+the head and payload of a frame; the method defines those of a call or response. An error has no payload,
 and its head is encoded like an error in the client protocol. For any input, `decode_message` returns a message whose
 payload is a slice of the input, or raises `MalformedFrame`.
 """

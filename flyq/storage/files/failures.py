@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
+from collections.abc import Iterator
 
 from flyq.host.filesystem import DISK_FULL_ERRNOS
 from flyq.model.errors import EngineError, StorageFailed, StorageFull
@@ -40,3 +42,13 @@ def storage_error(error: OSError, operation: str) -> EngineError:
     if is_full(error):
         return StorageFull(f"the disk is full: {operation} failed ({error}); {DISK_FULL_ADVICE}")
     return StorageFailed(f"{operation} failed: {error}; the broker must stop, check the disk")
+
+
+@contextlib.contextmanager
+def ignore_disk_full() -> Iterator[None]:
+    """Suppress a disk-full error. Only for writes that are optional, or retried before the next append."""
+    try:
+        yield
+    except OSError as error:
+        if not is_full(error):
+            raise

@@ -21,7 +21,7 @@ import contextlib
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -47,7 +47,7 @@ from flyq.storage.compaction.cleaner import PreparedSwap
 from flyq.storage.compaction.strategy import Marks
 from flyq.storage.compaction.swap import complete_swap, drop_swap_files
 from flyq.storage.files.directory_names import NEW_SUFFIX, removed_name
-from flyq.storage.files.failures import is_full, storage_error
+from flyq.storage.files.failures import ignore_disk_full, is_full, storage_error
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import META_FILE, PartitionIdentity, check_identity, encode_identity
 from flyq.storage.files.log_types import (
@@ -80,9 +80,11 @@ from flyq.storage.log.log_state import (
     reset_state,
     write_state,
 )
+from flyq.storage.log.offset_range import OffsetRange
 from flyq.storage.log.reader import READ_ATTEMPTS, LogReader, SegmentChanged
 from flyq.storage.log.recovery import Recovered, Recovery
-from flyq.storage.log.segments import LogSegments, OffsetRange, drop_files, finish_reset, segment_infos
+from flyq.storage.log.replica_log import ReplicaLog
+from flyq.storage.log.segments import LogSegments, drop_files, finish_reset, segment_infos
 from flyq.storage.log.status import LogStatus
 from flyq.storage.log.transactions import LogTransactions, TransactionLoader, drop_transaction_files
 from flyq.storage.producers.sequence_check import check_sequences, limit_problem
@@ -121,11 +123,11 @@ from flyq.storage.segment.segment import (
 )
 from flyq.storage.segment.verification import verify
 
-_TRUNCATIONS = frozenset((TRUNCATE, RESET))
+_TRUNCATIONS: Final = frozenset((TRUNCATE, RESET))
 """Operations that must not be pending in the state file during an append."""
-_MIN_INDEX_ENTRIES_PER_WRITE = 512
+_MIN_INDEX_ENTRIES_PER_WRITE: Final = 512
 """`sync` writes new index entries to the index files only once there are this many (about one memory page)."""
-_MAX_OFFSETS_PER_SEGMENT = MAX_RELATIVE // 2
+_MAX_OFFSETS_PER_SEGMENT: Final = MAX_RELATIVE // 2
 """A segment is rolled before its relative offsets can exceed 32 bits."""
 SNAPSHOT_BATCHES = 2_000
 """A snapshot is due after this many batches, and one more for each producer. Replaying fewer is as quick as saving."""
@@ -143,7 +145,7 @@ class _Snapshot(NamedTuple):
     open_transactions: Mapping[int, OpenTransaction]
 
 
-class Log:
+class Log(ReplicaLog):
     """An append-only log of record batches in a directory. Use `create` or `open` to get one."""
 
     def __init__(
@@ -325,7 +327,7 @@ class Log:
 
     def _save_producers(self) -> None:
         """Snapshot the producer state, so that the next startup need not replay the log. A full disk is ignored."""
-        with self._status.guard("writing the producer snapshot"), _ignore_disk_full():
+        with self._status.guard("writing the producer snapshot"), ignore_disk_full():
             snapshot = self._current_snapshot()
             self._save_transactions(snapshot)
             if not self._fs.exists(snapshot_path(self.directory, snapshot.offset)):
@@ -622,7 +624,7 @@ class Log:
         old.mark_sealed(index)
         self._segments.replace((*self._segments.all, new))
         # A full disk is tolerated: the next checkpoint saves the state, and until then recovery is just slower.
-        with _ignore_disk_full():
+        with ignore_disk_full():
             self._save_state(self._current_state())
         first = self._segments.all[0].base_offset
         if first != self._snapshots_dropped_below:  # avoid listing the directory at every roll
@@ -1053,9 +1055,9 @@ class Log:
         file.sync()
         truncated.mark_synced()
         self._flushed = offset
-        with _ignore_disk_full():
+        with ignore_disk_full():
             self.leader_epochs.forget_beyond(offset)
-        with _ignore_disk_full():
+        with ignore_disk_full():
             self._finish_truncation()
         self._indexes.write_journal(_MIN_INDEX_ENTRIES_PER_WRITE)  # without it, recovery would scan the whole segment
 
@@ -1121,9 +1123,9 @@ class Log:
         producers.in_transaction = self._transactions.open
         self.producers, self._snapshot, self._unsaved_batches = producers, None, 0
         finish_reset(self._fs, self.directory)
-        with _ignore_disk_full():
+        with ignore_disk_full():
             self.leader_epochs.replace(reset_epochs(state))
-        with _ignore_disk_full():
+        with ignore_disk_full():
             self._finish_truncation()
 
     def _commit_truncation(self, state: LogState, offset: int, operation: str) -> None:
@@ -1218,7 +1220,7 @@ class Log:
         if offset > self._high_watermark:
             self._high_watermark = offset
         # On a full disk the old leader epoch entries stay, and are still correct.
-        with _ignore_disk_full():
+        with ignore_disk_full():
             self.leader_epochs.truncate_from_start(offset)
 
     @property
@@ -1384,7 +1386,7 @@ class Log:
 
     def _clear_pending_swap(self) -> None:
         # On a full disk the swap stays pending. That is harmless, because recovery can safely repeat it.
-        with _ignore_disk_full():
+        with ignore_disk_full():
             self._save_state(
                 msgspec.structs.replace(self._current_state(), pending=NOTHING_PENDING, pending_offset=0, swap_base=0)
             )
@@ -1531,13 +1533,3 @@ class Log:
                     self._write_producers(snapshot)
                     self._snapshot = None
                     drop_snapshots_between(self._fs, self.directory, state.active_base, snapshot.offset)
-
-
-@contextlib.contextmanager
-def _ignore_disk_full() -> Iterator[None]:
-    """Suppress a disk-full error. Only for writes that are optional, or retried before the next append."""
-    try:
-        yield
-    except OSError as error:
-        if not is_full(error):
-            raise

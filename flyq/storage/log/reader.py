@@ -15,7 +15,8 @@ from flyq.records.header import BatchHeader
 from flyq.storage.files.log_types import (
     ReadResult,
 )
-from flyq.storage.log.segments import LogSegments, OffsetRange
+from flyq.storage.log.offset_range import OffsetRange
+from flyq.storage.log.segments import LogSegments
 from flyq.storage.log.status import LogStatus
 from flyq.storage.segment.active_index import ScanStart
 from flyq.storage.segment.backwards import backwards

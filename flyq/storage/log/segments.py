@@ -1,4 +1,4 @@
-"""The segments of a log, its offset range, and the removal of segment files."""
+"""The segments of a log, and the removal of segment files."""
 
 from __future__ import annotations
 
@@ -21,16 +21,6 @@ from flyq.storage.segment.segment import (
 )
 
 _NAME_DIGITS = 20
-
-
-class OffsetRange:
-    """The log start and end offsets. Only `Log` writes them; readers see changes without taking the lock."""
-
-    __slots__ = ("end", "start")
-
-    def __init__(self, start: int, end: int) -> None:
-        self.start = start
-        self.end = end
 
 
 class LogSegments:

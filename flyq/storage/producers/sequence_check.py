@@ -8,6 +8,7 @@ for the partition is written.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from flyq.model.errors import (
     DuplicateSequence,
@@ -18,21 +19,17 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import MAX_IDEMPOTENT_DELIVERY_MS
 from flyq.records.header import TRANSACTIONAL, BatchHeader
-from flyq.storage.producers.state import SEQUENCE_MASK, SEQUENCES, ProducerState, ProducerTable
+from flyq.storage.producers.resuming import ResumingBatches
+from flyq.storage.producers.state import SEQUENCE_MASK, SEQUENCES, ProducerTable
+from flyq.storage.producers.window import ProducerState
 
-NEW = -1
+NEW: Final = -1
 """In the result of `check_sequences`, marks a batch that must be appended."""
 
 _HALF_SEQUENCE_RANGE = SEQUENCES // 2
 """Sequences wrap around, so a distance of at least this much means behind rather than ahead."""
-_DEFAULT_DELIVERY_TIMEOUT_MS = 120_000
+_DEFAULT_DELIVERY_TIMEOUT_MS: Final = 120_000
 """The default delivery timeout. A producer that last wrote less than this long ago may still be retrying."""
-
-
-class ResumingBatches(list[tuple[int, BatchHeader]]):
-    """A one-batch list whose type tells `check_sequences` to accept any sequence from an unknown producer (P6)."""
-
-    __slots__ = ()
 
 
 def check_sequences(

@@ -8,63 +8,26 @@ Times are monotonic milliseconds. Producers are ordered by last append, oldest f
 
 from __future__ import annotations
 
-import struct
 from collections import OrderedDict
 from collections.abc import Container, Iterable, Iterator
-from typing import NamedTuple
-
-import msgspec
+from typing import Final
 
 from flyq.model.limits import MAX_PRODUCERS_PER_PARTITION, PRODUCER_EXPIRY_MS
 from flyq.storage.producers.evictions import FIRST_PAGE_ROW, EvictedProducers
+from flyq.storage.producers.window import ENTRY, ENTRY_SIZE, WINDOW, ProducerState
 
-WINDOW = 5
-"""The number of batches remembered per producer. A client has at most this many in flight per partition (P4)."""
 SEQUENCES = 2**31
 """Sequences count records and wrap from 2^31 - 1 to 0 (P4)."""
 SEQUENCE_MASK = SEQUENCES - 1
 
-_ENTRY = struct.Struct(">IIQ")
-_SEQUENCE_RANGE = struct.Struct(">II")
-ENTRY_SIZE = _ENTRY.size
-_RETAINED_BYTES = (WINDOW - 1) * ENTRY_SIZE
-
-
-class SeenBatch(NamedTuple):
-    """The first sequence, last sequence and base offset of a batch in a producer's window."""
-
-    first: int
-    last: int
-    base_offset: int
-
-
-class ProducerState(msgspec.Struct, gc=False):
-    """One producer. `last_sequence` is that of the newest batch; `window` packs the newest `WINDOW` batches."""
-
-    epoch: int
-    last_sequence: int
-    seen_ms: int
-    window: bytes
-
-    @property
-    def batches(self) -> list[SeenBatch]:
-        """The window, oldest first."""
-        return [SeenBatch._make(entry) for entry in _ENTRY.iter_unpack(self.window)]
-
-    def offset_of(self, first: int, last: int) -> int:
-        """Return the base offset of the batch in the window with exactly these sequences, or -1."""
-        sequences = _SEQUENCE_RANGE.pack(first, last)
-        for position in range(0, len(self.window), ENTRY_SIZE):
-            if self.window.startswith(sequences, position):
-                return int.from_bytes(self.window[position + 8 : position + 16], "big")
-        return -1
+_RETAINED_BYTES: Final = (WINDOW - 1) * ENTRY_SIZE
 
 
 class ProducerTable:
     """The producers of a partition. Above `limit`, the least recently used is evicted. Only one thread changes it."""
 
-    def __init__(self, limit: int = MAX_PRODUCERS_PER_PARTITION) -> None:
-        self.limit = limit
+    def __init__(self, limit: int | None = None) -> None:
+        self.limit = MAX_PRODUCERS_PER_PARTITION if limit is None else limit
         self.evicted = EvictedProducers()
         """The ids of the producers that were evicted because the table was full."""
         self.in_transaction: Container[int] = ()
@@ -109,7 +72,7 @@ class ProducerTable:
         states = self._states
         first = base_sequence & SEQUENCE_MASK
         last = (base_sequence + last_offset_delta) & SEQUENCE_MASK
-        entry = _ENTRY.pack(first, last, base_offset)
+        entry = ENTRY.pack(first, last, base_offset)
         state = states.get(producer_id)
         if state is not None and state.epoch == epoch and (state.last_sequence + 1) & SEQUENCE_MASK == first:
             state.window = state.window[-_RETAINED_BYTES:] + entry
@@ -137,7 +100,9 @@ class ProducerTable:
 
     def _evictable(self) -> Iterator[tuple[int, ProducerState]]:
         """Iterate over the producers without an open transaction, longest idle first."""
-        return (item for item in self._states.items() if item[0] not in self.in_transaction)
+        for producer_id, state in self._states.items():
+            if producer_id not in self.in_transaction:
+                yield producer_id, state
 
     def active(self, now_ms: int, wall_ms: int) -> list[tuple[int, int, int, int]]:
         """Return the id, epoch, last sequence and wall-clock time of the last append of each unexpired producer."""
@@ -199,7 +164,7 @@ class ProducerTable:
                 raise ValueError(f"producer {producer_id} has an invalid batch window of {len(window)} bytes")
             if producer_id < 0 or not 0 <= epoch <= 32_767 or idle_ms < 0:
                 raise ValueError(f"invalid producer state: id {producer_id}, epoch {epoch}, idle for {idle_ms} ms")
-            first, last, _ = _ENTRY.unpack_from(window, len(window) - ENTRY_SIZE)
+            first, last, _ = ENTRY.unpack_from(window, len(window) - ENTRY_SIZE)
             if first > SEQUENCE_MASK or last > SEQUENCE_MASK:
                 raise ValueError(f"producer {producer_id} has invalid sequence {max(first, last)}")
             found.append((now_ms - idle_ms, producer_id, ProducerState(epoch, last, now_ms - idle_ms, window)))
@@ -213,4 +178,4 @@ class ProducerTable:
 
 def window_base_offsets(rows: Iterable[tuple[int, int, int, bytes]]) -> frozenset[int]:
     """Return the base offsets of all batches in the windows of `rows`, skipping the bitmaps of evicted ids."""
-    return frozenset(base for row in rows if row[0] < FIRST_PAGE_ROW for _, _, base in _ENTRY.iter_unpack(row[3]))
+    return frozenset(base for row in rows if row[0] < FIRST_PAGE_ROW for _, _, base in ENTRY.iter_unpack(row[3]))

@@ -9,20 +9,20 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable
 from itertools import pairwise
-from typing import NamedTuple
+from typing import Any, Final, NamedTuple
 
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState, FencedLeaderEpoch
 from flyq.storage.files.checked_file import read_checked, write_checked
 from flyq.storage.segment.scan import BASE_OFFSET, EPOCH, Fields
 
-EPOCH_FILE = "leader-epochs"
-_KIND = b"FQLE"
-NO_END = 2**63 - 1
+EPOCH_FILE: Final = "leader-epochs"
+_KIND: Final = b"FQLE"
+NO_END: Final = 2**63 - 1
 """An offset above all real ones, such as the end offset of the latest epoch."""
-UNKNOWN_EPOCH = -1
+UNKNOWN_EPOCH: Final = -1
 """Epoch of offsets below the first entry."""
-NEEDS_REWRITE = -2
+NEEDS_REWRITE: Final = -2
 """Returned by `latest` in place of an epoch after a failed write, when the file may differ from memory."""
 
 
@@ -55,11 +55,12 @@ class LeaderEpochCache:
         except FileNotFoundError:
             return cls(fs, directory)
         try:
-            entries = tuple(EpochEntry(epoch, start) for epoch, start in content)
+            pairs: list[tuple[Any, Any]] = [(epoch, start) for epoch, start in content]
         except (TypeError, ValueError):
             raise CorruptState(f"{path} does not contain (epoch, offset) pairs") from None
-        if any(type(number) is not int for entry in entries for number in entry):
+        if any(type(epoch) is not int or type(start) is not int for epoch, start in pairs):
             raise CorruptState(f"{path} does not contain (epoch, offset) pairs")
+        entries = tuple(EpochEntry(epoch, start) for epoch, start in pairs)
         if any(a.epoch >= b.epoch or a.start >= b.start for a, b in pairwise(entries)):
             raise CorruptState(f"the entries of {path} are out of order")
         return cls(fs, directory, entries)

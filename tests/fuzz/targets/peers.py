@@ -10,6 +10,7 @@ from flyq.net.peer import frame as transport_frame
 from flyq.net.peer import transport
 from flyq.raft import journal_format, messages, voter_set
 from flyq.records.builder import encode_batch
+from flyq.replica.core import frame_codec
 from flyq.replica.core import messages as replica
 from flyq.replica.peers import wire
 from tests.fuzz.examples import example
@@ -47,9 +48,9 @@ def _message(data: bytes) -> None:
 def _replication(data: bytes) -> None:
     """The first two bytes are the size of the head."""
     end = 2 + int.from_bytes(data[:2], "big")
-    frame = replica.decode_frame(data[2:end], data[end:])
+    frame = frame_codec.decode_frame(data[2:end], data[end:])
     for push in frame.pushes:
-        replica.pushed_batches(push)
+        frame_codec.pushed_batches(push)
 
 
 def _replication_frames() -> list[bytes]:
@@ -59,7 +60,7 @@ def _replication_frames() -> list[bytes]:
     acks = (replica.PartitionAck(1, 0, 0, 0, replica.OK, 5, 4, 0, 3),)
     samples = []
     for frame in (replica.PeerFrame(1, 2, 3, 4, pushes, acks), replica.PeerFrame(1, 2, 3, 4)):
-        head, payload = replica.encode_frame(frame)
+        head, payload = frame_codec.encode_frame(frame)
         samples.append(len(head).to_bytes(2, "big") + head + b"".join(payload))
     return samples
 

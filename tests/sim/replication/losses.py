@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
-from flyq.replica.core.outputs import MoveStart, Reset, SetAside, Step, Truncate
+from flyq.replica.core.steps import MoveStart, Reset, SetAside, Step, Truncate
 from tests.sim.replication.commits import Commits
 from tests.sim.replication.replica_views import ReplicaView
 

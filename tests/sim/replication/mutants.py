@@ -26,10 +26,10 @@ from flyq.replica.core import follower, isr, leader
 from flyq.replica.core.follower import Follower
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.messages import NONE, OK, PartitionAck
-from flyq.replica.core.outputs import MoveStart
 from flyq.replica.core.produce import ProduceQueue
 from flyq.replica.core.push import Pusher
 from flyq.replica.core.replica import Replica
+from flyq.replica.core.steps import MoveStart
 from flyq.replica.core.store import Store
 from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.storage.datadir.markers import LOSSY_FILE, Marker

@@ -21,8 +21,9 @@ from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig, parse_topic_config
 from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.lease import Lease
-from flyq.replica.core.outputs import Now, Step, Sync
+from flyq.replica.core.outputs import Now
 from flyq.replica.core.state import Limits, ReplicationState
+from flyq.replica.core.steps import Step, Sync
 from flyq.replica.disk_failure import mark_untrusted_replicas
 from flyq.replica.liveness.disk_state import DiskReporter
 from flyq.replica.liveness.registration import Registration, Stage

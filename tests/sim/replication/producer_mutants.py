@@ -18,7 +18,8 @@ from flyq.storage.log.log import Log
 from flyq.storage.producers import state as producer_state
 from flyq.storage.producers.evictions import EvictedProducers
 from flyq.storage.producers.sequence_check import check_sequences
-from flyq.storage.producers.state import ProducerState, ProducerTable, SeenBatch
+from flyq.storage.producers.state import ProducerTable
+from flyq.storage.producers.window import ENTRY_SIZE, ProducerState, SeenBatch
 from tests.sim.replication.mutant_registry import Patches, mutant
 
 
@@ -117,7 +118,7 @@ def f6_reset_receives_current_windows() -> Patches:
     def from_current_windows(self: Log, start: int) -> Any:
         rows = []
         for number, epoch, idle, window in self.producers.rows(self._now_ms()):
-            size = producer_state.ENTRY_SIZE
+            size = ENTRY_SIZE
             entries = [window[position : position + size] for position in range(0, len(window), size)]
             below = b"".join(entry for entry in entries if int.from_bytes(entry[8:], "big") < start)
             if below:
@@ -250,7 +251,7 @@ def p2_new_epoch_keeps_the_window() -> Patches:
         appended(self, number, epoch, first, delta, base, now_ms)
         state = self._states[number]
         if before is not None and before is not state:
-            window = (before.window + state.window)[-5 * producer_state.ENTRY_SIZE :]
+            window = (before.window + state.window)[-5 * ENTRY_SIZE :]
             self._states[number] = msgspec.structs.replace(state, window=window)
 
     yield ProducerTable, "appended", keep

@@ -13,7 +13,6 @@ import random
 from collections import deque
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from functools import partialmethod
 from typing import TYPE_CHECKING, Any, NamedTuple
 from unittest.mock import patch
 
@@ -128,10 +127,9 @@ class Producers:
         if self.expiry < float("inf"):
             expiry = {"PRODUCER_EXPIRY_MS": int(self.expiry * 1000)}
             values += [(state, expiry), (evictions, expiry)]
+        if self.world.oracle.evicts:
+            values.append((state, {"MAX_PRODUCERS_PER_PARTITION": EVICTION_LIMIT}))
         with ExitStack() as stack:
-            if self.world.oracle.evicts:
-                constructor = partialmethod(state.ProducerTable.__init__, EVICTION_LIMIT)
-                stack.enter_context(patch.object(state.ProducerTable, "__init__", constructor))
             for module, names in values:
                 stack.enter_context(patch.multiple(module, **names))
             yield

@@ -16,7 +16,7 @@ from flyq.metadata.commands.commands import CreateTopic
 from flyq.model.errors import FlyqError
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.messages import NONE
-from flyq.replica.core.outputs import MoveStart, Reset, SetAside
+from flyq.replica.core.steps import MoveStart, Reset, SetAside
 from flyq.replica.reconcile import drop_quarantined, reconcile
 from flyq.storage.datadir.set_aside import find_tails
 from flyq.storage.tools import offline

@@ -14,7 +14,7 @@ from flyq.metadata.commands.commands import Command
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import EngineError, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
-from flyq.replica.core.messages import decode_frame, encode_frame
+from flyq.replica.core.frame_codec import decode_frame, encode_frame
 from flyq.replica.liveness.sessions import REFUSED_SECONDS
 from tests.sim.replication.clients import Clients
 from tests.sim.replication.consensus import Consensus

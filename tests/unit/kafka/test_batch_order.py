@@ -8,7 +8,8 @@ from flyq.kafka.batch_order import MAX_STREAMS, BatchOrder
 from flyq.model.errors import FencedProducer, UnknownProducer
 from flyq.model.limits import MAX_IDEMPOTENT_DELIVERY_MS, PRODUCER_EXPIRY_MS
 from flyq.records.header import parse_header
-from flyq.storage.producers.sequence_check import ResumingBatches, check_sequences
+from flyq.storage.producers.resuming import ResumingBatches
+from flyq.storage.producers.sequence_check import check_sequences
 from flyq.storage.producers.state import ProducerTable
 from tests.support.kafka_requests import batch
 

@@ -13,7 +13,8 @@ from msgspec.structs import replace
 from flyq.host import accelerator
 from flyq.model.errors import CorruptBatch, InvalidBatch, KeyRequired, RecordTooLarge
 from flyq.records.builder import encode_batch
-from flyq.records.checks.record_check import INLINE_BYTES, InlineCheck, RecordCheck, check_stored
+from flyq.records.checks.inline_check import InlineCheck
+from flyq.records.checks.record_check import INLINE_BYTES, RecordCheck, check_stored
 from flyq.records.checks.validation import check_produced
 from flyq.records.formats.body import encode_body
 from flyq.records.formats.compression import codec_number

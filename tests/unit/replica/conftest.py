@@ -19,6 +19,7 @@ from flyq.replica.context import ReplicaContext
 from flyq.replica.core.lease import EndlessLease
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.driver import ReplicationDriver
+from flyq.replica.manager import stop_driver
 from flyq.replica.partition import Partition
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
@@ -83,7 +84,7 @@ class Bench:
     async def close(self) -> None:
         """As a crash does, but for what was to be flushed."""
         self.flusher.holding = False
-        await self.driver.stop(LogClosed("the test is over"))
+        await stop_driver(self.driver, LogClosed("the test is over"))
         self.logs.close_all(clean=False)
         self.context.close()
 

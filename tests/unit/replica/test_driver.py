@@ -11,6 +11,7 @@ from flyq.model.errors import FlyqError, FrameTooLarge, LogClosed
 from flyq.replica.core.messages import PeerFrame
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.driver import ReplicationDriver
+from flyq.replica.manager import stop_driver
 from tests.support.replicas import Bench as Three
 
 if TYPE_CHECKING:
@@ -55,5 +56,5 @@ async def test_a_frame_that_cannot_be_sent_holds_up_no_other(bench: Bench) -> No
     driver = ReplicationDriver(bench.context, shared, sender, lambda _: None, lambda _: None, lambda: None)
     async with asyncio.timeout(10):
         await sender.sent.wait()
-    await driver.stop(LogClosed("the test is over"))
+    await stop_driver(driver, LogClosed("the test is over"))
     assert sender.refused and bench.fatal == []

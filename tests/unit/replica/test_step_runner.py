@@ -10,7 +10,7 @@ from flyq.host.bulk_writes import SliceSize
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.ids import PartitionId
 from flyq.replica.context import ReplicaContext
-from flyq.replica.core.outputs import ReadAhead, ReleaseReserve, Roll, Sync
+from flyq.replica.core.steps import ReadAhead, ReleaseReserve, Roll, Sync
 from flyq.replica.step_runner import StepRunner
 from flyq.storage.datadir.disk_reserve import RESERVE_FILE, DiskReserve
 from flyq.storage.flusher import Flusher

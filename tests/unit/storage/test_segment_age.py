@@ -11,7 +11,7 @@ import pytest
 
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.records.builder import encode_batch
-from flyq.replica.core.outputs import Roll
+from flyq.replica.core.steps import Roll
 from flyq.replica.steps import perform
 from flyq.storage.log.log import Log
 from flyq.storage.segment.retention import EXPIRED_ROLL_MS, segments_to_delete

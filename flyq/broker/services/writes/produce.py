@@ -1,25 +1,23 @@
 """Appends batches to partitions and acknowledges them as `acks` requires (L2, L6).
 
 On the hot path, batches are validated on the event loop and handed to the partition before the handler returns, which
-preserves a connection's order. Batches that take longer to validate are prepared in a worker thread, and each append
-then waits for the previous append to the same partition. A transactional write may first wait in `EarlyWrites` until
-this broker's metadata allows it to be appended.
+preserves a connection's order. Batches that take longer to validate go to `QueuedAppends`. A transactional write may
+first wait in `EarlyWrites` until this broker's metadata allows it to be appended.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any
 
 from flyq.broker.cluster.producer_owners import check_owner
-from flyq.broker.services.context import Appended, Batches, LogContext, ServedPartition
+from flyq.broker.services.context import LogContext
 from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.partition_errors import client_partition_error
-from flyq.broker.services.writes.batch_rewriter import BatchRewriter, with_append_times
 from flyq.broker.services.writes.early_writes import EarlyWrites, TransactionalRequest
+from flyq.broker.services.writes.preparation import needs_worker
 from flyq.broker.services.writes.produce_reply import (
     API,
     AckStages,
@@ -28,27 +26,23 @@ from flyq.broker.services.writes.produce_reply import (
     SingleWrite,
     retrieve_exception,
 )
+from flyq.broker.services.writes.queued_appends import QueuedAppends
 from flyq.model.errors import (
     FencedLeaderEpoch,
     FlyqError,
     InternalTopic,
     InvalidRequest,
     NotLeader,
-    RejectedByValidator,
 )
 from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.model.messages.core import ProducePartition, ProduceRequest, ProduceResponse
 from flyq.model.names import INTERNAL_TOPICS
 from flyq.model.request import Reply, ServiceRequest
-from flyq.model.topic_config import TopicConfig
-from flyq.records.checks.record_check import InlineCheck, RecordCheck, lacks_max_timestamp
+from flyq.records.checks.inline_check import InlineCheck
 from flyq.records.checks.validation import check_produced
-from flyq.records.decoding import budget
 from flyq.records.header import MAGIC_KAFKA
-from flyq.records.rewriting.stored_form import check_timestamps, limits_timestamps, needs_rewrite
-from flyq.security.validation.validators import chain_of
-from flyq.storage.producers.sequence_check import ResumingBatches
+from flyq.storage.producers.resuming import ResumingBatches
 
 
 class ProduceHandler:
@@ -62,15 +56,11 @@ class ProduceHandler:
 
     def __init__(self, context: LogContext, kafka_level: KafkaLevel, early_writes: EarlyWrites) -> None:
         self._early_writes = early_writes
-        self._kafka_level = kafka_level
         self._context = context
         self._partitions = context.partitions
         self._metrics = context.metrics
-        self._workers = context.workers
-        self._isolation = context.isolation
-        self._rewriter = BatchRewriter(context)
         self._replies = ProduceReplies(context)
-        self._last_queued_append: dict[PartitionId, asyncio.Future[None]] = {}
+        self._queued = QueuedAppends(context, kafka_level)
 
     def produce(
         self, request: ServiceRequest[ProduceRequest]
@@ -154,26 +144,26 @@ class ProduceHandler:
             image = self._context.image()
             if image.security.enabled:
                 check_owner(batches, request.peer.principal, image)
-            prepare = _needs_worker(config, data, batches, inline)
+            prepare = needs_worker(config, data, batches, inline)
             if transaction is not None:
                 epoch = produce_partition.leader_epoch
-                append = partial(self._queue_append, partition, data, batches, acks, epoch, prepare)
+                append = partial(self._queued.add, partition, data, batches, acks, epoch, prepare)
                 if delayed := self._early_writes.delay(transaction, partition, batches[0][1], append):
                     return delayed
             # Queue the append if it must wait: for a worker, for an earlier append to the partition, or for the
             # cluster to activate the feature level that allows Kafka's batch format.
             if (
                 prepare
-                or (self._last_queued_append and partition.id in self._last_queued_append)
+                or (self._queued.last and partition.id in self._queued.last)
                 or (magic == MAGIC_KAFKA and image.feature_level < KAFKA_LEVEL)
             ):
-                return self._queue_append(partition, data, batches, acks, produce_partition.leader_epoch, prepare)
+                return self._queued.add(partition, data, batches, acks, produce_partition.leader_epoch, prepare)
             # The stages of a sampled request can be timed only if its append is not deferred.
             may_defer = transaction is None and request.stages is None
             outcome = partition.produce(
                 data, batches, acks, produce_partition.leader_epoch, may_defer=may_defer, pending=single
             )
-            self._record_metrics(partition.topic, config, len(data), batches)
+            self._metrics.topic(partition.topic).received(config, len(data), batches, self._context.wall_ms())
             return outcome
         except FlyqError as error:
             self._metrics.item_error(API, error.code)
@@ -192,108 +182,6 @@ class ProduceHandler:
                 raise client_partition_error(
                     self._context, PartitionId(produce_partition.topic_id, produce_partition.partition), error
                 )
-
-    def _count_rejection(self, partition: ServedPartition, error: RejectedByValidator) -> None:
-        """Count a rejection by validator name. Third-party code can report any name, so unknown ones are "other"."""
-        validator = error.details.get("validator")
-        is_configured = validator in partition.config.validators.split(",")
-        self._metrics.validator_refusal(partition.topic, str(validator) if is_configured else "other")
-
-    def _record_metrics(self, topic: str, config: TopicConfig, size: int, batches: Batches) -> None:
-        topic_metrics = self._metrics.topic(topic)
-        topic_metrics.received_bytes.value += size
-        now_ms = self._context.wall_ms()
-        for _, header in batches:
-            topic_metrics.received_records.value += header.record_count
-            if header.max_timestamp < now_ms - config.retention_ms and config.expiry_ms is not None:
-                topic_metrics.expired_records += header.record_count
-                topic_metrics.expired_at_ms = now_ms
-
-    async def _prepare(
-        self, topic: str, config: TopicConfig, data: memoryview, batches: Batches
-    ) -> tuple[memoryview, Batches]:
-        """Validate the records and run the topic's validators, in workers. Returns the bytes and headers to append."""
-        if _checks_records(config, batches):
-            now_ms, limit = self._context.wall_ms(), config.max_message_bytes
-            check = RecordCheck(data, batches, keyed=config.compacts, now_ms=now_ms, max_batch_bytes=limit)
-            data, batches = await check.run(self._workers)
-            for position, header in batches if limits_timestamps(config) else ():
-                batch = data[position : position + header.size]
-                await budget.run(self._workers, partial(check_timestamps, batch, header, config, now_ms), produce=True)
-        chain = chain_of(config.validators)
-        if chain is not None and chain.isolated:
-            # Slow validators get their own threads, so that they cannot starve the shared workers.
-            threads = self._isolation.threads(topic)
-            await asyncio.get_running_loop().run_in_executor(threads, self._isolation.check, topic, chain.rules, data)
-        elif chain is not None:
-            # A job holds its decompression memory budget until it ends, so compressed batches get one job each.
-            for job_batches in (
-                [[batch] for batch in batches] if any(header.codec for _, header in batches) else [batches]
-            ):
-                await budget.run(self._workers, partial(chain.check, topic, data, job_batches), produce=True)
-        return data, batches
-
-    def _queue_append(
-        self,
-        partition: ServedPartition,
-        data: memoryview,
-        batches: Batches,
-        acks: int,
-        leader_epoch: int,
-        prepare: bool,
-    ) -> asyncio.Future[Any]:
-        loop = asyncio.get_running_loop()
-        previous = self._last_queued_append.get(partition.id)
-        append_done = self._last_queued_append[partition.id] = loop.create_future()
-        config = partition.config if prepare else None
-        return loop.create_task(
-            self._run_queued_append(partition, data, batches, acks, leader_epoch, config, previous, append_done)
-        )
-
-    async def _run_queued_append(
-        self,
-        partition: ServedPartition,
-        data: memoryview,
-        batches: Batches,
-        acks: int,
-        leader_epoch: int,
-        config: TopicConfig | None,
-        previous: asyncio.Future[None] | None,
-        append_done: asyncio.Future[None],
-    ) -> Appended:
-        """Prepare the batches if `config` is given, wait for the previous request, append, and unblock the next one."""
-        resuming, size = isinstance(batches, ResumingBatches), len(data)
-        async with AsyncExitStack() as stack:
-            try:
-                try:
-                    if config is not None:
-                        data, batches = await self._prepare(partition.topic, config, data, batches)
-                    if batches[0][1].magic == MAGIC_KAFKA:
-                        await self._kafka_level.activate()
-                except RejectedByValidator as error:
-                    self._count_rejection(partition, error)
-                    raise
-                finally:
-                    if previous is not None:
-                        await previous
-                if config is not None and _rewrites(config, batches):
-                    data, batches = await stack.enter_async_context(self._rewriter.rewritten(config, data, batches))
-                end = partition.log_end_offset
-                outcome = partition.produce(data, ResumingBatches(batches) if resuming else batches, acks, leader_epoch)
-                self._record_metrics(partition.topic, partition.config, size, batches)
-            finally:
-                append_done.set_result(None)
-                if self._last_queued_append.get(partition.id) is append_done:
-                    del self._last_queued_append[partition.id]
-            del data
-            # Once the records are appended, release the rewriter's memory, so that stalled replication cannot block
-            # rewrites for other partitions.
-            if partition.log_end_offset > end:
-                await stack.aclose()
-            appended: Appended = await outcome if isinstance(outcome, asyncio.Future) else outcome
-        if config is not None and config.uses_append_time:
-            return await with_append_times(partition, batches, appended)
-        return appended
 
 
 def _all_done(
@@ -319,33 +207,6 @@ def _all_done(
     for future in pending:
         future.add_done_callback(on_partition_done)
     return done
-
-
-def _rewrites(config: TopicConfig, batches: Batches) -> bool:
-    if config.compression_type == "producer":
-        return config.uses_append_time
-    return any(needs_rewrite(config, header) for _, header in batches)
-
-
-def _reads_records(config: TopicConfig, batches: Batches) -> bool:
-    """Return whether the topic's validators, batch rewriting or timestamp limits need to read the records."""
-    return bool(config.validators) or _rewrites(config, batches) or limits_timestamps(config)
-
-
-def _checks_records(config: TopicConfig, batches: Batches) -> bool:
-    if config.validate_records == "full" or config.compacts or _reads_records(config, batches):
-        return True
-    return batches[0][1].magic == MAGIC_KAFKA and any(lacks_max_timestamp(header) for _, header in batches)
-
-
-def _needs_worker(config: TopicConfig, data: memoryview, batches: Batches, inline: InlineCheck) -> bool:
-    """Return whether the batches need `ProduceHandler._prepare`. If not, they have passed every check."""
-    if config.stores_batches_as_sent:
-        if config.validate_records == "full":  # the default configuration
-            return not inline.accepts(data, batches, config.compacts)
-    elif _reads_records(config, batches):
-        return True
-    return _checks_records(config, batches) and not inline.accepts(data, batches, config.compacts)
 
 
 def check_sizes(message: ProduceRequest, payload: memoryview) -> None:

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from functools import cached_property
-from typing import Any, TypeAlias
-
-import msgspec
+from typing import Any, Final, TypeAlias
 
 from flyq.broker.services.context import Appended, LogContext
 from flyq.broker.services.partition_errors import partition_error_fields
@@ -21,8 +18,8 @@ from flyq.net.shared_timer import SharedTimer
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.driver import PendingWrite
 
-API = "produce"
-_TIMED_OUT = "the records were not acknowledged within the request timeout; they may still be in the log"
+API: Final = "produce"
+_TIMED_OUT: Final = "the records were not acknowledged within the request timeout; they may still be in the log"
 Outcome: TypeAlias = "Appended | asyncio.Future[Any] | FlyqError"
 
 
@@ -31,10 +28,13 @@ class ProduceReplies:
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
+        self._timer: SharedTimer[_WaitingReply | SingleWrite] | None = None
 
-    @cached_property
+    @property
     def timer(self) -> SharedTimer[_WaitingReply | SingleWrite]:
-        return SharedTimer(asyncio.get_running_loop(), lambda waiting: waiting.time_out())
+        if self._timer is None:
+            self._timer = SharedTimer(asyncio.get_running_loop(), _time_out)
+        return self._timer
 
     def reply(
         self,
@@ -107,8 +107,6 @@ class SingleWrite(PendingWrite):
 
     __slots__ = ("_partition", "_payload_released", "_replies", "_timeout_ms")
 
-    future: EagerFuture[Any] | None
-
     def __init__(self, replies: ProduceReplies, partition: ProducePartition, timeout_ms: int) -> None:
         self.outcome = self.future = None
         self._replies = replies
@@ -160,16 +158,27 @@ class SingleWrite(PendingWrite):
             future.settle(reply)
 
 
-class _WaitingReply(msgspec.Struct, eq=False):
+class _WaitingReply:
     """A request with `remaining` appends whose outcome is unknown."""
 
-    replies: ProduceReplies
-    partitions: list[ProducePartition]
-    outcomes: list[Outcome]
-    remaining: int
-    ack_stages: AckStages | None
-    future: EagerFuture[Reply[ProduceResponse] | None]
-    payload_released: asyncio.Future[None] | None = None
+    __slots__ = ("ack_stages", "future", "outcomes", "partitions", "payload_released", "remaining", "replies")
+
+    def __init__(
+        self,
+        replies: ProduceReplies,
+        partitions: list[ProducePartition],
+        outcomes: list[Outcome],
+        remaining: int,
+        ack_stages: AckStages | None,
+        future: EagerFuture[Reply[ProduceResponse] | None],
+    ) -> None:
+        self.replies = replies
+        self.partitions = partitions
+        self.outcomes = outcomes
+        self.remaining = remaining
+        self.ack_stages = ack_stages
+        self.future = future
+        self.payload_released: asyncio.Future[None] | None = None
 
     def on_partition_done(self, _: asyncio.Future[Any] | None = None) -> None:
         self.remaining -= 1
@@ -196,6 +205,10 @@ class _WaitingReply(msgspec.Struct, eq=False):
             self.future.fail(error)
         else:
             self.future.settle(response)
+
+
+def _time_out(waiting: _WaitingReply | SingleWrite) -> None:
+    waiting.time_out()
 
 
 def retrieve_exception(future: asyncio.Future[Any]) -> None:

@@ -244,7 +244,7 @@ async def test_a_rejected_batch_lets_the_next_ones_through(make_partition: Any, 
     errors = [(await reply).message.partitions[0].error for reply in replies]
     assert errors == [0, RejectedByValidator.code] * 3
     assert len(partition.produced) == 3
-    assert handler._last_queued_append == {}
+    assert handler._queued.last == {}
 
 
 async def test_order_is_kept_after_a_topic_stops_needing_checks(

@@ -13,8 +13,9 @@ from flyq.app.config_cluster import PeerSection
 from flyq.model.limits import MIB
 from flyq.replica.core import links
 from flyq.replica.core.engine import ReplicationEngine
+from flyq.replica.core.frame_codec import pushed_batches
 from flyq.replica.core.links import BACKLOG_RETRY_SECONDS, CATCH_UP_BYTES, RETRY_SPACING_SECONDS, Link
-from flyq.replica.core.messages import GAP, PartitionPush, PeerFrame, pushed_batches
+from flyq.replica.core.messages import GAP, PartitionPush, PeerFrame
 from flyq.replica.core.outputs import Now
 from flyq.replica.core.progress import RESEND_SECONDS
 from flyq.replica.steps import perform

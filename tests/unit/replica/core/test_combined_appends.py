@@ -12,7 +12,7 @@ import pytest
 from flyq.host.os_filesystem import OsFile
 from flyq.model.errors import FlyqError, NotLeader, StorageFailed, StorageFull
 from flyq.records.checks.validation import check_produced
-from flyq.storage.producers.sequence_check import ResumingBatches
+from flyq.storage.producers.resuming import ResumingBatches
 from tests.support.log_inspection import replicated_state
 from tests.unit.replica.core.test_duplicates import numbered, outcome, values
 

@@ -8,8 +8,8 @@ from flyq.model.errors import NotLeader
 from flyq.replica.core import produce
 from flyq.replica.core.links import NEAR_EXPIRY_SECONDS, Link
 from flyq.replica.core.messages import PeerFrame
-from flyq.replica.core.outputs import Sync
 from flyq.replica.core.state import Limits
+from flyq.replica.core.steps import Sync
 from tests.support.replicas import Bench
 
 BUSY = Limits().busy_requests

@@ -8,7 +8,7 @@ from flyq.metadata.commands.commands import RegisterBroker
 from flyq.records.builder import hole_batch
 from flyq.records.fingerprints import start_fingerprint
 from flyq.replica.core.messages import GAP, NONE
-from flyq.replica.core.outputs import MoveStart
+from flyq.replica.core.steps import MoveStart
 from flyq.storage.log.log_state import read_state
 from tests.support.replicas import Bench, batch
 

@@ -11,17 +11,8 @@ from flyq.records.builder import hole_batch
 from flyq.replica.core.engine import MAX_EARLY_PUSHES, SWEEP_SECONDS, ReplicationEngine
 from flyq.replica.core.follower import Follower
 from flyq.replica.core.messages import DIVERGED, FENCED, GAP, NOT_READY, OK, PartitionPush, PeerFrame
-from flyq.replica.core.outputs import (
-    BeginEpoch,
-    ForgetEpochs,
-    MarkUnflushed,
-    MoveStart,
-    Now,
-    Reset,
-    SetAside,
-    Sync,
-    Truncate,
-)
+from flyq.replica.core.outputs import Now
+from flyq.replica.core.steps import BeginEpoch, ForgetEpochs, MarkUnflushed, MoveStart, Reset, SetAside, Sync, Truncate
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager
 from flyq.storage.producers.snapshot import encode_snapshot

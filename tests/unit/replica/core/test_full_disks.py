@@ -9,7 +9,7 @@ from flyq.metadata.commands.commands import FenceBroker
 from flyq.model.errors import NotEnoughReplicas, StorageFull
 from flyq.replica.core.copying import STALLED_SECONDS
 from flyq.replica.core.isr import without_impaired
-from flyq.replica.core.outputs import MoveStart
+from flyq.replica.core.steps import MoveStart
 from tests.support.log_inspection import replicated_state
 from tests.support.replicas import Bench, batch
 

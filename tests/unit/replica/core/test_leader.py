@@ -20,9 +20,11 @@ from flyq.model.errors import (
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.replica.core.engine import ReplicationEngine
-from flyq.replica.core.messages import DIVERGED, GAP, NOT_READY, OK, PartitionAck, PeerFrame, pushed_batches
-from flyq.replica.core.outputs import FlushAll, MarkDamaged, Now, SetAside, Sync
+from flyq.replica.core.frame_codec import pushed_batches
+from flyq.replica.core.messages import DIVERGED, GAP, NOT_READY, OK, PartitionAck, PeerFrame
+from flyq.replica.core.outputs import Now
 from flyq.replica.core.progress import WATERMARK_SECONDS
+from flyq.replica.core.steps import FlushAll, MarkDamaged, SetAside, Sync
 from flyq.storage.producers.snapshot import decode_snapshot
 from tests.support.replicas import Bench
 

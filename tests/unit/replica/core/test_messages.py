@@ -12,17 +12,8 @@ from hypothesis import strategies as st
 from flyq.model.errors import CorruptBatch, FlyqError, InvalidBatch, InvalidRequest
 from flyq.model.limits import MAX_PAYLOAD, MAX_PEER_PAYLOAD
 from flyq.records.builder import encode_batch, hole_batch
-from flyq.replica.core.messages import (
-    DIVERGED,
-    MAX_ENTRIES,
-    OK,
-    PartitionAck,
-    PartitionPush,
-    PeerFrame,
-    decode_frame,
-    encode_frame,
-    pushed_batches,
-)
+from flyq.replica.core.frame_codec import decode_frame, encode_frame, pushed_batches
+from flyq.replica.core.messages import DIVERGED, MAX_ENTRIES, OK, PartitionAck, PartitionPush, PeerFrame
 
 offsets = st.integers(0, 2**62)
 epochs = st.integers(0, 2**31 - 1)

@@ -12,7 +12,7 @@ from flyq.metadata.commands.commands import RegisterBroker
 from flyq.records.builder import hole_batch
 from flyq.records.markers import marker_batch
 from flyq.replica.core.messages import AHEAD, GAP
-from flyq.replica.core.outputs import CompareBatch, Reset, SetAside, Truncate
+from flyq.replica.core.steps import CompareBatch, Reset, SetAside, Truncate
 from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.storage.datadir.peer_digests import NO_MATCH, NOT_RECORDED, read_peer_digests
 from flyq.storage.datadir.set_aside import find_tails

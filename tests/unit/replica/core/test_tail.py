@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.replica.core.tail import BatchRange, Tail, Tails
+from flyq.replica.core.tail import Tail, Tails
 
 
 def filled(tails: Tails, sizes: list[int]) -> tuple[Tail, bytes]:
@@ -41,7 +41,8 @@ def test_appended_batches_are_returned(sizes: list[int], most: int, data: st.Dat
 def test_followers_at_the_same_offset_share_a_buffer() -> None:
     tail, _ = filled(Tails(), [5, 5, 5])
     first = tail.read(5, 100)
-    assert first == BatchRange(b"\x01" * 5 + b"\x02" * 5, 5, 15)
+    assert first is not None
+    assert (first.data, first.start_offset, first.next_offset) == (b"\x01" * 5 + b"\x02" * 5, 5, 15)
     assert tail.read(5, 100) is first
     tail.drop_below(15)
     assert tail.read(5, 100) is None and len(tail) == 0

@@ -26,8 +26,8 @@ from flyq.records.markers import commits, decision_index, is_marker, marker_batc
 from flyq.replica.core import markers
 from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.lease import EndlessLease
-from flyq.replica.core.outputs import ReleaseReserve
 from flyq.replica.core.replica import Replica
+from flyq.replica.core.steps import ReleaseReserve
 from flyq.replica.steps import perform
 from flyq.storage.files.identity import PartitionIdentity
 from tests.support.log_inspection import aborted_ranges

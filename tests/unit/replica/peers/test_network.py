@@ -255,7 +255,7 @@ async def test_a_frame_with_a_false_sender_is_refused(wires: Wires) -> None:
 
 
 def parts_of(each: PeerFrame) -> list[Buffer]:
-    from flyq.replica.core.messages import encode_frame
+    from flyq.replica.core.frame_codec import encode_frame
 
     head, payload = encode_frame(each)
     return encode_message(PeerKind.FRAME, 0, 0, head, payload)

@@ -17,10 +17,11 @@ from flyq.model.limits import (
     MAX_PRODUCERS_PER_PARTITION,
     MIB,
 )
-from flyq.replica.core.messages import PartitionPush, PeerFrame, encode_frame
+from flyq.replica.core.frame_codec import encode_frame
+from flyq.replica.core.messages import PartitionPush, PeerFrame
 from flyq.replica.peers.wire import MAX_PEER_MESSAGE, PeerKind, decode_message, encode_message
 from flyq.storage.producers.snapshot import encode_snapshot
-from flyq.storage.producers.state import ENTRY_SIZE, WINDOW
+from flyq.storage.producers.window import ENTRY_SIZE, WINDOW
 
 WITH_PAYLOAD = [PeerKind.FRAME, PeerKind.CALL, PeerKind.RESPONSE]
 

@@ -21,7 +21,7 @@ from flyq.storage.log import recovery
 from flyq.storage.log.accepted_loss import open_intact_prefix
 from flyq.storage.log.log import Log
 from flyq.storage.log.transactions import TransactionLoader, decode_transactions
-from flyq.storage.producers.sequence_check import ResumingBatches
+from flyq.storage.producers.resuming import ResumingBatches
 from flyq.storage.tools.verify import verify
 from tests.support.clock import ManualClock
 from tests.support.log_inspection import AbortedRange, aborted_ranges, made_repairs

@@ -7,7 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.model.limits import MAX_IDEMPOTENT_DELIVERY_MS, PRODUCER_EXPIRY_MS
-from flyq.storage.producers.state import SEQUENCES, WINDOW, ProducerTable
+from flyq.storage.producers.state import SEQUENCES, ProducerTable
+from flyq.storage.producers.window import WINDOW
 from tests.support.log_inspection import replicated_state
 
 

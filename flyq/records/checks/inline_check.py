@@ -1,0 +1,76 @@
+"""Validates the records of small produced batches on the event loop. `record_check` has the rules."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flyq.host import accelerator
+from flyq.model.errors import FlyqError
+from flyq.records.builder import LARGEST_TIMESTAMP
+from flyq.records.checks.record_check import (
+    INLINE_BYTES,
+    MIN_COST_BYTES,
+    Batches,
+    has_linked_blocks,
+    python_scan,
+    set_max_timestamp,
+)
+from flyq.records.decoding import bounded
+from flyq.records.header import CODEC_MASK, HEADER_SIZE, PREFIX_SIZE, BatchHeader
+
+if accelerator.ENABLED:
+    from flyq.records import _transcode
+
+_PYTHON_RECORD_COST_BYTES: Final = 128  # without the accelerator, each record also has a fixed cost
+_TYPICAL_COMPRESSION_RATIO: Final = 4
+
+
+class InlineCheck:
+    """Validates the batches of one request on the event loop, as long as that is cheaper than using a worker."""
+
+    __slots__ = ("_remaining_bytes",)
+
+    def __init__(self) -> None:
+        self._remaining_bytes = INLINE_BYTES
+
+    def accepts(self, data: memoryview, batches: Batches, keyed: bool) -> bool:
+        """Return True if all records are valid, after correcting maximum timestamps in `data` and `batches`.
+
+        False means that the records are invalid or too expensive to check here. The caller must then use `RecordCheck`.
+        `keyed` is whether every record needs a key.
+        """
+        for number, (position, header) in enumerate(batches):
+            end = position + header.batch_length + PREFIX_SIZE
+            if accelerator.ENABLED and not header.attributes & CODEC_MASK:  # the scan is about as cheap as the CRC
+                delta = _transcode.scan(data[position + HEADER_SIZE : end], header.magic, header.record_count, keyed)
+            else:
+                delta = self._scan(data[position:end], header, keyed)
+            if delta is None or not 0 <= (largest := header.base_timestamp + delta) <= LARGEST_TIMESTAMP:
+                return False
+            if largest != header.max_timestamp:
+                batches[number] = position, set_max_timestamp(data[position:end], header, largest)
+        return True
+
+    def _scan(self, batch: memoryview, header: BatchHeader, keyed: bool) -> int | None:
+        codec, limit = header.codec, self._remaining_bytes
+        cost = max(
+            MIN_COST_BYTES if codec else 0,
+            0 if accelerator.ENABLED else _PYTHON_RECORD_COST_BYTES * header.record_count,
+        )
+        if max(cost, len(batch) * (_TYPICAL_COMPRESSION_RATIO if codec else 1)) > limit or has_linked_blocks(
+            batch, header
+        ):
+            return None
+        # The allowance stays at 0 if reading the body fails, because the attempt may have done all the allowed work.
+        self._remaining_bytes = 0
+        try:
+            body = bounded.small_body(batch, header, limit)
+            if body is None:
+                return None
+            self._remaining_bytes = limit - max(len(body), cost)
+            if accelerator.ENABLED:
+                return _transcode.scan(body, header.magic, header.record_count, keyed)
+            scan = python_scan(body, header.magic, header.record_count, keyed)
+        except FlyqError:
+            return None
+        return scan.largest_timestamp_delta if scan.sequential and not scan.keyless else None

@@ -1,0 +1,13 @@
+"""The offsets that a log shares with its readers."""
+
+from __future__ import annotations
+
+
+class OffsetRange:
+    """The log start and end offsets. Only `Log` writes them; readers see changes without taking the lock."""
+
+    __slots__ = ("end", "start")
+
+    def __init__(self, start: int, end: int) -> None:
+        self.start = start
+        self.end = end
