@@ -5,6 +5,9 @@
 
 Names are imported on first use, so that `import flyq` is fast.
 
+The public API is `flyq`, `flyq.sync`, `flyq.errors`, `flyq.codecs`, `flyq.outbox`, `flyq.tasks.django`, `flyq.testing`
+and `flyq.plugins`. `_aliases.py` keeps released import paths working.
+
 PYTEST_DONT_REWRITE: without this marker, pytest warns if this package was imported before pytest loaded
 FlyQ's pytest plugin.
 """

@@ -1,1 +1,4 @@
-"""Consumer groups: the coordinator, assignors and the committed offsets log."""
+"""Consumer groups: the coordinator, assignors and the committed offsets log.
+
+`coordinator.py`, `classic/coordinator.py` and `commits.py` are state machines, which `flyq.broker.groups` drives.
+"""

@@ -1,4 +1,11 @@
-"""Interfaces to the operating system: files, clocks and processes. Tests substitute simulated ones."""
+"""Interfaces to the operating system: files, clocks and processes. Tests substitute simulated ones.
+
+No other package accesses files or clocks, except two CLI modules that read user files.
+
+Background loops start through `start_loop` in `tasks.py`, which logs a failure and then restarts the loop with backoff
+or stops its component. Periodic timers use `reporting_failures`. `accelerator.py` selects compiled or Python
+implementations.
+"""
 
 import time
 

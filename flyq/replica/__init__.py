@@ -1,1 +1,5 @@
-"""Partition replicas: leadership, replication, high watermarks and acknowledgements."""
+"""Partition replicas: leadership, replication, high watermarks and acknowledgements.
+
+`core/engine.py` is the state machine, which `driver.py` and `step_runner.py` drive. `manager.py` creates, removes and
+changes replicas as the metadata changes. `waiters.py` notifies waiting fetches.
+"""

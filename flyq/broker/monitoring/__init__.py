@@ -1,1 +1,4 @@
-"""Health checks, metric collectors and recent history."""
+"""Health checks, metric collectors and recent history.
+
+Partition leaders count waiting dead letters, also just before retention removes any (`dead_letters.py`).
+"""

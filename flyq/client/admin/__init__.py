@@ -1,4 +1,7 @@
-"""The asyncio admin client."""
+"""The asyncio admin client.
+
+`planner.py` plans replica moves.
+"""
 
 from typing import TYPE_CHECKING
 

@@ -1,1 +1,10 @@
-"""Backup and restore, as used by `flyq admin backup` and `Admin`."""
+"""Backup and restore, as used by `flyq admin backup` and `Admin`.
+
+A backup runs in the client. It copies whole batches, and restores them at their offsets through
+`flyq/broker/services/admin/restore.py`.
+
+- `storage.py` is the interface to a local directory or object storage.
+- `history.py` commits a backup and removes expired ones.
+- `checkpoint.py` lets the next run continue an interrupted upload.
+- `takeover.py` and `copies.py` decide which backups are a cluster's own.
+"""

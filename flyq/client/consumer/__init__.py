@@ -1,4 +1,7 @@
-"""The asyncio consumer."""
+"""The asyncio consumer.
+
+`fetch_state.py` and `fetch_session.py` are state machines, which `fetcher.py` drives. `decode.py` decodes batches.
+"""
 
 from typing import TYPE_CHECKING
 

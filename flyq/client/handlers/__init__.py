@@ -1,1 +1,6 @@
-"""Runs application handlers, for groups, queues and exactly-once runs alike. Start reading at `attempts.py`."""
+"""Runs application handlers, for groups, queues and exactly-once runs alike. Start reading at `attempts.py`.
+
+`attempts.py` makes one attempt, on the event loop, in a thread (`callers.py`) or in a child process (`child_pool.py`),
+and returns its failure as text with a retry decision (`failure.py`). The runners schedule records and store those
+outcomes. Each child runs below `flyq/host/process_guard.py`, which adopts its orphans and kills them with it.
+"""

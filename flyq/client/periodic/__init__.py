@@ -1,1 +1,4 @@
-"""Periodic jobs, which one elected worker sends for each topic."""
+"""Periodic jobs, which one elected worker sends for each topic.
+
+`state.py` is the state machine, which `scheduler.py` drives.
+"""

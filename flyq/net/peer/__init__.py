@@ -1,1 +1,4 @@
-"""The mutual TLS transport between brokers."""
+"""The mutual TLS transport between brokers.
+
+Heartbeats and proposals use the Raft port, where they bypass queued records (`control_channel.py`).
+"""

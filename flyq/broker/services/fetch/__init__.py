@@ -1,1 +1,10 @@
-"""Fetch requests and fetch sessions."""
+"""Fetch requests and fetch sessions.
+
+- `handler.py` returns whole batches below the last stable offset.
+- A fetch has one slot per partition (`slots.py`), which the partition notifies of its next change.
+- `read_pass.py` reads the changed slots once and never waits; `waiting_fetch.py` decides when to read and when to
+  respond. A slow disk read (`flyq/broker/services/reads/disk_reads.py`) is left for the next fetch.
+- A session (`session.py` and `session_cache.py`, KIP-227) keeps its slots across requests of either protocol, so that a
+  fetch costs time only for partitions that changed. Its requests need not name their partitions, so the handler calls
+  the authorizer for them, and again whenever the ACLs change.
+"""

@@ -1,1 +1,1 @@
-"""Extensions of `manage.py`."""
+"""Extensions of Django's management commands."""
