@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, cast
 
@@ -236,18 +237,18 @@ def alter(
     }
     if not configs and not removed and partitions is None:
         raise UsageError("no changes specified; pass -c KEY=VALUE, --remove KEY, -p N or --replication-factor N")
-    if partitions is not None and not dry_run:
-        confirm("Adding partitions changes key routing. Add partitions?", yes=yes)
 
     async def work(client: Client) -> dict[str, TopicOutcome]:
         wanted = await select_topics(client, names, regex=regex, for_update=True)
         await preview_resets(client, wanted, removed)
-        return await client.admin.alter_topics(
-            dict.fromkeys(wanted, spec),
-            timeout_ms=client.settings.request_timeout_ms,
-            validate_only=dry_run,
-            raise_errors=False,
-        )
+        changes, timeout_ms = dict.fromkeys(wanted, spec), client.settings.request_timeout_ms
+        send = functools.partial(client.admin.alter_topics, changes, timeout_ms=timeout_ms, raise_errors=False)
+        if partitions is not None and not (dry_run or yes):
+            checked = await send(validate_only=True)
+            if all(outcome.error for outcome in checked.values()):
+                return checked
+            confirm("Adding partitions changes key routing, and cannot be undone. Add partitions?", yes=False)
+        return await send(validate_only=dry_run)
 
     results = Results()
     for outcome in target.run(work).values():
