@@ -5,13 +5,15 @@ from __future__ import annotations
 import contextlib
 import os
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from flyq.cli.root import run
-from tests.support.commands import Flyq, Result, Spawn, read_line, start, stop
+from tests.support.commands import Flyq, Result, Spawn, environment, read_line, start, stop
 
 
 @pytest.fixture(scope="module")
@@ -72,3 +74,19 @@ def topic(flyq: Flyq, request: pytest.FixtureRequest) -> str:
     name = "".join(c if c.isalnum() else "-" for c in request.node.name)[:200]
     assert flyq("admin", "topics", "create", name, "-p", 3).code == 0
     return name
+
+
+@pytest.fixture
+def path(tmp_path: Path) -> str:
+    """PATH of a user who has installed FlyQ."""
+    command = tmp_path / "bin" / "flyq"
+    command.parent.mkdir()
+    command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m flyq "$@"\n')
+    command.chmod(0o755)
+    return f"{command.parent}{os.pathsep}{os.environ['PATH']}"
+
+
+@pytest.fixture
+def shell(address: str, path: str) -> dict[str, str]:
+    """The environment of a user who has a broker at the default address."""
+    return environment(FLYQ_BOOTSTRAP_SERVERS=address, PATH=path)

@@ -63,7 +63,8 @@ def test_service_instructions_put_data_in_the_state_directory(tmp_path: Path) ->
     broker = "1@127.0.0.1:" + ":".join(map(str, free_ports(3)))
     assert run(["admin", "cluster", "init", "--dir", str(tmp_path / "new"), "--brokers", broker]) == 0
     config, state = tmp_path / "config", tmp_path / "state"
-    steps = [line for line in recipe("As a service").splitlines() if line.startswith(("mkdir ", "mv ", "sed "))]
+    lines = recipe("Install the service", "../guides/permanent-broker.md").splitlines()
+    steps = [line for line in lines if line.startswith(("mkdir ", "mv ", "sed "))]
     script = "\n".join(steps).replace("/etc/flyq", str(config)).replace("/var/lib/flyq", str(state))
     subprocess.run(["sh", "-ec", script], cwd=tmp_path, check=True)
     assert (state / "data/raft").is_dir()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 import sys
@@ -14,6 +13,7 @@ import pytest
 from flyq.cli.common.exit_codes import UNHEALTHY
 from flyq.cli.consume.pipe_guard import _WARNING
 from tests.support.commands import environment
+from tests.support.console import console_steps
 
 pytestmark = pytest.mark.slow
 
@@ -23,35 +23,6 @@ TUTORIAL = (ROOT / "docs" / "guides" / "tutorial.md").read_text()
 CLUSTER = "Three brokers\n"
 """The section whose commands run one after the other in one shell."""
 MARK = "-- end of a command:"
-
-
-@pytest.fixture
-def path(tmp_path: Path) -> str:
-    """PATH of a user who has installed FlyQ."""
-    command = tmp_path / "bin" / "flyq"
-    command.parent.mkdir()
-    command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m flyq "$@"\n')
-    command.chmod(0o755)
-    return f"{command.parent}{os.pathsep}{os.environ['PATH']}"
-
-
-@pytest.fixture
-def shell(address: str, path: str) -> dict[str, str]:
-    """The environment of a user who has a broker at the default address."""
-    return environment(FLYQ_BOOTSTRAP_SERVERS=address, PATH=path)
-
-
-def console_steps(text: str) -> list[tuple[str, str]]:
-    """(command, output as shown) of every console block, in order."""
-    steps: list[tuple[str, str]] = []
-    for block in re.findall(r"^```console\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
-        for line in block.splitlines():
-            if line.startswith("$ "):
-                steps.append((line[2:], ""))
-            else:
-                command, output = steps[-1]
-                steps[-1] = (command, output + line + "\n")
-    return steps
 
 
 def test_the_commands(shell: dict[str, str], tmp_path: Path) -> None:
