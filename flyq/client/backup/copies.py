@@ -1,8 +1,8 @@
 """Distinguishes a cluster from the clusters that started from copies of its disks. No I/O.
 
 A block-level copy on other hosts looks exactly like its original after a reboot. Such a cluster continues the backups,
-but those before its restart are *protected* until the original would have made its next backup. If the original does
-so, the backups since that restart become a guest's.
+but those before its restart are *protected* until an operator passes `--take-over`. If the original makes another
+backup, the backups since that restart become a guest's. docs/reference/backup.md has the table of cases.
 """
 
 from __future__ import annotations

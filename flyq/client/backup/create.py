@@ -11,7 +11,6 @@ import contextlib
 import secrets
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
-from datetime import UTC, datetime
 from functools import partial
 
 from msgspec.structs import replace
@@ -127,10 +126,11 @@ class BackupRun:
         """Find out which backups are this cluster's, and which retention applies. Raises `ForeignFolder`."""
         history, backups = self._history, list(self._history.last_backups())
         related = [backup for backup in backups if is_same_or_copy(cluster, self._lineages, backup)]
-        history.demoted, history.restarted_after = {}, None
+        history.demoted, history.may_be_copy = {}, False
         own = self._own_backup(related) if related else None
         if not related and is_unused(latest) and cluster.cluster_id == latest.metadata.cluster_id:
             own = latest
+            self._protect(own)
         if not history.take_over:
             if own is not None and own.guest and 0 in history.after(own).values():
                 raise ForeignFolder(
@@ -159,20 +159,23 @@ class BackupRun:
         }
         if match.is_disputed:
             return None
-        can_compare = self._lineages or own.lineages  # brokers up to 0.4 never have any
-        if match.relation is not Relation.SAME and can_compare and not history.take_over:
-            history.restarted_after = own
+        if match.relation is not Relation.SAME:
+            self._protect(own)
         if match.relation is Relation.UNKNOWN and any(backup.lineages for backup in related):
             self._full = True  # a copy can have other records with the same offsets and leader epochs
         return own
 
+    def _protect(self, own: Manifest) -> None:
+        """Keep `own` and the backups before it until a takeover, because another cluster may have written them."""
+        can_compare = bool(self._lineages or own.lineages)  # brokers up to 0.4 never have any
+        self._history.may_be_copy = can_compare and not self._history.take_over
+
     def _protection_warnings(self) -> list[str]:
         if not (protected := self._history.protected):
             return []
-        until = datetime.fromtimestamp(min(max(b.protected_until_ms for b in protected), 2**47) / 1000, UTC)
         return [
-            f"{len(protected)} expired backup(s) are kept until {until:%Y-%m-%d}, because a reboot or upgrade looks "
-            "like a copy of the cluster's disks; to remove them now, pass --take-over once on the live cluster"
+            f"{len(protected)} expired backup(s) are kept, because a reboot or upgrade looks like a copy of the "
+            "cluster's disks; to remove them, pass --take-over once on the live cluster"
         ]
 
     def _check_new_guest(self, latest: Manifest, cluster: ClusterMetadata) -> None:

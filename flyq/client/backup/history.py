@@ -21,8 +21,11 @@ from msgspec.structs import replace
 from flyq.client.backup.checkpoint import CHECKPOINT_FILE
 from flyq.client.backup.directory import MANIFEST, MAX_MANIFEST_BYTES, BackupDirectory, earlier_id, manifest_name
 from flyq.client.backup.manifest import DATA_FILE, KeptBackup, Manifest, encode_manifest
-from flyq.client.backup.retention import Retention, protect
+from flyq.client.backup.retention import Retention
 from flyq.model.errors import CorruptState, DataFolderLocked, FlyqError, StorageFailed, UnsupportedVersion
+
+_UNTIL_TAKEOVER = 2**47
+"""A `protected_until_ms` that is never reached, so that FlyQ 0.5 keeps the backup too."""
 
 
 class History:
@@ -39,8 +42,8 @@ class History:
         """The `Manifest.guest` of the new backup. Only backups with the same number can expire."""
         self.take_over = False
         """Whether all earlier backups become the owner's."""
-        self.restarted_after: Manifest | None = None
-        """The backup that this cluster continues, if the cluster may be a copy of the one that wrote it."""
+        self.may_be_copy = False
+        """Whether this cluster may be a copy of the one whose backups it continues. Those are then protected."""
         self.demoted: dict[str, int] = {}
         """The new `guest` number of each backup that turned out to be, or may be, a copy's."""
         self.protected: list[KeptBackup] = []
@@ -92,15 +95,16 @@ class History:
         earlier = [replace(backup, pinned=False) for backup in (replaced, *self._earlier(self.latest, now_ms))]
         for backup in earlier:
             backup.guest = 0 if self.take_over else self.demoted.get(backup.backup_id, backup.guest)
-            if self.take_over or backup.protected_until_ms <= now_ms:
+            if self.take_over:
                 backup.before_restart, backup.protected_until_ms = False, 0
         present = [earlier[0], *filter(self._exists, earlier[1:])]
         own = [backup for backup in present if backup.guest == self.guest]
         kept = {backup.backup_id for backup in retention.kept(own, now_ms)}
-        if own and self.restarted_after is not None:
-            protect(own, self.restarted_after, now_ms)
-        elif own:
-            own[0].before_restart = False  # the cluster that wrote it has returned
+        if own:
+            own[0].before_restart = self.may_be_copy
+        for backup in own:
+            if self.may_be_copy or backup.protected_until_ms:
+                backup.protected_until_ms = _UNTIL_TAKEOVER
         self.protected = [backup for backup in own if backup.protected_until_ms and backup.backup_id not in kept]
         kept |= {backup.backup_id for backup in present if backup.guest != self.guest or backup.protected_until_ms}
         if self.guest and (owners_last := next((backup for backup in present if not backup.guest), None)):

@@ -72,8 +72,8 @@ class KeptBackup(msgspec.Struct, omit_defaults=True):
     None if they are not known. `guest` is as in `Manifest`. `pinned` marks the owner's last backup while a guest has
     the latest one.
 
-    `before_restart` is set if the next backup may be from a copy of this one's disks. The backup does not expire
-    before `protected_until_ms`, which also ends that mark.
+    `before_restart` is set if the next backup may be from a copy of this one's disks. Only a takeover removes a backup
+    whose `protected_until_ms` is not 0. FlyQ 0.5 ends the protection at that time.
     """
 
     backup_id: BackupId

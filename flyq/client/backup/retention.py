@@ -5,14 +5,12 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import pairwise
 
 from flyq.client.backup.manifest import KeptBackup, Manifest, StoredRetention
 from flyq.model.errors import UsageError
 
 _DEFAULT_COUNT = 3
 _DEFAULT_AGE_MS = 7 * 24 * 3600 * 1000
-_PROTECTION_MS = 7 * 24 * 3600 * 1000
 _UNITS = {"d": 86_400_000, "h": 3_600_000, "s": 1000, "ms": 1}
 
 
@@ -66,20 +64,6 @@ def choose_retention(requested: Retention, latest: Manifest | None) -> tuple[Ret
     # An earlier release wrote `latest`. If that run kept more than the default, it had options that are not known.
     history = latest.history or []
     return KEEP_ALL, StoredRetention() if requested.kept(history, latest.created_ms) == history else None
-
-
-def protect(earlier: list[KeptBackup], last: Manifest, now_ms: int) -> None:
-    """Protect the backups that the cluster which wrote `last` keeps, until its next backup is a week overdue.
-
-    `earlier` are that cluster's backups, starting with `last`.
-    """
-    retention, _ = choose_retention(Retention(), last)
-    times = sorted([now_ms, last.created_ms, *(backup.replaced_ms for backup in earlier)])
-    overdue_ms = now_ms + max(after - before for before, after in pairwise(times)) + _PROTECTION_MS
-    earlier[0].before_restart = True
-    for backup in earlier[0], *retention.kept(earlier[1:], now_ms):
-        kept_until_ms = backup.replaced_ms + (retention.keep_for_ms or 0)
-        backup.protected_until_ms = max(backup.protected_until_ms, overdue_ms, kept_until_ms)
 
 
 def as_options(retention: StoredRetention) -> str:
