@@ -107,7 +107,7 @@ def backup() -> None:
     is_flag=True,
     help="Record the backup's time for monitoring even if that prevents a rollback to FlyQ 0.2. Needed at most once.",
 )
-@click.option("--take-over", is_flag=True, help="Confirm that this cluster replaces the one that owns LOCATION.")
+@click.option("--take-over", is_flag=True, help="Confirm that this cluster is the owner of LOCATION.")
 @click.option(
     "--erase-deleted",
     is_flag=True,
