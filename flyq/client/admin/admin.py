@@ -1361,7 +1361,7 @@ class Admin:
             keep_for_ms: Keep each backup for this long after the next one replaced it.
             full: Copy all records again, instead of sharing them with the previous backup.
             raise_feature_level: Record the backup's time for monitoring even if that prevents a rollback to FlyQ 0.2.
-            take_over: Confirm that this cluster replaces the location's owner. Until then, the owner's backups do not
+            take_over: Confirm that this cluster is the location's owner. Until then, the owner's backups do not
                 expire, and remain the default for a restore.
             erase_deleted: Copy all records again and remove every earlier backup, so that the location holds no
                 record that the cluster has deleted.
