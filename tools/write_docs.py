@@ -25,6 +25,7 @@ from bench.published import page as benchmarks  # noqa: E402
 from flyq import plugins  # noqa: E402
 from flyq.app.config import KEYS, BrokerConfig, ClientSection  # noqa: E402
 from flyq.app.config_listeners import LISTENER_KEYS  # noqa: E402
+from flyq.cli.admin.reassign import reassignment_options  # noqa: E402
 from flyq.cli.common import options  # noqa: E402
 from flyq.cli.common.exit_codes import MEANINGS  # noqa: E402
 from flyq.cli.exporter import metrics as exporter  # noqa: E402
@@ -53,8 +54,13 @@ class Help(NamedTuple):
 @options.regex_option
 @options.partitions_option
 @options.progress_option
+@reassignment_options
 def common() -> None:
     """Holds the options that the reference describes once, instead of under every command."""
+
+
+CONNECTION_FLAGS = ("-b", "--config", "--timeout")
+"""Every command that connects to a cluster takes all of these, so its page omits them."""
 
 
 def option_rows(command: click.Command) -> dict[str, tuple[str, str]]:
@@ -72,13 +78,16 @@ def common_options() -> str:
 
 
 def help_text(ctx: click.Context, described: dict[str, tuple[str, str]]) -> str:
-    """Return a command's help without its subcommands and exit codes.
+    """Return a command's help without its name, subcommands and exit codes.
 
     Common options are only named, as are those in `described`: the latest description of each flag on this page.
     """
     formatter = click.HelpFormatter(width=WIDTH)
-    ctx.command.format_usage(ctx, formatter)
     ctx.command.format_help_text(ctx, formatter)
+    formatter.buffer[:] = [textwrap.dedent(formatter.getvalue())]
+    if not isinstance(ctx.command, click.Group) and (arguments := ctx.command.collect_usage_pieces(ctx)[1:]):
+        formatter.write_paragraph()
+        formatter.write_text(f"Arguments: {' '.join(arguments)}")
     rows = option_rows(ctx.command)
     shared = [flag for flag, row in option_rows(common).items() if rows.get(flag) == row]
     repeated = [flag for flag, row in rows.items() if flag not in shared and described.get(flag) == row]
@@ -86,6 +95,8 @@ def help_text(ctx: click.Context, described: dict[str, tuple[str, str]]) -> str:
     if own := [row for flag, row in rows.items() if flag not in shared + repeated]:
         with formatter.section("Options"):
             formatter.write_dl(own)
+    if set(shared) >= set(CONNECTION_FLAGS):
+        shared = [flag for flag in shared if flag not in CONNECTION_FLAGS]
     for title, flags in ("As above", repeated), ("Common options", shared):
         if flags:
             formatter.write_paragraph()
@@ -144,11 +155,13 @@ def command_help(page: str) -> str:
     """Return the help of the commands on one page."""
     blocks = []
     for command in COMMAND_PAGES[page]:
-        if page != "flyq":
-            blocks.append(f"## {'Usage' if command.name == page else command.name}")
+        if command.name != page:
+            blocks.append(f"## {command.name}")
+        elif command.text == command.summary and len(COMMAND_PAGES[page]) > 1:
+            continue  # the table of commands has this line
         blocks.append(f"```text\n{command.text}\n```")
     if any("Common options:" in block for block in blocks):
-        blocks.insert(1, "See [common options](../cli.md#common-options).")
+        blocks.append("See [common options](../cli.md#common-options).")
     return "\n\n".join(blocks)
 
 
@@ -159,8 +172,8 @@ def exit_codes() -> str:
 
 def kafka_apis() -> str:
     """Return the table of API versions that the Kafka listener advertises."""
-    rows = [f"| {key} | {api.title} | {api.versions[0]}-{api.versions[1]} |" for key, api in sorted(APIS.items())]
-    return "\n".join(["| Key | API | Versions |", "|---|---|---|", *rows]) + "\n"
+    rows = [f"| {api.title} | {api.versions[0]}-{api.versions[1]} |" for _, api in sorted(APIS.items())]
+    return "\n".join(["| API | Versions |", "|---|---|", *rows]) + "\n"
 
 
 def settings() -> str:

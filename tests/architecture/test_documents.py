@@ -42,7 +42,19 @@ def test_every_command_is_documented() -> None:
     assert len(names) > 30
     pages = [ROOT / "docs/reference/cli.md", *(ROOT / "docs/reference/cli").glob("*.md")]
     text = "".join(page.read_text() for page in pages)
-    assert sorted(re.findall(r"^Usage: (flyq[a-z0-9 -]*) ", text, re.MULTILINE)) == sorted(names)
+    assert sorted(["flyq", *re.findall(r"^#+ (flyq [a-z0-9 -]+)$", text, re.MULTILINE)]) == sorted(names)
+
+
+def test_a_command_shows_its_arguments() -> None:
+    texts = {command.name: command.text for command in commands()}
+    assert "\nArguments: GROUP [TOPIC]...\n" in texts["flyq admin groups reset-offsets"]
+    assert "Arguments:" not in texts["flyq admin users list"]
+
+
+def test_a_page_omits_the_connection_options_only_if_its_command_takes_them_all() -> None:
+    texts = {command.name: command.text for command in commands()}
+    assert texts["flyq admin topics list"].endswith("Common options: --format, -r")
+    assert texts["flyq config show"].endswith("Common options: --config, --format")
 
 
 def test_an_option_counts_as_common_only_with_the_same_meaning() -> None:

@@ -39,6 +39,8 @@ def promised(command: str) -> dict[str, list[str] | None]:
             document = cells[1].partition("`, configs `{")[0].partition("`, error null")[0]
             for part in re.findall(r"`([^`]+)`?", document):
                 name, _, rows = part.partition(" [")
+                if rows == "same]":
+                    rows = re.findall(rf"`{name} \[([^]]+)\]", TABLE.partition(line)[0])[-1]
                 keys[name] = rows.rstrip("]").split() if rows else None
             return keys
     raise AssertionError(f"docs/reference/cli.md has no document of {command}")

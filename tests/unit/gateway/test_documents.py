@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from flyq import errors
 from flyq.model import limits
 from flyq.model.errors import error_table
 from flyq.model.messages.core import Message
@@ -52,8 +53,10 @@ def test_every_api_and_field_is_described(api: Api) -> None:
 def test_every_error_that_is_sent_is_in_the_table() -> None:
     for code, error in error_table().items():
         if not 120 <= code < 150:
-            retriable = "yes" if error.retriable else "no"
-            assert f"| {code} | {error.__name__} | {retriable} | {error.sentence} |" in PROTOCOL
+            assert (f"| {code} | {error.__name__} | {error.sentence} |" in PROTOCOL) == error.retriable
+            assert bool(re.search(rf" {code} {error.__name__}\b", PROTOCOL)) != error.retriable
+            # The page of exceptions shows the docstring.
+            assert error.sentence in " ".join(getattr(errors, error.__name__).__doc__.split())
 
 
 def test_sizes_and_times() -> None:
