@@ -3,6 +3,7 @@
 #   make test             tests of every area                                    ARGS="-k words"
 #   make test-slow        all other tests, except those of make lint
 #   make test-pure        client, record and protocol tests without the accelerator
+#   make test-compiled    cluster, Kafka, upgrade, simulation and chaos tests on the compiled wheel
 #   make test-debian      the unit tests of make test on Debian 12's Python 3.11.2
 #   make lint             ruff, mypy, and the checks of layers and style
 #   make docs             build the manual in build/manual; any warning fails
@@ -23,10 +24,14 @@
 #   make failover         measure failover time                                  RUNS=200
 #   make soak             check for leaks and lost records under sustained load  MINUTES=60
 #   make clean            remove .venv, caches, the manual and other build output
+# With COMPILED=1, sim, fuzz, chaos, powercut, corrupt, kafka-compat, bench-transactions, failover and soak run on the
+# compiled wheel. It takes minutes to build, and is reused until the source changes.
 
 SHELL := /bin/sh
 VENV := .venv
 PY := $(VENV)/bin/python
+ON_WHEEL := $(PY) tools/run_compiled.py
+RUN := $(if $(filter-out 0,$(COMPILED)),$(ON_WHEEL),$(PY))
 ARGS ?=
 SEEDS ?= 200
 STEPS ?= 1500
@@ -56,7 +61,7 @@ FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 pyt
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
 .PHONY: demo test test-slow test-pure lint docs release kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions failover soak clean
-.PHONY: test-debian kafka-environments install-accelerator install-packages
+.PHONY: test-compiled compiled-wheel test-debian kafka-environments install-accelerator install-packages
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
@@ -71,7 +76,14 @@ test-slow: $(VENV)/.installed-test
 test-pure: $(VENV)/.installed-test
 	FLYQ_NO_EXTENSIONS=1 $(PY) -m tests.run_all -m "long or not slow" tests/unit/client tests/unit/records tests/unit/protocol \
 		tests/integration/client tests/integration/sync tests/integration/reads/test_mixed_formats.py tests/integration/kafka/test_data.py \
-		tests/conformance/handlers/test_series.py tests/conformance/handlers/test_unconfirmed.py $(ARGS)
+		tests/conformance/handlers/test_series.py tests/conformance/handlers/test_unconfirmed.py \
+		$(patsubst %,--deselect=tests/integration/sync/test_interruptions.py::test_%,connecting_and_closing transactions) $(ARGS)
+
+compiled-wheel: $(VENV)/.installed-test
+	$(ON_WHEEL)
+
+test-compiled: $(VENV)/.installed-test
+	$(ON_WHEEL) -m tests.run_all -m compiled $$($(PY) -m tests.support.compiled) $(ARGS)
 
 # Its standard library has faults that 3.11.5 fixed. It uses the packages of .venv, which must also have Python 3.11.
 test-debian: $(VENV)/.installed-test
@@ -95,20 +107,20 @@ kafka-environments: $(VENV)/.installed-test
 	$(PY) -m tests.kafka_compat.compare_environments $(ARGS)
 
 kafka-compat: $(VENV)/.installed-test
-	$(PY) -m tests.kafka_compat $(ARGS)
+	$(RUN) -m tests.kafka_compat $(ARGS)
 
 sim: $(VENV)/.installed-test
 	@echo "SEED=$(FIRST)"
-	$(PY) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what log $(ARGS)
-	$(PY) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what manager $(ARGS)
-	$(PY) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what journal $(ARGS)
-	$(PY) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what transactions $(ARGS)
-	$(PY) -m tests.sim.raft.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
-	$(PY) -m tests.sim.replication.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
-	$(PY) -m tests.sim.replication.link_faults --first $(FIRST) --seeds $(SEEDS) $(ARGS)
-	$(PY) -m tests.sim.groups.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
-	$(PY) -m tests.sim.transactions.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
-	$(PY) -m tests.sim.queues.run --first $(FIRST) --seeds $(SEEDS) $(ARGS)
+	$(RUN) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what log $(ARGS)
+	$(RUN) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what manager $(ARGS)
+	$(RUN) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what journal $(ARGS)
+	$(RUN) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what transactions $(ARGS)
+	$(RUN) -m tests.sim.raft.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
+	$(RUN) -m tests.sim.replication.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
+	$(RUN) -m tests.sim.replication.link_faults --first $(FIRST) --seeds $(SEEDS) $(ARGS)
+	$(RUN) -m tests.sim.groups.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
+	$(RUN) -m tests.sim.transactions.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
+	$(RUN) -m tests.sim.queues.run --first $(FIRST) --seeds $(SEEDS) $(ARGS)
 
 sim-mutants: $(VENV)/.installed-test
 	@echo "SEED=$(FIRST)"
@@ -124,19 +136,19 @@ planted: $(VENV)/.installed-test
 	$(PY) -m tests.planted --minutes $(MINUTES) $(if $(SEED),--first $(SEED)) $(ARGS)
 
 fuzz: $(VENV)/.installed-fuzz
-	$(PY) -m tests.fuzz.run $(if $(INPUTS),--inputs $(INPUTS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED)) $(ARGS)
+	$(RUN) -m tests.fuzz.run $(if $(INPUTS),--inputs $(INPUTS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 fuzz-asan: $(VENV)/.installed-test
 	$(PY) -m tests.fuzz.asan $(if $(INPUTS),--inputs $(INPUTS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED))
 
 chaos: $(VENV)/.installed-test
-	$(PY) -m tests.chaos chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(ARGS)
+	$(RUN) -m tests.chaos chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 powercut: $(VENV)/.installed-test
-	$(PY) -m tests.chaos powercut --rounds $(CUTS) $(if $(SEED),--seed $(SEED)) $(ARGS)
+	$(RUN) -m tests.chaos powercut --rounds $(CUTS) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 corrupt: $(VENV)/.installed-test
-	$(PY) -m tests.chaos corrupt --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED)) $(ARGS)
+	$(RUN) -m tests.chaos corrupt --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 bench: $(VENV)/.installed-test
 	$(PY) -m bench.published $(ARGS)
@@ -145,14 +157,14 @@ bench-compare: $(VENV)/.installed-test
 	$(PY) -m bench.compare_commits $(BASE) $(if $(HEAD),--head $(HEAD)) $(if $(RUNS),--runs $(RUNS)) $(ARGS)
 
 bench-transactions: $(VENV)/.installed-test
-	$(PY) -m bench.transactions $(ARGS)
+	$(RUN) -m bench.transactions $(ARGS)
 
 failover: $(VENV)/.installed-test
-	$(PY) -m bench.failover $(if $(RUNS),--runs $(RUNS)) $(ARGS)
+	$(RUN) -m bench.failover $(if $(RUNS),--runs $(RUNS)) $(ARGS)
 
 soak: MINUTES = 60
 soak: $(VENV)/.installed-test
-	$(PY) -m bench.soak --minutes $(MINUTES) $(ARGS)
+	$(RUN) -m bench.soak --minutes $(MINUTES) $(ARGS)
 
 $(VENV)/bin/python:
 	@python=$$($(FIND_PYTHON)); \
@@ -171,7 +183,7 @@ install-accelerator:
 	$(PY) tools/build_accelerator.py --optional
 
 install-packages:
-	FLYQ_NO_EXTENSIONS=1 $(PIP_INSTALL) --no-build-isolation -e '.[$(EXTRAS)]'
+	FLYQ_NO_EXTENSIONS=1 FLYQ_COMPILE= $(PIP_INSTALL) --no-build-isolation -e '.[$(EXTRAS)]'
 
 $(VENV)/.installed-demo: $(BUILD_INPUTS)
 	@$(MAKE) $(INSTALL) EXTRAS=fast

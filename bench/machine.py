@@ -14,7 +14,7 @@ from bench.stats import percentile
 from flyq.version import __version__
 
 _PACKAGES = ("uvloop", "cbor2", "msgspec", "fastcrc", "aiohttp", "cramjam")
-_MEASURED_CODE = ("flyq", "bench", "pyproject.toml", ":!bench/results")
+_MEASURED_CODE = ("flyq", "bench", "pyproject.toml", "tools/build_*.py", ":!bench/results")
 
 
 def describe_machine(directory: Path) -> dict[str, Any]:
@@ -84,7 +84,7 @@ def measured_commit() -> str:
 
     Returns `-` outside a repository.
     """
-    root = Path(__file__).parents[1]
+    root = Path(__file__).resolve().parents[1]
 
     def git(*arguments: str) -> str:
         return subprocess.run(

@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).resolve().parents[1]
 _STOP_TIMEOUT_SECONDS = 30.0
 """A terminated benchmark needs time to stop its brokers."""
 

@@ -2,14 +2,14 @@
 #
 #   docker build -f deploy/Dockerfile -t flyq .
 #   docker build -f deploy/Dockerfile -t flyq --build-arg DIST=dist .
-#   docker build -f deploy/Dockerfile -t flyq --build-arg BASE=debian-with-python --build-arg WHEELS=wheels .
+#   docker build -f deploy/Dockerfile -t flyq --build-arg BASE=debian-with-gcc --build-arg WHEELS=wheels .
 #
 # With DIST, the image installs the wheel that `make release` put there. Otherwise it builds one from the source.
 # BASE is any image with Python 3.11 or newer and venv. Dependencies are pinned by hash in requirements.txt.
 # For an offline build, set WHEELS to a directory of packages in the build context. Populate it with
 # pip download --no-deps -d wheels -r deploy/requirements.txt, and again with -r deploy/requirements-build.txt.
 ARG BASE=
-# Without DIST, the accelerator is compiled if this image has a C compiler. Its Python must be the same as in BASE.
+# Without DIST, this image needs a C compiler and the Python headers. Its Python must be the same as in BASE.
 ARG BUILD_BASE=${BASE:-python:3.12}
 
 FROM ${BUILD_BASE} AS build
@@ -21,12 +21,16 @@ RUN from=${WHEELS:+--no-index --find-links $WHEELS} \
     && /opt/build/bin/pip install --no-cache-dir --no-compile --require-hashes $from -r deploy/requirements-build.txt \
     && /opt/build/bin/pip wheel --no-cache-dir --no-build-isolation --require-hashes $from -w /wheels -r deploy/requirements.txt
 ARG DIST=
-RUN /opt/build/bin/pip wheel --no-deps --no-build-isolation --no-index -w /wheels \
+# With COMPILE=0 the core is interpreted, and the accelerator is built only if there is a C compiler.
+ARG COMPILE=1
+RUN FLYQ_COMPILE=$COMPILE /opt/build/bin/pip wheel --no-deps --no-build-isolation --no-index -w /wheels \
         $(if [ -n "$DIST" ]; then echo --only-binary :all: --find-links $DIST flyq; else echo .; fi) \
     && /opt/build/bin/pip --python /opt/flyq install --no-cache-dir --no-index --find-links /wheels 'flyq[fast,schema,cloud]' \
     && /opt/flyq/bin/flyq --version && cat deploy/healthcheck.py > /opt/flyq/healthcheck.py
 RUN [ -z "$DIST" ] || /opt/flyq/bin/python -I -c 'import flyq.host._compiled' \
     || { echo "$DIST has no wheel with the accelerator for $(python3 --version) on this platform" >&2; exit 1; }
+RUN [ "$COMPILE" = 0 ] || /opt/flyq/bin/python -I -c 'import flyq_core__mypyc' \
+    || { echo "the wheel lacks the compiled core; use one from make release, or set COMPILE=0" >&2; exit 1; }
 
 FROM ${BASE:-python:3.12-slim}
 COPY --from=build /opt/flyq /opt/flyq

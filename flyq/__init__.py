@@ -19,6 +19,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from flyq._aliases import AliasImporter
+from flyq._build import select_modules
 from flyq.version import __version__ as __version__
 
 if TYPE_CHECKING:
@@ -129,6 +130,7 @@ _SUBMODULES = ("codecs", "errors", "plugins", "sync")
 
 # Keep the old import paths of moved modules working.
 sys.meta_path.append(AliasImporter())
+select_modules()
 
 # Hide `__getattr__` from type checkers. If they saw it, they would accept any attribute of this module.
 if not TYPE_CHECKING:

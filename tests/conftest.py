@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, settings
 
 from flyq.host import ports
 from flyq.testing import pytest_plugin
-from tests.support import collection, once, skips
+from tests.support import collection, compiled, once, skips
 from tests.support.failures import FailurePrinter
 from tests.support.port_rotation import PortRotation
 from tests.support.seed import SEED
@@ -60,6 +60,7 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(FailurePrinter(config))
     ports._random = PortRotation()
     config.pluginmanager.register(collection)
+    config.pluginmanager.register(compiled)
     config.pluginmanager.register(once)
     config.pluginmanager.register(skips)
     if not config.pluginmanager.is_registered(pytest_plugin):  # the installed FlyQ may lack the entry point

@@ -1,6 +1,7 @@
 """Compile the package's `.pyx` files.
 
 As a Hatch build hook, this falls back to a pure Python wheel if compilation fails, unless `FLYQ_REQUIRE_EXTENSIONS=1`.
+With `FLYQ_COMPILE=1`, it runs `build_core.py` instead, with the cache directory `FLYQ_BUILD_CACHE` if that is set.
 As a script, it builds in place and fails on errors, unless `--optional` is given; `--output DIR` writes the modules
 below DIR instead.
 """
@@ -8,8 +9,10 @@ below DIR instead.
 from __future__ import annotations
 
 import argparse
+import importlib.metadata
 import os
 import shutil
+import subprocess
 import sys
 import tempfile
 from pathlib import Path
@@ -18,6 +21,10 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 ROOT = Path(__file__).resolve().parents[1]
+
+
+def is_set(variable: str) -> bool:
+    return os.environ.get(variable, "") not in ("", "0")
 
 
 def compile_modules(work: Path) -> dict[Path, Path]:
@@ -53,15 +60,28 @@ def compile_if_possible(work: Path) -> dict[Path, Path]:
     """Like `compile_modules`, but return no modules if the accelerator is turned off or the C compiler fails."""
     from setuptools.errors import CCompilerError, ExecError, PlatformError
 
-    if os.environ.get("FLYQ_REQUIRE_EXTENSIONS", "") not in ("", "0"):
+    if is_set("FLYQ_REQUIRE_EXTENSIONS"):
         return compile_modules(work)
-    if os.environ.get("FLYQ_NO_EXTENSIONS", "") not in ("", "0"):
+    if is_set("FLYQ_NO_EXTENSIONS"):
         return {}
     try:
         return compile_modules(work)
     except (CCompilerError, ExecError, PlatformError, OSError) as error:
         print(f"building FlyQ without its accelerator: {error}", file=sys.stderr)
         return {}
+
+
+def compile_with_core(work: Path, pinned: list[str]) -> dict[Path, Path]:
+    """Like `compile_modules`, but also build the core. Other versions of the `pinned` packages generate other code."""
+    if is_set("FLYQ_NO_EXTENSIONS"):
+        sys.exit("FLYQ_COMPILE and FLYQ_NO_EXTENSIONS contradict each other; unset one")
+    for name, version in (requirement.split("==") for requirement in pinned):
+        if [found.version for found in importlib.metadata.distributions(name=name)][:1] != [version]:
+            sys.exit(f"FLYQ_COMPILE=1 needs {name}=={version}; install it, or let pip isolate the build")
+    output, cache = work / "output", os.environ.get("FLYQ_BUILD_CACHE") or work
+    if subprocess.run([sys.executable, ROOT / "tools/build_core.py", "--output", output, "--cache", cache]).returncode:
+        sys.exit("FlyQ's core was not compiled; to install it interpreted, unset FLYQ_COMPILE")
+    return {path: path.relative_to(output) for path in output.rglob("*.so")}
 
 
 def install(modules: dict[Path, Path], root: Path) -> None:
@@ -76,9 +96,15 @@ def install(modules: dict[Path, Path], root: Path) -> None:
 class AcceleratorHook(BuildHookInterface):
     """Add the compiled modules to a wheel, or to the source tree for an editable install."""
 
+    def dependencies(self) -> list[str]:
+        return self.config["core-requires"] if is_set("FLYQ_COMPILE") else []
+
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        if (core := is_set("FLYQ_COMPILE")) and version == "editable":
+            sys.exit("FLYQ_COMPILE=1 cannot make an editable install, whose compiled core would hide later edits")
         self._work = tempfile.TemporaryDirectory(prefix="flyq-build-")
-        modules = compile_if_possible(Path(self._work.name))
+        work = Path(self._work.name)
+        modules = compile_with_core(work, self.dependencies()) if core else compile_if_possible(work)
         if version == "editable":
             install(modules, ROOT)
         elif modules:

@@ -51,16 +51,18 @@ def digest(*parts: object) -> str:
 def copy_source(work: Path) -> None:
     """Copy the package and the visible types to `work`, so that an edit during the build cannot mix two versions."""
     ignored = shutil.ignore_patterns("__pycache__", "*.so", "*.pyd")
-    for directory in ("flyq", "types"):
+    for directory in ("flyq", "types", "runtime"):
         shutil.rmtree(work / directory, ignore_errors=True)
     shutil.copytree(ROOT / "flyq", work / "flyq", ignore=ignored)
+    # The cache stays valid although each isolated build has mypyc's headers in another directory.
+    shutil.copytree(Path(importlib.util.find_spec("mypyc").origin).with_name("lib-rt"), work / "runtime")
     for name in TYPED_PACKAGES:
         shutil.copytree(Path(importlib.util.find_spec(name).origin).parent, work / "types" / name, ignore=ignored)
 
 
 def translate(*, check: bool = False) -> list[dict[str, Any]]:
     """Translate the listed modules to C in the current directory. Returns the extensions, the library first."""
-    from mypyc.build import mypycify
+    from mypyc.build import include_dir, mypycify
 
     os.environ["MYPYPATH"] = "types"
     paths = [name.replace(".", "/") + ".py" for name in runpy.run_path("flyq/host/compiled_modules.py")["MODULES"]]
@@ -73,7 +75,7 @@ def translate(*, check: bool = False) -> list[dict[str, Any]]:
             "sources": extension.sources,
             # A newer C compiler's warning about generated code must not fail an installation.
             "flags": [flag for flag in extension.extra_compile_args if flag != "-Werror"]
-            + [f"-I{directory}" for directory in sorted(extension.include_dirs)],
+            + sorted(f"-I{directory.replace(include_dir(), 'runtime')}" for directory in extension.include_dirs),
         }
         for extension in extensions
     ]
@@ -81,8 +83,7 @@ def translate(*, check: bool = False) -> list[dict[str, Any]]:
 
 def translate_if_changed() -> list[dict[str, Any]]:
     inputs = sorted([*Path("flyq").rglob("*.py*"), *Path("types").rglob("*.py*"), Path(__file__)])
-    mypy = importlib.metadata.distribution("mypy")
-    key = digest(mypy.version, mypy.locate_file(""), [(path, path.read_bytes()) for path in inputs])
+    key = digest(importlib.metadata.version("mypy"), [(path, path.read_bytes()) for path in inputs])
     record = Path("c", f"{key}.json")
     if not record.exists():
         shutil.rmtree("c", ignore_errors=True)

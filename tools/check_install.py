@@ -1,6 +1,7 @@
-"""Check the FlyQ that is installed for this Python: `python tools/check_install.py [--pure]`.
+"""Check the FlyQ that is installed for this Python: `python tools/check_install.py [--pure | --core]`.
 
-The README's first Python example must run against `flyq dev`. Without `--pure`, every compiled module must load.
+The README's first Python example must run against `flyq dev`. Without `--pure`, the accelerator must load, and with
+`--core` the compiled core too.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import threading
 from pathlib import Path
 
 import flyq
-from flyq.host import accelerator
+from flyq.host import accelerator, compiled_modules
 
 ROOT = Path(__file__).resolve().parents[1]
 README_ADDRESS = "localhost:7171"
@@ -27,6 +28,12 @@ def check_accelerator() -> None:
         sys.exit(f"the accelerator is missing: {accelerator.UNAVAILABLE}")
     for source in sorted((ROOT / "flyq").rglob("*.pyx")):
         importlib.import_module(".".join(source.relative_to(ROOT).with_suffix("").parts))
+
+
+def check_core() -> None:
+    for name in compiled_modules.MODULES:
+        if not importlib.import_module(name).__file__.endswith(".so"):
+            sys.exit(f"{name} is not compiled")
 
 
 def run_example(directory: str) -> None:
@@ -53,11 +60,14 @@ def run_example(directory: str) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--pure", action="store_true")
+    parser.add_argument("--core", action="store_true")
     options = parser.parse_args()
     if Path(flyq.__file__).resolve().parent == ROOT / "flyq":
         sys.exit("this Python imports FlyQ from the source tree; install a wheel instead")
     if not options.pure:
         check_accelerator()
+    if options.core:
+        check_core()
     with tempfile.TemporaryDirectory(prefix="flyq-check-") as directory:
         run_example(directory)
 

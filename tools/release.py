@@ -78,7 +78,7 @@ def build_wheel(python: str, sdist: Path, work: Path, *, pure: bool) -> Path:
     """Build a wheel in `work`, install it there without a compiler and check it."""
     programs = work / "venv/bin"
     run(python, "-m", "venv", programs.parent)
-    mode = {"FLYQ_NO_EXTENSIONS" if pure else "FLYQ_REQUIRE_EXTENSIONS": "1"}
+    mode = {"FLYQ_NO_EXTENSIONS" if pure else "FLYQ_COMPILE": "1"}
     # The link command of a Python from pyenv or conda would put its directory in the modules' library search path.
     mode["LDSHARED"] = f"{os.environ.get('CC', 'cc')} -shared"
     # pip's cache would return the previous wheel of this sdist, whatever its mode.
@@ -91,7 +91,7 @@ def build_wheel(python: str, sdist: Path, work: Path, *, pure: bool) -> Path:
     # Here the cache could supply a dependency that was compiled earlier.
     install = "install", "--no-cache-dir", "--no-compile", wheel
     run(programs / "python", *PIP, *install, PATH=str(programs), CC="false", CXX="false")
-    run(programs / "python", ROOT / "tools/check_install.py", *["--pure"] * pure)
+    run(programs / "python", ROOT / "tools/check_install.py", "--pure" if pure else "--core")
     return wheel
 
 
@@ -148,7 +148,7 @@ def main() -> None:
             print(shutil.move(file, dist))
     build_image(version_of_sdist(files[0]), pythons, options.build_arg)
     if missing := [version for version in VERSIONS if version not in pythons]:
-        print(f"no wheel with the accelerator was built for Python {', '.join(missing)}")
+        print(f"no compiled wheel was built for Python {', '.join(missing)}")
 
 
 if __name__ == "__main__":

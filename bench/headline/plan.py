@@ -30,7 +30,8 @@ class Row(NamedTuple):
     """One measurement.
 
     The action `cross` consumes what the other kind of client (FlyQ's or Kafka's) produced. The system `pure` is FlyQ
-    without the accelerator, and `release` is FlyQ 0.1.0.
+    without the accelerator, `plain` is the source tree while the others run the compiled wheel, and `release` is
+    FlyQ 0.1.0.
     """
 
     setup: Setup

@@ -22,6 +22,7 @@ from bench.headline.records import SHAPES
 from bench.headline.release import release_latency
 from bench.options import Options
 from bench.process import CompilerClock, cpu_seconds, memory_mib
+from bench.source_tree import ROOT
 from bench.stats import latency_ms
 from bench.systems import SYSTEMS
 from bench.systems.system import System, prepared
@@ -180,6 +181,8 @@ class Runner:
             brokers = await self._pools[system].get(setting, lambda: self._running_system(system, setting))
         else:
             options = self._options._replace(accelerator=system != "pure")
+            if system == "plain":
+                options = options._replace(source=str(ROOT))
             brokers = await self._pools[system].get("", lambda: self._start_flyq(options))
         self._pids[system] = brokers.pids
         self.setup_seconds += time.monotonic() - begin

@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -31,8 +32,10 @@ from bench.queues.valkey import CELERY, server_program
 from bench.source_tree import ROOT
 from bench.systems.kafka import Kafka
 from bench.systems.programs import Unavailable, need_python_package, run
+from bench.systems.python import check_optimized, optimized_python
 from bench.table import text_table
 from bench.transactions import plan as transactions
+from flyq import _build
 from flyq.cli.common.runtime import loop_factory
 from flyq.host import accelerator
 
@@ -46,9 +49,10 @@ def arguments() -> argparse.ArgumentParser:
     add("--report", action="store_true", help="publish the saved runs without measuring")
     add("--partial", action="store_true", help="publish even if rows lack valid runs; those rows get no figure")
     add("--supplement", action="store_true", help="measure and add only the sections that the last full run lacks")
-    add("--minutes", type=positive(float), default=45, help="time limit, excluding downloads  [45]")
+    add("--minutes", type=positive(float), default=45, help="time limit, excluding builds and downloads  [45]")
     add("--directory", type=Path, help="data directory, on the disk to measure  [temporary]")
     add("--results", type=Path, help="the file of saved runs  [build/bench/COMMIT.json]")
+    add("--python", help="an interpreter of this minor version, built with PGO  [one on PATH, or conda-forge's]")
     return parser
 
 
@@ -85,9 +89,26 @@ def install(rows: Sequence[headline.Row]) -> dict[str, str]:
         **describe_versions(),
         **kafka,
         "accelerator": "on" if accelerator.ENABLED else "off",
+        "core": "compiled",
         "celery": CELERY.rpartition("=")[2],
         "valkey": run([server_program(), "--version"], ROOT).partition(" sha=")[0],
     }
+
+
+def use_compiled_wheel(args: argparse.Namespace, argv: Sequence[str]) -> None:
+    """Run this command again on the compiled wheel and a Python with PGO, unless it does. Raises `Unavailable`."""
+    if _build.NO_EXTENSIONS:
+        raise Unavailable("the published figures are for the compiled wheel; unset FLYQ_NO_EXTENSIONS")
+    version = sysconfig.get_python_version()
+    if _build.COMPILED_CORE:
+        check_optimized(sys.executable, version)
+        return
+    if args.python:
+        check_optimized(args.python, version)
+    # The command continues in another directory.
+    paths = [f"--{name}={path.absolute()}" for name in ("directory", "results") if (path := getattr(args, name))]
+    launcher = [sys.executable, ROOT / "tools/run_compiled.py", "--python", args.python or optimized_python(version)]
+    os.execv(sys.executable, [*launcher, "-m", "bench.published", *argv, *paths])  # noqa: S606
 
 
 def measure(args: argparse.Namespace, stages: Sequence[Sequence[Group]], path: Path) -> Results:
@@ -153,6 +174,8 @@ def main(argv: Sequence[str]) -> int:
                 print(f"{group.estimate:4.0f} s ", *group.rows)
             print(f"about {sum(group.estimate for group in groups) / 60:.0f} minutes")
             return 0
+        if not args.report:
+            use_compiled_wheel(args, argv)
         results = msgspec.json.decode(path.read_bytes(), type=Results) if args.report else measure(args, stages, path)
     except (OSError, ValueError, Unavailable, msgspec.DecodeError) as error:
         print(f"bench: {error}", file=sys.stderr)

@@ -13,7 +13,7 @@ from bench.headline.plan import Row
 from bench.headline.report import cell
 from bench.published.chart import draw
 from bench.published.comparison import compare
-from bench.published.plan import LINES, SECTIONS, Line, Section
+from bench.published.plan import LINES, PLAIN_INSTALL, SECTIONS, Line, Section
 from bench.published.results import Results
 from bench.source_tree import ROOT
 from bench.table import markdown_table
@@ -57,9 +57,21 @@ def table(section: Section, results: Results) -> str:
     return text
 
 
+def plain_install(results: Results) -> str:
+    if not results.is_compiled:
+        return "All figures on this page are for a plain install, whose core is interpreted."
+    return f"The same small requests, on brokers whose core is interpreted.\n\n{table(PLAIN_INSTALL, results)}"
+
+
+def build(results: Results) -> str:
+    core, pgo = ("compiled", "with") if results.is_compiled else ("interpreted", "without")
+    return f"with its {core} core, on Python {results.versions['python']} {pgo} profile-guided optimization"
+
+
 def headlines(results: Results) -> str:
     rows = [[line.headline, *_cells(results, line, False)] for line in LINES if line.headline]
-    return markdown_table(("One broker, unless stated", "FlyQ", "Kafka", "FlyQ compared"), rows, {1, 2})
+    text = markdown_table(("One broker, unless stated", "FlyQ", "Kafka", "FlyQ compared"), rows, {1, 2})
+    return f"{text}\n\nThese figures are for FlyQ {build(results)}."
 
 
 def environment(results: Results) -> str:
@@ -70,8 +82,8 @@ def environment(results: Results) -> str:
         if name.lower() in versions
     )
     return (
-        f"FlyQ {versions['flyq']} at commit `{versions['commit']}`, with its accelerator and uvloop, on Python "
-        f"{versions['python']}. {others}.\n{machine['cores']} cores of {machine['cpu']}, "
+        f"FlyQ {versions['flyq']} at commit `{versions['commit']}`, {build(results)}, using the accelerator and "
+        f"uvloop. {others}.\n{machine['cores']} cores of {machine['cpu']}, "
         f"{machine['memory_mib'] / 1024:.0f} GiB of memory, {machine['system'].partition('-')[0]}, and "
         f"{machine['filesystem']} on a disk that flushes in {machine['fdatasync_ms']:.2g} ms."
     )
@@ -86,4 +98,5 @@ PARTS = {
     "benchmark headlines": ("README.md", _from_file(headlines)),
     "benchmark environment": (_PAGE, _from_file(environment)),
     **{f"benchmark: {section.title}": (_PAGE, _from_file(partial(table, section))) for section in SECTIONS},
+    f"benchmark: {PLAIN_INSTALL.title}": (_PAGE, _from_file(plain_install)),
 }

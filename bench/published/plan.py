@@ -63,6 +63,10 @@ def _fleet(action: str, setup: Setup) -> Row:
     return Row(setup, action, "flyq", FRANZ_GO)
 
 
+def _plain(line: Line) -> Line:
+    return Line(line.label, line.row._replace(system="plain"), line.reference, line.metric)
+
+
 def _worker(label: str, action: str, client: str) -> Line:
     celery = Row(Setup(partitions=1), action, "valkey", "celery")
     return Line(label, Row(_QUEUE, action, "flyq", client), celery)
@@ -112,6 +116,11 @@ _DEFAULTS = (
     ),
     _on_both("100 producers, 120 partitions", _fleet("produce-100", Setup(3, "default", 120))),
 )
+_PLAIN = (
+    *map(_plain, _SMALL_CLIENTS[:3]),
+    *(_plain(line)._replace(label=f"Three brokers: {line.label}") for line in _DEFAULTS),
+)
+PLAIN_INSTALL = Section("A plain install", "Kafka", _PLAIN)
 _QUEUES = (
     _worker("64 jobs at a time, asyncio", "concurrent", "async"),
     _worker("64 jobs at a time, threads", "concurrent", "sync"),
@@ -145,6 +154,7 @@ SECTIONS = (
     Section("confluent-kafka on both brokers", "Kafka", _CONFLUENT),
     Section("Many small clients", "Kafka", _SMALL_CLIENTS),
     Section("Three brokers with their defaults", "Kafka", _DEFAULTS),
+    PLAIN_INSTALL,
     Section("Work queues", "Celery", _QUEUES),
     Section("Isolated handlers", "Celery", _POOLS),
     Section("Django tasks", "Celery", _DJANGO),
@@ -168,9 +178,9 @@ NEW_JVM_WARM_UP = {1: 35, 3: 300}
 STAGES = (
     (
         # Workloads with many requests come first, because they warm up the code that all requests share.
-        Group(_rows("1n-os", "produce-100"), 75, warm_up=35),
-        Group(_rows("1n-fsync", "produce-100"), 35, warm_up=6),
-        Group(_rows("1n", "commit-50"), 45, warm_up=15),
+        Group(_rows("1n-os", "produce-100"), 90, warm_up=35),
+        Group(_rows("1n-fsync", "produce-100"), 50, warm_up=6),
+        Group(_rows("1n", "commit-50"), 60, warm_up=15),
         Group(_rows("1n", "follow-20-500"), 40, warm_up=15, seconds=2),
         Group(_rows("1n", "replay-4"), 40, warm_up=8, seconds=2),
         Group(_rows("1n", "paced-end-to-end"), 40, warm_up=8),
@@ -188,8 +198,8 @@ STAGES = (
     (Group(_rows("3n", "start"), 20), Group(_rows("3n", "paced"), 20)),
     (
         # After one minute of small requests, three JVMs on two cores have only half of their final rate.
-        Group(_rows("3n-default-12p", "produce-100"), 380, warm_up=300, idle_polling=False),
-        Group(_rows("3n-default-120p", "produce-100"), 130, warm_up=60, idle_polling=False),
+        Group(_rows("3n-default-12p", "produce-100"), 400, warm_up=300, idle_polling=False),
+        Group(_rows("3n-default-120p", "produce-100"), 150, warm_up=60, idle_polling=False),
         Group(_rows("3n-os", "produce"), 230, warm_up=150),
         Group(_rows("3n-fsync", "produce"), 65, warm_up=12),
         Group(_rows("3n", "consume"), 65, warm_up=8),

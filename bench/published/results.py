@@ -73,6 +73,11 @@ class Results(msgspec.Struct, omit_defaults=True):
     supplement: Results | None = None
     """The runs of sections that were added later, from another commit."""
 
+    @property
+    def is_compiled(self) -> bool:
+        """Whether the brokers ran the compiled wheel, and all Python code an interpreter built with PGO."""
+        return self.versions.get("core") == "compiled"
+
     def add(self, row: Row, run: Run) -> None:
         self.runs.setdefault(str(row), []).append(run)
 

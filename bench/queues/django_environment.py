@@ -8,7 +8,8 @@ from pathlib import Path
 
 from bench.queues.valkey import CELERY
 from bench.source_tree import ROOT
-from bench.systems.programs import Unavailable, cached, run
+from bench.systems.programs import cached, run
+from bench.systems.python import optimized_python
 
 PYTHON, DJANGO = "3.13", "6.1.4"
 
@@ -19,11 +20,7 @@ def django_python() -> str:
     packages = [f"django=={DJANGO}", CELERY, *project["dependencies"], *project["optional-dependencies"]["fast"]]
 
     def fetch(directory: Path) -> None:
-        try:
-            run([f"python{PYTHON}", "-m", "venv", "env"], directory)
-        except (OSError, Unavailable):
-            options = "--yes", f"--prefix={directory}/env", "--override-channels", "--channel=conda-forge"
-            run(["micromamba", "create", *options, f"python={PYTHON}", "pip"], directory)
+        run([optimized_python(PYTHON), "-m", "venv", "env"], directory)
         run([f"{directory}/env/bin/python", "-m", "pip", "install", "--no-compile", *packages], directory)
 
-    return str(cached(f"django-python{PYTHON}-{zlib.crc32(repr(packages).encode()):08x}", fetch) / "env/bin/python")
+    return str(cached(f"django-pgo{PYTHON}-{zlib.crc32(repr(packages).encode()):08x}", fetch) / "env/bin/python")

@@ -41,6 +41,7 @@ async def measure_pool(job: Job, directory: Path) -> Sample:
         environment |= {
             "FLYQ_BOOTSTRAP_SERVERS": job.address,
             "FLYQ_NO_EXTENSIONS": "1",
+            "PYTHONPATH": str(ROOT),
             "BENCH_TASK_PREFIX": job.topic,
         }
         await _enqueue(job, [python, "-m", "bench.queues.pool_django"], environment)

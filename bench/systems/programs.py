@@ -58,13 +58,14 @@ def need_python_package(package: str) -> None:
 
 
 def python_environment(package: str) -> Path:
-    """Return a virtual environment with a package."""
+    """Return a virtual environment of this interpreter with a package."""
 
     def fetch(directory: Path) -> None:
         run([sys.executable, "-m", "venv", str(directory)], directory)
         run([str(directory / "bin" / "python"), "-m", "pip", "install", "--quiet", package], directory)
 
-    return cached(f"{package}-python{sys.version_info[0]}.{sys.version_info[1]}", fetch)
+    build = hashlib.sha256(sys.version.encode()).hexdigest()[:8]
+    return cached(f"{package}-python{sys.version_info[0]}.{sys.version_info[1]}-{build}", fetch)
 
 
 def maven_jars(group: str, artifact: str, version: str) -> Path:

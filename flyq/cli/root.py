@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from flyq import _build
 from flyq.cli.common.exit_codes import EXIT_CODES, FAILED, INTERRUPTED, OK, USAGE, exit_code_of
 from flyq.cli.common.file_errors import STANDARD_OUTPUT, naming_file
 from flyq.cli.common.lazy import LazyGroup
@@ -60,8 +61,27 @@ class _Root(LazyGroup):
             raise _PipeClosed from None
 
 
+def _show_version(ctx: click.Context, _: click.Parameter, wanted: bool) -> None:
+    if wanted and not ctx.resilient_parsing:
+        from flyq.host import accelerator
+
+        click.echo(f"flyq {__version__}")
+        # Programs parse standard output.
+        core = "compiled" if _build.COMPILED_CORE else "interpreted"
+        click.echo(f"{core} core, {'with' if accelerator.ENABLED else 'without'} the accelerator", err=True)
+        ctx.exit()
+
+
 @click.group("flyq", cls=_Root, lazy_commands=COMMANDS, context_settings=CONTEXT, epilog=EXIT_CODES)
-@click.version_option(__version__, "-V", "--version", message="flyq %(version)s")
+@click.option(
+    "-V",
+    "--version",
+    is_flag=True,
+    expose_value=False,
+    is_eager=True,
+    callback=_show_version,
+    help="Show the version and exit.",
+)
 def root() -> None:
     """FlyQ: a replicated log broker for Python.
 

@@ -7,11 +7,12 @@ all of these modules are built or none is. `FLYQ_NO_EXTENSIONS=1` selects the Py
 from __future__ import annotations
 
 import importlib
-import os
+
+from flyq import _build
 
 
 def _unavailable() -> str | None:
-    if os.environ.get("FLYQ_NO_EXTENSIONS", "") not in ("", "0"):
+    if _build.NO_EXTENSIONS:
         return "FLYQ_NO_EXTENSIONS is set"
     try:
         importlib.import_module("flyq.host._compiled")

@@ -6,6 +6,8 @@ import os
 import sys
 from collections.abc import Sequence
 
+from flyq import _build
+
 _FLAGS = {
     "optimize": "O",
     "dont_write_bytecode": "B",
@@ -49,11 +51,13 @@ def program_command() -> list[str] | None:
 def module_environment() -> dict[str, str]:
     """Return the environment for the child process.
 
-    `FLYQ_*` variables are removed because they may hold secrets. `PYTHON*` variables are removed if this interpreter
-    was started with an option that ignores them (-E or -I).
+    `FLYQ_*` variables are removed because they may hold secrets, but the child runs the same build. `PYTHON*` variables
+    are removed if this interpreter was started with an option that ignores them (-E or -I).
     """
     dropped = (_SECRET_PREFIX, "PYTHON") if sys.flags.ignore_environment else (_SECRET_PREFIX,)
     environment = {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
+    if _build.NO_EXTENSIONS:
+        environment["FLYQ_NO_EXTENSIONS"] = "1"
     # Drop empty entries, which `PYTHONPATH=$PYTHONPATH:x` can leave: Python reads them as the working directory.
     path = [entry for entry in environment.pop("PYTHONPATH", "").split(os.pathsep) if entry]
     if not sys.flags.safe_path and sys.path[:1] == [_PACKAGE_PARENT]:

@@ -12,6 +12,7 @@ from tests.support.commands import ROOT
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 EXTRAS = PROJECT["project"]["optional-dependencies"]
+CORE_REQUIRES = PROJECT["tool"]["hatch"]["build"]["targets"]["wheel"]["hooks"]["custom"]["core-requires"]
 HASH = re.compile(r"--hash=sha256:[0-9a-f]{64}")
 
 
@@ -35,7 +36,7 @@ def pinned(name: str) -> dict[str, str]:
             "requirements.txt",
             [*PROJECT["project"]["dependencies"], *EXTRAS["fast"], *EXTRAS["schema"], *EXTRAS["cloud"]],
         ),
-        ("requirements-build.txt", [*PROJECT["build-system"]["requires"], "setuptools"]),
+        ("requirements-build.txt", [*PROJECT["build-system"]["requires"], *CORE_REQUIRES]),
     ],
 )
 def test_everything_is_pinned(name: str, wanted: list[str]) -> None:

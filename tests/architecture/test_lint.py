@@ -37,6 +37,12 @@ def test_mypy_strict() -> None:
     assert code == 0, printed
 
 
+@pytest.mark.slow
+def test_the_core_translates_to_c() -> None:
+    result = subprocess.run([sys.executable, ROOT / "tools/build_core.py", "--check"], capture_output=True, text=True)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
 HANDLER_IMPORTS = """\
 from flyq.broker.services.policies import audit
 from flyq.broker.services.policies import quotas

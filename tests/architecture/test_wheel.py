@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import importlib.metadata
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -50,6 +52,7 @@ def installed(dist: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
         "install",
         "--no-index",
         "--no-deps",
+        "--no-compile",
         "-q",
         wheel,
     )
@@ -104,6 +107,30 @@ def test_without_a_compiler_a_release_fails(tmp_path: Path, monkeypatch) -> None
     with pytest.raises(AssertionError, match="missing-compiler"):
         run(sys.executable, "-m", "build", "--no-isolation", "--wheel", "--outdir", tmp_path, ROOT)
     assert not list(tmp_path.glob("*.whl"))
+
+
+@pytest.mark.parametrize(
+    ("hook", "variables", "message"),
+    [
+        ("build_wheel", {"CC": "missing-compiler"}, "FLYQ_COMPILE=1 needs|needs a C compiler"),
+        ("build_wheel", {"FLYQ_NO_EXTENSIONS": "1"}, "contradict each other"),
+        ("build_editable", {}, "cannot make an editable install"),
+    ],
+)
+def test_a_build_that_cannot_compile_the_core_fails(tmp_path: Path, hook: str, variables: dict, message: str) -> None:
+    command = [sys.executable, "-c", f"from hatchling import build; build.{hook}({str(tmp_path)!r})"]
+    env = os.environ | {"FLYQ_COMPILE": "1", "FLYQ_NO_EXTENSIONS": ""} | variables
+    done = subprocess.run(command, cwd=ROOT, env=env, capture_output=True, text=True)
+    assert done.returncode and re.search(message, done.stderr)
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("core", [False, True])
+def test_only_a_compiled_build_downloads_mypy(core: bool) -> None:
+    code = "from hatchling import build; print(*build.get_requires_for_build_wheel())"
+    env = os.environ | {"FLYQ_COMPILE": str(int(core))}
+    required = subprocess.check_output([sys.executable, "-c", code], cwd=ROOT, env=env, text=True).split()
+    assert (f"mypy=={importlib.metadata.version('mypy')}" in required) == bool(required) == core
 
 
 def test_the_installed_wheel_runs_the_readme_example(dist: Path, installed: Path) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 from tests.chaos.context import FaultContext, NoEffect, log_tail
 from tests.chaos.schedule import Step
 from tests.support.cluster import Node
-from tests.support.commands import ROOT, environment
+from tests.support.commands import CHECKOUT, environment
 
 JUMPS = (-86_400.0, -3600.0, -5.0, 5.0, 3600.0, 86_400.0)
 
@@ -150,7 +150,7 @@ async def rolling_upgrade(context: FaultContext, step: Step) -> None:
 def _previous_version_env(directory: Path) -> dict[str, str]:
     """Unpack the previous commit and return the variables that run it. Raises `NoEffect` without Git history."""
     if not directory.exists():
-        result = subprocess.run(["git", "-C", ROOT, "archive", "HEAD^", "flyq"], capture_output=True, check=False)
+        result = subprocess.run(["git", "-C", CHECKOUT, "archive", "HEAD^", "flyq"], capture_output=True, check=False)
         if result.returncode:
             raise NoEffect(f"there is no previous commit: {result.stderr.decode().strip()}")
         directory.mkdir()

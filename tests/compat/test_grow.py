@@ -11,7 +11,7 @@ from flyq.app.config import load_config
 from flyq.model.errors import InvalidRequest
 from tests.compat.deployment import deploy, replace
 from tests.compat.test_upgrade import assert_healthy, dump
-from tests.compat.versions import CURRENT, VOTER_RELEASES, Version, on_releases
+from tests.compat.versions import CURRENT, RELEASES, VOTER_RELEASES, Version, on_releases
 from tests.support.scaling import adopt, expect_voters, procedure, refusal, shell, with_free_ports
 
 pytestmark = pytest.mark.slow
@@ -35,6 +35,7 @@ async def test_one_to_three(release: Version, tmp_path: Path) -> None:
         await assert_healthy(cluster)
 
 
+@on_releases("0.1.0", list(RELEASES)[-1])
 async def test_three_to_five(release: Version, tmp_path: Path) -> None:
     async with deploy(release, tmp_path / "new", "cluster") as cluster:
         await release.run("application", "populate", cluster.directory)

@@ -18,7 +18,8 @@ from tests.compat.deployment import deploy, start
 from tests.compat.versions import CURRENT, TIMEOUT, Version
 
 PROJECT = tomllib.loads((CURRENT.root / "pyproject.toml").read_text())["project"]
-EXTRAS = [line for extra, lines in PROJECT["optional-dependencies"].items() if extra != "dev" for line in lines]
+TOOLS = ("dev", "docs", "fuzz")
+EXTRAS = [line for extra, lines in PROJECT["optional-dependencies"].items() if extra not in TOOLS for line in lines]
 
 pytestmark = [
     pytest.mark.privileged,

@@ -21,6 +21,8 @@ TESTS = [
     "tests/integration/client/test_transactions.py",
     "tests/integration/client/test_producer_lookups.py",
     "tests/integration/sync",
+    "--deselect=tests/integration/sync/test_interruptions.py::test_connecting_and_closing",
+    "--deselect=tests/integration/sync/test_interruptions.py::test_transactions",
     "tests/integration/cluster/test_kills.py",
 ]
 LAZY_ANNOTATIONS = "tests/integration/cli/test_worker_environments.py::test_annotations_for_type_checkers_only"

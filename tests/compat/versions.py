@@ -16,9 +16,10 @@ from typing import Any
 
 import pytest
 
+import flyq
 from flyq.version import __version__
 from tests.compat.fork_servers import forking_from
-from tests.support.commands import ROOT, environment
+from tests.support.commands import CHECKOUT, environment
 from tests.support.once import BuildOnce
 from tests.support.warm_process import WarmProcess
 
@@ -107,7 +108,7 @@ class Version:
             return process.returncode, output.read()
 
 
-CURRENT = Version(ROOT)
+CURRENT = Version(Path(flyq.__file__).parents[1])
 
 
 def on_releases(*names: str) -> pytest.MarkDecorator:
@@ -123,7 +124,7 @@ def shared_release(build_once: BuildOnce, name: str) -> Version:
 def extract_release(target: Path, name: str) -> Version:
     """Extract the released package and chart. Without the commit, skip the test, or fail it in CI."""
     commit = RELEASES[name]
-    command = ["git", "-C", ROOT, "archive", commit, "flyq", "deploy"]
+    command = ["git", "-C", CHECKOUT, "archive", commit, "flyq", "deploy"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True)
     except (FileNotFoundError, subprocess.CalledProcessError) as error:

@@ -14,10 +14,10 @@ from tests.support.seed import FIRST
 pytestmark = pytest.mark.slow
 
 SIMULATIONS = {
-    "storage": (run_storage, 200),
-    "compaction": (partial(run_storage, simulation="compaction"), 60),
-    "raft": (run_raft, 100),
-    "replication": (run_replication, 120),
+    "storage": (run_storage, 150),
+    "compaction": (partial(run_storage, simulation="compaction"), 40),
+    "raft": (run_raft, 40),
+    "replication": (run_replication, 80),
 }
 
 

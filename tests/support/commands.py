@@ -15,6 +15,8 @@ from pathlib import Path
 from typing import IO, NamedTuple
 
 ROOT = Path(__file__).parents[2]
+CHECKOUT = Path(__file__).resolve().parents[2]
+"""The repository. On the compiled wheel, `ROOT` only has links to some of its directories."""
 START_SECONDS = 60
 
 

@@ -61,7 +61,7 @@ def build_image(engine: DockerEngine, context: Path, *options: str, tag: str = I
     shutil.copytree(WHEELS, context / "wheels")
     for name in (".dockerignore", "pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, context)
-    arguments = ["--build-arg", f"BASE={BASE}", "--build-arg", "WHEELS=wheels"]
+    arguments = ["--build-arg", f"BASE={BASE}", "--build-arg", "WHEELS=wheels", "--build-arg", "COMPILE=0"]
     engine.docker("build", "-f", "deploy/Dockerfile", "-t", tag, *arguments, *options, ".", cwd=context)
 
 

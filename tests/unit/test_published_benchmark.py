@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import re
+import sysconfig
 from collections.abc import AsyncGenerator, Iterable
 from pathlib import Path
 from types import SimpleNamespace
@@ -106,6 +107,25 @@ def test_a_supplement_adds_a_section_and_names_its_commit(tmp_path: Path, monkey
     assert command.publish(added, partial=False, supplement=True) == 0
     assert re.search(r"777/s.*at commit `abc`", page.table(section, page.load(path)), re.DOTALL)
     assert page.table(SECTIONS[0], page.load(path)) == page.table(SECTIONS[0], full)
+
+
+def test_a_full_run_names_its_build_and_machine_once() -> None:
+    old = page.load()
+    new = Results(old.machine, old.versions | {"core": "compiled"}, {str(row): [make_run(7)] * 3 for row in ROWS})
+    assert re.search(r"compiled core, on Python \S+ with profile", page.headlines(new))
+    assert "".join([page.environment(new), *(page.table(one, new) for one in SECTIONS)]).count(" cores of ") == 1
+    assert page.plain_install(new).count("| 7/s") == 10 and "A plain install" in draw(new)
+    del new.versions["core"]
+    assert re.search(r"interpreted core, on Python \S+ without profile", page.headlines(new))
+    assert "|" not in page.plain_install(new) and "A plain install" not in draw(new)
+
+
+def test_a_python_without_pgo_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch) -> None:
+    monkeypatch.setattr("flyq._build.NO_EXTENSIONS", False)
+    (python := tmp_path / "python").write_text(f"#!/bin/sh\necho {sysconfig.get_python_version()} --enable-shared\n")
+    python.chmod(0o700)
+    assert command.main(["--smoke", f"--python={python}"]) == 2
+    assert "profile-guided optimization" in capsys.readouterr().err
 
 
 def test_every_row_is_measured_once_and_beside_its_reference() -> None:

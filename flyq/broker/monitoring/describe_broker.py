@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Executor
 from typing import NamedTuple
 
+from flyq import _build
 from flyq.broker.monitoring.health import HealthFacts, not_healthy
 from flyq.broker.services.context import LogContext
 from flyq.broker.settings import BrokerSettings
@@ -89,6 +90,7 @@ class BrokerDescriber:
                 reasons=[ReasonInfo(code, text[:1000]) for code, text in not_healthy(facts)],
                 accelerator=accelerator.ENABLED,  # whether the compiled extension is in use
                 expired=context.metrics.topics_with_expired_records(),
+                compiled_core=_build.COMPILED_CORE,
             ),
             (metrics,) if metrics else (),
         )

@@ -158,6 +158,17 @@ def accelerators(facts: Facts) -> Iterator[Finding]:
         yield Finding(INFO, codes.ACCELERATOR, "accelerator", f"not in use on broker {abbreviate(pure_python)}", advice)
 
 
+def builds(facts: Facts) -> Iterator[Finding]:
+    """Report which brokers run the compiled core."""
+    brokers: dict[str, list[str]] = {}
+    for broker_id, broker in sorted(facts.brokers.items()):
+        if broker.about:
+            brokers.setdefault("compiled" if broker.about.compiled_core else "interpreted", []).append(str(broker_id))
+    if brokers:
+        seen = "; ".join(f"{build} on broker {abbreviate(ids)}" for build, ids in sorted(brokers.items()))
+        yield Finding(OK, codes.ACCELERATOR, "core", seen)
+
+
 def _by_broker(facts: Facts) -> dict[int, Probe]:
     return {probe.broker_id: probe for probe in (*facts.bootstrap, *facts.advertised) if probe.broker_id is not None}
 

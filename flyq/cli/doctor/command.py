@@ -30,6 +30,7 @@ CHECKS = (
     brokers.listeners,
     brokers.versions,
     brokers.accelerators,
+    brokers.builds,
     brokers.brokers,
     cluster.raft,
     cluster.partitions,

@@ -73,6 +73,7 @@ class DescribeBrokerResponse(Message):
         reasons: Why the broker needs attention; empty if it is healthy.
         accelerator: Whether the optional compiled extension is in use.
         expired: Per topic, the records that were already older than `retention.ms` when they arrived.
+        compiled_core: Whether the broker runs the compiled core instead of its source.
     """
 
     broker_id: int
@@ -100,3 +101,4 @@ class DescribeBrokerResponse(Message):
     reasons: list[ReasonInfo] = field(default_factory=list)
     accelerator: bool = False
     expired: list[ExpiredInfo] = field(default_factory=list)
+    compiled_core: bool = False

@@ -68,7 +68,7 @@ def test_examples(tmp_path, build_once, origin):
     examples = shutil.copytree(ROOT / "examples", tmp_path / "examples", ignore=_BUILT)
     directories = [path for path in examples.iterdir() if path.is_dir()]
     assert directories
-    if origin == "git_url":  # this example kills a cluster's brokers for a while, which one installation is enough for
-        directories.remove(examples / "exactly_once_ledger")
+    if origin == "git_url":  # one example shows that this installation works too
+        directories = [min(set(directories) - {examples / "exactly_once_ledger"})]
     for directory in directories:
         run(directory, python, "-c", _PYTEST, PYTHONDONTWRITEBYTECODE="")

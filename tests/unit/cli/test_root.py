@@ -12,6 +12,7 @@ import pytest
 
 from flyq.cli.common.exit_codes import MEANINGS
 from flyq.cli.root import COMMANDS, root, run
+from flyq.host import accelerator
 from flyq.model.errors import BrokerUnreachable, FlyqError, UnknownTopic
 from flyq.version import __version__
 from tests.support.closed_port import CLOSED_ADDRESS
@@ -52,7 +53,8 @@ def test_simple_commands_import_few_modules(arguments: list[str]) -> None:
 
 def test_version() -> None:
     done = flyq("--version")
-    assert (done.returncode, done.stdout, done.stderr) == (0, f"flyq {__version__}\n", "")
+    build = f"interpreted core, {'with' if accelerator.ENABLED else 'without'} the accelerator\n"
+    assert (done.returncode, done.stdout, done.stderr) == (0, f"flyq {__version__}\n", build)
 
 
 def test_help_lists_every_command_and_exit_code() -> None:

@@ -388,4 +388,10 @@ def test_a_missing_accelerator_is_reported_but_is_no_problem():
     assert [(finding.seen, finding.is_problem) for finding in found] == [
         ("not in use here: it was not built", False),
         ("not in use on broker 2", False),
+        ("interpreted on broker 2", False),
     ]
+
+
+def test_the_build_of_each_broker_is_reported():
+    brokers = {number: BrokerFacts(about=about(compiled_core=number != 2)) for number in (1, 2, 3)}
+    assert "compiled on broker 1, 3; interpreted on broker 2" in [one.seen for one in findings(Facts(brokers=brokers))]

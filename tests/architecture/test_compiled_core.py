@@ -1,0 +1,78 @@
+"""The rules for the modules in `flyq/host/compiled_modules.py`."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import pkgutil
+import subprocess
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+import flyq
+from flyq.host.compiled_modules import MODULES
+from flyq.storage.journal import router
+from tests.compat.signatures import public_paths
+from tests.support import compiled
+from tests.support.commands import ROOT, environment
+
+CLIENT = """
+import importlib, pathlib, sys, flyq
+
+for package in ("client", "sync", "outbox", "tasks"):
+    for path in sorted(pathlib.Path("flyq", package).rglob("*.py")):
+        if not any("django" in part for part in path.parts) and path.stem != "__main__":
+            importlib.import_module(".".join(path.with_suffix("").parts).removesuffix(".__init__"))
+for name in dir(flyq):
+    getattr(flyq, name)
+print(*sys.modules)
+"""
+
+
+def test_no_compiled_module_has_a_coroutine() -> None:
+    """In mypyc 2.5.0, a coroutine that awaits in `finally` can raise another coroutine's exception."""
+    assert not [
+        f"{name}.{node.name}"
+        for name in MODULES
+        for node in ast.walk(ast.parse((ROOT / f"{name.replace('.', '/')}.py").read_text()))
+        if isinstance(node, ast.AsyncFunctionDef)
+    ]
+
+
+@pytest.mark.slow
+def test_nothing_public_is_compiled() -> None:
+    """Users could neither subclass nor patch it."""
+    types = [line for line in (ROOT / "tests/compat/public_types.txt").read_text().splitlines() if line[:4] == "flyq"]
+    found = {path: pkgutil.resolve_name(path) for path in [*public_paths(flyq.__version__), *types]}
+    for module in (flyq, flyq.codecs, flyq.errors, flyq.plugins, flyq.sync, pkgutil.resolve_name("flyq.testing")):
+        found |= {f"{module.__name__}.{name}": getattr(module, name) for name in dir(module) if name[0] != "_"}
+    assert not [
+        path
+        for path, value in found.items()
+        for part in getattr(value, "__mro__", [value])
+        if (part.__name__ if inspect.ismodule(part) else getattr(part, "__module__", None)) in MODULES
+    ]
+
+
+@pytest.mark.slow
+def test_the_client_loads_no_compiled_module() -> None:
+    loaded = subprocess.check_output([sys.executable, "-c", CLIENT], cwd=ROOT, env=environment(), text=True).split()
+    assert "flyq.client.producer.producer" in loaded
+    assert not set(loaded) & set(MODULES)
+
+
+def test_the_process_shim_can_patch_compiled_brokers() -> None:
+    assert not compiled.is_ignored(router, "OVERLAPS")
+
+
+def test_patches_that_compiled_code_ignores_are_recognized(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(compiled, "MODULES", (router.__name__,))
+    monkeypatch.setattr(compiled, "_final_names", lambda: {"flyq": ["LIMIT", "UNUSED"]})
+    monkeypatch.setattr(compiled, "_compiled_words", lambda: {"LIMIT"})
+    monkeypatch.setattr(router, "Native", native := type("Native", (), {"__module__": router.__name__}), raising=False)
+    for target, name in ((router, "LIMIT"), (flyq, "LIMIT"), (router, "Native"), (native, "a"), (native(), "a")):
+        assert compiled.is_ignored(target, name)
+    for target, name in ((router, "OVERLAPS"), (flyq, "UNUSED"), (SimpleNamespace(), "LIMIT")):
+        assert not compiled.is_ignored(target, name)

@@ -1,0 +1,84 @@
+"""A pytest plugin that marks the tests for the compiled wheel, and refuses patches that compiled code would ignore."""
+
+import functools
+import inspect
+import re
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+import flyq
+from flyq.host.compiled_modules import MODULES
+
+TESTS = (
+    "tests/chaos/test_chaos.py",
+    "tests/chaos/test_scaling.py",
+    "tests/compat/test_upgrade.py",
+    "tests/fuzz/test_fuzz.py::test_mutated_inputs_raise_only_allowed_errors",
+    "tests/integration/broker/test_build.py",
+    "tests/integration/cluster",
+    "tests/integration/kafka",
+    "tests/sim/test_compaction_crashes.py",
+    "tests/sim/test_journal_crashes.py::test_acknowledged_records_survive",
+    "tests/sim/test_seeds.py",
+    "tests/sim/test_storage_crashes.py",
+    "tests/sim/test_transaction_log_crashes.py",
+)
+"""These run on the compiled wheel, unless they use the `monkeypatch` fixture or are marked `interpreted`."""
+PACKAGE = Path(flyq.__file__).parent
+
+
+@functools.cache
+def _final_names():
+    """Return the names of each module's `Final` constants."""
+    return {
+        ".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts): names
+        for path in PACKAGE.rglob("*.py")
+        if (names := re.findall(r"^(\w+): Final\b", path.read_text("utf-8"), re.MULTILINE))
+    }
+
+
+@functools.cache
+def _compiled_words():
+    paths = (PACKAGE.parent / f"{name.replace('.', '/')}.py" for name in MODULES)
+    return {word for path in paths for word in re.findall(r"\w+", path.read_text("utf-8"))}
+
+
+def is_ignored(target, name):
+    """Whether compiled code may ignore a patch. It binds constants, its own functions and their methods early."""
+    if not inspect.ismodule(target):
+        return (target if inspect.isclass(target) else type(target)).__module__ in MODULES
+    if target.__name__ not in MODULES:
+        return name in _final_names().get(target.__name__, ()) and name in _compiled_words()
+    value = getattr(target, name, None)
+    is_final = any(name in names for names in _final_names().values())
+    return is_final or (callable(value) and getattr(value, "__module__", None) in MODULES)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    for item in items:
+        patches = "monkeypatch" in getattr(item, "fixturenames", ()) or item.get_closest_marker("interpreted")
+        if item.nodeid.startswith(TESTS) and not patches:
+            item.add_marker("compiled")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item):
+    """Check the patches of these tests on the source too, which needs no build."""
+    if not item.get_closest_marker("compiled"):
+        return (yield)
+    get_original = mock._patch.get_original
+
+    def checked(patch):
+        if is_ignored(target := patch.getter(), patch.attribute):
+            pytest.fail(f"compiled code ignores a patch of {patch.attribute} in {target!r}; mark the test interpreted")
+        return get_original(patch)
+
+    with mock.patch.object(mock._patch, "get_original", checked):
+        return (yield)
+
+
+if __name__ == "__main__":
+    print(*TESTS)
