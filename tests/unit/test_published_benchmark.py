@@ -40,7 +40,7 @@ def make_run(value: float = 1, **changes: Any) -> Run:
 
 def make_results(own: Iterable[float] = (), kafka: Iterable[float] = ()) -> Results:
     runs = {str(OWN): list(map(make_run, own)), str(KAFKA): list(map(make_run, kafka))}
-    return Results({}, {"commit": "abc", "accelerator": "on"}, runs)
+    return Results({}, {"commit": "abc", "accelerator": "on", "python": "3.11"}, runs)
 
 
 @pytest.mark.parametrize(
