@@ -43,7 +43,7 @@ def test_the_acks_type_lists_the_accepted_values() -> None:
 
 def test_importing_the_package_does_not_import_the_client() -> None:
     modules = python("-c", "import flyq, sys; print(*sys.modules)").split()
-    assert {name for name in modules if name.startswith("flyq.")} == {"flyq._aliases", "flyq.version"}
+    assert {name for name in modules if name.startswith("flyq.")} == {"flyq._aliases", "flyq._build", "flyq.version"}
     assert "asyncio" not in modules
 
 
