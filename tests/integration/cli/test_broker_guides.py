@@ -155,6 +155,8 @@ def test_a_permanent_broker(path, tmp_path):
         password = (tmp_path / "shop.secret").read_text().strip()
         with connect(address, password=password, **login) as client, client.producer() as producer:
             assert producer.send_and_wait("orders", b"tea").offset == 0
+            with client.consumer("orders", group_id="shop", auto_offset_reset="earliest") as consumer:
+                assert consumer.getone().value == b"tea"
     finally:
         machine.stop()
     assert found == shown
