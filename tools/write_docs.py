@@ -6,6 +6,7 @@ Each part is between `<!-- begin: NAME -->` and `<!-- end: NAME -->`; a test che
 from __future__ import annotations
 
 import json
+import posixpath
 import re
 import sys
 import textwrap
@@ -211,6 +212,18 @@ def metrics(sections: Mapping[str, Iterable[Metric]] = SECTIONS) -> str:
     return "\n".join(parts).replace("|  |", "| |")
 
 
+def plain_links(text: str) -> str:
+    """Replace each runbook link with its text and target, because the dashboard does not serve the manual."""
+
+    def plain(link: re.Match[str]) -> str:
+        label, target = link.groups()
+        if "://" not in target:
+            target = posixpath.normpath(f"docs/runbook.md{target}" if target.startswith("#") else f"docs/{target}")
+        return f"{label} (`{target}`)"
+
+    return re.sub(r"\[([^][]+)\]\(([^)\s]+)\)", plain, text)
+
+
 def runbook() -> str:
     """Return the runbook as JSON for the dashboard. An entry is a list of paragraphs and bullet lists."""
     found: dict[str, list[str | list[str]]] = {}
@@ -218,7 +231,7 @@ def runbook() -> str:
         code, _, text = section.partition("\n")
         entry: list[str | list[str]] = []
         for line in re.split(r"\n(?=\n|- )", re.split(r"^## ", text, flags=re.MULTILINE)[0]):
-            words = " ".join(line.split())
+            words = plain_links(" ".join(line.split()))
             if words.startswith("- "):
                 if not entry or isinstance(entry[-1], str):
                     entry.append([])

@@ -6,8 +6,10 @@ import { MAX_LISTED_PER_KIND, CRITICAL_CODES, linkFor, state } from "./status.js
 
 let runbook = null;
 
-/** Render the backtick spans of a runbook paragraph as code. */
-const inline = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
+const codeSpans = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
+
+/** Render the bold and backtick spans of a runbook paragraph. */
+const inline = (text) => text.split("**").flatMap((part, index) => (index % 2 ? h("strong", {}, codeSpans(part)) : codeSpans(part)));
 
 async function advice(code, node) {
   runbook ??= get("runbook.json");
