@@ -95,7 +95,15 @@ def c_compiler() -> list[str]:
     """The command that compiles an extension's C file. Exits if it does not work, since translating takes long."""
     command = [
         *shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC")),
-        *["-fPIC", "-fwrapv", "-fno-plt", "-DNDEBUG", "-w", f"-I{sysconfig.get_path('include')}"],
+        *[
+            "-fPIC",
+            "-fwrapv",
+            "-fno-plt",
+            "-fvisibility=hidden",
+            "-DNDEBUG",
+            "-w",
+            f"-I{sysconfig.get_path('include')}",
+        ],
         *shlex.split(os.environ.get("CFLAGS", "")),
     ]
     try:

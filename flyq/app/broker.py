@@ -44,8 +44,8 @@ from flyq.security.validation.isolation import ValidationSettings
 from flyq.storage.datadir.directory import is_journal_announced
 
 if TYPE_CHECKING:
+    from flyq.kafka.broker import KafkaBroker
     from flyq.kafka.listener import KafkaListener
-    from flyq.kafka.session import KafkaBroker
 
 _log = logging.getLogger("flyq.broker")
 
@@ -307,7 +307,7 @@ class Broker:
         return endpoints
 
     def _kafka_broker(self, core: BrokerCore) -> KafkaBroker:
-        from flyq.kafka.session import KafkaBroker, KafkaSettings
+        from flyq.kafka.broker import KafkaBroker, KafkaSettings
 
         kafka, listen = self._config.kafka, self._config.listen
         # With no address to advertise, Kafka clients are given the address that they connected to.

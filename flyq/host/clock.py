@@ -29,7 +29,7 @@ class Clock(Protocol):
 
 BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 boot_time = partial(time.clock_gettime, BOOT_CLOCK)
-"""`SystemClock.monotonic` without the cost of a Python call, for per-record loops."""
+"""`SystemClock.monotonic`, which costs no Python call."""
 
 
 class SystemClock:
@@ -38,5 +38,4 @@ class SystemClock:
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
 
-    def monotonic(self) -> float:
-        return time.clock_gettime(BOOT_CLOCK)
+    monotonic = staticmethod(boot_time)

@@ -18,12 +18,13 @@ from flyq.host.clock import stopwatch
 from flyq.host.filesystem import Buffer
 from flyq.kafka.api import Api
 from flyq.kafka.apis import API_VERSIONS, APIS, supported_versions
+from flyq.kafka.broker import KafkaBroker
 from flyq.kafka.codec import encode
 from flyq.kafka.errors import Code
 from flyq.kafka.framing import WRONG_PORT, KafkaAssembler
 from flyq.kafka.handlers import sasl
 from flyq.kafka.replies import Body, PendingReply, Result
-from flyq.kafka.session import Call, KafkaBroker, Session
+from flyq.kafka.session import Call, Session
 from flyq.kafka.throttle import MutingThrottle
 from flyq.kafka.wire import INT16, INT32, Reader
 from flyq.model import limits
@@ -285,7 +286,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         header = reader.response_header()
         exchange.response_header = header[:4] if api is API_VERSIONS else header  # it never has tagged fields
         stages = exchange.stages = registry.stage_timer_if_sampled(api, exchange.arrived)
-        call = exchange.call = Call(session, session.broker, self.peer, version, flexible, stages)
+        call = exchange.call = Call(session, version, flexible, stages)
         if registry.meter is not None:
             call.rate_quotas = _RATES.get(api.key, ())
             call.exceeds_read_quota = self._throttle.charge_request(frame.header.size, call.rate_quotas)

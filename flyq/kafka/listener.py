@@ -9,8 +9,8 @@ from functools import partial
 from typing import Any
 
 from flyq.host.tasks import start_loop
+from flyq.kafka.broker import BoundPort, KafkaBroker
 from flyq.kafka.connection import KafkaConnection
-from flyq.kafka.session import BoundPort, KafkaBroker
 from flyq.kafka.stalled_offsets import CHECK_SECONDS
 from flyq.model.errors import BrokerUnreachable
 from flyq.net.admission import ConnectionLimit

@@ -1,70 +1,39 @@
-"""The context of a Kafka request handler: the broker, the state of a connection, and the current request."""
+"""The context of a Kafka request handler: the state of a connection, and the current request."""
 
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import math
-import random
 from collections.abc import Callable, Container, Iterable, Sequence, Sized
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from flyq.broker.groups.offsets_topic import name_of_id, topic_named
-from flyq.broker.lifecycle import BrokerCore
 from flyq.kafka.batch_order import BatchOrder
+from flyq.kafka.broker import KafkaBroker
 from flyq.kafka.errors import Code
-from flyq.kafka.lost_brokers import LostBrokers
-from flyq.kafka.served_ids import ServedIds
-from flyq.kafka.share_sessions import ShareSessions
-from flyq.kafka.silent_producers import SilentProducers
 from flyq.kafka.throttle import max_throttle_time
 from flyq.metadata.image.group_image import FIRST_COORDINATOR_EPOCH, OffsetsPartition
-from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidRequest
-from flyq.model.limits import MAX_TRANSACTION_TIMEOUT_MS, MIN_CLASSIC_SESSION_MS
 from flyq.model.listeners import KAFKA, endpoint_name
-from flyq.model.messages.core import ListOffsetsRequest, ListOffsetsResponse, Message, OffsetQuery, OffsetResult
-from flyq.model.request import Peer, Reply, ServiceRequest, ServiceResult, StageTimer
+from flyq.model.messages.core import Message
+from flyq.model.request import Peer, ServiceRequest, ServiceResult, StageTimer
 from flyq.model.security import Operation, ResourceKind
-from flyq.protocol.apis import LIST_OFFSETS
-from flyq.protocol.request import Request
 from flyq.security.authn.scram import ScramServer
 from flyq.security.authz.authorizer import covers, decide
 
-OPERATIONS = {
+OPERATIONS: Final = {
     2: Operation.ALL, 3: Operation.READ, 4: Operation.WRITE, 5: Operation.CREATE, 6: Operation.DELETE,
     7: Operation.ALTER, 8: Operation.DESCRIBE, 9: Operation.CLUSTER_ACTION, 10: Operation.DESCRIBE_CONFIGS,
     11: Operation.ALTER_CONFIGS, 12: Operation.IDEMPOTENT_WRITE,
 }  # fmt: skip
 """The FlyQ operation for each of Kafka's ACL operation codes."""
-_OPERATION_CODES_BY_KIND = {
+_OPERATION_CODES_BY_KIND: Final = {
     ResourceKind.TOPIC: (3, 4, 5, 6, 7, 8, 10, 11),
     ResourceKind.GROUP: (3, 6, 8, 10, 11),
     ResourceKind.CLUSTER: (5, 7, 8, 9, 10, 11, 12),
 }
-_NO_PAYLOAD = memoryview(b"")
-
-R = TypeVar("R", bound=Message)
-
-
-class KafkaSettings(NamedTuple):
-    """Listener settings. With `advertise_local`, the default listener advertises the address that a client dialed."""
-
-    auto_create_topics: bool = True
-    num_partitions: int = 1
-    advertise_local: bool = False
-    data_dir: str = ""
-    default_cleanup_policy: str = "delete"
-    max_transaction_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
-    min_session_timeout_ms: int = MIN_CLASSIC_SESSION_MS
-
-
-class BoundPort(NamedTuple):
-    host: str
-    port: int
-    uses_tls: bool
+_NO_PAYLOAD: Final = memoryview(b"")
 
 
 class Node(NamedTuple):
@@ -73,74 +42,7 @@ class Node(NamedTuple):
     rack: str | None
 
 
-class KafkaBroker:
-    """The part of a broker that the listener uses. Lookups here are not filtered by ACLs."""
-
-    def __init__(self, core: BrokerCore, broker_id: int, settings: KafkaSettings) -> None:
-        self._core = core
-        self.broker_id = broker_id
-        self.cluster_id = core.cluster_id
-        self.settings = settings
-        self.execute = core.execute
-        self.log_start_offset = core.log_start_offset
-        self.ports: dict[str, BoundPort] = {}
-        """The open Kafka ports, by listener name."""
-        self.logins = core.logins
-        self.registry = core.registry
-        self.lost_brokers = LostBrokers()
-        self.served_ids = ServedIds()
-        self.share_sessions = ShareSessions()
-        self.silent_producers = SilentProducers(broker_id)
-        self.pattern_matching = asyncio.Lock()
-        """Serializes the ListTransactions requests that have a regular expression, because each starts a process."""
-        digest = hashlib.sha256(core.cluster_id.encode()).digest()
-        # With the top bit clear, a topic UUID in base64 cannot start with "-", which tools take for an option.
-        self._uuid_prefix = bytes((digest[0] & 127,)) + digest[1:8]
-
-    @property
-    def is_serving(self) -> bool:
-        return self._core.started and not self.registry.is_closing
-
-    def handle(self, request: Request) -> ServiceResult:
-        """Run a native request. Unlike `execute`, this can forward it to other brokers."""
-        return self._core.handle(request)
-
-    def is_isolated(self) -> bool:
-        """Whether this broker has lost contact with the controller, so that its partitions may have newer leaders."""
-        return bool(self._core.membership_problems)
-
-    @property
-    def image(self) -> MetadataImage:
-        return self._core.image
-
-    def controller_id(self, listed: Iterable[int]) -> int:
-        """Return the broker, among `listed`, to which clients should send admin requests.
-
-        Every broker accepts them, so it is this one, unless it may be unable to reach the real controller.
-        """
-        fenced = self.image.fenced
-        if self._core.leader is not None and self.broker_id not in fenced:
-            return self.broker_id
-        others = [broker_id for broker_id in listed if broker_id != self.broker_id and broker_id not in fenced]
-        # The metadata may be stale, so a fixed choice could always name a broker that is down.
-        return random.choice(others) if others else self.broker_id
-
-    def topic_id(self, name: str) -> int | None:
-        topic = topic_named(self._core.image, name)
-        return None if topic is None else topic.topic_id
-
-    def topic_name(self, topic_id: int) -> str | None:
-        return name_of_id(self._core.image, topic_id)
-
-    def topic_uuid(self, topic_id: int) -> bytes:
-        return self._uuid_prefix + topic_id.to_bytes(8)
-
-    def id_of_uuid(self, uuid: bytes) -> int | None:
-        """Return the topic id in a UUID of this cluster. The topic need not exist."""
-        return int.from_bytes(uuid[8:]) if uuid[:8] == self._uuid_prefix and uuid[8] < 128 else None
-
-
-class Session(msgspec.Struct):
+class Session:
     """The state of one connection.
 
     Attributes:
@@ -157,20 +59,22 @@ class Session(msgspec.Struct):
         offsets_refused: The last TxnOffsetCommit was refused as a possible duplicate.
     """
 
-    broker: KafkaBroker
-    peer: Peer
-    confidential: bool = False
-    mechanism: str = ""
-    headerless_tokens: bool = False
-    scram: ScramServer | None = None
-    closing: bool = False
-    batch_order: BatchOrder = msgspec.field(default_factory=BatchOrder)
-    is_librdkafka: bool = False
-    disconnect: Callable[[], None] | None = None
-    stall_check: asyncio.TimerHandle | None = None
-    disconnected: bool = False
-    coordinator_epochs: dict[int, int] = {}
-    offsets_refused: bool = False
+    __slots__ = (
+        "batch_order", "broker", "closing", "confidential", "coordinator_epochs", "disconnect", "disconnected",
+        "headerless_tokens", "is_librdkafka", "mechanism", "offsets_refused", "peer", "scram", "stall_check",
+    )  # fmt: skip
+
+    def __init__(self, broker: KafkaBroker, peer: Peer, disconnect: Callable[[], None] | None = None) -> None:
+        self.broker = broker
+        self.peer = peer
+        self.disconnect = disconnect
+        self.confidential = self.headerless_tokens = self.closing = self.is_librdkafka = False
+        self.disconnected = self.offsets_refused = False
+        self.mechanism = ""
+        self.scram: ScramServer | None = None
+        self.batch_order = BatchOrder()
+        self.stall_check: asyncio.TimerHandle | None = None
+        self.coordinator_epochs: dict[int, int] = {}
 
     def cancel_stall_check(self) -> None:
         if self.stall_check is not None:
@@ -182,7 +86,7 @@ class Session(msgspec.Struct):
         return partition.leader_epoch > self.coordinator_epochs.get(partition.number, FIRST_COORDINATOR_EPOCH)
 
 
-class Call(msgspec.Struct):
+class Call:
     """One request in flight. `broker` and `peer` are those of `session`.
 
     Attributes:
@@ -192,15 +96,21 @@ class Call(msgspec.Struct):
         exceeds_read_quota: The request is a fetch that must get an empty response.
     """
 
-    session: Session
-    broker: KafkaBroker
-    peer: Peer
-    version: int
-    flexible: bool
-    stages: StageTimer | None = None
-    rate_quotas: Sequence[str] = ()
-    payload_released: asyncio.Future[object] | None = None
-    exceeds_read_quota: bool = False
+    __slots__ = (
+        "broker", "exceeds_read_quota", "flexible", "payload_released", "peer", "rate_quotas", "session", "stages",
+        "version",
+    )  # fmt: skip
+
+    def __init__(self, session: Session, version: int, flexible: bool, stages: StageTimer | None = None) -> None:
+        self.session = session
+        self.broker = session.broker
+        self.peer = session.peer
+        self.version = version
+        self.flexible = flexible
+        self.stages = stages
+        self.rate_quotas: Sequence[str] = ()
+        self.payload_released: asyncio.Future[object] | None = None
+        self.exceeds_read_quota = False
 
     def execute(self, message: Message, payload: memoryview = _NO_PAYLOAD) -> ServiceResult[Any]:
         """Call the broker service that handles `message`, without checking its fields' sizes and ranges."""
@@ -216,24 +126,6 @@ class Call(msgspec.Struct):
         except msgspec.ValidationError as error:
             raise InvalidRequest(str(error)) from None
         return self.execute(message)
-
-    async def run(self, message: Message, response: type[R]) -> R:
-        """Like `check_and_execute`, but wait for the response and return it."""
-        result = self.check_and_execute(message)
-        reply = result if result is None or isinstance(result, Reply) else await result
-        assert reply is not None and isinstance(reply.message, response)
-        return reply.message
-
-    async def offsets_at_leaders(self, queries: list[OffsetQuery]) -> list[OffsetResult]:
-        """Look up offsets with the client's permissions, also in partitions that other brokers lead."""
-        message, peer = (
-            ListOffsetsRequest(queries, read_uncommitted=True),
-            msgspec.structs.replace(self.peer, forward=True),
-        )
-        result = self.broker.handle(Request(LIST_OFFSETS, LIST_OFFSETS.max_version, 0, message, _NO_PAYLOAD, peer))
-        reply = result if result is None or isinstance(result, Reply) else await result
-        assert reply is not None and isinstance(reply.message, ListOffsetsResponse)
-        return reply.message.partitions
 
     def throttle_ms(self, payload: Iterable[Sized] = ()) -> int:
         """Return how long the client must wait to be within its rate quotas, once it has received `payload`."""

@@ -70,6 +70,13 @@ class BaseServerConnection(FrameConnection, Generic[T]):
         "_waiting_for_budget", "_writes_in_flight", "peer",
     )  # fmt: skip
 
+    # Repeated from the base class, which is not compiled, so that compiled code can access them directly.
+    _assembler: FrameAssembler
+    _loop: asyncio.AbstractEventLoop
+    _transport: asyncio.Transport | None
+    _writing_paused: bool
+    last_received: float
+
     def __init__(
         self,
         registry: ConnectionRegistry,

@@ -11,6 +11,7 @@ from flyq.kafka.acl_bindings import BindingIndex, to_acl, to_binding
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code, Overrides
 from flyq.kafka.handlers.admin_common import CLUSTER_ERRORS, Outcome, report
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import acls as t
 from flyq.metadata.controller.security import TOO_MANY_ACLS
@@ -27,7 +28,7 @@ async def _existing_acls(call: Call) -> list[tuple[s.AclInfo, t.AclBinding]]:
     found, after = [], None
     while True:
         # `extended` includes the ACLs for IDEMPOTENT_WRITE and for transactional ids.
-        page = await call.run(s.DescribeAclsRequest(after, extended=True), s.DescribeAclsResponse)
+        page = await run_service(call, s.DescribeAclsRequest(after, extended=True), s.DescribeAclsResponse)
         # `to_binding` returns None for an ACL that Kafka cannot express.
         found += [(acl, binding) for acl in page.acls if (binding := to_binding(acl))]
         if not page.more:
@@ -49,7 +50,7 @@ async def describe(call: Call, request: t.AclFilter) -> t.DescribeAclsResponse:
 async def create(call: Call, request: t.CreateAclsRequest) -> t.CreateAclsResponse:
     results, entries = [t.CreatedAcl() for _ in request.creations], []
     try:
-        await call.run(_PERMISSION_CHECK, s.AlterAclsResponse)
+        await run_service(call, _PERMISSION_CHECK, s.AlterAclsResponse)
     except e.FlyqError as error:
         _report_all(results, error)
         return t.CreateAclsResponse(0, results)
@@ -73,7 +74,7 @@ async def delete(call: Call, request: t.DeleteAclsRequest) -> t.DeleteAclsRespon
     results = [t.FilterResult() for _ in request.filters]
     entries: list[tuple[s.AclInfo, t.DeletedAcl]] = []
     try:
-        await call.run(_PERMISSION_CHECK, s.AlterAclsResponse)
+        await run_service(call, _PERMISSION_CHECK, s.AlterAclsResponse)
         existing = await _existing_acls(call)
     except e.FlyqError as error:
         _report_all(results, error)
@@ -105,7 +106,9 @@ async def _apply(call: Call, entries: Sequence[tuple[s.AclInfo, Outcome]], *, ad
         return
     acls = [acl for acl, _ in entries]
     try:
-        await call.run(s.AlterAclsRequest(acls) if add else s.AlterAclsRequest(remove=acls), s.AlterAclsResponse)
+        await run_service(
+            call, s.AlterAclsRequest(acls) if add else s.AlterAclsRequest(remove=acls), s.AlterAclsResponse
+        )
     except e.FlyqError as error:
         await asyncio.sleep(0)
         if len(entries) > 1 and isinstance(error, e.InvalidRequest | e.InvalidName):

@@ -6,6 +6,7 @@ from flyq.kafka.api import api
 from flyq.kafka.errors import Code, Overrides, kafka_code
 from flyq.kafka.handlers.admin_common import CLUSTER_ERRORS, fail, in_chunks, report
 from flyq.kafka.handlers.metadata import describe_topics
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import cluster as t
 from flyq.kafka.tables.metadata import MetadataPartition
@@ -27,7 +28,7 @@ _UNCLEAN_ELECTION_MESSAGE = "an unclean election can lose records; use flyq admi
 
 async def describe_cluster(call: Call, request: t.DescribeClusterRequest) -> t.DescribeClusterResponse:
     # Metadata reveals the same brokers as DescribeCluster, so an empty Metadata request serves as the permission check.
-    await call.run(m.MetadataRequest([]), m.MetadataResponse)
+    await run_service(call, m.MetadataRequest([]), m.MetadataResponse)
     broker, live = call.broker, call.nodes()
     if request.endpoint_type != _BROKERS:
         wants_controllers = request.endpoint_type == _CONTROLLERS
@@ -82,7 +83,7 @@ def _partition(call: Call, topic: str, p: MetadataPartition) -> t.DescribedParti
 
 async def describe_log_dirs(call: Call, request: t.DescribeLogDirsRequest) -> t.DescribeLogDirsResponse:
     try:
-        broker = await call.run(DescribeBrokerRequest(), DescribeBrokerResponse)
+        broker = await run_service(call, DescribeBrokerRequest(), DescribeBrokerResponse)
     except e.NotAuthorized:  # old response versions have no error code, and just list no directory
         return t.DescribeLogDirsResponse(0, Code.CLUSTER_AUTHORIZATION_FAILED)
     wanted = {(topic.topic, number) for topic in request.topics or () for number in topic.partitions}
@@ -95,7 +96,7 @@ async def describe_log_dirs(call: Call, request: t.DescribeLogDirsRequest) -> t.
     ]
 
     async def describe(chunk: list[m.PartitionRef], _: int) -> list[m.LogInfo]:
-        return (await call.run(m.DescribeLogsRequest(partitions=chunk), m.DescribeLogsResponse)).partitions
+        return (await run_service(call, m.DescribeLogsRequest(partitions=chunk), m.DescribeLogsResponse)).partitions
 
     logs: dict[str, list[t.LogDirPartition]] = {}
     async for _, log in in_chunks(local, describe, m.LogInfo):
@@ -115,7 +116,7 @@ async def elect_leaders(call: Call, request: t.ElectLeadersRequest) -> t.ElectLe
     ]
     try:
         # An empty request checks the client's permission before the cluster metadata is read below.
-        await call.run(KafkaElectLeadersRequest([], validate_only=True), c.ElectLeadersResponse)
+        await run_service(call, KafkaElectLeadersRequest([], validate_only=True), c.ElectLeadersResponse)
         if request.election_type not in (_PREFERRED, _UNCLEAN):
             raise e.InvalidRequest(f"unknown election type {request.election_type}")
     except e.FlyqError as error:
@@ -135,7 +136,7 @@ async def elect_leaders(call: Call, request: t.ElectLeadersRequest) -> t.ElectLe
 async def _elect(call: Call, topics: list[t.TopicElections], unclean: bool, timeout_ms: int) -> None:
     async def elect(chunk: list[tuple[c.Election, t.PartitionElection]], left_ms: int) -> list[c.ElectionResult]:
         message = KafkaElectLeadersRequest([election for election, _ in chunk], left_ms)
-        return (await call.run(message, c.ElectLeadersResponse)).partitions
+        return (await run_service(call, message, c.ElectLeadersResponse)).partitions
 
     wanted = []
     for topic in topics:

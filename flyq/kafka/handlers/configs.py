@@ -20,6 +20,7 @@ from flyq.kafka.config_names import (
 )
 from flyq.kafka.errors import Code, Overrides
 from flyq.kafka.handlers.admin_common import CLUSTER_ERRORS, RETRY_ERRORS, duplicates, in_chunks, report
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import configs as t
 from flyq.model import errors as e
@@ -69,7 +70,9 @@ def _resource(call: Call, resource_type: int, name: str) -> ka.ConfigResource:
 
 
 async def _read(call: Call, resources: list[ka.ConfigResource]) -> list[ka.ResourceConfigs]:
-    return (await call.run(ka.DescribeResourceConfigsRequest(resources), ka.DescribeResourceConfigsResponse)).resources
+    return (
+        await run_service(call, ka.DescribeResourceConfigsRequest(resources), ka.DescribeResourceConfigsResponse)
+    ).resources
 
 
 async def describe(call: Call, request: t.DescribeConfigsRequest) -> t.DescribeConfigsResponse:
@@ -194,9 +197,11 @@ async def _alter(call: Call, wanted: t.ResourceChanges, replace: bool, dry_run: 
     elif kind == TOPIC:
         values |= _shortened_replica_lists(values)
         message = m.AlterTopicsRequest([ka.KafkaAlteration(name, values, removed)], validate_only=dry_run)
-        _check((await call.run(message, m.TopicsResponse)).topics[0])
+        _check((await run_service(call, message, m.TopicsResponse)).topics[0])
     else:
-        await call.run(ka.AlterGroupConfigsRequest(name.encode(), values, removed, validate_only=dry_run), GroupResult)
+        await run_service(
+            call, ka.AlterGroupConfigsRequest(name.encode(), values, removed, validate_only=dry_run), GroupResult
+        )
 
 
 async def _alter_brokers(call: Call, broker_id: int, values: dict[str, str], removed: list[str], dry_run: bool) -> None:
@@ -217,9 +222,11 @@ async def _alter_brokers(call: Call, broker_id: int, values: dict[str, str], rem
     )
     for only_validate in (True, False) if throttle_keys and any(defaults) and not dry_run else (dry_run,):
         if throttle_keys:
-            await call.run(kc.AlterBrokerConfigsRequest(broker_id, *throttles, only_validate), m.Result)
+            await run_service(call, kc.AlterBrokerConfigsRequest(broker_id, *throttles, only_validate), m.Result)
         if any(defaults):
-            await call.run(c.AlterConfigsRequest(*defaults, validate_only=only_validate), c.AlterConfigsResponse)
+            await run_service(
+                call, c.AlterConfigsRequest(*defaults, validate_only=only_validate), c.AlterConfigsResponse
+            )
 
 
 def _shortened_replica_lists(values: dict[str, str]) -> dict[str, str]:
@@ -277,7 +284,7 @@ async def list_resources(call: Call, request: t.ListConfigResourcesRequest) -> t
     """FlyQ has no loggers or client metrics subscriptions to configure, so those types list nothing."""
     types = sorted(set(request.resource_types or _KINDS))
     kinds = {code: _KINDS[code] for code in types if code in _KINDS}
-    found = await call.run(kc.ListConfigResourcesRequest([*kinds.values()]), kc.ListConfigResourcesResponse)
+    found = await run_service(call, kc.ListConfigResourcesRequest([*kinds.values()]), kc.ListConfigResourcesResponse)
     if set(types) - {*_KINDS, BROKER_LOGGER, CLIENT_METRICS}:
         return t.ListConfigResourcesResponse(0, Code.UNSUPPORTED_VERSION)
     resources = [t.ListedResource(name, code) for code, kind in kinds.items() for name in found.names[kind]]

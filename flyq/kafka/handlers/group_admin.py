@@ -12,6 +12,7 @@ from flyq.groups.classic.consumer_protocol import CONSUMER, encode_assignment, e
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code, kafka_code
 from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, optional_text, text, with_loop_yields
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import group_admin as t
 from flyq.kafka.tables import share_groups as s
@@ -37,7 +38,7 @@ async def list_groups(call: Call, request: t.ListGroupsRequest) -> t.ListGroupsR
     states, types = ({name.strip().lower() for name in f} for f in (request.states_filter, request.types_filter))
     listed, after = [], b""
     while True:
-        page = await call.run(o.ListGroupsRequest(after), o.ListGroupsResponse)
+        page = await run_service(call, o.ListGroupsRequest(after), o.ListGroupsResponse)
         for group in page.groups:
             state, kind = _state(group), "share" if group.share else "classic" if group.classic else "consumer"
             wanted = (not states or state.lower() in states) and (not types or kind in types)
@@ -84,7 +85,7 @@ async def _describe(call: Call, name: str, *, share: bool = False) -> o.GroupInf
     """Return a group's description or error. A group of the other type is reported as unknown."""
     try:
         message = o.DescribeGroupsRequest([group_id(name)], protocol_data=True)
-        info = (await call.run(message, o.DescribeGroupsResponse)).groups[0]
+        info = (await run_service(call, message, o.DescribeGroupsResponse)).groups[0]
     except FlyqError as error:
         return o.GroupInfo(**error_fields(error))
     if info.error or info.share == share:
@@ -211,7 +212,7 @@ async def delete_groups(call: Call, request: t.DeleteGroupsRequest) -> t.DeleteG
     results = []
     async for name in with_loop_yields(dict.fromkeys(request.groups_names)):
         try:
-            code = (await call.run(o.DeleteGroupsRequest([group_id(name)]), o.GroupResults)).groups[0].error
+            code = (await run_service(call, o.DeleteGroupsRequest([group_id(name)]), o.GroupResults)).groups[0].error
         except FlyqError as error:
             code = error.code
         results.append(t.DeleteResult(name, kafka_code(code, GROUP_ERRORS)))

@@ -11,6 +11,7 @@ from flyq.kafka.commit_request import read_commit
 from flyq.kafka.errors import Code, kafka_code
 from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, optional_bytes, text, with_loop_yields
 from flyq.kafka.replies import Body, Result, when_replied
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import group_offsets as t
 from flyq.kafka.tables.transactions import TxnCommitTopic
@@ -122,7 +123,7 @@ async def _fetch(call: Call, query: t.GroupQuery, require_stable: bool) -> t.Gro
         message = KafkaOffsetsRequest(
             group_id(query.group_id), None if query.topics is None else offsets, require_stable
         )
-        offsets = (await call.run(message, NamedOffsetsResponse)).partitions
+        offsets = (await run_service(call, message, NamedOffsetsResponse)).partitions
     except FlyqError as error:
         code = kafka_code(error, GROUP_ERRORS)
         # After either of these codes, librdkafka does not retry, and never reads the partitions that it was assigned.
@@ -140,7 +141,7 @@ async def _fetch(call: Call, query: t.GroupQuery, require_stable: bool) -> t.Gro
 
 async def offset_delete(call: Call, request: t.OffsetDeleteRequest) -> t.OffsetDeleteResponse:
     offsets = [NamedOffset(topic=x.name, partition=p.partition_index) for x in request.topics for p in x.partitions]
-    deleted = await call.run(DeleteOffsetsRequest(group_id(request.group_id), offsets), NamedOffsetsResponse)
+    deleted = await run_service(call, DeleteOffsetsRequest(group_id(request.group_id), offsets), NamedOffsetsResponse)
     return t.OffsetDeleteResponse(topics=commit_results(deleted.partitions))
 
 

@@ -17,6 +17,7 @@ from flyq.kafka.handlers.group_common import (
 )
 from flyq.kafka.handlers.transaction_common import transactional_id
 from flyq.kafka.replies import Body, Result, when_replied
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import groups as t
 from flyq.kafka.tables.share_groups import ShareGroupHeartbeatRequest
@@ -69,9 +70,11 @@ async def find_coordinator(call: Call, request: t.FindCoordinatorRequest) -> t.F
 async def _coordinator(call: Call, key_type: int, key: str) -> t.Coordinator:
     try:
         if key_type == _GROUP_KEY:
-            found = await call.run(FindCoordinatorRequest(group_id(key)), FindCoordinatorResponse)
+            found = await run_service(call, FindCoordinatorRequest(group_id(key)), FindCoordinatorResponse)
         elif key_type == _TRANSACTION_KEY:
-            found = await call.run(FindTransactionCoordinatorRequest(transactional_id(key)), FindCoordinatorResponse)
+            found = await run_service(
+                call, FindTransactionCoordinatorRequest(transactional_id(key)), FindCoordinatorResponse
+            )
         else:
             raise InvalidRequest(f"coordinator key type {key_type} is not supported")
         node = call.nodes().get(found.coordinator)
@@ -100,7 +103,7 @@ async def join_group(call: Call, request: t.JoinGroupRequest) -> t.JoinGroupResp
     if len(message.member) > MAX_MEMBER_ID:  # such an id came from a Kafka broker, before a migration to FlyQ
         raise UnknownMember
     try:
-        joined = await call.run(message, k.JoinGroupResponse)
+        joined = await run_service(call, message, k.JoinGroupResponse)
     except FlyqError as error:
         member_id = text(error.details.get("member", message.member))
         return t.JoinGroupResponse(error_code=kafka_code(error, _JOIN_ERRORS), member_id=member_id)
@@ -125,7 +128,7 @@ async def sync_group(call: Call, request: t.SyncGroupRequest) -> t.SyncGroupResp
         optional_bytes(request.protocol_type),
         optional_bytes(request.protocol_name),
     )
-    synced = await call.run(message, k.SyncGroupResponse)
+    synced = await run_service(call, message, k.SyncGroupResponse)
     return t.SyncGroupResponse(
         protocol_type=text(synced.generation.protocol_type),
         protocol_name=text(synced.generation.protocol),
@@ -153,7 +156,7 @@ async def leave_group(call: Call, request: t.LeaveGroupRequest) -> t.LeaveGroupR
     # A member that leaves sends only its own id. Any other request is taken to be an administrator's, and is audited.
     kind = k.LeaveGroupRequest if len(members) == 1 and members[0].member_id else k.EvictMembersRequest
     ids = [(member.member_id.encode(), optional_bytes(member.group_instance_id)) for member in members]
-    response = await call.run(kind(group_id(request.group_id), ids), k.LeaveGroupResponse)
+    response = await run_service(call, kind(group_id(request.group_id), ids), k.LeaveGroupResponse)
     results = [
         t.LeaveResult(member.member_id, member.group_instance_id, kafka_code(result.error, GROUP_ERRORS))
         for member, result in zip(members, response.members, strict=True)
@@ -179,7 +182,7 @@ async def share_heartbeat(call: Call, request: ShareGroupHeartbeatRequest) -> t.
 
 async def _member_heartbeat(call: Call, message: k.ConsumerHeartbeatRequest) -> t.ConsumerGroupHeartbeatResponse:
     try:
-        result = await call.run(message, GroupHeartbeatResponse)
+        result = await run_service(call, message, GroupHeartbeatResponse)
     except NotAuthorized as error:
         if error.details.get("kind") != ResourceKind.TOPIC:
             raise

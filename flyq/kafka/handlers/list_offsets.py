@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code, Overrides, partition_code
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import list_offsets as t
 from flyq.model.errors import BrokerBusy, FlyqError, NotAvailable
@@ -82,7 +83,7 @@ async def _query(
         chunk = valid_indexes[start : start + MAX_PARTITIONS_PER_REQUEST]
         try:
             request = m.ListOffsetsRequest([queries[index][1] for index in chunk], read_uncommitted)
-            found = (await call.run(request, m.ListOffsetsResponse)).partitions
+            found = (await run_service(call, request, m.ListOffsetsResponse)).partitions
         except FlyqError as error:
             found = [m.OffsetResult(error.code)] * len(chunk)
         results |= {index: (partition_code(result, errors), result) for index, result in zip(chunk, found, strict=True)}

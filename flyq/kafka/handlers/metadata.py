@@ -8,6 +8,7 @@ from collections.abc import Container, Sequence
 from flyq.kafka.api import api
 from flyq.kafka.codec import NO_UUID
 from flyq.kafka.errors import Code, kafka_code
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import metadata as t
 from flyq.model.errors import FlyqError, InvalidName, UnknownTopic
@@ -65,7 +66,7 @@ async def describe_topics(call: Call, names: Sequence[str] | None) -> list[t.Met
         while after is not None:
             if found:
                 await asyncio.sleep(0)  # serve other connections between pages
-            page = await call.run(m.MetadataRequest(chunk, after), m.MetadataResponse)
+            page = await run_service(call, m.MetadataRequest(chunk, after), m.MetadataResponse)
             nodes = call.nodes()
             found += [_topic(call, topic, nodes) for topic in page.topics]
             after = page.next_page or None
@@ -94,7 +95,7 @@ async def _create_missing(call: Call, topics: list[t.MetadataTopic]) -> list[t.M
         return topics
     wanted = [m.NewTopic(name, call.broker.settings.num_partitions) for name in names]
     try:
-        created = await call.run(m.CreateTopicsRequest(wanted, _CREATE_TIMEOUT_MS), m.TopicsResponse)
+        created = await run_service(call, m.CreateTopicsRequest(wanted, _CREATE_TIMEOUT_MS), m.TopicsResponse)
         codes = {result.name: kafka_code(result.error) for result in created.topics}
     except FlyqError as error:
         codes = dict.fromkeys(names, kafka_code(error))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code
 from flyq.kafka.handlers.admin_common import CLUSTER_ERRORS
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import quorum as t
 from flyq.model.messages import kafka_cluster as kc
@@ -13,7 +14,7 @@ METADATA_TOPIC = "__cluster_metadata"
 
 
 async def describe_quorum(call: Call, request: t.DescribeQuorumRequest) -> t.DescribeQuorumResponse:
-    quorum = await call.run(kc.DescribeQuorumRequest(), kc.DescribeQuorumResponse)
+    quorum = await run_service(call, kc.DescribeQuorumRequest(), kc.DescribeQuorumResponse)
     if list(request.topics) != [t.TopicQuery(METADATA_TOPIC, [t.PartitionQuery(0)])]:
         return t.DescribeQuorumResponse(topics=[_unknown_topic_result(topic) for topic in request.topics])
     now_ms = quorum.time_ms

@@ -13,6 +13,7 @@ from flyq.kafka.api import api
 from flyq.kafka.errors import Code, Overrides
 from flyq.kafka.handlers.admin_common import CLUSTER_ERRORS, duplicates, fail, in_chunks, report
 from flyq.kafka.quota_entities import LIMITS, entity_filter, to_entity, to_limits, to_subject
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import quotas as t
 from flyq.model import errors as e
@@ -29,7 +30,7 @@ async def describe(call: Call, request: t.DescribeClientQuotasRequest) -> t.Desc
     quotas: dict[str, dict[str, int]] = {}
     after: str | None = ""
     while after is not None:
-        page = await call.run(DescribeClientQuotasRequest(after), s.DescribeQuotasResponse)
+        page = await run_service(call, DescribeClientQuotasRequest(after), s.DescribeQuotasResponse)
         quotas |= {quota.subject: quota.limits for quota in page.quotas}
         after = page.next_page or None
         await asyncio.sleep(0)
@@ -66,7 +67,7 @@ async def _alter_entity(call: Call, entry: t.EntityChanges, validate_only: bool,
     async def change(subject: str, limits: dict[str, int], removed: list[str]) -> None:
         timeout_ms = max(1, int((deadline - asyncio.get_running_loop().time()) * 1000))
         message = AlterClientQuotaRequest(subject, limits, removed, timeout_ms, validate_only)
-        await call.run(message, s.AlterQuotaResponse)
+        await run_service(call, message, s.AlterQuotaResponse)
 
     try:
         subject, (limits, removed) = to_subject(entry.entity), to_limits(entry.ops)

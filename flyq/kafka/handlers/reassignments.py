@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code, Overrides, kafka_code
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import reassignments as t
 from flyq.model import errors as e
@@ -27,7 +28,7 @@ async def alter(call: Call, request: t.AlterPartitionReassignmentsRequest) -> t.
     timeout_ms, may_resize = _timeout_ms(request.timeout_ms), request.allow_replication_factor_change
     deadline = asyncio.get_running_loop().time() + timeout_ms / 1000
     # An empty, validate-only request checks the client's permission and refreshes the metadata that is read below.
-    await call.run(r.AlterReassignmentsRequest([], None, timeout_ms, True), r.AlterReassignmentsResponse)
+    await run_service(call, r.AlterReassignmentsRequest([], None, timeout_ms, True), r.AlterReassignmentsResponse)
     responses, entries = [], []
     for topic in request.topics:
         topic_id = call.broker.topic_id(topic.name) or 0
@@ -58,7 +59,7 @@ async def _apply(call: Call, entries: Sequence[tuple[r.ReplicaTarget, t.Partitio
         if left_ms <= 0:
             raise e.RequestTimedOut("the timeout expired before this partition was processed")
         message = r.AlterReassignmentsRequest([target for target, _ in entries], None, left_ms)
-        response = await call.run(message, r.AlterReassignmentsResponse)
+        response = await run_service(call, message, r.AlterReassignmentsResponse)
     except e.FlyqError as error:
         if len(entries) > 1 and isinstance(error, (*_INVALID_ASSIGNMENT_ERRORS, e.UnknownTopicId)):
             await _apply(call, entries[: len(entries) // 2], deadline)
@@ -82,7 +83,7 @@ async def ongoing(call: Call, request: t.ListPartitionReassignmentsRequest) -> t
     message = r.ListReassignmentsRequest(timeout_ms=_timeout_ms(request.timeout_ms))
     topics: dict[str, list[t.OngoingPartition]] = {}
     while True:
-        page = await call.run(message, r.ListReassignmentsResponse)
+        page = await run_service(call, message, r.ListReassignmentsResponse)
         for assignment in page.partitions:
             if request.topics is None or (assignment.topic, assignment.partition) in wanted:
                 adding = [broker for broker in assignment.target if broker not in assignment.original]

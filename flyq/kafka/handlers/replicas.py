@@ -7,6 +7,7 @@ import asyncio
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code, Overrides, kafka_code
 from flyq.kafka.handlers.admin_common import CLUSTER_ERRORS, report
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import replicas as t
 from flyq.model import errors as e
@@ -27,7 +28,7 @@ async def alter_log_dirs(call: Call, request: t.AlterReplicaLogDirsRequest) -> t
     }
     try:
         message = kc.CheckReplicasRequest([kc.NamedPartition(*key) for key in paths])
-        checked = (await call.run(message, kc.CheckReplicasResponse)).partitions
+        checked = (await run_service(call, message, kc.CheckReplicasResponse)).partitions
         codes = [
             kafka_code(result.error, _MOVE_ERRORS) if path == call.broker.settings.data_dir else Code.LOG_DIR_NOT_FOUND
             for path, result in zip(paths.values(), checked, strict=True)
@@ -43,7 +44,9 @@ async def alter_log_dirs(call: Call, request: t.AlterReplicaLogDirsRequest) -> t
 async def describe_producers(call: Call, request: t.DescribeProducersRequest) -> t.DescribeProducersResponse:
     wanted = [kc.NamedPartition(topic.name, number) for topic in request.topics for number in topic.partition_indexes]
     try:
-        results = (await call.run(kc.DescribeProducersRequest(wanted), kc.DescribeProducersResponse)).partitions
+        results = (
+            await run_service(call, kc.DescribeProducersRequest(wanted), kc.DescribeProducersResponse)
+        ).partitions
     except e.FlyqError as error:
         results = [kc.ReplicaProducers(**error_fields(error))] * len(wanted)
     topics: dict[str, list[t.PartitionProducers]] = {}

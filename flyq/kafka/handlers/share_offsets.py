@@ -6,6 +6,7 @@ from flyq.kafka.api import api
 from flyq.kafka.codec import NO_UUID
 from flyq.kafka.errors import kafka_code
 from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, with_loop_yields
+from flyq.kafka.services import offsets_at_leaders, run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import share_groups as t
 from flyq.model.errors import FlyqError
@@ -26,7 +27,7 @@ async def _group_offsets(call: Call, query: t.GroupQuery) -> t.GroupOffsets:
     named = None if query.topics is None else [k.NamedOffset(topic=name, partition=number) for name, number in wanted]
     try:
         message = k.KafkaOffsetsRequest(group_id(query.group_id), named, share=True)
-        found = (await call.run(message, k.NamedOffsetsResponse)).partitions
+        found = (await run_service(call, message, k.NamedOffsetsResponse)).partitions
     except FlyqError as error:
         return t.GroupOffsets(query.group_id, (), kafka_code(error, GROUP_ERRORS), error.message)
     lags = await _lags(call, [p for p in found if isinstance(p, k.ShareOffset)]) if call.version >= 1 else {}
@@ -46,7 +47,7 @@ async def _lags(call: Call, offsets: list[k.ShareOffset]) -> dict[tuple[str, int
         chunk = offsets[position : position + step]
         queries = [OffsetQuery(p.topic_id, p.partition, at) for p in chunk for at in (AT_EARLIEST, AT_LATEST)]
         try:
-            bounds = await call.offsets_at_leaders(queries)
+            bounds = await offsets_at_leaders(call, queries)
         except FlyqError:
             continue
         for p, start, end in zip(chunk, bounds[::2], bounds[1::2], strict=True):
@@ -61,7 +62,9 @@ async def alter(call: Call, request: t.AlterShareGroupOffsetsRequest) -> t.Alter
         for topic in request.topics
         for p in topic.partitions
     ]
-    altered = await call.run(k.AlterShareOffsetsRequest(group_id(request.group_id), offsets), k.NamedOffsetsResponse)
+    altered = await run_service(
+        call, k.AlterShareOffsetsRequest(group_id(request.group_id), offsets), k.NamedOffsetsResponse
+    )
     topics = by_topic((p.topic, t.AlteredPartition(p.partition, kafka_code(p.error))) for p in altered.partitions)
     results = [t.AlteredTopic(name, _uuid(call, name), topics[name]) for name in topics]
     return t.AlterShareGroupOffsetsResponse(responses=results)
@@ -69,7 +72,9 @@ async def alter(call: Call, request: t.AlterShareGroupOffsetsRequest) -> t.Alter
 
 async def delete(call: Call, request: t.DeleteShareGroupOffsetsRequest) -> t.DeleteShareGroupOffsetsResponse:
     topics = [k.NamedOffset(topic=topic.topic_name) for topic in request.topics]
-    deleted = await call.run(k.DeleteShareOffsetsRequest(group_id(request.group_id), topics), k.NamedOffsetsResponse)
+    deleted = await run_service(
+        call, k.DeleteShareOffsetsRequest(group_id(request.group_id), topics), k.NamedOffsetsResponse
+    )
     results = [
         t.DeletedTopic(p.topic, NO_UUID if p.error else _uuid(call, p.topic), kafka_code(p.error), p.message or None)
         for p in deleted.partitions

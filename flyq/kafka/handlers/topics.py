@@ -7,6 +7,7 @@ from flyq.kafka.codec import NO_UUID
 from flyq.kafka.config_names import TOPIC, config_entries
 from flyq.kafka.errors import Code, Overrides, kafka_code
 from flyq.kafka.handlers.admin_common import RETRY_ERRORS, duplicates, fail, in_chunks, report
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import topics as t
 from flyq.model import errors as e
@@ -29,7 +30,7 @@ _BY_ID_ERRORS: Overrides = {
 async def create_topics(call: Call, request: t.CreateTopicsRequest) -> t.CreateTopicsResponse:
     async def create(topics: list[ka.KafkaNewTopic], timeout_ms: int) -> list[m.TopicResult]:
         message = m.CreateTopicsRequest([*topics], timeout_ms, request.validate_only)
-        return (await call.run(message, m.TopicsResponse)).topics
+        return (await run_service(call, message, m.TopicsResponse)).topics
 
     results = {topic.name: t.CreatedTopic(topic.name) for topic in request.topics}
     repeated, wanted, created = duplicates(topic.name for topic in request.topics), [], []
@@ -84,7 +85,7 @@ async def _add_configs(
     async def describe(topics: list[ka.KafkaNewTopic], _: int) -> list[ka.ResourceConfigs]:
         resources = [ka.ConfigResource(ResourceKind.TOPIC, topic.name) for topic in topics]
         message = ka.DescribeResourceConfigsRequest(resources, dry_run)
-        return (await call.run(message, ka.DescribeResourceConfigsResponse)).resources
+        return (await run_service(call, message, ka.DescribeResourceConfigsResponse)).resources
 
     async for topic, found in in_chunks(created, describe, ka.ResourceConfigs):
         result = results[topic.name]
@@ -100,7 +101,7 @@ async def delete_topics(call: Call, request: t.DeleteTopicsRequest) -> t.DeleteT
     async def delete(chunk: list[tuple[str, int | None, t.DeletedTopic]], timeout_ms: int) -> list[m.TopicResult]:
         ids = {name: topic_id for name, topic_id, _ in chunk if topic_id is not None}
         message = m.DeleteTopicsRequest([name for name, _, _ in chunk], timeout_ms, ids)
-        return (await call.run(message, m.TopicsResponse)).topics
+        return (await run_service(call, message, m.TopicsResponse)).topics
 
     keys = [(requested.name, requested.topic_id) for requested in request.topics] + [
         (name, NO_UUID) for name in request.topic_names
@@ -131,7 +132,7 @@ async def delete_topics(call: Call, request: t.DeleteTopicsRequest) -> t.DeleteT
 async def create_partitions(call: Call, request: t.CreatePartitionsRequest) -> t.CreatePartitionsResponse:
     async def alter(topics: list[ka.KafkaAlteration], timeout_ms: int) -> list[m.TopicResult]:
         message = m.AlterTopicsRequest([*topics], timeout_ms, request.validate_only)
-        return (await call.run(message, m.TopicsResponse)).topics
+        return (await run_service(call, message, m.TopicsResponse)).topics
 
     results = {topic.name: t.CreatedPartitions(topic.name) for topic in request.topics}
     repeated, wanted = duplicates(topic.name for topic in request.topics), []
@@ -154,7 +155,7 @@ async def delete_records(call: Call, request: t.DeleteRecordsRequest) -> t.Delet
         chunk: list[tuple[lm.DeleteRecordsPartition, t.LowWatermark]], timeout_ms: int
     ) -> list[lm.DeleteRecordsResult]:
         message = lm.DeleteRecordsRequest([partition for partition, _ in chunk], timeout_ms)
-        return (await call.run(message, lm.DeleteRecordsResponse)).partitions
+        return (await run_service(call, message, lm.DeleteRecordsResponse)).partitions
 
     topics, wanted = [], []
     for topic in request.topics:

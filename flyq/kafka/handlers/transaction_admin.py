@@ -12,6 +12,7 @@ from flyq.kafka.errors import Code
 from flyq.kafka.handlers.admin_common import in_chunks
 from flyq.kafka.handlers.group_common import by_topic, text, with_loop_yields
 from flyq.kafka.handlers.transaction_common import transaction_code
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import transaction_admin as t
 from flyq.kafka.tables.cluster import TopicPartitions
@@ -38,7 +39,7 @@ _PATTERN_SECONDS = 10.0
 async def describe(call: Call, request: t.DescribeTransactionsRequest) -> t.DescribeTransactionsResponse:
     async def read(names: list[str], _: int) -> list[m.TransactionInfo]:
         message = m.DescribeTransactionsRequest([name.encode() for name in names])
-        return (await call.run(message, m.DescribeTransactionsResponse)).transactions
+        return (await run_service(call, message, m.DescribeTransactionsResponse)).transactions
 
     # Each id is described once, so that a request cannot inflate the response by repeating it.
     results = {name: t.DescribedTransaction(Code.INVALID_REQUEST, name) for name in request.transactional_ids}
@@ -85,7 +86,7 @@ async def _coordinated_here(call: Call) -> AsyncIterator[m.TransactionInfo]:
     # If an id's coordinator is down or has no Kafka listener, the broker with the lowest broker id lists it instead.
     substitute = min(nodes, default=call.broker.broker_id)
     while more:
-        page = await call.run(m.DescribeTransactionsRequest(after=after), m.DescribeTransactionsResponse)
+        page = await run_service(call, m.DescribeTransactionsRequest(after=after), m.DescribeTransactionsResponse)
         for info in page.transactions:
             after = info.transactional_id
             if (info.coordinator if info.coordinator in nodes else substitute) == call.broker.broker_id:
@@ -127,7 +128,7 @@ async def write_markers(call: Call, request: t.WriteTxnMarkersRequest) -> t.Writ
 
 async def _abort(call: Call, marker: t.Marker) -> Code:
     # This empty request only checks the `alter` permission on the cluster, before the metadata is read below.
-    await call.run(KafkaElectLeadersRequest([], validate_only=True), ElectLeadersResponse)
+    await run_service(call, KafkaElectLeadersRequest([], validate_only=True), ElectLeadersResponse)
     if marker.transaction_result:
         return Code.INVALID_REQUEST
     state = call.broker.image.transactions.of_producer(marker.producer_id)
@@ -139,7 +140,7 @@ async def _abort(call: Call, marker: t.Marker) -> Code:
     if named.isdisjoint(state.partitions):
         return Code.INVALID_TXN_STATE
     message = m.AbortTransactionRequest(state.transactional_id, marker.producer_id, marker.producer_epoch)
-    await call.run(message, m.TransactionResponse)
+    await run_service(call, message, m.TransactionResponse)
     return Code.NONE
 
 

@@ -11,6 +11,7 @@ import asyncio
 from typing import TypeVar
 
 from flyq.kafka.handlers.transaction_common import RETRY, transaction_code
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.metadata.image.group_image import OffsetsPartition
 from flyq.model.errors import FlyqError, TransactionNotReady
@@ -29,11 +30,11 @@ RETRY_SECONDS = 10.0
 
 
 async def run_with_retries(call: Call, message: TransactionRequest, response: type[R]) -> R:
-    """Like `Call.run`, but repeat the request after a temporary error, unless it may be a delayed duplicate."""
+    """Like `run_service`, but repeat the request after a temporary error, unless it may be a delayed duplicate."""
     session, is_stale = call.session, False
     try:
         if call.version > LAST_VERSION or session.is_librdkafka:
-            return await call.run(message, response)
+            return await run_service(call, message, response)
         return await _retry(call, message, response)
     except TransactionNotReady:
         is_stale = True
@@ -52,7 +53,7 @@ async def _retry(call: Call, message: TransactionRequest, response: type[R]) -> 
     seen, deadline, may_have_applied = peer.seen_index, loop.time() + RETRY_SECONDS, False
     while True:
         try:
-            return await call.run(message, response)
+            return await run_service(call, message, response)
         except FlyqError as error:
             is_stale = isinstance(error, TransactionNotReady)
             if transaction_code(call, error) is not RETRY or loop.time() > deadline:

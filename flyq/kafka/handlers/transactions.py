@@ -13,6 +13,7 @@ from flyq.kafka.handlers.group_common import by_topic, group_id, optional_bytes
 from flyq.kafka.handlers.group_offsets import commit_results, named_offsets
 from flyq.kafka.handlers.transaction_common import may_use, transaction_code, transactional_id
 from flyq.kafka.handlers.transaction_retries import run_with_retries
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import transactions as t
 from flyq.kafka.tables.produce import InitProducerIdRequest, InitProducerIdResponse
@@ -47,7 +48,7 @@ async def init_producer_id(call: Call, request: InitProducerIdRequest) -> InitPr
             request.producer_id,
             request.producer_epoch,
         )
-        issued = await call.run(message, m.TransactionResponse)
+        issued = await run_service(call, message, m.TransactionResponse)
     except e.FlyqError as error:
         if "unmarked" in error.details:
             return InitProducerIdResponse(0, Code.CONCURRENT_TRANSACTIONS)
@@ -58,7 +59,7 @@ async def init_producer_id(call: Call, request: InitProducerIdRequest) -> InitPr
 async def _init_idempotent_producer(call: Call) -> InitProducerIdResponse:
     """Issue a new producer id. As in Kafka, the client's current id is ignored."""
     try:
-        issued = await call.run(p.InitProducerIdRequest(), p.InitProducerIdResponse)
+        issued = await run_service(call, p.InitProducerIdRequest(), p.InitProducerIdResponse)
     except e.FlyqError as error:
         if error.retriable or isinstance(error, e.OutcomeUnknown | e.QuotaExceeded):
             return InitProducerIdResponse(0, Code.COORDINATOR_LOAD_IN_PROGRESS)
@@ -87,7 +88,7 @@ async def _add(call: Call, request: t.AddPartitionsToTxnRequest, wanted: Collect
             return Code.UNKNOWN_TOPIC_OR_PARTITION
         for start in range(0, len(partitions) or 1, MAX_PARTITIONS_PER_REQUEST):
             chunk = partitions[start : start + MAX_PARTITIONS_PER_REQUEST]
-            await call.run(m.AddPartitionsToTransactionRequest(*producer, chunk), m.TransactionResponse)
+            await run_service(call, m.AddPartitionsToTransactionRequest(*producer, chunk), m.TransactionResponse)
             call.broker.served_ids.add(producer[0], call.peer.seen_index)
     except e.FlyqError as error:
         if isinstance(error, e.TransactionNotReady):

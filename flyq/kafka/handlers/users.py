@@ -7,6 +7,7 @@ from msgspec.structs import astuple, replace
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code, Overrides
 from flyq.kafka.handlers.admin_common import CLUSTER_ERRORS, duplicates, fail, in_chunks, report
+from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import users as t
 from flyq.model import errors as e
@@ -31,7 +32,7 @@ async def describe(call: Call, request: t.DescribeCredentialsRequest) -> t.Descr
     visible: dict[str, dict[int, int]] = {}
     after: str | None = ""
     while after is not None:
-        page = await call.run(s.DescribeUsersRequest(after), s.DescribeUsersResponse)
+        page = await run_service(call, s.DescribeUsersRequest(after), s.DescribeUsersResponse)
         visible |= {user.name: found for user in page.users if (found := _iterations(call, user.name))}
         after = page.next_page or None
     names = [user.name for user in request.users or ()] or list(visible)
@@ -50,7 +51,7 @@ async def describe(call: Call, request: t.DescribeCredentialsRequest) -> t.Descr
 
 async def alter(call: Call, request: t.AlterCredentialsRequest) -> t.AlterCredentialsResponse:
     async def run(changes: list[s.UserChange], timeout_ms: int) -> list[s.UserResult]:
-        return (await call.run(s.AlterUsersRequest(changes, timeout_ms), s.AlterUsersResponse)).users
+        return (await run_service(call, s.AlterUsersRequest(changes, timeout_ms), s.AlterUsersResponse)).users
 
     items: list[t.Deletion | t.Upsertion] = [*request.deletions, *request.upsertions]
     results = {item.name: t.AlteredUser(item.name) for item in items}

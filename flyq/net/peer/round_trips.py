@@ -10,18 +10,19 @@ from __future__ import annotations
 import struct
 from collections import deque
 from math import inf
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from flyq.host.filesystem import Buffer
 
-WINDOW_SAMPLES = 20
+WINDOW_SAMPLES: Final = 20
 """Five seconds of pings. A pause or a burst delays only some of them, but a slow network delays all."""
-SLOW_SECONDS = 0.3
-BUSY_SHARE = 0.2
+SLOW_SECONDS: Final = 0.3
+BUSY_SHARE: Final = 0.2
 """While either broker is busy for this share of the time, long round trips are not attributed to the network."""
 
-_PING, _PONG = struct.Struct(">Q"), struct.Struct(">QQ")
-_MICROSECONDS = 1_000_000
+_PING: Final = struct.Struct(">Q")
+_PONG: Final = struct.Struct(">QQ")
+_MICROSECONDS: Final = 1_000_000
 
 
 class LinkState(NamedTuple):

@@ -22,8 +22,6 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from msgspec.structs import replace
-
 from flyq.metadata.commands.commands import PartitionAtEpoch
 from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import (
@@ -141,10 +139,8 @@ class Follower:
         self._apply_queued(now)
         # If the push is still queued, copy its data so that the network frame that contains it can be freed.
         if self._queue and self._queue[-1][0] is push:
-            self._queue[-1] = (
-                replace(push, data=copy_if_small_slice(push.data), producers=copy_if_small_slice(push.producers)),
-                batches,
-            )
+            copy = push.with_payload(copy_if_small_slice(push.data), copy_if_small_slice(push.producers))
+            self._queue[-1] = copy, batches
 
     def _apply_queued(self, now: Now) -> None:
         """Apply queued pushes until one needs a step or none is left. Raises `CorruptLog` (S5)."""
@@ -542,8 +538,9 @@ class Follower:
             return
         self._last_ack = offsets
         ack = PartitionAck(
-            *self._store.id, self.leader_epoch, self._round, OK, *offsets, log.high_watermark, fingerprint
-        )
+            self.state.topic_id, self.state.partition, self.leader_epoch, self._round, OK, matched, flushed, log_start,
+            log.high_watermark, fingerprint,
+        )  # fmt: skip
         self._store.out.ack(self.leader, ack)
 
     def _nack(self, sender: int, push: PartitionPush, code: int, hint: int, epoch: int = NONE) -> bool:
@@ -617,7 +614,7 @@ def first_epoch_mismatch(epochs: LeaderEpochCache, header: BatchHeader, start: i
 def clip_to_offset(data: memoryview, batches: Batches, begin: int) -> tuple[memoryview, Batches]:
     """Return the data and batches to append at offset `begin`. A hole that starts earlier is shortened (F3, F4)."""
     position, header = batches[0]
-    if header.is_hole and header.base_offset < begin:
+    if header.base_offset < begin and header.is_hole:
         hole = clip_hole(header, begin)
         rest = data[position + header.size :]
         shift = len(hole) - position - header.size

@@ -16,7 +16,7 @@ import msgspec
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, InvalidBatch, InvalidRequest
 from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC, MAX_PAYLOAD, MAX_PEER_PAYLOAD
-from flyq.records.header import BatchHeader, check_batch
+from flyq.records.header import PREFIX_SIZE, BatchHeader, check_batch
 from flyq.replica.core.messages import AHEAD, MAX_ENTRIES, NONE, OK, PartitionAck, PartitionPush, PeerFrame
 
 VERSION: Final = 2
@@ -113,13 +113,13 @@ def encode_frame(frame: PeerFrame) -> tuple[bytes, list[Buffer]]:
     ]
     parts: list[Buffer] = []
     for push in frame.pushes:
-        *fields, data, producers = msgspec.structs.astuple(push)
-        heads.append(_PUSH.packed.pack(*fields, len(data), len(producers)))
+        data, producers = push.data, push.producers
+        heads.append(_PUSH.packed.pack(*push.fields()[:-2], len(data), len(producers)))
         if len(data):
             parts.append(data)
         if len(producers):
             parts.append(producers)
-    heads += [_ACK.packed.pack(*msgspec.structs.astuple(ack)) for ack in frame.acks]
+    heads += [_ACK.packed.pack(*ack.fields()) for ack in frame.acks]
     return b"".join(heads), parts
 
 
@@ -179,5 +179,6 @@ def pushed_batches(push: PartitionPush) -> list[tuple[int, BatchHeader]]:
         if len(batches) >= MAX_BATCHES_PER_PUSH:
             raise CorruptBatch(f"a push can have at most {MAX_BATCHES_PER_PUSH} batches")
         batches.append((position, header))
-        expected, epoch, position = header.next_offset, batch_epoch, position + header.size
+        expected, epoch = base_offset + header.last_offset_delta + 1, batch_epoch
+        position += header.batch_length + PREFIX_SIZE
     return batches

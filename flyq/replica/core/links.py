@@ -8,7 +8,6 @@ latest frame processed in the opposite direction. The echo confirms frames, and 
 from __future__ import annotations
 
 from collections import deque
-from operator import attrgetter
 from typing import Final
 
 from flyq.model.limits import MAX_READ_BATCHES, MIB
@@ -33,7 +32,6 @@ FRAME_BATCHES: Final = 2 * MAX_READ_BATCHES
 """Limit the pushes in one frame, because a peer processes a frame without yielding to its event loop."""
 _UNCOUNTED_BYTES: Final = min(FRAME_BYTES, FRAME_BATCHES * HEADER_SIZE)
 """Pushes of this total size are within both limits, so their batches need not be counted."""
-_SIZE: Final = attrgetter("size")
 CATCH_UP_BYTES: Final = 8 * MIB
 """Limits the bytes of catch-up pushes in flight to one peer, across all partitions. A catch-up push goes to a replica
 that is neither in the ISR nor proposed for it. Other pushes do not count towards the limit, because busy
@@ -95,7 +93,7 @@ class Link:
         """Pack pushes and acks into as few frames as the limits allow, but at least one."""
         result: list[PeerFrame] = []
         previous_sent_at, self._sent_at = self._sent_at, now
-        size = sum(map(_SIZE, pushes))
+        size = sum([push.size for push in pushes])
         fits = len(pushes) <= 1 or (size <= _UNCOUNTED_BYTES and len(pushes) <= MAX_ENTRIES)
         if fits and len(acks) <= MAX_ENTRIES and self._catch_up_framed == self._catch_up_queued:
             return [self._frame(pushes, size, acks, now)]

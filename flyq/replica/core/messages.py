@@ -6,9 +6,8 @@ A frame carries pushes for partitions that the sender leads and acks for those i
 
 from __future__ import annotations
 
-from typing import Final
-
-import msgspec
+from abc import abstractmethod
+from typing import Any, Final
 
 from flyq.host.filesystem import Buffer
 from flyq.model.ids import PartitionId
@@ -27,7 +26,23 @@ NOT_READY: Final = 4
 AHEAD: Final = 5
 
 
-class PartitionPush(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class _Message:
+    """An immutable value. Unlike a msgspec struct, it gives compiled code direct access to its fields."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def fields(self) -> tuple[Any, ...]:
+        """Return the constructor's arguments."""
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Message) and type(other) is type(self) and other.fields() == self.fields()
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}{self.fields()}"
+
+
+class PartitionPush(_Message):
     """Batches and offsets that a leader sends to a follower (L3).
 
     `epoch_start` is the leader epoch start offset. `data` holds whole batches, starting at `prev_offset` + 1.
@@ -40,19 +55,51 @@ class PartitionPush(msgspec.Struct, frozen=True, array_like=True, gc=False):
     to an earlier offset after a rejection or a lost push.
     """
 
-    topic_id: int
-    partition: int
-    leader_epoch: int
-    epoch_start: int
-    prev_offset: int
-    prev_epoch: int
-    high_watermark: int
-    log_start: int
-    horizon: int
-    generation: int
-    round: int
-    data: Buffer = b""
-    producers: Buffer = b""
+    __slots__ = (
+        "data", "epoch_start", "generation", "high_watermark", "horizon", "leader_epoch", "log_start", "partition",
+        "prev_epoch", "prev_offset", "producers", "round", "topic_id",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        topic_id: int,
+        partition: int,
+        leader_epoch: int,
+        epoch_start: int,
+        prev_offset: int,
+        prev_epoch: int,
+        high_watermark: int,
+        log_start: int,
+        horizon: int,
+        generation: int,
+        round: int,
+        data: Buffer = b"",
+        producers: Buffer = b"",
+    ) -> None:
+        self.topic_id = topic_id
+        self.partition = partition
+        self.leader_epoch = leader_epoch
+        self.epoch_start = epoch_start
+        self.prev_offset = prev_offset
+        self.prev_epoch = prev_epoch
+        self.high_watermark = high_watermark
+        self.log_start = log_start
+        self.horizon = horizon
+        self.generation = generation
+        self.round = round
+        self.data = data
+        self.producers = producers
+
+    def fields(self) -> tuple[Any, ...]:
+        return (
+            self.topic_id, self.partition, self.leader_epoch, self.epoch_start, self.prev_offset, self.prev_epoch,
+            self.high_watermark, self.log_start, self.horizon, self.generation, self.round, self.data, self.producers,
+        )  # fmt: skip
+
+    def with_payload(self, data: Buffer, producers: Buffer) -> PartitionPush:
+        """Return a copy that has other buffers."""
+        arguments: tuple[Any, ...] = (*self.fields()[:-2], data, producers)
+        return PartitionPush(*arguments)
 
     @property
     def id(self) -> PartitionId:
@@ -64,7 +111,7 @@ class PartitionPush(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return len(self.data) + len(self.producers)
 
 
-class PartitionAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class PartitionAck(_Message):
     """A follower's acknowledgement (F6) or rejection of a push.
 
     An ack carries the follower's `matched`, `flushed` (<= `matched`), `log_start` and `high_watermark`. The follower's
@@ -82,18 +129,44 @@ class PartitionAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     not otherwise use, so releases up to 0.5.0 ignore it, and send -1.
     """
 
-    topic_id: int
-    partition: int
-    leader_epoch: int
-    round: int
-    code: int
-    matched: int = NONE
-    flushed: int = NONE
-    log_start: int = NONE
-    high_watermark: int = NONE
-    hint: int = NONE
-    epoch: int = NONE
-    rejected_offset: int = NONE
+    __slots__ = (
+        "code", "epoch", "flushed", "high_watermark", "hint", "leader_epoch", "log_start", "matched", "partition",
+        "rejected_offset", "round", "topic_id",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        topic_id: int,
+        partition: int,
+        leader_epoch: int,
+        round: int,
+        code: int,
+        matched: int = NONE,
+        flushed: int = NONE,
+        log_start: int = NONE,
+        high_watermark: int = NONE,
+        hint: int = NONE,
+        epoch: int = NONE,
+        rejected_offset: int = NONE,
+    ) -> None:
+        self.topic_id = topic_id
+        self.partition = partition
+        self.leader_epoch = leader_epoch
+        self.round = round
+        self.code = code
+        self.matched = matched
+        self.flushed = flushed
+        self.log_start = log_start
+        self.high_watermark = high_watermark
+        self.hint = hint
+        self.epoch = epoch
+        self.rejected_offset = rejected_offset
+
+    def fields(self) -> tuple[Any, ...]:
+        return (
+            self.topic_id, self.partition, self.leader_epoch, self.round, self.code, self.matched, self.flushed,
+            self.log_start, self.high_watermark, self.hint, self.epoch, self.rejected_offset,
+        )  # fmt: skip
 
     @property
     def start_fingerprint(self) -> int:
@@ -105,19 +178,33 @@ class PartitionAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return tuple.__new__(PartitionId, (self.topic_id, self.partition))
 
 
-class PeerFrame(msgspec.Struct, frozen=True, gc=False):
+class PeerFrame(_Message):
     """The pushes and acks that one broker sends to another in one message.
 
     `seq` numbers the sender's frames to this peer within its incarnation. `echo` is the highest `seq` received from the
     peer, or 0, so that each side knows which of its frames arrived (L8).
     """
 
-    sender: int
-    incarnation: int
-    seq: int
-    echo: int
-    pushes: tuple[PartitionPush, ...] = ()
-    acks: tuple[PartitionAck, ...] = ()
+    __slots__ = ("acks", "echo", "incarnation", "pushes", "sender", "seq")
+
+    def __init__(
+        self,
+        sender: int,
+        incarnation: int,
+        seq: int,
+        echo: int,
+        pushes: tuple[PartitionPush, ...] = (),
+        acks: tuple[PartitionAck, ...] = (),
+    ) -> None:
+        self.sender = sender
+        self.incarnation = incarnation
+        self.seq = seq
+        self.echo = echo
+        self.pushes = pushes
+        self.acks = acks
+
+    def fields(self) -> tuple[Any, ...]:
+        return self.sender, self.incarnation, self.seq, self.echo, self.pushes, self.acks
 
 
 def copy_if_small_slice(data: Buffer) -> Buffer:
@@ -132,4 +219,4 @@ def copy_if_empty(push: PartitionPush) -> PartitionPush | None:
     """
     if push.data or push.producers:
         return None
-    return msgspec.structs.replace(push, data=b"", producers=b"")
+    return push.with_payload(b"", b"")

@@ -7,7 +7,6 @@ offset `matched`, and is on disk below the offset `flushed`. A new replica is on
 
 from __future__ import annotations
 
-from operator import attrgetter
 from typing import Final
 
 from flyq.metadata.image.image import PartitionState
@@ -32,7 +31,6 @@ SHARED_PUSH_BYTES: Final = 64 * KIB
 """The push size beyond the window of the peer's link (L12). A push always holds at least one batch."""
 
 _NO_DATA: Final = b""
-_NEXT_OFFSET: Final = attrgetter("next")
 
 
 class Pusher:
@@ -177,7 +175,7 @@ class Pusher:
         for peer, progress in self.followers.items():
             self.push_to_follower(peer, progress, now)
         if self.tail:
-            self.tail.drop_below(min(map(_NEXT_OFFSET, self.followers.values())))
+            self.tail.drop_below(min([progress.next for progress in self.followers.values()]))
 
     def push_to_follower(self, peer: int, progress: Progress, now: Now) -> None:
         """Like `push_pending`, for one follower."""

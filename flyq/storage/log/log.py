@@ -720,7 +720,7 @@ class Log(ReplicaLog):
                 )
             if header.leader_epoch != self.leader_epochs.epoch_at(offset) or header.leader_epoch < 0:
                 self._reject_epoch(header.leader_epoch)
-            offset = header.next_offset
+            offset += header.last_offset_delta + 1
         if self.leader_epochs.needs_rewrite:
             self._reject_epoch(self.leader_epochs.latest)
         return self._write(data, batches, base, offset, now_ms)

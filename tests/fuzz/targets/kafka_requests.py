@@ -11,9 +11,10 @@ from typing import Any
 from flyq.broker.services.operations import OPERATIONS
 from flyq.kafka.api import Api
 from flyq.kafka.apis import APIS
+from flyq.kafka.broker import KafkaBroker, KafkaSettings
 from flyq.kafka.codec import decode, encode
 from flyq.kafka.framing import KafkaAssembler
-from flyq.kafka.session import Call, KafkaBroker, KafkaSettings, Session
+from flyq.kafka.session import Call, Session
 from flyq.kafka.tables.produce import ProducePartition, ProduceRequest, ProduceTopic
 from flyq.kafka.wire import Reader
 from flyq.metadata.image.image import MetadataImage
@@ -82,7 +83,7 @@ _BROKER: Any = SimpleNamespace(
 
 def _call(broker: Any, version: int, flexible: bool) -> Call:
     session = Session(broker, Peer())
-    return Call(session, broker, session.peer, version, flexible)
+    return Call(session, version, flexible)
 
 
 def _handler(api: Api, version: int, body: bytes) -> None:

@@ -17,8 +17,8 @@ import flyq
 from flyq.app.broker import Broker
 from flyq.broker.services.coordination.transactions import TransactionHandlers
 from flyq.broker.transactions.timeouts import TransactionTimeouts
+from flyq.kafka.broker import KafkaBroker
 from flyq.kafka.codec import Message
-from flyq.kafka.session import KafkaBroker
 from flyq.kafka.tables import transaction_admin as a
 from flyq.kafka.tables import transactions as t
 from flyq.kafka.tables.group_offsets import TopicQuery

@@ -42,6 +42,13 @@ from tests.support.mutation import check_detection
 assert producer_mutants.__doc__ and move_mutants.__doc__  # importing them registers their mutants
 
 
+def in_epoch(message: Any, leader_epoch: int) -> Any:
+    """Return a copy of a push or an ack with another leader epoch."""
+    copy = type(message)(*message.fields())
+    copy.leader_epoch = leader_epoch
+    return copy
+
+
 # -- followers ------------------------------------------------------------------------------------------------
 
 
@@ -53,7 +60,7 @@ def f1_push_epoch_is_not_checked() -> Patches:
     def accept(self: Follower, sender: int, push: Any, now: Any) -> None:
         if self.leader is None:
             return
-        pushed(self, self.leader, msgspec.structs.replace(push, leader_epoch=self.leader_epoch), now)
+        pushed(self, self.leader, in_epoch(push, self.leader_epoch), now)
 
     yield Follower, "pushed", accept
 
@@ -186,7 +193,7 @@ def l4_acks_of_other_epochs_count() -> Patches:
     acknowledged = Leader.acknowledged
 
     def any_epoch(self: Leader, sender: int, incarnation: int, ack: Any, now: Any) -> None:
-        same = msgspec.structs.replace(ack, leader_epoch=self.leader_epoch)
+        same = in_epoch(ack, self.leader_epoch)
         acknowledged(self, sender, incarnation, same, now)
 
     yield Leader, "acknowledged", any_epoch

@@ -38,7 +38,7 @@ def _assert_codes(request: t.OffsetCommitRequest, version: int, codes: list[int]
     for topic in request.topics:
         numbers = [partition.partition_index for partition in topic.partitions]
         expected.topics.append(t.TopicResult(topic.name, list(map(t.PartitionResult, numbers, codes))))
-    call = Call(session, broker, session.peer, version, flexible)
+    call = Call(session, version, flexible)
     assert offset_commit(call, reader) == [encode(expected, version, flexible)]
 
 

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from flyq.kafka.session import KafkaBroker, KafkaSettings
+from flyq.kafka.broker import KafkaBroker, KafkaSettings
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import struct
 
-import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -142,7 +141,7 @@ def test_the_refused_frames_are_otherwise_valid() -> None:
 
 
 def test_sizes_fill_the_payload_exactly() -> None:
-    push = msgspec.structs.replace(PartitionPush(*PUSH[:-2]), data=b"ab", producers=b"c")
+    push = PartitionPush(*PUSH[:-2], b"ab", b"c")
     metadata, _ = encode_frame(PeerFrame(1, 1, 1, 0, (push, push)))
     found = decode_frame(metadata, b"abcdef").pushes
     assert [(bytes(p.data), bytes(p.producers)) for p in found] == [(b"ab", b"c"), (b"de", b"f")]
