@@ -11,7 +11,8 @@ from flyq.model.request import StageTimer
 from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.telemetry.catalogue import registration_args
-from flyq.telemetry.metrics import Cell, HistogramCell, Metrics
+from flyq.telemetry.cells import Cell, HistogramCell
+from flyq.telemetry.metrics import Metrics
 
 _MAX_EXPIRED_TOPICS: Final = 100
 

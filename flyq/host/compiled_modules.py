@@ -1,8 +1,6 @@
 """The modules of the compiled core, which a release build compiles with mypyc.
 
-A listed module has no coroutine, because compiled coroutines can raise each other's exceptions. It is not part of the
-public API and the client does not import it, because compiled classes cannot be subclassed or patched. Its annotations
-are checked at run time.
+See "Changing a compiled module" in CONTRIBUTING.md for their rules.
 """
 
 from __future__ import annotations
@@ -51,5 +49,7 @@ MODULES: Final = (
     "flyq.storage.log.replica_log",
     "flyq.storage.producers.sequence_check",
     "flyq.storage.producers.state",
+    "flyq.storage.producers.window",
     "flyq.storage.segment.epochs",
+    "flyq.telemetry.cells",
 )

@@ -3,6 +3,8 @@
 The metadata commands and stored formats of a level are written only once every broker supports that level.
 """
 
+from typing import Final
+
 SECURITY_LEVEL = 2
 """Users, ACLs and quotas."""
 PRODUCER_OWNERS_LEVEL = 3
@@ -11,7 +13,7 @@ START_OFFSETS_LEVEL = 4
 """Start offsets: where a consumer group starts in a partition before its first commit."""
 EVICTION_LEVEL = 4
 """Eviction of idle producers. Every broker must support this level, but the cluster need not have enabled it."""
-KAFKA_LEVEL = 5
+KAFKA_LEVEL: Final = 5
 """Batches with magic 2, and the groups and offset commits of Kafka clients."""
 REASSIGNMENT_LEVEL = 5
 """Partition reassignments, and brokers that do not vote in the Raft quorum."""

@@ -1,6 +1,8 @@
 """Limits and their reasons. Sizes are in bytes and times in milliseconds."""
 
-KIB = 1024
+from typing import Final
+
+KIB: Final = 1024
 MIB = 1024 * KIB
 GIB = 1024 * MIB
 
@@ -24,7 +26,7 @@ MAX_TOPICS_PER_REQUEST = 1_000
 """Like `MAX_PARTITIONS_PER_REQUEST`, for requests that name topics."""
 MAX_CBOR_DEPTH = 12
 """Bounds recursion in the decoder. The deepest message has 7 levels."""
-MAX_PIPELINED_REQUESTS = 256
+MAX_PIPELINED_REQUESTS: Final = 256
 """In-flight requests per connection; reading pauses at the limit."""
 MAX_CONNECTIONS = 10_000
 """Each connection takes a file descriptor and about 10 KiB."""

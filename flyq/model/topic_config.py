@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from functools import cached_property
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
 
@@ -29,7 +29,7 @@ from flyq.model.limits import (
 from flyq.model.nearest import did_you_mean
 from flyq.model.units import parse_stored_duration_ms, parse_stored_size
 
-FOREVER = -1
+FOREVER: Final = -1
 """The value that disables a retention limit."""
 
 DAY_MS = 86_400_000

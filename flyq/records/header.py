@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -21,11 +21,11 @@ if accelerator.ENABLED:
     from flyq.records import _header
 
 HEADER = struct.Struct(">qiibIhiqqqhii")
-HEADER_SIZE = HEADER.size
-assert HEADER_SIZE == 61
+HEADER_SIZE: Final = 61
+assert HEADER.size == HEADER_SIZE
 
 _PREFIX = struct.Struct(">qi")
-PREFIX_SIZE = _PREFIX.size
+PREFIX_SIZE: Final = 12
 """The size of base_offset and batch_length, which are enough to find the end of a batch."""
 _unpack_length = struct.Struct(">8xI").unpack_from
 _OFFSET = struct.Struct(">q")
@@ -37,19 +37,19 @@ _CRC_AT = 17
 CRC_FROM = 21
 """The CRC covers everything from the attributes on."""
 
-MAGIC = 3
+MAGIC: Final = 3
 """The magic byte of a batch whose body is in FlyQ's columnar CBOR format."""
-MAGIC_KAFKA = 2
+MAGIC_KAFKA: Final = 2
 """The magic byte of a batch whose body is in Kafka's format, as written by Kafka clients."""
 ALL_FORMATS = (MAGIC_KAFKA, MAGIC)
 
-CODEC_MASK = 0x07
+CODEC_MASK: Final = 0x07
 KAFKA_CODECS = (0, 1, 4, 3, 2, 5, 6, 7)
 """Maps codec numbers between FlyQ's and Kafka's numbering, in either direction: zstd and snappy are swapped."""
-TIMESTAMP_LOG_APPEND = 1 << 3
-TRANSACTIONAL = 1 << 4
-CONTROL = 1 << 5
-HOLE = 1 << 8
+TIMESTAMP_LOG_APPEND: Final = 1 << 3
+TRANSACTIONAL: Final = 1 << 4
+CONTROL: Final = 1 << 5
+HOLE: Final = 1 << 8
 
 NO_PRODUCER = -1
 

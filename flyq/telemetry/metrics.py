@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from flyq.host.clock import stopwatch
 from flyq.telemetry.catalogue import COUNTER, GAUGE, HISTOGRAM, METRICS
+from flyq.telemetry.cells import Cell, HistogramCell
 from flyq.telemetry.exposition import Snapshot, render, render_chunks
 
 __all__ = ["Metrics", "Snapshot", "gauge_snapshot", "metric_snapshot", "render", "single_snapshot"]
@@ -31,30 +31,6 @@ PREPARE_SECONDS = 2.0
 
 SLICE_SECONDS = 0.001
 """A scrape yields to the event loop after about this long."""
-
-
-class Cell:
-    """One number. Add to `value` directly: `cell.value += 1`."""
-
-    __slots__ = ("value",)
-
-    def __init__(self) -> None:
-        self.value: Any = 0  # not `float`: compiled code would convert an `int`, which is exported differently
-
-
-class HistogramCell:
-    """The non-cumulative bucket counts and the sum of the observed values."""
-
-    __slots__ = ("bounds", "counts", "total")
-
-    def __init__(self, bounds: Sequence[float]) -> None:
-        self.bounds = bounds
-        self.counts = [0] * (len(bounds) + 1)
-        self.total = 0.0
-
-    def observe(self, value: float) -> None:
-        self.counts[bisect_left(self.bounds, value)] += 1
-        self.total += value
 
 
 class Family:

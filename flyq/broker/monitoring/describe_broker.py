@@ -16,7 +16,7 @@ from flyq.model.limits import MIB
 from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse, LatencyInfo, ReasonInfo
 from flyq.model.request import Reply, ServiceRequest
 from flyq.net.registry import ConnectionRegistry
-from flyq.telemetry.metrics import HistogramCell
+from flyq.telemetry.cells import HistogramCell
 from flyq.version import __version__
 
 MAX_METRICS_BYTES = 2 * MIB

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from flyq.cli.common.probes import Probes, Samples
 from flyq.host.clock import boot_time
 from flyq.telemetry.catalogue import COUNTER, GAUGE, HISTOGRAM, Metric
-from flyq.telemetry.metrics import HistogramCell
+from flyq.telemetry.cells import HistogramCell
 
 _BOUNDS = (0.001, 0.005, 0.025, 0.1, 0.25, 1.0, 2.5, 10.0, 60.0, 300.0, 3600.0)
 _PROCESS = ("group", "process")

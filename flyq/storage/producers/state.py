@@ -69,12 +69,12 @@ class ProducerTable:
         a new window. The last sequence comes from `last_offset_delta`, not from the record count, so compaction does
         not change it (S8).
         """
-        states = self._states
-        first = base_sequence & SEQUENCE_MASK
-        last = (base_sequence + last_offset_delta) & SEQUENCE_MASK
+        states, mask = self._states, SEQUENCE_MASK
+        first = base_sequence & mask
+        last = (base_sequence + last_offset_delta) & mask
         entry = ENTRY.pack(first, last, base_offset)
         state = states.get(producer_id)
-        if state is not None and state.epoch == epoch and (state.last_sequence + 1) & SEQUENCE_MASK == first:
+        if state is not None and state.epoch == epoch and (state.last_sequence + 1) & mask == first:
             state.window = state.window[-_RETAINED_BYTES:] + entry
             state.last_sequence = last
             state.seen_ms = now_ms

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import struct
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-import msgspec
-
-WINDOW = 5
+WINDOW: Final = 5
 """The number of batches remembered per producer. A client has at most this many in flight per partition (P4)."""
 
-ENTRY = struct.Struct(">IIQ")
-_SEQUENCE_RANGE = struct.Struct(">II")
-ENTRY_SIZE = ENTRY.size
+ENTRY: Final = struct.Struct(">IIQ")
+_SEQUENCE_RANGE: Final = struct.Struct(">II")
+ENTRY_SIZE: Final = ENTRY.size
 
 
 class SeenBatch(NamedTuple):
@@ -23,13 +21,16 @@ class SeenBatch(NamedTuple):
     base_offset: int
 
 
-class ProducerState(msgspec.Struct, gc=False):
+class ProducerState:
     """One producer. `last_sequence` is that of the newest batch; `window` packs the newest `WINDOW` batches."""
 
-    epoch: int
-    last_sequence: int
-    seen_ms: int
-    window: bytes
+    __slots__ = ("epoch", "last_sequence", "seen_ms", "window")
+
+    def __init__(self, epoch: int, last_sequence: int, seen_ms: int, window: bytes) -> None:
+        self.epoch = epoch
+        self.last_sequence = last_sequence
+        self.seen_ms = seen_ms
+        self.window = window
 
     @property
     def batches(self) -> list[SeenBatch]:

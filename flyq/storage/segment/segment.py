@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from typing import Final
 
 from flyq.host.filesystem import Buffer, File, FileSystem
 from flyq.model.errors import CorruptLog
@@ -26,7 +27,7 @@ DELETED_SUFFIX = ".deleted"
 TRANSACTIONS_SUFFIX = ".txn"
 INDEX_SUFFIXES = (OFFSETS.suffix, TIMES.suffix)
 SEGMENT_SUFFIXES = (LOG_SUFFIX, *INDEX_SUFFIXES, TRANSACTIONS_SUFFIX)
-CLOCK_SKEW_MS = 60_000
+CLOCK_SKEW_MS: Final = 60_000
 """How far a timestamp may be ahead of the broker's clock before it counts as in the future."""
 
 

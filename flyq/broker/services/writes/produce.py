@@ -129,7 +129,8 @@ class ProduceHandler:
 
         `single` stays unused if the append is queued or delayed.
         """
-        acks, magic = request.message.acks, request.message.format
+        message = request.message
+        acks, magic = message.acks, message.format
         try:
             partition = self._partitions.get(
                 tuple.__new__(PartitionId, (produce_partition.topic_id, produce_partition.partition))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flyq.broker.monitoring.describe_broker import latency
 from flyq.model.messages.broker import LatencyInfo
-from flyq.telemetry.metrics import HistogramCell
+from flyq.telemetry.cells import HistogramCell
 
 
 def test_no_measurements() -> None:
