@@ -116,9 +116,10 @@ class Compactor:
     async def backlogs(self, partitions: Sequence[Partition]) -> list[CompactionBacklog | FlyqError]:
         """Return each log's compaction backlog, or the error that prevented computing it."""
         now_ms = self._context.clock.wall_ms()
+        logs = [partition.log for partition in partitions]  # only the event loop may read a replica's state
 
         def compute_backlogs() -> list[CompactionBacklog | FlyqError]:
-            return [_backlog_or_error(partition.log, now_ms) for partition in partitions]
+            return [_backlog_or_error(log, now_ms) for log in logs]
 
         return await self._context.reads.scan("", compute_backlogs)  # counts towards no topic's share
 
