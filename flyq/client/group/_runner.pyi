@@ -1,32 +1,53 @@
-import asyncio
-from collections.abc import Awaitable
+from collections import deque
+from collections.abc import Awaitable, Callable, Hashable
 from typing import Any
 
-from flyq.client.group.assignment import CommitTracker
-from flyq.client.group.outputs import Outputs
-from flyq.client.group.runner import Runner, _Pass, _Polled, _Unconfirmed
-from flyq.client.group.scheduler import KeyedScheduler
-from flyq.client.handlers.attempts import Attempts
+from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.group.loop_limits import LoopLimits
+from flyq.client.group.outputs import Outputs, OutputTracker, RecordOutput
 from flyq.client.handlers.call import Call
+from flyq.client.handlers.sends import Unconfirmed
+from flyq.client.handlers.window import Window
+from flyq.client.records import ConsumerRecord
+from flyq.client.serialization import RecordDeserializer
 
-class Outcomes:
-    def __init__(self, tracker: CommitTracker) -> None: ...
+class Store:
+    is_in_order: bool
 
-class UnconfirmedOutcomes(Outcomes):
-    def __init__(self, unconfirmed: _Unconfirmed, attempts: Attempts, scheduler: KeyedScheduler[Any]) -> None: ...
+class FinishedStore(Store):
+    def __init__(self, tracker: CommitTracker, unfinished: deque[int] | None) -> None: ...
 
-class HeldOutcomes(Outcomes):
-    def __init__(self, tracker: CommitTracker, outputs: Outputs, max_bytes: int, keeps_records: bool) -> None: ...
-
-class FastPath:
+class UnconfirmedStore(Store):
     def __init__(
         self,
-        runner: Runner,
-        current: _Pass,
-        task: asyncio.Task[Any],
-        polled: _Polled,
-        view: object,
-        deadline: float,
-        outcomes: Outcomes,
+        producer: Any,
+        columns: tuple[list[ConsumerRecord], list[Hashable], list[Unconfirmed]],
+        reserve: Callable[[Hashable], object],
+        window: Window,
+        below: list[tuple[object, str, int]],
     ) -> None: ...
+
+class OutputStore(FinishedStore):
+    def __init__(
+        self,
+        tracker: OutputTracker,
+        unfinished: deque[int] | None,
+        outputs: Outputs,
+        ready: deque[RecordOutput] | None,
+        max_bytes: int,
+        keeps_records: bool,
+    ) -> None: ...
+
+class Loop:
+    store: Store
+    def __init__(
+        self,
+        handler: Callable[..., Any],
+        deserializer: RecordDeserializer | None,
+        owned: AssignedPartition,
+        records: deque[ConsumerRecord],
+        limits: LoopLimits,
+        store: Store,
+    ) -> None: ...
+    def take_count(self) -> int: ...
     async def run(self, call: Call, result: Awaitable[Any]) -> Any: ...

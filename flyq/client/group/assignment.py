@@ -58,6 +58,13 @@ class CommitTracker:
             done = self._order.popleft()
             self.committable, self.leader_epoch = done + 1, self._finished.pop(done)
 
+    def in_order_from(self, offset: int) -> deque[int] | None:
+        """Return the unfinished offsets if `offset` is the first, and no later record has finished.
+
+        Instead of calling `finished` for the first, the caller may pop it and set `committable` and `leader_epoch`.
+        """
+        return self._order if offset == self.oldest and not self._finished else None
+
     def finished_all(self, records: list[ConsumerRecord]) -> None:
         """Like `finished`, for one or more records in log order."""
         order, earlier = self._order, len(records) - 1

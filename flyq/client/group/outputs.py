@@ -131,6 +131,11 @@ class Outputs:
             return
         (self._ready.get(owned) or self._queue(owned)).append(entry)
 
+    def ready_queue(self, tracker: OutputTracker) -> deque[RecordOutput] | None:
+        """Return the queue to which `add` would now append the output of the tracker's oldest record, if any."""
+        is_current = tracker.generation == self._generation and tracker is tracker.owned.tracker
+        return self._queue(tracker.owned) if is_current and not tracker.early else None
+
     def _queue(self, owned: AssignedPartition) -> deque[RecordOutput]:
         return self._ready.setdefault(owned, deque())
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable
 from typing import Generic, TypeVar
 
 T = TypeVar("T")
@@ -14,15 +14,16 @@ class KeyedScheduler(Generic[T]):
 
     def __init__(self, concurrency: int) -> None:
         self._concurrency = concurrency
-        self._queues: dict[Hashable, deque[T]] = {}
-        self._empty: deque[T] = deque()
-        """Stands for the queue of a reserved key until an item is added, because a deque is slow to create."""
+        self._queues: dict[Hashable, deque[T] | None] = {}
+        """A reserved key has None until an item is added, because a deque is slow to create."""
         self._ready: deque[Hashable] = deque()
         self._running_keys: set[Hashable] = set()
         self.waiting = 0
         """The number of queued items that have not started."""
         self.keys = self._queues.keys()
         """A live view of the keys with unfinished items."""
+        self.reserve: Callable[[Hashable], object] = self._queues.setdefault
+        """Like `occupy`, for an item that does not count towards `concurrency`."""
 
     @property
     def running_count(self) -> int:
@@ -44,13 +45,12 @@ class KeyedScheduler(Generic[T]):
     def has_slot(self, order_key: Hashable) -> bool:
         return order_key in self._running_keys
 
-    def reserve(self, order_key: Hashable) -> None:
-        """Like `occupy`, for an item that does not count towards `concurrency`."""
-        self._queues.setdefault(order_key, self._empty)
-
     def advance_reserved(self, order_keys: Iterable[Hashable]) -> list[T]:
         """Finish the items of reserved keys, and return the next item of each key. Such a key stays reserved."""
         queues, following = self._queues, []
+        if not self.waiting:
+            deque(map(queues.pop, order_keys), maxlen=0)  # faster than the loop
+            return []
         for order_key in order_keys:
             if queue := queues.pop(order_key):
                 queues[order_key] = queue
@@ -70,7 +70,7 @@ class KeyedScheduler(Generic[T]):
         self.waiting += 1
 
     def _queue(self, order_key: Hashable) -> deque[T]:
-        if (queue := self._queues.get(order_key, self._empty)) is self._empty:
+        if (queue := self._queues.get(order_key)) is None:
             queue = self._queues[order_key] = deque()
         return queue
 
@@ -81,7 +81,9 @@ class KeyedScheduler(Generic[T]):
         order_key = self._ready.popleft()
         self._running_keys.add(order_key)
         self.waiting -= 1
-        return order_key, self._queues[order_key].popleft()
+        queue = self._queues[order_key]
+        assert queue is not None
+        return order_key, queue.popleft()
 
     def put_back(self, order_key: Hashable, item: T) -> None:
         """Undo `take` for an item that could not be started: put the item back at the front of its key's queue."""

@@ -65,6 +65,7 @@ class Attempts:
             that is in `running`. The outcome is then that of the last attempt.
         can_defer: Whether a call may set `may_defer`. A span must stay open until the outcome is known.
         series_handler: The handler, if a `Call.fast_path` may call it.
+        window: Limits the unconfirmed attempts.
         running: The attempts in progress, including hung ones.
         hung: The hung calls.
         starved: The number of calls that have waited for a thread or the decoder for a whole time limit.
@@ -93,7 +94,7 @@ class Attempts:
         self._is_supervised = settings.supervision is not None
         self._is_blocking = settings.has_blocking_producer
         self.can_defer = self._tracked_producer is not None and not self._is_blocking and not spans.is_on
-        self._window = Window(settings.concurrency, settings.producer.settings.buffer_memory if self.can_defer else 0)
+        self.window = Window(settings.concurrency, settings.producer.settings.buffer_memory if self.can_defer else 0)
         self._accumulator: Any = settings.producer._writer.accumulator if self.can_defer else None
         # Threads, and under supervision a handler's leftover tasks, keep referring to their call.
         self._reuses_calls = settings.executor is None and not self._is_supervised
@@ -152,7 +153,7 @@ class Attempts:
                         exit_fork(None)
                     if call.timed_out_at is not None or call.is_abandoned:
                         raise Abandoned  # the handler may have swallowed its cancellation, so its return proves nothing
-                    if call.may_defer and self._window.admit(self._accumulator.buffered):
+                    if call.may_defer and self.window.admit(self._accumulator.buffered):
                         call.is_unconfirmed = True
                     else:
                         # The producer's timeout applies from here, so that an outage is not taken for a hung handler.
@@ -178,6 +179,16 @@ class Attempts:
             self._on_call(call.record.topic, failure is None, boot_time() - started)
         return failure
 
+    def conditions_of_success(self, call: Call) -> list[tuple[object, str, object]]:
+        """The attributes that `_make` checks after a handler has returned, each with the value that it requires."""
+        forks = sys.modules[__name__], "_forks", self._forks
+        return [forks, (call, "timed_out_at", None), (call, "is_abandoned", False)]
+
+    def limits_of_deferral(self) -> list[tuple[object, str, int]]:
+        """The attributes that must stay below a limit for `_make` to leave an attempt unconfirmed."""
+        size, max_bytes = self.window.limits
+        return [(self.window, "used", size), (self._accumulator, "buffered", max_bytes)]
+
     def confirm_stored(self, topic: str, unconfirmed: list[Unconfirmed], started: float) -> int:
         """Complete the leading attempts that have succeeded, and return their number.
 
@@ -185,7 +196,7 @@ class Attempts:
         """
         if count := close_stored(unconfirmed):
             now = boot_time()
-            self._window.release(now - started, count)
+            self.window.release(now - started, count)
             if self._on_call is not None:
                 for sends in unconfirmed[:count]:
                     assert type(sends) is TrackedSends  # a supervised run has no fast path
@@ -201,7 +212,7 @@ class Attempts:
         except (Exception, asyncio.CancelledError) as error:
             failure = await self._failure(call, error)
         seconds = boot_time() - call.started
-        self._window.release(seconds if failure is None else inf)
+        self.window.release(seconds if failure is None else inf)
         if self._on_call is not None:
             self._on_call(call.record.topic, failure is None, seconds)
         return failure

@@ -29,7 +29,7 @@ _Send = Callable[..., Coroutine[Any, Any, Any]]
 _LATE_SEND = "a handler's producer was used after the handler had returned, so its record does not wait for this send"
 
 
-class TrackedSends(msgspec.Struct, eq=False):
+class TrackedSends(msgspec.Struct, eq=False, weakref=True):
     """The sends of one attempt, through an asyncio or a blocking producer.
 
     An error that a method raises is the handler's to catch. Errors in deliveries and results fail the attempt.

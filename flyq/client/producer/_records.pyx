@@ -541,7 +541,7 @@ cdef class PendingSend:
     cdef tuple record
 
 
-cdef Slot PROXY_SENDS, TARGET, CALLS, RESULTS, IS_CLOSED
+cdef Slot PROXY_SENDS, TARGET, CALLS, RESULTS, IS_CLOSED, FAILED_TASKS
 
 
 @cython.final
@@ -574,11 +574,20 @@ cdef class TrackedSend(PendingSend):
         return self.sends._send(self, self.method, self.record, None)
 
 
+def only_delivery(sends, /):
+    """Return the delivery of a `TrackedSends` that has made one send, and has no other. Otherwise return None."""
+    cdef list results = <list?>RESULTS.get(sends)
+    if <dict?>CALLS.get(sends) or <tuple?>FAILED_TASKS.get(sends):
+        return None
+    return results[0] if len(results) == 1 and type(results[0]) is BATCH.owner else None
+
+
 def tracked_send(proxy_type, sends_type):
     """Return a replacement for `TrackedProducer.send`."""
-    global PROXY_SENDS, TARGET, CALLS, RESULTS, IS_CLOSED
+    global PROXY_SENDS, TARGET, CALLS, RESULTS, IS_CLOSED, FAILED_TASKS
     find_slots()
     PROXY_SENDS = Slot(proxy_type, "_sends")
+    FAILED_TASKS = Slot(sends_type, "_failed_tasks")
     TARGET, CALLS, RESULTS, IS_CLOSED = slots(sends_type, "_target _calls _results _is_closed")
 
     def send(self, topic=REQUIRED, value=None, *, key=None, headers=None, partition=None, timestamp=None):

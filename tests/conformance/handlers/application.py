@@ -8,6 +8,7 @@ import contextlib
 import ctypes
 import dataclasses
 import gzip
+import importlib
 import mmap
 import multiprocessing
 import os
@@ -238,6 +239,10 @@ async def coroutine(record, producer):
             assert (await producer.send_many(out, [kind.encode()]))[0].topic == out
         case _ if misbehave(kind):
             await producer.send(out, kind.encode())
+
+
+if os.environ.get("FLYQ_TEST_PLAIN_RUNNER"):  # on import, because `flyq worker` does not call `main`
+    importlib.import_module("tests.support.plain_runner").install()
 
 
 def prepare(client, source, name, limit_ms):

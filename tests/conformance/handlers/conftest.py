@@ -5,13 +5,19 @@ import pytest
 
 from flyq.testing import FlyqBroker
 from tests.conformance.handlers.paths import DjangoRun, Run
-from tests.support import newest_python
+from tests.support import newest_python, plain_runner
 
 
 @pytest.fixture(scope="module")
 def broker():
     with FlyqBroker() as broker:
         yield broker
+
+
+@pytest.fixture(params=["passes", pytest.param("plain", marks=pytest.mark.slow)])
+def both_runners(request, monkeypatch):
+    if request.param == "plain":
+        plain_runner.install(monkeypatch.setattr)
 
 
 @pytest.fixture

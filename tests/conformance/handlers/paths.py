@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 import flyq
 from tests.conformance.handlers import application
+from tests.support import plain_runner
 from tests.support.commands import environment
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
@@ -26,9 +27,11 @@ class RunPath(NamedTuple):
     api: str
     source: str
     mode: str
+    is_plain: bool = False
+    """Whether a group runs without passes."""
 
     def __str__(self):
-        return "-".join(self)
+        return "-".join(self[:3]) + "-plain" * self.is_plain
 
     @property
     def is_async(self):
@@ -41,6 +44,12 @@ class RunPath(NamedTuple):
 
 PATHS = [RunPath(api, source, mode) for api, modes in MODES.items() for mode in modes for source in SOURCES]
 PATHS += [RunPath("django", "queue", mode) for mode in ("child", "child_coroutine")]
+PLAIN_PATHS = [
+    RunPath(api, source, mode, is_plain=True)
+    for api, mode in [("asyncio", "coroutine"), ("command", "thread")]
+    for source in ("group", "exactly_once")
+]
+PATHS += PLAIN_PATHS
 
 
 class Run:
@@ -49,6 +58,7 @@ class Run:
         self.client = flyq.sync.connect(broker.bootstrap_servers)
         command = [*self._prepare(path, limit_ms, partitions), *options]
         env = environment(PYTHONDONTWRITEBYTECODE="", FLYQ_BOOTSTRAP_SERVERS=broker.bootstrap_servers)
+        env[plain_runner.VARIABLE] = "1" * path.is_plain
         (directory / "calls").touch()
         with open(directory / "log", "ab") as log:
             self.process = subprocess.Popen(command, cwd=directory, env=env, stderr=log)
@@ -60,7 +70,7 @@ class Run:
             self.broker.create_topic(f"{self.name}.{suffix}", configs={"max.message.bytes": 10_000})
         if path.api == "command":
             return [sys.executable, "-m", "flyq", "worker", *self._options(path, limit_ms)]
-        return [sys.executable, "-m", MODULE, *path, self.name, str(limit_ms)]
+        return [sys.executable, "-m", MODULE, *path[:3], self.name, str(limit_ms)]
 
     def _options(self, path, limit_ms):
         yield f"{MODULE}:{'coroutine' if path.is_async else 'plain'}"

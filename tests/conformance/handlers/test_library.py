@@ -144,7 +144,7 @@ async def test_a_decorator_may_show_a_parameter_that_it_supplies(client, decorat
 
 
 @pytest.mark.slow
-async def test_output_that_fills_the_buffer_behind_a_kept_record_is_a_stall(client):
+async def test_output_that_fills_the_buffer_behind_a_kept_record_is_a_stall(client, both_runners):
     async def handle(record):
         assert record.value == b"v"
         await producer.send("dead", bytes(9_000))
@@ -161,7 +161,7 @@ async def test_output_that_fills_the_buffer_behind_a_kept_record_is_a_stall(clie
 
 
 @pytest.mark.slow
-async def test_a_requested_delay_does_not_hold_up_a_rebalance(client):
+async def test_a_requested_delay_does_not_hold_up_a_rebalance(client, both_runners):
     async def handle(record):
         seen.append(record)
         if record.offset == 0:

@@ -25,7 +25,7 @@ async def client(flyq_broker):
 
 
 @pytest.fixture
-async def consumer(client):
+async def consumer(client, both_runners):
     async with client.consumer("in", group_id="g", auto_offset_reset="earliest") as consumer:
         yield consumer
 

@@ -1,0 +1,61 @@
+"""A record of `consumer.run`, and its states. No I/O."""
+
+from __future__ import annotations
+
+import asyncio
+from enum import IntEnum, auto
+
+import msgspec
+
+from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.records import ConsumerRecord
+from flyq.model.errors import FlyqError
+
+
+class State(IntEnum):  # hashed much faster than an `Enum`
+    """A record's state. From `WAITING` to `SUSPENDED`, it has started, and the later records of its key wait for it."""
+
+    QUEUED = auto()
+    """In the scheduler, it waits for the earlier records of its key and for a place in `concurrency`."""
+    WAITING = auto()
+    """No attempt is in progress, as during a backoff. It keeps its place, unless it has been `UNCONFIRMED`."""
+    RUNNING = auto()
+    """Its attempt is in progress, or the dead letter after that. The time counts towards `max_poll_interval_ms`."""
+    UNCONFIRMED = auto()
+    """Its first attempt has returned and waits for its sends, without a place."""
+    SUSPENDED = auto()
+    """It waits for its `RetryAfter` delay, or for its dead letter under `flyq worker`, without a place."""
+    FINISHED = auto()
+    """It has succeeded, or its dead letter is written. Only this state lets a commit pass the record."""
+    LEFT = auto()
+    """This run will not finish it, because the run is stopping or the record is stale."""
+
+
+# Python 3.11 is slow to look members up in their class.
+QUEUED, WAITING, RUNNING, UNCONFIRMED = State.QUEUED, State.WAITING, State.RUNNING, State.UNCONFIRMED
+SUSPENDED, FINISHED, LEFT = State.SUSPENDED, State.FINISHED, State.LEFT
+
+
+class Item(msgspec.Struct, eq=False):
+    """A polled record.
+
+    Attributes:
+        attempts: The number of attempts that have begun.
+        running_since: When it last entered `RUNNING`, on the session's clock.
+        letter_error: Why its dead letter could not be written.
+        successor: The task that took the record over from one that waits for a hung handler.
+    """
+
+    owned: AssignedPartition
+    tracker: CommitTracker
+    record: ConsumerRecord
+    attempts: int = 0
+    state: State = QUEUED
+    running_since: float = 0.0
+    letter_error: FlyqError | None = None
+    successor: asyncio.Task[None] | None = None
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether the partition was lost, or its position was moved, after the record was read."""
+        return self.owned.is_removed or self.tracker is not self.owned.tracker
