@@ -9,6 +9,7 @@ below DIR instead.
 from __future__ import annotations
 
 import argparse
+import hashlib
 import importlib.metadata
 import os
 import shutil
@@ -29,10 +30,23 @@ def is_set(variable: str) -> bool:
 
 def compile_modules(work: Path) -> dict[Path, Path]:
     """Build what is outdated in `work`. Returns each built file and its path relative to the project root."""
+    os.chdir(ROOT)  # relative paths keep the build directory out of the modules
+    # Cython compares modification times, and those of its own files are new in each isolated build.
+    sources = [path.read_bytes() for path in sorted([*Path("flyq").rglob("*.pyx"), *Path("flyq").rglob("*.px[di]")])]
+    tools = [sys.version, importlib.metadata.version("cython"), *map(os.environ.get, ("CC", "CFLAGS", "LDFLAGS"))]
+    key, record = hashlib.sha256(repr((sources, tools)).encode()).hexdigest(), work / "built.txt"
+    previous, *names = record.read_text().splitlines() if record.exists() else [""]
+    if previous != key or not all((work / "lib" / name).exists() for name in names):
+        record.unlink(missing_ok=True)
+        names = [str(name) for name in _cythonize(work).values()]
+        record.write_text("\n".join([key, *names]))
+    return {work / "lib" / name: Path(name) for name in names}
+
+
+def _cythonize(work: Path) -> dict[Path, Path]:
     from Cython.Build import cythonize
     from setuptools import Extension
 
-    os.chdir(ROOT)  # relative paths keep the build directory out of the modules
     flags = [] if os.name == "nt" or "CFLAGS" in os.environ else ["-O2", "-g0"]
     sources = [
         Extension(".".join(path.with_suffix("").parts), [str(path)], extra_compile_args=flags)
@@ -81,7 +95,8 @@ def compile_with_core(work: Path, pinned: list[str]) -> dict[Path, Path]:
     output, cache = work / "output", os.environ.get("FLYQ_BUILD_CACHE") or work
     if subprocess.run([sys.executable, ROOT / "tools/build_core.py", "--output", output, "--cache", cache]).returncode:
         sys.exit("FlyQ's core was not compiled; to install it interpreted, unset FLYQ_COMPILE")
-    return {path: path.relative_to(output) for path in output.rglob("*.so")}
+    # The source is also the build's copy, since the tree may have been edited in the meantime.
+    return {path: path.relative_to(output) for path in output.rglob("*") if path.suffix in (".so", ".py")}
 
 
 def install(modules: dict[Path, Path], root: Path) -> None:

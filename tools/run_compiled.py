@@ -33,7 +33,7 @@ def run(*command: str | Path, **variables: str) -> None:
 
 def current_wheel() -> Path:
     """Return the compiled wheel of the working tree, building it if necessary."""
-    package = [path for path in (ROOT / "flyq").rglob("*.*") if path.suffix not in (".so", ".pyc")]
+    package = [path for path in (ROOT / "flyq").rglob("*") if path.suffix != ".so" and "__pycache__" not in path.parts]
     inputs = sorted(filter(Path.is_file, [*package, *ROOT.glob("tools/build_*.py"), ROOT / "pyproject.toml"]))
     flags = [os.environ.get(name) for name in ("CC", "CFLAGS", "LDFLAGS")]
     directory = WORK / "dist" / digest(sys.version, flags, [(path, path.read_bytes()) for path in inputs])

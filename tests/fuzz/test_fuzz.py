@@ -10,6 +10,7 @@ from cProfile import Profile
 from importlib.util import find_spec
 from pathlib import Path
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
@@ -43,10 +44,9 @@ def test_every_parser_has_a_target() -> None:
 
 
 @pytest.mark.parametrize("target", TARGETS, ids=lambda target: target.name)
-def test_mutated_inputs_raise_only_allowed_errors(target: Target, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(checks, "HANG_SECONDS", 30)
+def test_mutated_inputs_raise_only_allowed_errors(target: Target) -> None:
     mutator = Mutator(Random(f"{target.name} {SEED}"), target, target.seeds)
-    with detect_hangs():
+    with patch.object(checks, "HANG_SECONDS", 30), detect_hangs():
         for _ in range(INPUTS):
             data = mutator.next()
             assert feed(target, data) is None, data.hex()

@@ -16,6 +16,7 @@ pytestmark = pytest.mark.slow
 SIMULATIONS = {
     "storage": (run_storage, 150),
     "compaction": (partial(run_storage, simulation="compaction"), 40),
+    "journal": (partial(run_storage, simulation="journal"), 15),
     "raft": (run_raft, 40),
     "replication": (run_replication, 80),
 }

@@ -78,10 +78,12 @@ def test_the_version_names_the_build(disabled: bool) -> None:
     assert done.stderr.startswith("compiled core" if COMPILED_CORE and not disabled else "interpreted core")
 
 
-def test_a_traceback_names_the_file_and_shows_the_line() -> None:
+def test_a_traceback_names_the_file_and_line() -> None:
     reader = FrameReader(10)
     with pytest.raises(FrameTooLarge) as raised:
         reader.add(encode_frame(1, bytes(100)))
         reader.next()
     last = traceback.extract_tb(raised.tb)[-1]
-    assert last.filename.endswith("flyq/net/peer/frame.py") and last.line.startswith("raise FrameTooLarge")
+    assert last.filename.endswith("flyq/net/peer/frame.py")
+    source = Path(flyq.__file__).parents[1] / last.filename
+    assert "raise FrameTooLarge" in source.read_text().splitlines()[last.lineno - 1]
