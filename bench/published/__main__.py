@@ -49,7 +49,7 @@ def arguments() -> argparse.ArgumentParser:
     add("--report", action="store_true", help="publish the saved runs without measuring")
     add("--partial", action="store_true", help="publish even if rows lack valid runs; those rows get no figure")
     add("--supplement", action="store_true", help="measure and add only the sections that the last full run lacks")
-    add("--minutes", type=positive(float), default=45, help="time limit, excluding builds and downloads  [45]")
+    add("--minutes", type=positive(float), default=50, help="time limit, excluding builds and downloads  [50]")
     add("--directory", type=Path, help="data directory, on the disk to measure  [temporary]")
     add("--results", type=Path, help="the file of saved runs  [build/bench/COMMIT.json]")
     add("--python", help="an interpreter of this minor version, built with PGO  [one on PATH, or conda-forge's]")
