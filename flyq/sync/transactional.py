@@ -47,18 +47,18 @@ class BlockingTransactionalWriter(BlockingWriter):
         return Transaction(producer, self._connection, self.claim().transaction(), self._gate)
 
     def send_nowait(self, record: Record) -> Delivery:
-        return self._hold(record) or self._send(super().send_nowait, record)
+        return self._buffer_one(record) or self._send(super().send_nowait, record)
 
     def send(self, record: Record) -> Delivery:
-        return self._hold(record) or self._send(super().send, record)
+        return self._buffer_one(record) or self._send(super().send, record)
 
     def send_and_wait(self, record: Record) -> RecordMetadata:
-        held = self._hold(record)
-        return self._send(super().send_and_wait, record) if held is None else held.result()
+        buffered = self._buffer_one(record)
+        return self._send(super().send_and_wait, record) if buffered is None else buffered.result()
 
     def send_many(self, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare) -> SendResults:
         if (attempt := self._inner.attempt()) is not None:
-            return self._inner.hold_many(attempt, topic, records, partition, prepare)
+            return self._inner.buffer_many(attempt, topic, records, partition, prepare)
         self._check_open()
         return self._gate.send(partial(super().send_many, topic, records, partition, prepare))
 
@@ -67,10 +67,10 @@ class BlockingTransactionalWriter(BlockingWriter):
             raise ClientClosed("the producer is closed")
         return self._gate.send(lambda: send(record if self._serializer is None else self._serializer.serialize(record)))
 
-    def _hold(self, record: Record) -> Delivery | None:
+    def _buffer_one(self, record: Record) -> Delivery | None:
         """Buffer the record until the calling handler succeeds. Return None outside an exactly-once handler."""
         if (attempt := self._inner.attempt()) is None:
             return None
         delivery = Delivery(self._inbox, 0, record[0], None, None, b"", None, 0)
-        delivery._inner = self._inner.holder.hold(attempt, record, self._serializer)
+        delivery._inner = self._inner.buffer.add(attempt, record, self._serializer)
         return delivery

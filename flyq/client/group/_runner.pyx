@@ -29,7 +29,7 @@ cdef extern from "Python.h":
 
 cdef int CLOCK = BOOT_CLOCK
 cdef object RecordOutput = outputs.RecordOutput, current_output = attempt.current_output
-cdef object HeldSends = sends_module.HeldSends, TrackedSends = sends_module.TrackedSends
+cdef object BufferedSends = sends_module.BufferedSends, TrackedSends = sends_module.TrackedSends
 cdef object TrackedProducer = sends_module.TrackedProducer, only_delivery = _records.only_delivery
 
 cdef Slot OFFSET, HEADERS, EPOCH, RECORD, STARTED, SENDS, CONTEXT
@@ -133,6 +133,7 @@ cdef class UnconfirmedStore(Store):
         reference = PyWeakref_NewRef(sends, None)
         SENDS.set(call, TrackedSends(self.target, False, now))
         # A delivery costs less to keep than `sends`, which is needed only if a task can still send through it.
+        # Keeping `sends` is always correct, so it does not matter when the garbage collector frees it.
         if (delivery := only_delivery(sends)) is not None:
             sends = None
             sends = reference()
@@ -147,15 +148,19 @@ cdef class UnconfirmedStore(Store):
         return TrackedProducer(self.target, SENDS.get(call))
 
 
-cdef Slot HOLDER, SENT, SENT_SIZE, UNCHECKED, UNSTARTED, ERROR, ON_LATE_SEND, PRODUCER, ON_LOST_OUTPUT
-HOLDER, SENT, SENT_SIZE, UNCHECKED, UNSTARTED, ERROR = slots(HeldSends, "holder sends size unchecked unstarted error")
-ON_LATE_SEND, PRODUCER, ON_LOST_OUTPUT = slots(HeldSends, "on_late_send producer on_lost_output")
+cdef Slot BUFFER, SENT, SENT_SIZE, UNCHECKED, UNSTARTED, ERROR, ON_LATE_SEND, PRODUCER, ON_LOST_OUTPUT
+BUFFER, SENT, SENT_SIZE = slots(BufferedSends, "buffer sends size")
+UNCHECKED, UNSTARTED, ERROR = slots(BufferedSends, "unchecked unstarted error")
+ON_LATE_SEND, PRODUCER, ON_LOST_OUTPUT = slots(BufferedSends, "on_late_send producer on_lost_output")
 cdef Slot OUTPUT_SIZE = Slot(outputs.Outputs, "size")
 
 
 @cython.final
 cdef class OutputStore(FinishedStore):
-    """Also moves the sends of an exactly-once run to `outputs`, while its size stays below `max_bytes`."""
+    """Also moves the sends of an exactly-once run to `outputs`, while its size stays below `max_bytes`.
+
+    `put` must match `BufferedSends.needs_confirmation` and `ExactlyOncePassRunner._rest_of_series`.
+    """
 
     cdef object outputs, ready
     cdef double max_bytes
@@ -180,7 +185,7 @@ cdef class OutputStore(FinishedStore):
         if sent:
             self.add(record, tuple(sent), size)
         FinishedStore.put(self, call, order_key, now)
-        sends = HeldSends(HOLDER.get(sends), producer=PRODUCER.get(sends), on_lost_output=ON_LOST_OUTPUT.get(sends))
+        sends = BufferedSends(BUFFER.get(sends), producer=PRODUCER.get(sends), on_lost_output=ON_LOST_OUTPUT.get(sends))
         SENDS.set(call, sends)
         PyContextVar_Set(current_output, sends)
         CONTEXT.set(call, PyContext_CopyCurrent())

@@ -173,8 +173,8 @@ def _set_from_thread(loop: asyncio.AbstractEventLoop, event: asyncio.Event) -> N
         loop.call_soon_threadsafe(event.set)
 
 
-class HeldSends(AttemptOutput, kw_only=True):
-    """The sends of one attempt of an exactly-once run, which its producer holds for a transaction."""
+class BufferedSends(AttemptOutput, kw_only=True):
+    """The sends of one attempt of an exactly-once run, which its producer buffers for a transaction."""
 
     producer: Any
     on_lost_output: Callable[[FlyqError], None]
@@ -190,7 +190,7 @@ class HeldSends(AttemptOutput, kw_only=True):
         return len(self.unchecked) > 0
 
     async def confirm(self) -> None:
-        await self.holder.check(self)
+        await self.buffer.check(self)
 
 
 class _Proxy(msgspec.Struct, eq=False, dict=True, weakref=True):

@@ -257,17 +257,17 @@ cdef inline uint32_t crc32c(key) noexcept:
 
 cdef Slot BUFFERED, APPENDED, QUEUES, COUNT, PARTITIONER, RUN, BATCH_LIMIT, RECORD_LIMIT, OPEN
 cdef Slot SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS, BATCH, INDEX
-cdef Slot HOLDER, HELD, HELD_SIZE, UNSTARTED, UNCHECKED
+cdef Slot BUFFER, SENT, SENT_SIZE, UNSTARTED, UNCHECKED
 cdef object sticky_key_hash, key_hash, current_output, complete_send, plain_send, tracing_api
-cdef Py_ssize_t held_overhead
+cdef Py_ssize_t send_overhead
 
 
 cdef int find_slots() except -1:
     """Look up the slots. This cannot run on import, because the modules that define them import this one."""
     global BUFFERED, APPENDED, QUEUES, COUNT, PARTITIONER, RUN, BATCH_LIMIT, RECORD_LIMIT, OPEN
     global SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS, BATCH, INDEX
-    global HOLDER, HELD, HELD_SIZE, UNSTARTED, UNCHECKED
-    global sticky_key_hash, key_hash, current_output, complete_send, plain_send, tracing_api, held_overhead
+    global BUFFER, SENT, SENT_SIZE, UNSTARTED, UNCHECKED
+    global sticky_key_hash, key_hash, current_output, complete_send, plain_send, tracing_api, send_overhead
     from flyq.client.partitioner import KeyHash, StickyKeyHash
     from flyq.client.producer import attempt, producer
     from flyq.client.producer.accumulator import Accumulator
@@ -281,9 +281,10 @@ cdef int find_slots() except -1:
     OPEN = Slot(PartitionQueue, "open")
     SIZE, KEYS, VALUES, HEADERS, EXPLICIT = slots(Batch, "size keys values headers explicit")
     TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS = slots(Batch, "timestamp _run_starts _run_timestamps")
-    current_output, complete_send, held_overhead = attempt.current_output, attempt.complete_send, attempt._OVERHEAD
+    current_output, complete_send, send_overhead = attempt.current_output, attempt.complete_send, attempt._OVERHEAD
     plain_send, tracing_api = producer.PLAIN_SEND, producer.TRACING_API
-    HOLDER, HELD, HELD_SIZE, UNSTARTED, UNCHECKED = slots(attempt.AttemptOutput, "holder sends size unstarted unchecked")
+    BUFFER, SENT, SENT_SIZE = slots(attempt.AttemptOutput, "buffer sends size")
+    UNSTARTED, UNCHECKED = slots(attempt.AttemptOutput, "unstarted unchecked")
     BATCH, INDEX = slots(Delivery, "_batch _index")
     return 0
 
@@ -303,8 +304,8 @@ cdef Py_ssize_t plain_headers_size(tuple headers) except -2:
     return size if 0 < len(headers) <= MAX_HEADERS else -1
 
 
-cpdef hold(attempt, dict topics, tuple record, Py_ssize_t overhead):
-    """`SendHolder.hold` for a serialized record that is within its topic's cached limits. Returns None for others."""
+cpdef buffer_send(attempt, dict topics, tuple record, Py_ssize_t overhead):
+    """`SendBuffer.add` for a serialized record that is within its topic's cached limits. Returns None for others."""
     cdef Py_ssize_t size = 0
     if INDEX is None:
         find_slots()
@@ -328,12 +329,12 @@ cpdef hold(attempt, dict topics, tuple record, Py_ssize_t overhead):
         if copied is not headers:
             record = (name, value, key, copied, partition, timestamp)
     size += PER_RECORD + length(key) + length(value)
-    sends = HELD.get(attempt)
+    sends = SENT.get(attempt)
     if sends is None or size > natural(limit):
         return None
     PyObject_GC_UnTrack(<void*>record)  # its content is immutable, so it cannot be part of a cycle
     (<list?>sends).append(record)
-    HELD_SIZE.add(attempt, size + overhead)
+    SENT_SIZE.add(attempt, size + overhead)
     return delivery
 
 
@@ -350,7 +351,7 @@ cdef inline void prefetch_object(PyObject* item) noexcept:
 
 
 cdef inline void prefetch_sends(list sends, Py_ssize_t at) noexcept:
-    """Held records have left the CPU's cache. Load those after `at`, one more level of their tuples at each step."""
+    """Buffered records have left the CPU's cache. Load those after `at`, one more level of their tuples per step."""
     cdef Py_ssize_t field
     if not 0 <= at < len(sends) - 8:
         return
@@ -603,48 +604,48 @@ def tracked_send(proxy_type, sends_type):
 
 
 @cython.final
-cdef class HoldingSender:
+cdef class BufferingSender:
     """`send` of a transactional producer without serializers. `python_send` gets calls outside exactly-once runs."""
 
-    cdef object writer, holder, python_send, modules, __weakref__
+    cdef object writer, buffer, python_send, modules, __weakref__
 
     def __cinit__(self, writer, python_send):
         if INDEX is None:
             find_slots()
-        self.writer, self.holder, self.python_send, self.modules = writer, writer.holder, python_send, sys.modules
+        self.writer, self.buffer, self.python_send, self.modules = writer, writer.buffer, python_send, sys.modules
 
     def send(self, topic=REQUIRED, value=None, *, key=None, headers=None, partition=None, timestamp=None):
         require_topic(topic)
         attempt = get_value(current_output)
-        if attempt is None or HOLDER.get(attempt) is not self.holder or tracing_api in self.modules:
+        if attempt is None or BUFFER.get(attempt) is not self.buffer or tracing_api in self.modules:
             return self.python_send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
-        cdef HeldSend pending = HeldSend.__new__(HeldSend)
+        cdef BufferedSend pending = BufferedSend.__new__(BufferedSend)
         pending.sender, pending.attempt = self, attempt
         pending.record = (topic, value, key, headers, partition, timestamp)
         (<list?>UNSTARTED.get(attempt)).append(None)
         return complete_send(pending)
 
 
-marked_as_coroutine_function(HoldingSender.send)
+marked_as_coroutine_function(BufferingSender.send)
 
 
 @cython.final
 @cython.internal
-cdef class HeldSend(PendingSend):
-    cdef HoldingSender sender
+cdef class BufferedSend(PendingSend):
+    cdef BufferingSender sender
     cdef object attempt
 
     def try_at_once(self):
-        """See `TransactionalWriter._hold_one`."""
+        """See `TransactionalWriter._buffer_one`."""
         if <list?>UNCHECKED.get(self.attempt):
             return None
-        delivery = hold(self.attempt, self.sender.holder._topics, self.record, held_overhead)
+        delivery = buffer_send(self.attempt, self.sender.buffer._topics, self.record, send_overhead)
         if delivery is not None:
             (<list?>UNSTARTED.get(self.attempt)).pop()
         return delivery
 
     def in_python(self):
-        return self.sender.writer._hold_one(self.attempt, self.record)
+        return self.sender.writer._buffer_one(self.attempt, self.record)
 
 
 # -- the synchronous producer ---------------------------------------------------------------------------------

@@ -37,7 +37,7 @@ OUTPUT_TOPIC = "output_topic"
 """The detail that names the topic in the error of a handler's send, if the topic cannot be used."""
 
 _OVERHEAD = 100 + PER_RECORD
-"""The approximate memory of a held record, apart from its key, value and headers."""
+"""The approximate memory of a buffered record, apart from its key, value and headers."""
 
 
 class AttemptOutput(msgspec.Struct, eq=False):
@@ -51,7 +51,7 @@ class AttemptOutput(msgspec.Struct, eq=False):
         on_late_send: Set once the call has succeeded. A later send would be missing from the record's output.
     """
 
-    holder: SendHolder
+    buffer: SendBuffer
     sends: list[Send] | None = []
     size: int = 0
     unchecked: list[Send] = []
@@ -65,7 +65,7 @@ current_output: ContextVar[AttemptOutput | None] = ContextVar("flyq_output", def
 
 
 class _Topic(NamedTuple):
-    """A topic's limits, and the completed `Delivery` that `hold` returns for all of its records.
+    """A topic's limits, and the completed `Delivery` that `add` returns for all of its records.
 
     `limit` is the largest `record_size` that needs no exact check, or -1 if the topic's metadata is not cached.
     """
@@ -97,8 +97,8 @@ async def complete_send(send: _records.PendingSend) -> Delivery:
     return send.try_at_once() or await send.in_python()
 
 
-class SendHolder:
-    """Validates and holds the sends of one producer's attempts. Any thread may call `hold`."""
+class SendBuffer:
+    """Validates and buffers the sends of one producer's attempts. Any thread may call `add`."""
 
     def __init__(self, cluster: Cluster, settings: ProducerSettings, check_size: CheckSize) -> None:
         self._cluster = cluster
@@ -117,13 +117,13 @@ class SendHolder:
         """Discard the cached topic limits, so that they are read from the client's metadata again."""
         self._topics = {}
 
-    def hold(self, attempt: AttemptOutput, record: Record, serializer: RecordSerializer | None = None) -> Delivery:
+    def add(self, attempt: AttemptOutput, record: Record, serializer: RecordSerializer | None = None) -> Delivery:
         """Add a record to the attempt, and return a `Delivery` that is already done.
 
         The record is written only after the handler returns, so a handler that waited for the write would deadlock.
         """
         if serializer is None and accelerator.ENABLED:
-            delivery = _records.hold(attempt, self._topics, record, _OVERHEAD)
+            delivery = _records.buffer_send(attempt, self._topics, record, _OVERHEAD)
             if delivery is not None:
                 return delivery
         topic, value, key, headers, partition, timestamp = record
@@ -135,7 +135,7 @@ class SendHolder:
             raise UsageError(message)
         try:
             if serializer is not None:
-                return self.hold(attempt, serializer.serialize(record))
+                return self.add(attempt, serializer.serialize(record))
             copied: Headers | None = None
             size = 0
             if headers:

@@ -66,7 +66,7 @@ class Producer(Generic[K, V]):
             self._writer = TransactionalWriter(cluster, settings, serializer)
             self._report_calls_at_once()
             if accelerator.ENABLED and serializer is None:
-                self.send = _records.HoldingSender(self._writer, self.send).send  # type: ignore[method-assign]
+                self.send = _records.BufferingSender(self._writer, self.send).send  # type: ignore[method-assign]
             return
         self._writer = writer = Writer(cluster, settings)
         self._owner = writer.owner

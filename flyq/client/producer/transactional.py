@@ -13,7 +13,7 @@ from typing import Any
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
-from flyq.client.producer.attempt import AttemptOutput, Send, SendHolder, current_output
+from flyq.client.producer.attempt import AttemptOutput, Send, SendBuffer, current_output
 from flyq.client.producer.batch import Delivery
 from flyq.client.producer.misuse import ALREADY_OPEN, NO_TRANSACTION, misuse, stop_current_run
 from flyq.client.producer.queues import Span
@@ -55,7 +55,7 @@ class TransactionalWriter:
         self.on_stray_send: Callable[[FlyqError], None] | None = None
         """Tells that run of a send that belongs to none of its handlers. Thread-safe."""
         self._new_writer()
-        self.holder = SendHolder(cluster, settings, self.accumulator.check_size)
+        self.buffer = SendBuffer(cluster, settings, self.accumulator.check_size)
 
     def _new_writer(self) -> None:
         self._sequencer = TransactionSequencer()
@@ -178,8 +178,8 @@ class TransactionalWriter:
 
     def send_nowait(self, record: Record) -> Delivery:
         attempt = current_output.get()
-        if attempt is not None and attempt.holder is self.holder:
-            return self.holder.hold(attempt, record, self._serializer)
+        if attempt is not None and attempt.buffer is self.buffer:
+            return self.buffer.add(attempt, record, self._serializer)
         transaction = self._open_transaction()
         try:
             return self._writer.send_nowait(record if self._serializer is None else self._serializer.serialize(record))
@@ -194,20 +194,20 @@ class TransactionalWriter:
 
     def send(self, record: Record) -> Coroutine[Any, Any, Delivery]:
         attempt = current_output.get()
-        if attempt is None or attempt.holder is not self.holder:
+        if attempt is None or attempt.buffer is not self.buffer:
             return self._send_one(self._expect(), False, record)
         attempt.unstarted.append(None)
-        return self._hold_one(attempt, record)
+        return self._buffer_one(attempt, record)
 
     def send_and_wait(self, record: Record) -> Coroutine[Any, Any, RecordMetadata]:
         if (attempt := self.attempt()) is None:
             return self._send_one(self._expect(), True, record)
 
-        async def hold() -> RecordMetadata:
-            return (await self._hold_one(attempt, record)).result()
+        async def add() -> RecordMetadata:
+            return (await self._buffer_one(attempt, record)).result()
 
         attempt.unstarted.append(None)
-        return hold()
+        return add()
 
     def send_many(
         self, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare
@@ -215,14 +215,14 @@ class TransactionalWriter:
         if (attempt := self.attempt()) is None:
             return self._send_all_records(self._expect(), topic, records, partition, prepare)
 
-        async def hold() -> SendResults:
+        async def add() -> SendResults:
             attempt.unstarted.pop()
-            results = self.hold_many(attempt, topic, records, partition, prepare)
-            await self._check_held(attempt)
+            results = self.buffer_many(attempt, topic, records, partition, prepare)
+            await self._check_buffered(attempt)
             return results
 
         attempt.unstarted.append(None)
-        return hold()
+        return add()
 
     def _expect(self) -> list[None]:
         """Add a send to those that the caller's block must await. Return the list from which to remove it then."""
@@ -287,21 +287,21 @@ class TransactionalWriter:
     def attempt(self) -> AttemptOutput | None:
         """Return the caller's handler attempt, if it belongs to a run with this producer."""
         attempt = current_output.get()
-        return attempt if attempt is not None and attempt.holder is self.holder else None
+        return attempt if attempt is not None and attempt.buffer is self.buffer else None
 
-    async def _hold_one(self, attempt: AttemptOutput, record: Record) -> Delivery:
+    async def _buffer_one(self, attempt: AttemptOutput, record: Record) -> Delivery:
         attempt.unstarted.pop()
-        delivery = self.holder.hold(attempt, record, self._serializer)
+        delivery = self.buffer.add(attempt, record, self._serializer)
         if attempt.unchecked:
-            await self._check_held(attempt)
+            await self._check_buffered(attempt)
         return delivery
 
-    def hold_many(
+    def buffer_many(
         self, attempt: AttemptOutput, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare
     ) -> SendResults:
         try:
             deliveries = [
-                self.holder.hold(attempt, (topic, m.value, m.key, m.headers, partition, m.timestamp))
+                self.buffer.add(attempt, (topic, m.value, m.key, m.headers, partition, m.timestamp))
                 for m in map(as_message, prepare(records))
             ]
         except FlyqError as error:
@@ -311,9 +311,9 @@ class TransactionalWriter:
         parts: list[Part] = [(range(count), [Span(deliveries[0]._batch, 0, count)])] if count else []
         return SendResults(count, parts)
 
-    async def _check_held(self, attempt: AttemptOutput) -> None:
+    async def _check_buffered(self, attempt: AttemptOutput) -> None:
         try:
-            await self.holder.check(attempt)
+            await self.buffer.check(attempt)
         except FlyqError as error:
             attempt.error = attempt.error or error
             raise
@@ -326,7 +326,7 @@ class TransactionalWriter:
             # The appender is read each time, because a failure may have closed the writer.
             while (at := at if writer.appender is None else writer.appender.send_each(sends, at, stop)) < stop:
                 try:
-                    await writer.send_held(sends[at])
+                    await writer.send_buffered(sends[at])
                 except Exception as error:
                     self._on_send_failure(error, sends[at][0])
                     raise

@@ -264,7 +264,7 @@ class Writer:
                 refreshed = True
                 await self._refresh_metadata(topic)
 
-    async def send_held(self, record: Record) -> None:
+    async def send_buffered(self, record: Record) -> None:
         """Enqueue one of the many serialized records of an exactly-once run. Unlike `send`, this rarely yields."""
         if record[0] not in self._topics:  # buffering every record until the lookup ends would be slower
             await self._queues(record[0])

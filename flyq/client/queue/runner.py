@@ -27,7 +27,7 @@ from flyq.model.errors import FlyqError, HandlerFailed
 from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RETURN
 
 _MAX_BACKGROUND_LETTERS = 64
-"""Under `flyq worker`, this many dead letters are written without holding a handler."""
+"""Under `flyq worker`, this many dead letters are written without occupying a handler."""
 _MAX_KEPT_FAILURES = 1_000
 """Another worker may finish a kept job, so some entries are never removed."""
 

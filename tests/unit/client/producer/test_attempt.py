@@ -1,4 +1,4 @@
-"""The shortcuts for held records agree with the full validation."""
+"""The shortcuts for buffered records agree with the full validation."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from flyq.client.producer.attempt import _OVERHEAD, AttemptOutput, SendHolder, _plain_headers_size
+from flyq.client.producer.attempt import _OVERHEAD, AttemptOutput, SendBuffer, _plain_headers_size
 from flyq.client.producer.columns import encode_headers
 from flyq.client.settings import ProducerSettings
 from flyq.host import accelerator
@@ -45,33 +45,33 @@ FIELDS = [
 ]
 
 
-def holder_with_cached_topic() -> SendHolder:
+def buffer_with_cached_topic() -> SendBuffer:
     view = SimpleNamespace(partitions=range(3), max_message_bytes=20_000)
-    holder = SendHolder(SimpleNamespace(cache=SimpleNamespace(topics={"t": view})), ProducerSettings(), None)
-    holder.hold(AttemptOutput(holder), PLAIN)
-    return holder
+    buffer = SendBuffer(SimpleNamespace(cache=SimpleNamespace(topics={"t": view})), ProducerSettings(), None)
+    buffer.add(AttemptOutput(buffer), PLAIN)
+    return buffer
 
 
 @pytest.mark.parametrize("field", range(len(PLAIN)))
-def test_the_accelerator_holds_the_same_records(field: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_accelerator_buffers_the_same_records(field: int, monkeypatch: pytest.MonkeyPatch) -> None:
     def outcome(value: Any) -> Any:
-        attempt = AttemptOutput(holder)
+        attempt = AttemptOutput(buffer)
         try:
-            result = holder.hold(attempt, (*PLAIN[:field], value, *PLAIN[field + 1 :])).result()
+            result = buffer.add(attempt, (*PLAIN[:field], value, *PLAIN[field + 1 :])).result()
         except FlyqError as error:
             result = repr(error)
         return result, attempt.sends, attempt.size, attempt.unchecked, repr(attempt.error)
 
-    holder = holder_with_cached_topic()
+    buffer = buffer_with_cached_topic()
     outcomes = list(map(outcome, FIELDS[field]))
     monkeypatch.setattr(accelerator, "ENABLED", False)
     assert outcomes == list(map(outcome, FIELDS[field]))
 
 
-def test_the_accelerator_holds_a_plain_record_until_the_attempt_ends() -> None:
+def test_the_accelerator_buffers_a_plain_record_until_the_attempt_ends() -> None:
     compiled = pytest.importorskip("flyq.client.producer._records")
-    attempt = AttemptOutput(holder := holder_with_cached_topic())
-    assert compiled.hold(attempt, holder._topics, PLAIN, _OVERHEAD) is not None
-    assert attempt.sends == [PLAIN] and AttemptOutput(holder).sends == []
+    attempt = AttemptOutput(buffer := buffer_with_cached_topic())
+    assert compiled.buffer_send(attempt, buffer._topics, PLAIN, _OVERHEAD) is not None
+    assert attempt.sends == [PLAIN] and AttemptOutput(buffer).sends == []
     attempt.sends = None
-    assert compiled.hold(attempt, holder._topics, PLAIN, _OVERHEAD) is None
+    assert compiled.buffer_send(attempt, buffer._topics, PLAIN, _OVERHEAD) is None
