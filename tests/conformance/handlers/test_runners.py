@@ -39,8 +39,10 @@ def make_plans(random):
 class Observer:
     """The handler. The record with the value `n` is at offset `n // PARTITIONS` of partition `n % PARTITIONS`."""
 
-    def __init__(self, consumer, plans, name, ordering):
+    def __init__(self, consumer, plans, name, mode, ordering):
         self.plans, self.name, self.ordering = plans, name, ordering
+        # Only the broker rejects a record without a key, so the send returns and its delivery fails.
+        self.bad_record = ("compacted", b"") if mode == "tracked" else (name, TOO_LARGE)
         self.assignments = consumer._session.assignments
         self.calls = defaultdict(list)
         self.skipped = set()
@@ -61,7 +63,7 @@ class Observer:
         if self.committable()[record.partition] > record.offset:
             self.skipped.add(n)
         for copy, is_valid in enumerate(SENDS.get(step, [True]) if producer else []):
-            producer.send_nowait(self.name, b"%d %d %d" % (n, attempt, copy) if is_valid else TOO_LARGE)
+            producer.send_nowait(*((self.name, b"%d %d %d" % (n, attempt, copy)) if is_valid else self.bad_record))
         if step in ("raises", "raises_later"):
             raise KeyError(n)
         if step in ("fails", "delays"):
@@ -77,7 +79,7 @@ async def observe(broker, client, name, plans, mode, options):
         client.producer(transactional_id=name if mode == "exactly_once" else None) as producer,
         client.consumer("in", group_id=name, auto_offset_reset="earliest") as consumer,
     ):
-        observer = Observer(consumer, plans, name, options["ordering"])
+        observer = Observer(consumer, plans, name, mode, options["ordering"])
         producers = {} if mode == "no_producer" else {"producer": producer}
         producers |= {"exactly_once": producer} if mode == "exactly_once" else {}
         retries = {"retry": flyq.Retry(ATTEMPTS, "1ms"), "dead_letter_topic": f"{name}.dead"}
@@ -108,7 +110,8 @@ async def test_both_runners_give_the_same_results(flyq_broker, monkeypatch, mode
     always = property(lambda _: True, lambda *_: None)
     monkeypatch.setattr(PassRunner, "_previous_pass_was_useful", always, raising=False)
     async with flyq.connect(flyq_broker.bootstrap_servers) as client:
-        await client.admin.create_topics({"in": {"num_partitions": PARTITIONS}})
+        compacted = {"configs": {"cleanup.policy": "compact"}}
+        await client.admin.create_topics({"in": {"num_partitions": PARTITIONS}, "compacted": compacted})
         records = [(key, b"%d" % n) for n, (key, _) in enumerate(plans)]
         for partition in range(PARTITIONS):
             await client.producer().send_many("in", records[partition::PARTITIONS], partition=partition)
