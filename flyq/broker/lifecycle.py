@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from functools import partial
+from operator import attrgetter
 from typing import Any
 
 from flyq.broker.cluster.clustered import ClusterControlPlane, ClusterParts
@@ -293,7 +294,8 @@ class BrokerCore:
         self, control_plane: ControlPlane, partitions: PartitionManager, groups: Groups
     ) -> tuple[ClusterContext, LogContext]:
         settings = self._settings
-        common = (settings.broker_id, lambda: control_plane.machine.image, self._broker_metrics, self._clock.wall_ms)
+        image = partial(attrgetter("machine.image"), control_plane)  # faster than a lambda, for every request
+        common = (settings.broker_id, image, self._broker_metrics, self._clock.wall_ms)
         cluster = ClusterContext(
             *common,
             cluster_id=self.cluster_id,

@@ -28,13 +28,7 @@ class ProduceReplies:
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
-        self._timer: SharedTimer[_WaitingReply | SingleWrite] | None = None
-
-    @property
-    def timer(self) -> SharedTimer[_WaitingReply | SingleWrite]:
-        if self._timer is None:
-            self._timer = SharedTimer(asyncio.get_running_loop(), _time_out)
-        return self._timer
+        self.timer: SharedTimer[_WaitingReply | SingleWrite] = SharedTimer(asyncio.get_running_loop(), _time_out)
 
     def reply(
         self,

@@ -96,7 +96,7 @@ async def run_ready_tasks() -> None:
 
 
 @pytest.fixture
-def rig(world: Any, fake_partition: Any, make_request: Any, monkeypatch: pytest.MonkeyPatch) -> Rig:
+async def rig(world: Any, fake_partition: Any, make_request: Any, monkeypatch: pytest.MonkeyPatch) -> Rig:
     monkeypatch.setattr(early_writes, "MAX_DELAY_SECONDS", 60.0)
     monkeypatch.setattr(early_writes, "BARRIER_DELAY_SECONDS", 0.0)
     return Rig(world, fake_partition, make_request)

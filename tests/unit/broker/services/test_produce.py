@@ -38,7 +38,7 @@ def batch(*values: bytes, key: bytes | None = None) -> bytearray:
 
 
 @pytest.fixture
-def handler(world: Any) -> ProduceHandler:
+async def handler(world: Any) -> ProduceHandler:
     unused: Any = None  # `test_early_writes.py` covers transactions
     return ProduceHandler(world.logs, KafkaLevel(world.cluster), unused)
 
