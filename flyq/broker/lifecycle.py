@@ -102,7 +102,12 @@ class BrokerCore:
         self.metrics = Metrics()
         self._broker_metrics = BrokerMetrics(self.metrics)
         self._security = SecurityServices(
-            fs, clock, settings, self._broker_metrics, lambda: self.image.security, lambda: not self.started
+            fs,
+            clock,
+            settings,
+            self._broker_metrics,
+            partial(attrgetter("image.security"), self),
+            lambda: not self.started,
         )
         self.logins = self._security.logins
         self.registry = ConnectionRegistry(

@@ -7,7 +7,7 @@ before batching; individual partitions are validated when the command is applied
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -17,18 +17,18 @@ from flyq.metadata.commands.group_commands import Commit, CommitKafkaOffsets, Co
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, OutcomeUnknown, error_from_code
 from flyq.model.limits import MAX_COMMAND_BYTES, MAX_PARTITIONS_PER_TOPIC
 
-BUSY_LINGER_SECONDS = 0.018
+BUSY_LINGER_SECONDS: Final = 0.018
 """The maximum wait while a command is in flight (O1). The waiting commits are sent in the next command."""
-MAX_ENTRIES_PER_COMMAND = 500
+MAX_ENTRIES_PER_COMMAND: Final = 500
 """Maximum offsets per command, unless a single commit has more."""
-MAX_COMMIT_BYTES_PER_COMMAND = MAX_COMMAND_BYTES // 4
-MAX_PENDING_BYTES = 8 * MAX_COMMAND_BYTES
+MAX_COMMIT_BYTES_PER_COMMAND: Final = MAX_COMMAND_BYTES // 4
+MAX_PENDING_BYTES: Final = 8 * MAX_COMMAND_BYTES
 """Limit on commits that are queued or in flight. Further ones fail with `BrokerBusy`."""
-ENTRY_BYTES = 64
+ENTRY_BYTES: Final = 64
 """Upper bound for the encoded size of a commit or of one of its offsets, without the variable-length fields."""
 
 AnyCommit: TypeAlias = Commit | KafkaCommit
-_DECODERS: dict[type, msgspec.msgpack.Decoder[Any]] = {
+_DECODERS: Final[dict[type, msgspec.msgpack.Decoder[Any]]] = {
     kind: msgspec.msgpack.Decoder(kind) for kind in (Commit, KafkaCommit)
 }
 
@@ -40,25 +40,31 @@ class Batch(NamedTuple):
     command: CommitOffsets | CommitKafkaOffsets
 
 
-class PartitionOutcome(msgspec.Struct, frozen=True):
+class PartitionOutcome:
     """The result for one partition of a commit.
 
     `entry_index` is the Raft index at which the partition's current offset was committed, or 0 if there is none.
     """
 
-    error: FlyqError | None
-    entry_index: int
+    __slots__ = ("entry_index", "error")
+
+    def __init__(self, error: FlyqError | None, entry_index: int) -> None:
+        self.error = error
+        self.entry_index = entry_index
 
 
-class CommitResult(msgspec.Struct, frozen=True):
+class CommitResult:
     """The result of one commit: an outcome per partition, or an error for the whole commit.
 
     `token` is the caller's identifier for the request, as passed to `CommitQueue.add`.
     """
 
-    token: Token
-    outcomes: tuple[PartitionOutcome, ...]
-    error: FlyqError | None = None
+    __slots__ = ("error", "outcomes", "token")
+
+    def __init__(self, token: Token, outcomes: Sequence[PartitionOutcome], error: FlyqError | None = None) -> None:
+        self.token = token
+        self.outcomes = outcomes
+        self.error = error
 
 
 class CommitQueue:
@@ -136,10 +142,13 @@ class CommitQueue:
         """
         commits, size = self._in_flight.pop(number)
         self._pending_bytes -= size
-        return [
-            CommitResult(token, tuple(map(_outcome, commit_results)))
-            for (token, _), commit_results in zip(commits, results, strict=True)
-        ]
+        completed = []
+        for (token, _), commit_results in zip(commits, results, strict=True):
+            outcomes = []
+            for code, index in commit_results:
+                outcomes.append(PartitionOutcome(error_from_code(code, "") if code else None, index))
+            completed.append(CommitResult(token, outcomes))
+        return completed
 
     def failed(self, number: int, error: FlyqError) -> list[CommitResult]:
         """Fail the commits of a command that was rejected or has an unknown outcome. They are safe to retry (O1)."""
@@ -177,8 +186,3 @@ def _size(commit: AnyCommit) -> int:
     for offset in commit.offsets:
         size += ENTRY_BYTES + len(offset.metadata)
     return size
-
-
-def _outcome(result: Sequence[int]) -> PartitionOutcome:
-    code, index = result
-    return PartitionOutcome(error_from_code(code, "") if code else None, index)

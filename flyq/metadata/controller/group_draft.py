@@ -78,7 +78,7 @@ class PartitionDraft:
         # such groups cannot use up the capacity that active groups need.
         has_spare_capacity = size <= MAX_OFFSETS_PARTITION_BYTES // 2
         for group_id, draft in drafts.items():
-            keep = draft.is_configured or (has_spare_capacity and draft.before is not None)
+            keep = (has_spare_capacity and draft.before is not None) or draft.is_configured
             after = draft.after(keep_unused=keep and image.feature_level >= UNUSED_GROUPS_LEVEL)
             if after is not draft.before:
                 groups.append((group_id, after))
@@ -111,21 +111,21 @@ class GroupDraft:
     def __init__(self, group_id: bytes, before: GroupState | None, partition: PartitionDraft) -> None:
         self.group_id = group_id
         self.before = before
-        self._base = before or GroupState()
+        self._base = base = GroupState() if before is None else before
         self._partition = partition
         self._members: dict[bytes, MemberState | None] = {}
         self._offsets: dict[PartitionKey, OffsetEntry | None] = {}
         self._owners: dict[PartitionKey, bytes | None] = {}
         self._instances: dict[bytes, bytes | None] = {}
-        self._deleted_topics = self._base.deleted_topics
-        self.member_count = len(self._base.members)
-        self.configs = self._base.configs
-        self.classic = self._base.classic
+        self._deleted_topics = base.deleted_topics
+        self.member_count = len(base.members)
+        self.configs = base.configs
+        self.classic = base.classic
         """The group's generation, if its current or last members use the classic protocol."""
-        self.classic_index = self._base.classic_index
+        self.classic_index = base.classic_index
         """The Raft index of the last `SetClassicGroup` command."""
-        self.share = self._base.share
-        self._emptied_ms = self._base.emptied_ms
+        self.share = base.share
+        self._emptied_ms = base.emptied_ms
         self._changed_ms = 1
         """The time of this change, which `after` stores as the `emptied_ms` of an unused group. It is at least 1,
         because a snapshot that contains an unused group with an `emptied_ms` of 0 is rejected as corrupt."""
@@ -246,7 +246,7 @@ class GroupDraft:
             self._partition.check_capacity(extra_bytes + (0 if self.before else 1_000))  # 1,000 bytes for a new group
         self._partition.size_delta += extra_bytes
         self._offsets[key] = entry
-        self._partition.written.append(WrittenOffset(self.group_id, *key, entry, entry.time_ms))
+        self._partition.written.append(WrittenOffset(self.group_id, key[0], key[1], entry, entry.time_ms))
 
     def delete_offset(self, key: PartitionKey, time_ms: int) -> None:
         """Delete a committed offset, if it exists, and write a tombstone."""

@@ -68,7 +68,7 @@ def apply_commits(
 ) -> Decision:
     """Call `apply` for every offset of every commit."""
     groups = groups_of(image)
-    if sum(len(commit.offsets) for commit in commits) > MAX_COMMIT_ENTRIES:
+    if sum([len(commit.offsets) for commit in commits]) > MAX_COMMIT_ENTRIES:
         raise InvalidRequest(f"a command can commit at most {MAX_COMMIT_ENTRIES} offsets")
     drafts: dict[int, PartitionDraft] = {}
     results = []
@@ -78,7 +78,10 @@ def apply_commits(
         if draft is None:
             draft = drafts[partition.number] = PartitionDraft(partition, index)
         group = draft.group(commit.group)
-        results.append([apply(image, draft, group, commit, requested) for requested in commit.offsets])
+        outcomes = []
+        for requested in commit.offsets:  # usually one, for which a comprehension is slower
+            outcomes.append(apply(image, draft, group, commit, requested))  # noqa: PERF401
+        results.append(outcomes)
     records = [record for _, draft in sorted(drafts.items()) for record in draft.record(image)]
     return tuple(records), Reply({"results": results})
 

@@ -10,7 +10,7 @@ import pytest
 
 from flyq.kafka.codec import encode
 from flyq.kafka.errors import Code
-from flyq.kafka.handlers.group_offsets import offset_commit
+from flyq.kafka.handlers.offset_commit import offset_commit
 from flyq.kafka.session import Call, Session
 from flyq.kafka.tables import group_offsets as t
 from flyq.kafka.wire import Reader

@@ -173,4 +173,7 @@ class Queues:
 
 
 def _has_empty_queue(record: GroupsChanged) -> bool:
-    return any(group is not None and group.share and not len(group.members) for _, group in record.groups)
+    for _, group in record.groups:  # noqa: SIM110 (this runs for every offset commit, and a generator is slower)
+        if group is not None and group.share and not len(group.members):
+            return True
+    return False
