@@ -31,13 +31,26 @@ print(*sys.modules)
 """
 
 
-def test_no_compiled_module_has_a_coroutine() -> None:
+@pytest.fixture(scope="module")
+def nodes() -> list[tuple[str, ast.AST]]:
+    """Each syntax node of the compiled modules, with its module's name."""
+    trees = {name: ast.parse((ROOT / f"{name.replace('.', '/')}.py").read_text()) for name in MODULES}
+    return [(name, node) for name, tree in trees.items() for node in ast.walk(tree)]
+
+
+def test_no_compiled_module_has_a_coroutine(nodes: list[tuple[str, ast.AST]]) -> None:
     """In mypyc 2.5.0, a coroutine that awaits in `finally` can raise another coroutine's exception."""
+    assert not [f"{name}.{node.name}" for name, node in nodes if isinstance(node, ast.AsyncFunctionDef)]
+
+
+def test_no_compiled_generator_is_suspended_in_try_or_with(nodes: list[tuple[str, ast.AST]]) -> None:
+    """Generators are compiled like coroutines."""
     assert not [
-        f"{name}.{node.name}"
-        for name in MODULES
-        for node in ast.walk(ast.parse((ROOT / f"{name.replace('.', '/')}.py").read_text()))
-        if isinstance(node, ast.AsyncFunctionDef)
+        f"{name}:{inner.lineno}"
+        for name, node in nodes
+        if isinstance(node, ast.Try | ast.TryStar | ast.With)
+        for inner in ast.walk(node)
+        if isinstance(inner, ast.Yield | ast.YieldFrom)
     ]
 
 
