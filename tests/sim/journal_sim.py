@@ -329,11 +329,19 @@ class JournalSim:
         broker = self.broker = JournaledLogs(self.fs, self.rng.choice((2, 512, 512, 512)))
         self.fs.heal()
         assert self.damaged or not broker.lossy, f"S13: a crash was reported as a loss: {broker.report.notes}"
-        assert not broker.report.missing and broker.report.damaged.keys() <= broker.lossy, broker.report
+        assert not broker.report.missing, broker.report
+        refused = broker.report.damaged.keys() - broker.lossy
+        for partition in refused:
+            # Without its state file, a log that was truncated below its checkpoint looks as if it had lost records.
+            # It is reported as damaged (S4), although its files have every acknowledged record.
+            error = broker.report.damaged[partition]
+            assert partition == self.without_state and "below the recovery point" in error.message, broker.report
+            assert error.details["offset"] >= self.models[partition].acknowledged, broker.report
         for path, value in self.moved.items():
             assert value in self.fs.read_bytes(path), f"S11: {path} lacks an acknowledged record"
         for partition in PARTITIONS:
-            self.check(partition)
+            if partition not in refused:
+                self.check(partition)
             if partition in broker.lossy or partition not in broker.logs:
                 broker.manager.remove(partition)
                 broker.create(partition)
