@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import json
+import math
 import os
 import signal
 import socket
 import subprocess
 import sys
+import time
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
@@ -57,7 +61,7 @@ def serving(flyq_broker, tmp_path):
     """Run a server, stop it with SIGTERM once it has done its work, and check that each record was stored once."""
 
     @contextmanager
-    def serve(text, command, **options):
+    def serve(text, command, before_stop=lambda: None, **options):
         flyq_broker.create_topic("t")
         (tmp_path / "app.py").write_text(PRODUCERS + text)
         env = environment(ADDRESS=flyq_broker.bootstrap_servers, NAMES=NAMES)
@@ -68,18 +72,19 @@ def serving(flyq_broker, tmp_path):
                 records = []
                 while sum(not record.value.endswith(b"at exit") for record in records) <= len(NAMES):
                     records = flyq_broker.read_records("t", len(records) + 1, timeout=START_SECONDS)
+                before_stop()
                 server.terminate()
                 assert server.wait(START_SECONDS) == 0
             finally:
                 with suppress(ProcessLookupError):
                     os.killpg(server.pid, signal.SIGKILL)
-        expected = [f"{name} at {time}" for name in NAMES for time in ("exit", "once")]
+        expected = [f"{name} at {moment}" for name in NAMES for moment in ("exit", "once")]
         assert sorted(record.value.decode() for record in flyq_broker.read_records("t")) == [*expected, "imported"]
 
     return serve
 
 
-def serve_requests(serving, program, arguments):
+def serve_requests(serving, program, arguments, **options):
     def get(name):
         with closing(HTTPConnection(*listener.getsockname(), timeout=START_SECONDS)) as connection:
             connection.request("GET", f"/{name}")
@@ -87,7 +92,7 @@ def serve_requests(serving, program, arguments):
 
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(4) as pool:
         command = [program, *arguments.split(), f"fd://{listener.fileno()}"]
-        with serving(WEB, command, pass_fds=[listener.fileno()]):
+        with serving(WEB, command, pass_fds=[listener.fileno()], **options):
             assert set(pool.map(get, NAMES)) == {200}
 
 
@@ -103,15 +108,34 @@ def uwsgi():
     return prefix / "bin/uwsgi"
 
 
+def wait_for_idle_workers(statistics, max_requests):
+    """A uWSGI worker misses a stop signal while it starts, and skips the exit handlers while it is busy or exiting."""
+    deadline, previous = time.monotonic() + START_SECONDS, None
+    while True:
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.settimeout(START_SECONDS)
+            connection.connect(f"\0{statistics}\0")  # uWSGI ends an abstract name with a null byte
+            with connection.makefile() as stream:
+                workers = [(w["accepting"], w["status"], w["delta_requests"]) for w in json.load(stream)["workers"]]
+        is_idle = all(accepts and status == "idle" and served < max_requests for accepts, status, served in workers)
+        if is_idle and workers == previous:  # one report's values are not read at the same moment
+            return
+        assert time.monotonic() < deadline, workers
+        previous = workers
+        time.sleep(0.01)
+
+
 @pytest.mark.privileged
 @pytest.mark.parametrize(
     "options", ["", "--threads 2", "--py-call-uwsgi-fork-hooks --max-requests 2 --min-worker-lifetime 0"]
 )
 def test_uwsgi(uwsgi, serving, capfd, options):
+    statistics, max_requests = f"flyq-test-{uuid.uuid4()}", 2 if "--max-requests" in options else math.inf
     arguments = (
-        f"-M -p 2 --enable-threads --need-app --die-on-term --home {sys.prefix} --module app {options} --http-socket"
+        f"-M -p 2 --enable-threads --need-app --die-on-term --home {sys.prefix} --module app --stats @{statistics} "
+        f"{options} --http-socket"
     )
-    serve_requests(serving, uwsgi, arguments)
+    serve_requests(serving, uwsgi, arguments, before_stop=lambda: wait_for_idle_workers(statistics, max_requests))
     assert capfd.readouterr().err.count("can make them hang") == ("fork-hooks" not in options)
 
 
