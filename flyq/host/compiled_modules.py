@@ -8,12 +8,14 @@ from __future__ import annotations
 from typing import Final
 
 MODULES: Final = (
+    "flyq.broker.groups.offsets_topic",
     "flyq.broker.services.writes.preparation",
     "flyq.broker.services.writes.produce",
     "flyq.broker.services.writes.produce_reply",
     "flyq.broker.telemetry",
     "flyq.groups.commits",
     "flyq.kafka.batch_order",
+    "flyq.kafka.broker",
     "flyq.kafka.connection",
     "flyq.kafka.handlers.offset_commit",
     "flyq.kafka.handlers.produce",
@@ -26,6 +28,7 @@ MODULES: Final = (
     "flyq.net.scheduler",
     "flyq.net.server",
     "flyq.records.checks.inline_check",
+    "flyq.records.checks.validation",
     "flyq.replica.core.engine",
     "flyq.replica.core.follower",
     "flyq.replica.core.follower_starts",
@@ -45,6 +48,9 @@ MODULES: Final = (
     "flyq.replica.core.store",
     "flyq.replica.core.tail",
     "flyq.replica.driver",
+    "flyq.replica.metrics",
+    "flyq.replica.peers.wire",
+    "flyq.storage.datadir.disk_reserve",
     "flyq.storage.flush_policy",
     "flyq.storage.log.log",
     "flyq.storage.log.offset_range",
@@ -52,6 +58,7 @@ MODULES: Final = (
     "flyq.storage.producers.sequence_check",
     "flyq.storage.producers.state",
     "flyq.storage.producers.window",
+    "flyq.storage.segment.active_index",
     "flyq.storage.segment.epochs",
     "flyq.telemetry.cells",
 )

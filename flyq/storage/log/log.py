@@ -21,7 +21,7 @@ import contextlib
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 import msgspec
 
@@ -761,8 +761,10 @@ class Log(ReplicaLog):
             active.last_append_ms = now_ms
         newest, offset, seen_ms = -1, base, self._now_ms()
         active.last_used = seen_ms
+        # Calling `Segment.index_batch` for each batch would leave compiled code.
+        index, segment_base, earlier = cast(ActiveIndex, active.index), active.base_offset, active.max_timestamp
         for batch_position, header in batches:
-            active.index_batch(position + batch_position, offset, header.max_timestamp)
+            index.index_batch(position + batch_position, offset - segment_base, max(earlier, newest))
             if header.producer_id >= 0 and (not header.attributes & TRANSACTIONAL or self._fold(header, offset)):
                 self.producers.appended(
                     header.producer_id,
@@ -775,6 +777,8 @@ class Log(ReplicaLog):
             if header.max_timestamp > newest:
                 newest = header.max_timestamp
             offset += header.last_offset_delta + 1
+        if newest > earlier:
+            active.max_timestamp = newest
         size = len(data)
         self._unsaved_batches += len(batches)
         active.grow(size, end)

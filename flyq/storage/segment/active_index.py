@@ -10,8 +10,7 @@ import struct
 import sys
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable
-from itertools import pairwise
+from collections.abc import Callable
 from typing import NamedTuple
 
 from flyq.host.filesystem import FileSystem
@@ -24,8 +23,10 @@ from flyq.storage.segment.index_format import (
     TIMES,
     Footer,
     IndexKind,
+    decode_entries,
     decode_journal,
     encode_block,
+    encode_entries,
     encode_sealed,
     journal_seed,
 )
@@ -66,7 +67,7 @@ class ActiveIndex:
 
     def __init__(self, tag: str, wants: Wants) -> None:
         self.tag = tag
-        self._wants = wants
+        self._wants: Callable[[Candidate], object] = wants  # a plugin may return any true or false value
         self._min_distance = wants.size if isinstance(wants, ByteInterval) else 0
         self._relative_offsets = array("I")
         self._positions = array("I")
@@ -145,19 +146,18 @@ class ActiveIndex:
     def time_bytes(self, start: int) -> bytes:
         """Encode the time entries from index `start` on."""
         count = len(self._times)
-        encoded = bytearray()
-        for timestamp, relative in zip(self._times[start:count], self._time_offsets[start:count], strict=True):
-            encoded += TIME_ENTRY.pack(timestamp, relative)
-        return bytes(encoded)
+        return encode_entries(TIME_ENTRY, self._times[start:count], self._time_offsets[start:count])
 
     def drop_from(self, position: int) -> None:
         """Drop the entries at or after a file position, for a truncation. Not safe during concurrent searches."""
-        while self._positions and self._positions[-1] >= position:
-            self._positions.pop()
-            relative = self._relative_offsets.pop()
-            while self._time_offsets and self._time_offsets[-1] >= relative:
-                self._time_offsets.pop()
-                self._times.pop()
+        kept = bisect_left(self._positions, position)
+        if kept < len(self._positions):
+            kept_times = bisect_left(self._time_offsets, self._relative_offsets[kept])
+            del self._positions[kept:], self._relative_offsets[kept:]
+            del self._time_offsets[kept_times:], self._times[kept_times:]
+        self._note_last_entry()
+
+    def _note_last_entry(self) -> None:
         self._last_position = self._positions[-1] if self._positions else 0
         self._last_relative = self._relative_offsets[-1] if self._relative_offsets else 0
 
@@ -166,20 +166,16 @@ class ActiveIndex:
 
         Returns False and loads nothing unless the offsets, positions and timestamps all strictly increase.
         """
-        # The entries are unpacked twice, because building a list of them would hold the GIL for too long.
-        if not all(map(_strictly_increasing, (OFFSET_ENTRY.iter_unpack(offsets), TIME_ENTRY.iter_unpack(times)))):
+        offset_fields, time_fields = decode_entries(OFFSET_ENTRY, offsets), decode_entries(TIME_ENTRY, times)
+        if offset_fields is None or time_fields is None:
             return False
-        for relative, position in OFFSET_ENTRY.iter_unpack(offsets):
-            if relative > below:
-                break
-            self._positions.append(position)
-            self._relative_offsets.append(relative)
-            self._last_position, self._last_relative = position, relative
-        for timestamp, relative in TIME_ENTRY.iter_unpack(times):
-            if relative > below:
-                break
-            self._time_offsets.append(relative)
-            self._times.append(timestamp)
+        (relative_offsets, positions), (timestamps, time_offsets) = offset_fields, time_fields
+        count, time_count = bisect_right(relative_offsets, below), bisect_right(time_offsets, below)
+        self._positions.extend(positions[:count])
+        self._relative_offsets.extend(relative_offsets[:count])
+        self._time_offsets.extend(time_offsets[:time_count])
+        self._times.extend(timestamps[:time_count])
+        self._note_last_entry()
         return True
 
 
@@ -269,10 +265,6 @@ class _JournalFile:
         self.kind = kind
         self.seed = self.crc = seed
         self.written = 0
-
-
-def _strictly_increasing(pairs: Iterable[tuple[int, ...]]) -> bool:
-    return all(a[0] < b[0] and a[1] < b[1] for a, b in pairwise(pairs))
 
 
 def _interleave(layout: str, first: array[int], second: array[int]) -> bytes:

@@ -88,6 +88,8 @@ class LeaderEpochCache:
     def epoch_at(self, offset: int) -> int:
         """Epoch of `offset`, -1 when it is below the first entry."""
         starts, epochs, _ = self._state
+        if starts and offset >= starts[-1]:  # every append asks for the latest epoch
+            return epochs[-1]
         i = bisect_right(starts, offset)
         return epochs[i - 1] if i else UNKNOWN_EPOCH
 

@@ -14,7 +14,8 @@ keeps the two consistent although neither is synced. Stale, misaligned, torn and
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from array import array
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -66,6 +67,25 @@ class Footer(NamedTuple):
     entries: int
     entries_crc: int
     tag: str
+
+
+def encode_entries(entry: struct.Struct, firsts: Iterable[int], seconds: Iterable[int]) -> bytes:
+    """Encode entries from their two fields."""
+    encoded = bytearray()
+    for first, second in zip(firsts, seconds, strict=True):  # a loop lets other threads run, unlike `join` and `map`
+        encoded += entry.pack(first, second)
+    return bytes(encoded)
+
+
+def decode_entries(entry: struct.Struct, data: Buffer) -> tuple[array[int], array[int]] | None:
+    """Return the entries' first and second fields, or None unless both strictly increase."""
+    firsts, seconds = array(entry.format[1]), array(entry.format[2])
+    for first, second in entry.iter_unpack(data):
+        if firsts and (first <= firsts[-1] or second <= seconds[-1]):
+            return None
+        firsts.append(first)
+        seconds.append(second)
+    return firsts, seconds
 
 
 def encode_sealed(kind: IndexKind, entries: bytes, footer: Footer) -> bytes:
