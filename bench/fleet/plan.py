@@ -31,8 +31,8 @@ _WORKLOADS = {
 }
 """Each workload's label and metric."""
 _MAIN = {
-    ("produce-100", 12): 0.8,
-    ("commit-50", 12): 0.5,
+    ("produce-100", 12): 1,
+    ("commit-50", 12): 0.7,
     ("replay-4", 12): 0.85,
     ("follow-20-500", 12): 1.5,
     ("follow-3-100", 1000): 2,
@@ -81,7 +81,7 @@ def make_targets(full: bool) -> list[Target]:
         targets += [_against_kafka(KAFKA_CLIENTS, Setup(nodes, "fsync"), "produce-100", 1)]
         for action, partitions in _VARIED if nodes == 1 or full else ():
             targets += [_against_kafka(OTHER_COUNTS, Setup(nodes, "os", partitions), action)]
-    for partitions, bound in ((12, 0.8), (120, 0.6)):
+    for partitions, bound in ((12, 0.85), (120, 0.9)):
         targets += [_against_kafka(KAFKA_CLIENTS, Setup(3, "default", partitions), "produce-100", bound)]
     for action, partitions in _MAIN:
         setup = Setup(3, "fsync", partitions, SECURE)
