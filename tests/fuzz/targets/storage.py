@@ -30,9 +30,11 @@ from flyq.storage.segment.index_format import (
     OFFSETS,
     TIMES,
     Footer,
+    decode_entries,
     decode_journal,
     decode_sealed,
     encode_block,
+    encode_entries,
     encode_sealed,
 )
 from flyq.storage.segment.scan import Damage, scan
@@ -90,6 +92,8 @@ def _index(data: bytes) -> None:
         decode_sealed(kind, data)
         journal = decode_journal(kind, data, 0, (0, 1))
         assert journal.valid_bytes <= len(data)
+        if (fields := decode_entries(kind.entry, journal.entries)) is not None:
+            assert encode_entries(kind.entry, *fields) == journal.entries
 
 
 def _blocks() -> list[bytes]:
