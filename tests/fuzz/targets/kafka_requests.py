@@ -70,18 +70,23 @@ def _execute(request: ServiceRequest) -> Reply:
     return Reply(m.ProduceResponse([m.ProduceResult()] * count))
 
 
-_BROKER: Any = SimpleNamespace(
-    execute=_execute,
-    topic_id=len,
-    id_of_uuid=sum,
-    image=MetadataImage("c"),
-    registry=SimpleNamespace(meter=None),
-    log_start_offset=max,
-    settings=KafkaSettings(),
-)
+class _EveryTopic(MetadataImage):
+    def topic(self, name: str) -> Any:
+        return SimpleNamespace(topic_id=len(name))
 
 
-def _call(broker: Any, version: int, flexible: bool) -> Call:
+def _broker(execute: Callable[[ServiceRequest], Reply], image: MetadataImage) -> KafkaBroker:
+    registry = SimpleNamespace(meter=None)
+    core: Any = SimpleNamespace(
+        cluster_id="c", execute=execute, log_start_offset=max, leader=1, logins=None, registry=registry, image=image
+    )
+    return KafkaBroker(core, 1, KafkaSettings())
+
+
+_BROKER = _broker(_execute, _EveryTopic("c"))
+
+
+def _call(broker: KafkaBroker, version: int, flexible: bool) -> Call:
     session = Session(broker, Peer())
     return Call(session, version, flexible)
 
@@ -126,20 +131,9 @@ def _succeed(request: ServiceRequest) -> Reply:
     return Reply(_RESPONSES.get(operation.response) or operation.response())
 
 
-_CORE: Any = SimpleNamespace(
-    cluster_id="c",
-    execute=_succeed,
-    log_start_offset=max,
-    leader=1,
-    logins=None,
-    registry=_BROKER.registry,
-    image=MetadataImage("c"),
-)
-
-
 def _admin(api: Api, version: int, body: bytes) -> None:
     flexible = api.is_flexible(version)
-    call = _call(KafkaBroker(_CORE, 1, KafkaSettings()), version, flexible)
+    call = _call(_broker(_succeed, MetadataImage("c")), version, flexible)
     pending: Any = api.serve(call, Reader(memoryview(body), flexible))
     try:
         response = asyncio.run(pending)
@@ -164,6 +158,8 @@ def _target(name: str, apis: Iterable[Api], run: Callable[[Api, int, bytes], Non
             request.transactional_id_pattern = None  # a pattern would start a process for most mutations
         elif api.title == "Fetch":
             request.session_epoch = version % 3 - 1  # without a session, full or incremental
+            for number, topic in enumerate(request.topics, 1):
+                topic.topic_id = _BROKER.topic_uuid(number)
         seeds.append(index.to_bytes(2) + encode(request, version, api.is_flexible(version)))
     return Target(name, lambda data: run(*choices[int.from_bytes(data[:2]) % len(choices)], data[2:]), seeds)
 
