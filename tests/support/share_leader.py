@@ -28,6 +28,7 @@ class Log:
 class World:
     def __init__(self):
         self.machine, self.now, self.index = share_machine(2), 0.0, 100
+        self.clock_error = 0
         self.restart()
 
     def restart(self):
@@ -38,7 +39,7 @@ class World:
 
     @property
     def moment(self):
-        return Moment(self.now, int(self.now * 1000), True)
+        return Moment(self.now, int((self.now + self.clock_error) * 1000), True)
 
     def apply(self, command):
         self.index += 1

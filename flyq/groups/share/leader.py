@@ -229,6 +229,7 @@ class ShareLeader:
         if share is not None:
             share.trim(self._log_start(share, moment.now))
             share.expire(moment)
+            share.restart_future_waits(moment.wall_ms)
             share.review_limits()
             if self._has_parking and not share.dirty and share.long_waits(moment.wall_ms):
                 share.changed()
@@ -280,8 +281,9 @@ class ShareLeader:
         for key in list(self._dirty):
             if size >= _COMMAND_BYTES or parked >= _PARKED_PER_COMMAND:
                 break
-            del self._dirty[key]
             self._in_flight.append(share := self.shares[key])
+            share.restart_future_waits(moment.wall_ms)  # the checkpoint's time would hide when they began
+            del self._dirty[key]
             if self._has_parking:
                 parked += share.park(moment.wall_ms)
             command.checkpoints.append(checkpoint := share.checkpoint())

@@ -17,6 +17,8 @@ from flyq.model.share_runs import Run
 
 SPARSE_FRACTION = 0.25
 """A new page absorbs one that has at most this part of its records left, which bounds the pages and their bytes."""
+CLOCK_SKEW_MS = 60_000
+"""How far in the future a wait may have begun before it counts as timed by a wrong clock (Q18)."""
 _DUE = attrgetter("due_ms")
 
 
@@ -44,6 +46,22 @@ class ParkedRecords:
     def first(self) -> int | None:
         """The lowest parked offset."""
         return min([page.first for page in self._pages], default=None)
+
+    @property
+    def since_ms(self) -> int:
+        """When the latest wait began, or 0."""
+        return max([page.since_ms for page in self._pages], default=0)
+
+    def restart_future_page(self, seq: int, wall_ms: int) -> int:
+        """Replace one page whose waits began in the future, for checkpoint `seq`. Return its number of records."""
+        for page in self._pages:
+            if page.since_ms > wall_ms + CLOCK_SKEW_MS:
+                runs = page.take(len(page))
+                for run in runs:
+                    restart_wait(run, page.since_ms, wall_ms)
+                self._set_pages([*self._pages, PageReader(encode_page(seq, runs, wall_ms))])
+                return len(runs)
+        return 0
 
     def add(self, runs: Sequence[Run], seq: int, since_ms: int) -> None:
         """Make the page that checkpoint `seq` stores."""
@@ -100,3 +118,9 @@ class ParkedRecords:
             self._changed_seq, self._is_changed = seq, False
         pages = [reader.page for reader in self._pages] if self._changed_seq > stored_seq else []
         return tuple(page if page.number > stored_seq else replace(page, data=b"") for page in pages)
+
+
+def restart_wait(run: Run, since_ms: int, wall_ms: int) -> None:
+    """Let the wait that began at `since_ms`, if any, begin at `wall_ms` instead."""
+    if run.due_ms:
+        run.due_ms = wall_ms + max(0, run.due_ms - since_ms)

@@ -1,4 +1,4 @@
-"""The locks and attempts of one share group in one partition, on its leader, without I/O (Q5-Q9, Q14-Q16).
+"""The locks and attempts of one share group in one partition, on its leader, without I/O (Q5-Q9, Q14-Q16, Q18).
 
 Records from `next` on were never delivered. Those below it are finished unless they are in a run or parked. Work is
 proportional to the number of runs, not of records.
@@ -15,7 +15,7 @@ from msgspec.structs import astuple, replace
 
 from flyq.groups.members import Moment
 from flyq.groups.share.inputs import Demand, Holder, LogView, ShareKey, settings_of
-from flyq.groups.share.parking import ParkedRecords
+from flyq.groups.share.parking import CLOCK_SKEW_MS, ParkedRecords, restart_wait
 from flyq.metadata.commands.group_commands import Checkpoint
 from flyq.metadata.image.group_image import NO_CONFIGS, MemberState, OffsetEntry
 from flyq.model.errors import InvalidRecordState, InvalidRequest
@@ -122,6 +122,7 @@ class SharePartition:
         self.unfinished = _count(self.runs)
         self.locked = sum(run.end - run.first for run in self.runs if run.state in LOCK_STATES)
         self._retry_ms: float = 0 if self.runs else inf  # no retry is due before this time
+        self._since_ms = max(entry.time_ms if self.runs else 0, self.parked.since_ms)  # no wait began after this time
 
     def _inherit(self, stored: Run, expires_at: float, time_ms: int) -> LiveRun:
         run = LiveRun.from_stored(stored, time_ms)
@@ -186,6 +187,8 @@ class SharePartition:
 
     def park(self, wall_ms: int) -> int:
         """Move the long waits to a page, and return their number. The caller must then take a checkpoint."""
+        if restarted := self.parked.restart_future_page(self.seq + 1, wall_ms):  # a checkpoint adds only one page
+            return restarted
         if runs := self.long_waits(wall_ms):
             self.parked.add(runs, self.seq + 1, max(run.since_ms for run in runs))
             moved = set(runs)
@@ -424,7 +427,7 @@ class SharePartition:
         run.token, run.holder, run.due_ms, run.needs_seq = 0, None, due_ms, self.seq + 1
         run.since_ms, run.is_inherited = wall_ms, False
         self.locked -= run.end - run.first
-        self._retry_ms = min(self._retry_ms, due_ms)
+        self._retry_ms, self._since_ms = min(self._retry_ms, due_ms), max(self._since_ms, wall_ms)
         self.changed({RELEASE: "released", ABANDON: "expired"}.get(action, ""), run.end - run.first)
 
     # -- time, retention and dead letters -------------------------------------------------------------------
@@ -440,6 +443,17 @@ class SharePartition:
                     run.holder, run.expires_at = None, min(run.expires_at, now + DISCONNECT_SECONDS)
             if run.state in LOCK_STATES and run.expires_at <= now:
                 self._unlock(run, ABANDON, moment.wall_ms)
+
+    def restart_future_waits(self, wall_ms: int) -> None:
+        """Let the waits that began in the future begin now (Q18). `park` does that for pages, one per checkpoint."""
+        if self._since_ms <= wall_ms + CLOCK_SKEW_MS:
+            return
+        for run in self.runs:
+            if run.since_ms > wall_ms + CLOCK_SKEW_MS:
+                restart_wait(run, run.since_ms, wall_ms)
+                run.since_ms, self._retry_ms = wall_ms, 0
+        self._since_ms = max([self.parked.since_ms, *(run.since_ms for run in self.runs)])
+        self.changed()
 
     def trim(self, log_start: int) -> None:
         """Finish the records that the log no longer has (Q9)."""

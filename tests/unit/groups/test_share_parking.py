@@ -1,4 +1,4 @@
-"""Long waits, with pages of their real size (Q15-Q17)."""
+"""Long waits, with pages of their real size (Q15-Q18)."""
 
 from __future__ import annotations
 
@@ -55,6 +55,43 @@ def test_long_waits_take_no_capacity_and_come_first_when_due(world, action, atte
     world.store(HOUR)
     assert ranges(world.fetch(1) + world.fetch(1, SessionLocks())) == [(0, 0, attempt), (1, 1, attempt)]
     assert world.store().parked == 5_998
+
+
+@pytest.mark.parametrize("new_leader", [False, True])
+@pytest.mark.parametrize(("thousands", "seconds", "parked"), [(1, 5, 0), (3, HOUR, 3_000)])
+def test_a_clock_that_was_ahead_does_not_lengthen_waits(world, thousands, seconds, parked, new_leader):
+    world.clock_error = 24 * HOUR
+    assert postpone(world, thousands, seconds).parked == parked
+    world.clock_error = 0
+    if new_leader:
+        world.restart()
+    for _ in range(thousands):
+        world.store()
+    world.restart()  # the corrected times are stored
+    world.store(seconds - 2)
+    assert ranges(world.fetch(1)) == [(1_000 * thousands, 1_000 * thousands, 1)], "no retry is due yet"
+    world.store(3)
+    retries = [offset for a in world.fetch(1_000) if a.count == 2 for offset in range(a.first, a.last + 1)]
+    assert (len(retries), world.store().parked) == (1_000, max(0, parked - 1_000))
+    assert world.leader.shares[KEY].parked.due_ms <= world.moment.wall_ms or not parked
+
+
+def test_a_checkpoint_before_the_next_tick_stores_corrected_waits(world):
+    world.clock_error = HOUR
+    world.acknowledge(world.fetch(1), RELEASE, delay_ms=5_000)
+    world.clock_error = 0
+    world.leader.command_done(world.apply(world.leader.take_command(world.moment)), world.now)
+    world.restart()
+    world.store(5)
+    assert ranges(world.fetch(1)) == [(0, 0, 2)]
+
+
+def test_a_small_difference_between_clocks_changes_no_wait(world):
+    world.clock_error = 30
+    state = postpone(world, 1)
+    world.clock_error = 0
+    world.restart()
+    assert world.store() is state
 
 
 def test_short_waits_still_stop_the_partition(world):
