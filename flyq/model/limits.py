@@ -84,6 +84,8 @@ MAX_HEADERS_PER_RECORD = 1_000
 """Record headers are meant for small values such as trace ids, so a record needs few of them."""
 
 # -- storage ----------------------------------------------------------------------------------------------
+CLOCK_SKEW_MS: Final = 60_000
+"""How far a stored time may be ahead of a clock before it counts as in the future."""
 MAX_SEGMENT_BYTES = GIB
 """An index stores file positions in 4 bytes, and recovering an active segment of this size takes about a second."""
 MIN_SEGMENT_BYTES = 4 * KIB

@@ -14,7 +14,7 @@ from flyq.client.records import ConsumerRecord
 from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, decode_settled, fingerprint
 from flyq.model.errors import OffsetOutOfRange, RequestTimedOut, UnknownPartition, UnknownTopic
 from flyq.model.ids import TopicPartition
-from flyq.model.limits import KIB, MAX_DECOMPRESSED_BYTES, MIB
+from flyq.model.limits import CLOCK_SKEW_MS, KIB, MAX_DECOMPRESSED_BYTES, MIB
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
@@ -24,7 +24,6 @@ READ_AHEAD_BYTES = 16 * MIB
 _MAX_GAP = 1_000
 """Reading this many unwanted letters costs about as much as a seek."""
 _POLL_MS = 200
-_MAX_CLOCK_SKEW_MS = 60_000
 
 
 def _reader(client: Client, **settings: Any) -> Consumer:
@@ -162,5 +161,5 @@ async def content_of(client: Client, letter: Letter) -> ConsumerRecord | None:
         original = await read_one(client, source, failure.source_offset)
     # A recreated topic has another record at that offset.
     if copy.key is None and copy.value is None:
-        return original if original and original.timestamp <= copy.timestamp + _MAX_CLOCK_SKEW_MS else None
+        return original if original and original.timestamp <= copy.timestamp + CLOCK_SKEW_MS else None
     return original if original and (original.key, original.value) == (copy.key, copy.value) else copy

@@ -11,14 +11,13 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
+from flyq.model.limits import CLOCK_SKEW_MS
 from flyq.model.messages.offset import ParkedPage
 from flyq.model.share_pages import PageReader, encode_page, read_pages
 from flyq.model.share_runs import Run
 
 SPARSE_FRACTION = 0.25
 """A new page absorbs one that has at most this part of its records left, which bounds the pages and their bytes."""
-CLOCK_SKEW_MS = 60_000
-"""How far in the future a wait may have begun before it counts as timed by a wrong clock (Q18)."""
 _DUE = attrgetter("due_ms")
 
 

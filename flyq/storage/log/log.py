@@ -38,7 +38,7 @@ from flyq.model.errors import (
     StorageFailed,
     StorageFull,
 )
-from flyq.model.limits import KIB, MIB
+from flyq.model.limits import CLOCK_SKEW_MS, KIB, MIB
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.records.fingerprints import NO_FINGERPRINT, start_fingerprint
 from flyq.records.header import CONTROL, TRANSACTIONAL, BatchHeader, stamp
@@ -114,7 +114,6 @@ from flyq.storage.segment.retention import (
 from flyq.storage.segment.scan import Damage, Fields
 from flyq.storage.segment.sealed_index import IndexDamaged
 from flyq.storage.segment.segment import (
-    CLOCK_SKEW_MS,
     LOG_SUFFIX,
     Segment,
     ShortWrite,

@@ -9,10 +9,10 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final
 
 from flyq.host.filesystem import Buffer, File, FileSystem
 from flyq.model.errors import CorruptLog
+from flyq.model.limits import CLOCK_SKEW_MS
 from flyq.storage.files.failures import cannot_write, storage_error
 from flyq.storage.files.file_cache import FileCache, Token
 from flyq.storage.files.log_types import NO_TIMESTAMP, SegmentInfo
@@ -27,8 +27,6 @@ DELETED_SUFFIX = ".deleted"
 TRANSACTIONS_SUFFIX = ".txn"
 INDEX_SUFFIXES = (OFFSETS.suffix, TIMES.suffix)
 SEGMENT_SUFFIXES = (LOG_SUFFIX, *INDEX_SUFFIXES, TRANSACTIONS_SUFFIX)
-CLOCK_SKEW_MS: Final = 60_000
-"""How far a timestamp may be ahead of the broker's clock before it counts as in the future."""
 
 
 class ShortWrite(OSError):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,7 @@ import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
 
 import flyq
+from flyq.host.clock import SystemClock
 from flyq.kafka.errors import Code
 from flyq.kafka.tables.share_fetch import ACCEPT, REJECT, RELEASE
 from flyq.kafka.tables.share_groups import (
@@ -97,6 +99,30 @@ async def test_dead_records_wait_until_their_topic_accepts_them(queue: Queue, ca
     await client.admin.alter_configs("dlq", {"max.message.bytes": "30000"})
     await member.wait_for_start_offset(3)
     assert [letter.value for letter in await dead_letters(member.client)] == [*values[::2], values[1]]
+
+
+@pytest.mark.slow
+async def test_a_clock_that_was_ahead_does_not_stop_a_delayed_topic(tmp_path, monkeypatch) -> None:
+    wall_ms, error_ms = SystemClock.wall_ms, 0
+    monkeypatch.setattr(SystemClock, "wall_ms", lambda clock: wall_ms(clock) + error_ms)
+    configs = {"share.delay.ms": 500, "message.timestamp.type": "LogAppendTime"}
+    async with (
+        kafka_broker(tmp_path) as broker,
+        flyq.connect(broker.address) as client,
+        raw_client(broker.kafka_address) as raw,
+    ):
+        await client.admin.create_topics({"t": {"num_partitions": 1, "configs": configs}})
+        await raw.call(configure_group("g", EARLIEST))
+        member = await joined(raw)
+        await raw.call(produce_request(batch(b"before")))
+        await member.take()
+        error_ms, started = 86_400_000, time.monotonic()
+        await raw.call(produce_request(batch(b"dated ahead")))
+        response = await member.fetch()
+        error_ms = 0
+        [record] = kafka_records(partitions(response if acquired(response) else await member.take())[0].records)
+        assert record.value == b"dated ahead"
+        assert time.monotonic() - started >= 0.499
 
 
 async def test_a_compacted_dead_letter_topic_is_reported_once(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:

@@ -59,7 +59,7 @@ class CachedLogView:
         header, delay_ms, due_ms = batch.header, self._partition.config.share_delay_ms, 0
         if delay_ms and header.attributes & TIMESTAMP_LOG_APPEND:
             due_ms = min(header.max_timestamp + delay_ms, self._wall_ms + _RECHECK_DELAY_MS)
-        return Span(*batch.consecutive(offset), due_ms)
+        return Span(*batch.consecutive(offset), due_ms, delay_ms)
 
     def _read(self, offset: int) -> LocatedBatch | None:
         group, is_retry = self._share.key[0], offset < self._share.next
