@@ -162,7 +162,7 @@ def _array(item: _Codec, flexible: bool) -> _Codec:
     def write(items: Sequence[Any] | None) -> bytes:
         if items is None:
             return pack_length(-1, flexible)
-        return pack_length(len(items), flexible) + b"".join(map(item.write, items))
+        return b"".join([pack_length(len(items), flexible), *map(item.write, items)])
 
     return _Codec(read, write)
 

@@ -7,7 +7,7 @@ returns None for a body that is malformed or exceeds a limit; the caller's Pytho
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize
-from libc.stdint cimport INT64_MIN, int32_t, int64_t, uint8_t, uint64_t
+from libc.stdint cimport INT32_MAX, INT64_MIN, int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
 from flyq.model import limits
@@ -469,3 +469,31 @@ def scan(body, int magic, int32_t count, bint keyed):
         valid = scan_body(reader, magic, count, keyed, &largest)
     PyBuffer_Release(&view)
     return largest if valid else None
+
+
+cdef bint find_starts(Reader reader, int64_t count, uint32_t* starts) noexcept nogil:
+    cdef const uint8_t* body = reader.at
+    cdef int64_t number
+    starts[0] = 0
+    for number in range(count):
+        if read_field(&reader, read_varint(&reader)).size <= 0 or reader.failed:
+            return False
+        starts[number + 1] = reader.at - body
+    return reader.at == reader.end
+
+
+def record_starts(const uint8_t[::1] body not None, int32_t count):
+    """Return the position of each record of a magic 2 body, and then its end, as native 32-bit integers."""
+    cdef int64_t size = body.shape[0]
+    cdef bint valid
+    if not 0 < count <= min(MAX_RECORDS, size) or size > INT32_MAX:
+        return None
+    result = PyByteArray_FromStringAndSize(NULL, (count + 1) * sizeof(uint32_t))
+    cdef uint32_t* starts = <uint32_t*>PyByteArray_AS_STRING(result)
+    cdef Reader reader = Reader(&body[0], &body[0] + size, False)
+    if size >= SCAN_RELEASE_GIL_BYTES:
+        with nogil:
+            valid = find_starts(reader, count, starts)
+    else:
+        valid = find_starts(reader, count, starts)
+    return result if valid else None

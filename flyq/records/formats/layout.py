@@ -11,14 +11,18 @@ import struct
 from array import array
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from typing import NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
+from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch
 from flyq.model.limits import KIB, MAX_HEADER_PAIRS_PER_BATCH, MAX_HEADERS_PER_RECORD
 from flyq.records.formats.body import ARRAY, item_head
 from flyq.records.formats.compression import blocks
 from flyq.records.formats.kafka_body import _read_varint, _varint
+
+if TYPE_CHECKING or accelerator.ENABLED:
+    from flyq.records import _transcode
 
 _BYTES, _TEXT = 2, 3  # CBOR major types
 _NULL, _PAIR, _BODY_HEAD = b"\xf6", b"\x82", b"\x85"  # CBOR: null, and the heads of arrays of 2 and of 5 items
@@ -43,23 +47,8 @@ class KafkaLayout:
 
     def __init__(self, body: memoryview, count: int) -> None:
         self._body = body
-        self._starts = array("I", [0])
-        position, size = 0, len(body)
-        for number in range(count):
-            # Positive lengths of one or two bytes are read here, because a call would take most of the loop's time.
-            first = body[position] if position + 1 < size else 1
-            if not first & 0x81:
-                length, position = first >> 1, position + 1
-            elif not first & 1 and (second := body[position + 1]) < 0x80:
-                length, position = (first & 0x7F) >> 1 | second << 6, position + 2
-            else:
-                length, position = _kafka_number(body, position)
-            position += length
-            if length <= 0 or position > size:
-                raise CorruptBatch(f"record {number} of {count} is truncated")
-            self._starts.append(position)
-        if position != len(body):
-            raise CorruptBatch(f"{len(body) - position} bytes follow the last record")
+        starts = _transcode.record_starts(body, count) if accelerator.ENABLED else None
+        self._starts = python_record_starts(body, count) if starts is None else array("I", starts)
 
     def position(self, number: int) -> int:
         """Return the size in bytes of the records before record `number`."""
@@ -192,6 +181,27 @@ class NativeLayout:
                 raise CorruptBatch("the headers column must contain only [name, value] pairs")
             position = self._skip_string(name_start + size)
         return position
+
+
+def python_record_starts(body: memoryview, count: int) -> array[int]:
+    """Return the position of each record of a magic 2 body, and then its end. Raises `CorruptBatch`."""
+    starts, position, size = array("I", [0]), 0, len(body)
+    for number in range(count):
+        # Positive lengths of one or two bytes are read here, because a call would take most of the loop's time.
+        first = body[position] if position + 1 < size else 1
+        if not first & 0x81:
+            length, position = first >> 1, position + 1
+        elif not first & 1 and (second := body[position + 1]) < 0x80:
+            length, position = (first & 0x7F) >> 1 | second << 6, position + 2
+        else:
+            length, position = _kafka_number(body, position)
+        position += length
+        if length <= 0 or position > size:
+            raise CorruptBatch(f"record {number} of {count} is truncated")
+        starts.append(position)
+    if position != size:
+        raise CorruptBatch(f"{size - position} bytes follow the last record")
+    return starts
 
 
 def kafka_pieces(record: RawRecord) -> Iterator[Buffer]:

@@ -14,6 +14,7 @@ from flyq.records.decoding import slices
 from flyq.records.formats import kafka_body, kafka_compression
 from flyq.records.formats.body import decode_body, encode_body
 from flyq.records.formats.compression import plain_size
+from flyq.records.formats.layout import python_record_starts
 from flyq.records.header import HEADER_SIZE, MAGIC, MAGIC_KAFKA, BatchHeader, check_batch, parse_header
 from flyq.records.reader import decode_columns, decode_records, read_records
 from flyq.records.rewriting.conversion import convert
@@ -103,6 +104,21 @@ def scanned(data: bytes) -> None:
     assert not found.sequential or columns == kafka_body.decode_body(body, count, count - 1)
 
 
+def located(data: bytes) -> None:
+    """The input is as for `transcoded`. Both implementations must find the same records."""
+    if len(data) < 2 or not data[0]:
+        return
+    body = memoryview(exact(data[2:]))
+    compiled = _transcode.record_starts(body, data[0]) if accelerator.ENABLED else None
+    try:
+        starts = python_record_starts(body, data[0])
+    except CorruptBatch:
+        assert compiled is None
+        raise
+    assert (len(starts), starts[-1]) == (data[0] + 1, len(body))
+    assert compiled == starts.tobytes() or not accelerator.ENABLED
+
+
 def sliced(data: bytes) -> None:
     """The input is as for `transcoded`. However a body is sliced, it gives the same records or is refused."""
     if len(data) < 2 or not data[0]:
@@ -131,6 +147,7 @@ TARGETS = (
     Target("converted", _converted, _KAFKA + batches(), seal=seal_batches),
     Target("kafka_produced", _produced, _KAFKA[:5], seal=seal_batches),
     Target("transcoded", transcoded, BODIES),
+    Target("located", located, [body for body in BODIES if body[2:3] != b"\x85"]),
     Target("sliced", sliced, BODIES),
     Target("scanned", scanned, [body for body in BODIES if body[0] == body[1] + 1]),
 )

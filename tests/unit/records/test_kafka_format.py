@@ -25,7 +25,7 @@ from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_columns, read_records
 from flyq.records.rewriting.conversion import Part, convert
 from flyq.records.rewriting.rewrite import emptied_batch, filter_batch
-from tests.fuzz.targets.kafka_records import BODIES, scanned, transcoded
+from tests.fuzz.targets.kafka_records import BODIES, located, scanned, transcoded
 from tests.support.kafka_batches import CODECS, changed, checked_records, kafka_batch, kafka_records, sample
 
 with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
@@ -100,10 +100,15 @@ def test_both_implementations_agree_on_damaged_bodies() -> None:
     for body in BODIES:
         for at, byte in product(range(len(body)), (0, 1, 2, 3, 0x40, 0x5B, 0x7F, 0x80, 0x9F, 0xF6, 0xFF)):
             for damaged in (body[:at], body[:at] + bytes([byte]) + body[at + 1 :]):
-                with suppress(CorruptBatch):
-                    transcoded(damaged)
-                with suppress(CorruptBatch):
-                    scanned(damaged)
+                for compare in (transcoded, scanned, located):
+                    with suppress(CorruptBatch):
+                        compare(damaged)
+
+
+@pytest.mark.parametrize("sizes", [(0,), (57, 58, 8_183, 8_184), (1, 4 * 2**20, 1)])
+def test_records_with_lengths_of_any_width_are_located(sizes: tuple[int, ...]) -> None:
+    records = [StoredRecord(offset, 0, None, bytes(size), ()) for offset, size in enumerate(sizes)]
+    located(bytes([len(sizes), 0]) + kafka_batch(records)[HEADER_SIZE:])
 
 
 @pytest.mark.parametrize("name", ["ff616161", "c1bf6161", "e09fbf61", "eda08061", "f08fbfbf", "f4908080", "6161e282"])
