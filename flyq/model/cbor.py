@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import repeat
 from typing import Any, NoReturn, TypeAlias
 
-from cbor2 import CBORDecoder, CBOREncoder, CBORError, dumps
+from cbor2 import CBORDecoder, CBOREncoder, CBORError, CBORSimpleValue, dumps, undefined
 
 from flyq.model.errors import MalformedCbor
 from flyq.model.limits import KIB, MAX_CBOR_DEPTH
@@ -101,6 +101,11 @@ def decode(data: bytes | bytearray | memoryview, *, max_depth: int = MAX_CBOR_DE
     if stream.tell() != len(data):
         raise _trailing_bytes(len(data) - stream.tell())
     return value
+
+
+def is_simple_value(value: object) -> bool:
+    """Whether `value` is one of the decoded CBOR values that Python has no type for."""
+    return value is undefined or isinstance(value, CBORSimpleValue)
 
 
 def _trailing_bytes(count: int) -> MalformedCbor:

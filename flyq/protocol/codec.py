@@ -5,11 +5,12 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
+from typing import NoReturn, TypeVar
 
 import msgspec
 
 from flyq.host.filesystem import Buffer
+from flyq.model.cbor import is_simple_value
 from flyq.model.errors import FlyqError, InvalidRequest, MalformedCbor, error_from_code
 from flyq.model.messages.core import ErrorResponse, Message
 from flyq.protocol.throttling import Throttling, read_throttling
@@ -20,10 +21,16 @@ M = TypeVar("M", bound=Message)
 
 def encode_message(message: Message, throttling: Throttling | None = None) -> bytes:
     """Encode a message as a CBOR map, with the nonzero fields of `throttling`."""
-    fields = msgspec.to_builtins(message, builtin_types=(bytes,))
+    fields = msgspec.to_builtins(message, builtin_types=(bytes,), enc_hook=_refuse)
     if throttling is not None:
         fields.update(item for item in throttling._asdict().items() if item[1])
     return plain_cbor.encode(fields)
+
+
+def _refuse(value: object) -> NoReturn:
+    if is_simple_value(value):  # a field of any type received it, and the message is being forwarded
+        raise InvalidRequest(f"a message cannot contain {value!r}")
+    raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
 
 
 def decode_message(kind: type[M], data: Buffer) -> M:

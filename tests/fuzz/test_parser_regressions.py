@@ -6,6 +6,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from flyq.model.errors import InvalidRequest
+from flyq.model.messages.core import ErrorResponse
+from flyq.protocol.codec import decode_message, encode_message
 from flyq.secondary.file_format import ROW
 from tests.fuzz.checks import detect_hangs, feed
 from tests.fuzz.target import CBOR
@@ -85,3 +88,10 @@ def test_a_cookie_that_is_not_text_is_ignored() -> None:
         request = b"GET /v1/topics HTTP/1.1\r\nHost: localhost\r\nCookie: flyq_login=" + cookie + b"\r\n\r\n"
         with detect_hangs():
             assert feed(target, request) is None
+
+
+@pytest.mark.parametrize("simple_value", [b"\xf1", b"\xf7"])
+def test_forwarding_a_cbor_simple_value_is_refused(simple_value: bytes) -> None:
+    message = decode_message(ErrorResponse, encode_message(ErrorResponse(1, "", {"a": 0}))[:-1] + simple_value)
+    with pytest.raises(InvalidRequest, match="cannot contain"):
+        encode_message(message)
