@@ -17,6 +17,7 @@ import msgspec
 from flyq.model.errors import ConfigError, InvalidConfig
 from flyq.model.index_fields import canonical_index_fields
 from flyq.model.limits import (
+    CLOCK_SKEW_MS,
     GIB,
     KIB,
     MAX_BATCH_BYTES,
@@ -103,6 +104,11 @@ class TopicConfig(msgspec.Struct, frozen=True, dict=True):
     def retention_cutoff(self, now_ms: int) -> int:
         """Return the oldest timestamp that a finite `retention.ms` keeps. It counts from when a job is due (Q14)."""
         return now_ms - self.retention_ms - self.share_delay_ms
+
+    @property
+    def timestamp_tolerance_ms(self) -> int:
+        """How far in the future a timestamp may be for both retention and `share.delay.ms` to follow it (Q18)."""
+        return max(CLOCK_SKEW_MS, self.share_delay_ms)
 
     def index_strategy_of(self, partition: int) -> str:
         """Return the name of a partition's index strategy, which is the topic's unless it is overridden."""

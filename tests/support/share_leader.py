@@ -54,9 +54,9 @@ class World:
             self.leader.command_done(self.apply(command), self.now)
         return self.machine.image.groups.group(GROUP).offsets[3, 0].share
 
-    def fetch(self, records, holder=WORKER, takes_suspect=True, whole_batches=False, log=None):
+    def fetch(self, records, holder=WORKER, takes_suspect=True, whole_batches=False):
         demand = Demand(holder, records, 0, lambda: takes_suspect, whole_batches=whole_batches)
-        return self.leader.acquire(self.leader.open(KEY, self.now), demand, log or Log(), self.moment)
+        return self.leader.acquire(self.leader.open(KEY, self.now), demand, Log(), self.moment)
 
     def acknowledge(self, acquired, action=ACCEPT, holder=WORKER, delay_ms=0):
         items = [Acknowledgement(a.first, a.last, action, a.token, delay_ms) for a in acquired]

@@ -66,15 +66,11 @@ class Demand(NamedTuple):
 
 
 class Span(NamedTuple):
-    """Records of one batch at every offset from `first` up to `end`, if any.
-
-    Their topic's delay of `delay_ms` ends at `due_ms`, by the batch's timestamp (Q14).
-    """
+    """Records of one batch at every offset from `first` up to `end`, if any. Their delay ends at `due_ms` (Q14)."""
 
     first: int
     end: int
     due_ms: int = 0
-    delay_ms: int = 0
 
 
 class LogView(Protocol):

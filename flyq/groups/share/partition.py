@@ -111,7 +111,6 @@ class SharePartition:
         self.dirty = self._backlog = False
         self._was_at_limit = entry.share is not None and entry.share.at_limit
         self.delayed_until_ms = self._failures = 0
-        self._seen_end, self._seen_at = 0, 0.0  # the records below this offset existed at this monotonic time
         self._report = report
         self.next = entry.offset if entry.share is None else entry.share.next
         runs = [] if entry.share is None else decode_runs(entry.offset, entry.share)
@@ -242,7 +241,7 @@ class SharePartition:
         runs = self._take_retries([run for run in due if not self._is_suspect(run, demand.attempts)], wanted, log)
         if self.parked.due_ms > moment.wall_ms:
             extra = free_locks - wanted if demand.whole_batches else 0
-            runs += self._take_new(wanted - _count(runs), extra, log, moment)
+            runs += self._take_new(wanted - _count(runs), extra, log, moment.wall_ms)
         elif not runs and (log.error or self.unfinished < unfinished or 0 < len(suspects) == len(due)):
             self._unpark(moment.wall_ms, _UNPARK_AHEAD)
         self._backlog = self.next < log.end and not self.delayed_until_ms and self._room() > 0
@@ -286,7 +285,7 @@ class SharePartition:
                 break
         return taken
 
-    def _take_new(self, wanted: int, extra: int, log: LogView, moment: Moment) -> list[LiveRun]:
+    def _take_new(self, wanted: int, extra: int, log: LogView, wall_ms: int) -> list[LiveRun]:
         """Take up to `wanted` records, and up to `extra` more from the span of the last one."""
         taken: list[LiveRun] = []
         wanted, self.delayed_until_ms = min(wanted, self._room()), 0
@@ -296,7 +295,7 @@ class SharePartition:
                 self.next = span.first
                 self.changed()
                 continue
-            if span.due_ms > moment.wall_ms and self._waited_ms(log.end, moment.now) < span.delay_ms:
+            if span.due_ms > wall_ms:
                 self.delayed_until_ms = span.due_ms
                 break
             count = log.take(self.next, min(span.end, self.next + wanted + extra)) - self.next
@@ -309,12 +308,6 @@ class SharePartition:
                 self.runs.append(taken[-1])
             self.next, self.unfinished, wanted = self.next + count, self.unfinished + count, wanted - count
         return taken
-
-    def _waited_ms(self, log_end: int, now: float) -> float:
-        """Return a lower bound for the age of the record at `next`, which needs no timestamp (Q18)."""
-        if self.next >= self._seen_end:
-            self._seen_end, self._seen_at = log_end, now
-        return (now - self._seen_at) * 1000
 
     def _lock(self, run: LiveRun, demand: Demand, token: int, moment: Moment) -> Acquired:
         run.state, run.fetch_id = RunState.LOCKED, demand.fetch_id

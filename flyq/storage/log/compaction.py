@@ -149,7 +149,7 @@ class LogCompaction:
         """
         if not dirty:
             return NO_TIMESTAMP
-        newest_ms = dirty[0].newest_ms(now_ms, self._now_ms())
+        newest_ms = dirty[0].newest_ms(now_ms, self._now_ms(), self._log.config.timestamp_tolerance_ms)
         try:
             for _, fields, _ in dirty[0].scan(dirty[0].locate(max(self._log.compacted_to, dirty[0].base_offset))):
                 if fields[BASE_OFFSET] + fields[LAST_OFFSET_DELTA] >= self._log.compacted_to and fields[RECORD_COUNT]:
@@ -301,7 +301,7 @@ class LogCompaction:
         )
 
     def _compactable(self, segments: Sequence[Segment], config: TopicConfig, now_ms: int) -> tuple[SegmentInfo, ...]:
-        infos = segment_infos(segments, now_ms, self._now_ms())
+        infos = segment_infos(segments, now_ms, self._now_ms(), config.timestamp_tolerance_ms)
         return compactable(infos, config, now_ms, self._log.last_stable_offset)
 
     def _now_ms(self) -> int:

@@ -408,7 +408,8 @@ class Log(ReplicaLog):
     @property
     def segments(self) -> tuple[SegmentInfo, ...]:
         """All segments, oldest first; the last one is active."""
-        return segment_infos(self._segments.all, self._clock.wall_ms(), self._now_ms())
+        tolerance_ms = self.config.timestamp_tolerance_ms
+        return segment_infos(self._segments.all, self._clock.wall_ms(), self._now_ms(), tolerance_ms)
 
     @property
     def saved_state(self) -> LogState:
@@ -572,7 +573,7 @@ class Log(ReplicaLog):
     def roll_due(self, now_ms: int, *, disk_low: bool = False) -> bool:
         """Return whether the active segment should be rolled now, without waiting for the next append."""
         active = self._segments.active
-        info = active.info_at(now_ms, self._now_ms())
+        info = active.info_at(now_ms, self._now_ms(), self.config.timestamp_tolerance_ms)
         return (
             self._roll_is_due(0, now_ms)
             or roll_for_retention(info, active.first_append_ms, self.config, now_ms)

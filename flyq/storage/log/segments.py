@@ -69,8 +69,10 @@ class LogSegments:
             segment.retire()
 
 
-def segment_infos(segments: Iterable[Segment], now_ms: int, monotonic_ms: int) -> tuple[SegmentInfo, ...]:
-    return tuple(segment.info_at(now_ms, monotonic_ms) for segment in segments)
+def segment_infos(
+    segments: Iterable[Segment], now_ms: int, monotonic_ms: int, tolerance_ms: int
+) -> tuple[SegmentInfo, ...]:
+    return tuple(segment.info_at(now_ms, monotonic_ms, tolerance_ms) for segment in segments)
 
 
 def mark_deleted(fs: FileSystem, stem: str) -> None:

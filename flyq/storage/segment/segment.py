@@ -119,21 +119,21 @@ class Segment:
         """The segment's offsets, size and largest timestamp."""
         return SegmentInfo(self.base_offset, self.next_offset, self.size, self.max_timestamp, self.sealed)
 
-    def info_at(self, now_ms: int, monotonic_ms: int) -> SegmentInfo:
+    def info_at(self, now_ms: int, monotonic_ms: int, tolerance_ms: int) -> SegmentInfo:
         """Return `info` with `newest_ms` as its timestamp, for retention and compaction."""
-        newest_ms = self.newest_ms(now_ms, monotonic_ms)
+        newest_ms = self.newest_ms(now_ms, monotonic_ms, tolerance_ms)
         return SegmentInfo(self.base_offset, self.next_offset, self.size, newest_ms, self.sealed)
 
-    def newest_ms(self, now_ms: int, monotonic_ms: int) -> int:
+    def newest_ms(self, now_ms: int, monotonic_ms: int, tolerance_ms: int) -> int:
         """Return the time from which the segment's age is measured, normally its largest timestamp.
 
-        While the largest timestamp is in the future, the time of the last append is used instead. Once the clock
-        catches up, the timestamp applies again, because the broker's clock may have been slow at the append.
+        While the largest timestamp is over `tolerance_ms` in the future, the time of the last append is used instead.
+        Once the clock catches up, the timestamp applies again, because the clock may have been slow at the append.
 
         If the last append is in the future too, the clock was wrong then or is wrong now. The monotonic clock gives an
         age that is safe in both cases.
         """
-        if not self.last_append_ms or self.max_timestamp <= now_ms + CLOCK_SKEW_MS:
+        if not self.last_append_ms or self.max_timestamp <= now_ms + tolerance_ms:
             return self.max_timestamp
         if self.last_append_ms <= now_ms + CLOCK_SKEW_MS:
             return self.last_append_ms

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -102,10 +101,11 @@ async def test_dead_records_wait_until_their_topic_accepts_them(queue: Queue, ca
 
 
 @pytest.mark.slow
-async def test_a_clock_that_was_ahead_does_not_stop_a_delayed_topic(tmp_path, monkeypatch) -> None:
-    wall_ms, error_ms = SystemClock.wall_ms, 0
-    monkeypatch.setattr(SystemClock, "wall_ms", lambda clock: wall_ms(clock) + error_ms)
-    configs = {"share.delay.ms": 500, "message.timestamp.type": "LogAppendTime"}
+@pytest.mark.parametrize(("hours_ahead", "is_due"), [(0, False), (0.9, False), (1.1, True), (24, True)])
+async def test_a_clock_that_was_ahead_does_not_stop_a_delayed_topic(tmp_path, monkeypatch, hours_ahead, is_due) -> None:
+    wall_ms, hours = SystemClock.wall_ms, 0
+    monkeypatch.setattr(SystemClock, "wall_ms", lambda clock: wall_ms(clock) + int(hours * 3_600_000))
+    configs = {"share.delay.ms": 3_600_000, "message.timestamp.type": "LogAppendTime"}
     async with (
         kafka_broker(tmp_path) as broker,
         flyq.connect(broker.address) as client,
@@ -114,15 +114,16 @@ async def test_a_clock_that_was_ahead_does_not_stop_a_delayed_topic(tmp_path, mo
         await client.admin.create_topics({"t": {"num_partitions": 1, "configs": configs}})
         await raw.call(configure_group("g", EARLIEST))
         member = await joined(raw)
-        await raw.call(produce_request(batch(b"before")))
-        await member.take()
-        error_ms, started = 86_400_000, time.monotonic()
+        hours = -2
+        await raw.call(produce_request(batch(b"due")))
+        hours = hours_ahead
         await raw.call(produce_request(batch(b"dated ahead")))
-        response = await member.fetch()
-        error_ms = 0
-        [record] = kafka_records(partitions(response if acquired(response) else await member.take())[0].records)
-        assert record.value == b"dated ahead"
-        assert time.monotonic() - started >= 0.499
+        assert acquired(await member.take()) == {0: 1}
+        hours = 0
+        if not is_due:
+            assert not acquired(await member.fetch(max_wait_ms=300))
+            hours = hours_ahead + 1
+        assert acquired(await member.take()) == {1: 1}
 
 
 async def test_a_compacted_dead_letter_topic_is_reported_once(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:

@@ -75,7 +75,7 @@ class View:
         end = first
         while in_batch(end) and not log.is_hole(end):
             end += 1
-        return Span(first, end, time_ms + delay_ms if delay_ms else 0, delay_ms)
+        return Span(first, end, time_ms + delay_ms if delay_ms else 0)
 
     def take(self, first: int, end: int) -> int:
         end = min(end, first + self._room - len(self.taken))

@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from flyq.groups.expiry import expired
-from flyq.groups.share.inputs import Span
 from flyq.groups.share.lease import DeliveryLease
 from flyq.metadata.commands.group_commands import OffsetReset, RemoveMember, ResetOffsets, SetGroup
 from flyq.metadata.image.group_configs import checked_group_configs
@@ -228,26 +227,3 @@ def test_entries_expire_only_with_an_explicit_retention(world):
 def test_invalid_start_positions(value):
     with pytest.raises(errors.InvalidConfig, match="earliest, latest or a duration"):
         checked_group_configs({"share.auto.offset.reset": value})
-
-
-class LogDatedAhead(Log):
-    """Has a delay of 10 s, and timestamps that are a day ahead."""
-
-    end = 1
-
-    def find(self, offset):
-        return Span(offset, offset + 1, 86_410_000, 10_000)
-
-
-def test_a_delay_ends_by_the_monotonic_clock_but_never_early(world):
-    log = LogDatedAhead()
-    assert world.fetch(5, log=log) == []
-    world.store(9.9)
-    log.end = 2
-    assert world.fetch(5, log=log) == []
-    world.store(0.2)
-    assert ranges(world.fetch(5, log=log)) == [(0, 0, 1)]
-    world.store(9.7)
-    assert world.fetch(5, log=log) == [], "the second record is only 9.9 s old"
-    world.store(0.4)
-    assert ranges(world.fetch(5, log=log)) == [(1, 1, 1)]

@@ -42,6 +42,12 @@ def test_a_future_timestamp_is_kept_and_does_not_block_retention(tmp_path: Path)
     assert log.offset_for_timestamp(FUTURE, 2) == (0, FUTURE)
 
 
+@pytest.mark.parametrize(("ahead", "ages_from"), [(YEAR, NOW + YEAR), (YEAR + 1, NOW)])
+def test_a_timestamp_that_delays_a_job_also_delays_its_expiry(tmp_path: Path, ahead: int, ages_from: int) -> None:
+    log = sealed_log(tmp_path, NOW + ahead, share_delay_ms=YEAR)
+    assert expires_after(log, ages_from + YEAR + 1000)
+
+
 @pytest.mark.parametrize(
     ("timestamp", "modified", "ages_from"),
     [(FUTURE, NOW - 5000, NOW - 5000), (FUTURE, NOW + 5000, NOW + 5000), (FUTURE, 0, NOW), (NOW - 10, 1000, NOW - 10)],

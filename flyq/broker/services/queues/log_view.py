@@ -56,10 +56,14 @@ class CachedLogView:
             batch = self._batch = self._read(offset)
         if batch is None:
             return None
-        header, delay_ms, due_ms = batch.header, self._partition.config.share_delay_ms, 0
-        if delay_ms and header.attributes & TIMESTAMP_LOG_APPEND:
+        header, config, due_ms = batch.header, self._partition.config, 0
+        if (
+            (delay_ms := config.share_delay_ms)
+            and header.attributes & TIMESTAMP_LOG_APPEND
+            and header.max_timestamp <= self._wall_ms + config.timestamp_tolerance_ms  # Q18
+        ):
             due_ms = min(header.max_timestamp + delay_ms, self._wall_ms + _RECHECK_DELAY_MS)
-        return Span(*batch.consecutive(offset), due_ms, delay_ms)
+        return Span(*batch.consecutive(offset), due_ms)
 
     def _read(self, offset: int) -> LocatedBatch | None:
         group, is_retry = self._share.key[0], offset < self._share.next
