@@ -20,6 +20,7 @@ from flyq.records.decoding.slices import first_timestamp
 from flyq.records.formats import kafka_compression
 from flyq.records.formats.body import encode_body
 from flyq.records.formats.compression import codec_name, codec_number
+from flyq.records.formats.layout import KafkaLayout
 from flyq.records.header import CONTROL, HEADER_SIZE, HOLE, TRANSACTIONAL, check_batch, parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_columns, read_records
@@ -108,7 +109,10 @@ def test_both_implementations_agree_on_damaged_bodies() -> None:
 @pytest.mark.parametrize("sizes", [(0,), (57, 58, 8_183, 8_184), (1, 4 * 2**20, 1)])
 def test_records_with_lengths_of_any_width_are_located(sizes: tuple[int, ...]) -> None:
     records = [StoredRecord(offset, 0, None, bytes(size), ()) for offset, size in enumerate(sizes)]
-    located(bytes([len(sizes), 0]) + kafka_batch(records)[HEADER_SIZE:])
+    body = kafka_batch(records)[HEADER_SIZE:]
+    located(bytes([len(sizes), 0]) + body)
+    layout = KafkaLayout(memoryview(body), len(sizes))
+    assert [layout.record(number).value for number in range(len(sizes))] == [record.value for record in records]
 
 
 @pytest.mark.parametrize("name", ["ff616161", "c1bf6161", "e09fbf61", "eda08061", "f08fbfbf", "f4908080", "6161e282"])
