@@ -219,7 +219,9 @@ class GroupLag:
             with suppress(FlyqError, TimeoutError):
                 async with asyncio.timeout_at(self._read_deadline):
                     found = await partition.offset_for_timestamp(max(0, self._context.wall_ms() - delay_ms + 1), False)
-                return 0 if found is None else offsets_behind(found[0], first, end)
+                # A batch from a wrong clock is due (Q18), and says nothing about the age of later ones.
+                if found is not None and found[1] <= self._context.wall_ms() + partition.config.timestamp_tolerance_ms:
+                    return offsets_behind(found[0], first, end)
         return 0
 
     async def _compute_row(self, group: bytes, partition: ServedPartition, offset: int) -> Lag | None:

@@ -363,6 +363,22 @@ async def test_jobs_in_a_topics_delay_are_not_due(broker, client, join):
 
 
 @pytest.mark.slow
+async def test_a_job_from_a_clock_that_was_ahead_is_due(tmp_path, monkeypatch, join):
+    wall_ms, shift_ms = SystemClock.wall_ms, 0
+    monkeypatch.setattr(SystemClock, "wall_ms", lambda clock: wall_ms(clock) + shift_ms)
+    configs = {"share.delay.ms": 3_600_000, "message.timestamp.type": "LogAppendTime"}
+    async with backups.broker(tmp_path) as client:
+        await client.admin.create_topics({"t": {"configs": configs}})
+        shift_ms = 86_400_000
+        await client.producer().send_many("t", values(3))
+        shift_ms = 0
+        await client.admin.reset_group_offsets("g", {TP: 1})
+        member = await join(client)
+        assert await gauges(client.address, "due_jobs") == [2]
+        assert [job[0] for job in await member.take(2)] == [1, 2]
+
+
+@pytest.mark.slow
 async def test_records_that_reuse_lost_offsets_are_delivered(tmp_path, join):
     async with backups.broker(tmp_path) as client:
         await client.admin.create_topics(["orders"])
