@@ -5,7 +5,7 @@ import re
 from tests.compat.versions import RELEASES
 from tests.support.commands import ROOT
 
-ENTRIES = {"0.1.0": 0, "0.2.0": 65, "0.3.0": 94, "0.4.0": 81, "0.5.0": 59}
+ENTRIES = {"0.1.0": 0, "0.2.0": 65, "0.3.0": 94, "0.4.0": 81, "0.5.0": 59, "0.6.0": 57}
 """The list items of each released section. Add a release's count when it is made, and never raise it."""
 
 

@@ -29,6 +29,7 @@ RELEASES = {
     "0.3.0": "7d6892e8d13e2134ef81e83194a3f3410c5bf388",
     "0.4.0": "479ab3573ce7c556036cc8b300a15209e4cac5e9",
     "0.5.0": "5fa5de5ac85185da09ba9db5d544310636a4dae3",
+    "0.6.0": "36a556d8ec52a26e9d9ca058bceb4b61892e40bc",
 }
 KAFKA_RELEASES = list(RELEASES)[1:]
 """The releases with the Kafka listener, reassignments, `cluster grow` and backups."""
