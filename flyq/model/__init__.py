@@ -1,8 +1,7 @@
 """Types shared by all layers: ids, errors, limits, names, units and topic configuration. No I/O or clock.
 
 `limits.py` gives the main limits with their reasons; the others are constants in the modules that enforce them.
-`listeners.py` has the endpoints that a broker registers for its named listeners. A job's name is only a header
-(`job_names.py`), so lists of jobs read it from the records.
+`listeners.py` has the endpoints that a broker registers for its named listeners.
 """
 
 from flyq._aliases import forward_released_names

@@ -1,4 +1,4 @@
-"""Stream standard input or a file without blocking the event loop.
+"""Read record data from arguments, or stream it from standard input or a file without blocking the event loop.
 
 A daemon thread reads the raw file, because an executor thread blocked on a terminal would prevent exit on Ctrl-C.
 """
@@ -82,3 +82,11 @@ def _next_item(source: io.RawIOBase) -> bytes | OSError:
 def argument_bytes(text: str) -> bytes:
     """Return the original bytes of a command-line argument, even if they are not valid text."""
     return os.fsencode(text)
+
+
+def parse_header(text: str) -> tuple[str, bytes | None]:
+    """Parse `name=value`. A name alone has a null value. Raises `UsageError`."""
+    name, separator, value = text.partition("=")
+    if not name:
+        raise UsageError(f"a header must be name=value, not {text!r}")
+    return name, value.encode("utf-8", "surrogateescape") if separator else None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from flyq.cli.consume.offset_spec import From, OffsetSpec, start_offset
+from flyq.cli.common.offset_spec import From, OffsetSpec, start_offset
 from flyq.model.errors import CorruptBatch, CorruptLog, OffsetOutOfRange, UnsupportedCodec
 from flyq.model.ids import TopicPartition
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from flyq.cli.consume.offset_spec import From, OffsetSpec
+from flyq.cli.common.offset_spec import From, OffsetSpec
 from flyq.model.errors import FlyqError, UsageError
 from flyq.model.ids import TopicPartition
 

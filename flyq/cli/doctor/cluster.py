@@ -5,10 +5,10 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from flyq.cli.admin.raft import current_voters, even_voters_warning
 from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviate, unknown
+from flyq.cli.state.voters import current_voters, even_voters_warning
 from flyq.model import reasons as codes
 from flyq.model.dead_letters import describe_waiting
 from flyq.model.group_lag import QUEUE_LIMIT_TEXT, is_lagging

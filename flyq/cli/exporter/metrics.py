@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from flyq.cli.exporter.snapshot import ClusterSnapshot, Position
+from flyq.cli.state.snapshot import ClusterSnapshot, Position
 from flyq.model.group_lag import JOB_STATES
 from flyq.model.messages.cluster import PartitionDescription
 from flyq.model.names import group_text

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from flyq.cli.common.group_names import id_text
-from flyq.cli.top.sample import Sample
+from flyq.cli.state.sample import Sample
 from flyq.model.group_lag import Backlog, backlog, jobs_field, offsets_behind, queue_state, total_jobs
 from flyq.model.messages.cluster import PartitionDescription
 from flyq.model.messages.core import LogInfo

@@ -1,5 +1,1 @@
-"""The `flyq worker` command.
-
-`process.py` passes an imported handler to `consumer.run` or `worker.run`, and `supervisor.py` runs several such
-processes.
-"""
+"""The `flyq worker` command. Its processes are in `flyq.worker`."""

@@ -194,7 +194,7 @@ def test_partitions_without_a_leader(flyq: Flyq, brokers: AdminBrokers) -> None:
     [
         ("flyq.cli.doctor.facts._PROBE_TIMEOUT_SECONDS", "broker 1"),
         ("flyq.client.admin.executor._BROKER_TIMEOUT_SECONDS", "raft"),
-        ("flyq.cli.exporter.snapshot._READ_TIMEOUT_SECONDS", "lag of groups"),
+        ("flyq.cli.state.snapshot._READ_TIMEOUT_SECONDS", "lag of groups"),
     ],
 )
 def test_a_late_response_is_unknown_and_the_timeout_option_waits_for_it(

@@ -10,7 +10,7 @@ import urllib.request
 import pytest
 
 import flyq as flyq_client
-from flyq.cli.exporter import snapshot
+from flyq.cli.state import snapshot
 from flyq.host.ports import free_ports
 from flyq.model.ids import TopicPartition
 from tests.support.commands import Flyq, Spawn, read_line, stop

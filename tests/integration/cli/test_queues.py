@@ -13,7 +13,7 @@ import pytest
 
 from flyq import Retry, TopicPartition, connect, not_before, sync
 from flyq.cli.exporter.metrics import snapshots
-from flyq.cli.exporter.snapshot import ClusterPoller, compile_name_filter
+from flyq.cli.state.snapshot import ClusterPoller, compile_name_filter
 from flyq.model.messages.history import JobCounts
 from flyq.telemetry.exposition import render
 from tests.support.commands import START_SECONDS

@@ -16,9 +16,9 @@ import flyq
 from flyq.app.broker import Broker
 from flyq.broker.monitoring import lag as group_lag
 from flyq.broker.services.fetch import empty_batches
-from flyq.cli.exporter.snapshot import ClusterPoller, compile_name_filter
+from flyq.cli.state.sample import SampleRequest
+from flyq.cli.state.snapshot import ClusterPoller, compile_name_filter
 from flyq.cli.top.command import _Watch
-from flyq.cli.top.sample import SampleRequest
 from flyq.client.api import Client
 from flyq.model.errors import NotReady, UsageError
 from flyq.model.messages import core as m

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flyq.cli.admin.groups.offset_files import FileOffset
 from flyq.cli.admin.groups.offset_plan import Bounds, CurrentOffset, Move, ResetKind, ResetTarget, plan
-from flyq.cli.admin.groups.view import group_error
 from flyq.cli.common.group_names import id_text
 from flyq.cli.common.options import confirm
 from flyq.cli.common.output import JSON, PARTITION_ID_COLUMNS, Column, emit_json, emit_table, note
 from flyq.cli.common.results import Results, catch_error
+from flyq.cli.state.groups import group_error
 from flyq.model.errors import FlyqError, GroupHasMembers, UnknownGroup, UnknownPartition, UnknownTopic
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.offset import ResetPartition

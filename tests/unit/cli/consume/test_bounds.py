@@ -7,8 +7,8 @@ from typing import Any, cast
 
 import pytest
 
+from flyq.cli.common.offset_spec import From, OffsetSpec
 from flyq.cli.consume.bounds import find_bounds
-from flyq.cli.consume.offset_spec import From, OffsetSpec
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import CorruptBatch, OffsetOutOfRange
 from flyq.model.ids import TopicPartition

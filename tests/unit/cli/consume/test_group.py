@@ -7,8 +7,8 @@ from typing import Any, cast
 
 import pytest
 
+from flyq.cli.common.offset_spec import From, OffsetSpec
 from flyq.cli.consume.group import GroupEnd, check_spec
-from flyq.cli.consume.offset_spec import From, OffsetSpec
 from flyq.client.consumer.lag import OffsetLag
 from flyq.model.errors import UsageError
 from flyq.model.ids import TopicPartition

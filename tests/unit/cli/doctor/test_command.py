@@ -16,7 +16,7 @@ from flyq.cli.doctor import cluster as doctor_cluster
 from flyq.cli.doctor.command import findings
 from flyq.cli.doctor.facts import BrokerFacts, Facts, Probe
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviate, by_severity
-from flyq.cli.exporter.snapshot import Position
+from flyq.cli.state.snapshot import Position
 from flyq.model import reasons as codes
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from flyq.cli.exporter.metrics import ALL, SECTIONS, snapshots
-from flyq.cli.exporter.snapshot import ClusterSnapshot, Position, compile_name_filter
-from flyq.cli.top.sample import Sample
+from flyq.cli.state.sample import Sample
+from flyq.cli.state.snapshot import ClusterSnapshot, Position, compile_name_filter
 from flyq.model.errors import UsageError
 from flyq.model.messages.cluster import (
     BrokerDescription,

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from flyq.cli.top.sample import Sample
+from flyq.cli.state.sample import Sample
 from flyq.cli.top.screen import allocate_rows, header_lines, leaders, megabytes, number, screen, sections
 from flyq.cli.top.view import NAME, THROUGHPUT, TROUBLE, Rate, rates, truncate_tables, view
 from flyq.model.messages.cluster import (

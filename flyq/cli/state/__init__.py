@@ -1,0 +1,1 @@
+"""Reads and summarizes a cluster's state for `admin`, `doctor`, `exporter` and `top`."""

@@ -1,0 +1,68 @@
+"""The files that `brokers add` and `brokers replace` write."""
+
+from __future__ import annotations
+
+import datetime
+from pathlib import Path
+
+import pytest
+
+from flyq.app.config import BrokerConfig, load_config
+from flyq.app.offline.new_broker import plan_join, write_broker
+from flyq.app.offline.new_cluster import make_plan, parse_broker, write_cluster
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.model.errors import FlyqError
+from flyq.model.messages.cluster import BrokerDescription, DescribeClusterResponse, EndpointInfo
+from flyq.security.tls.certificates import create_authority
+
+FS, NOW = OsFileSystem(), datetime.datetime.now(datetime.UTC)
+
+
+@pytest.fixture
+def root(tmp_path: Path) -> Path:
+    write_cluster(FS, str(tmp_path), make_plan([f"{n}@127.0.0.{n}" for n in (1, 2, 3)], "c", kafka_ports=[9092]), NOW)
+    return tmp_path
+
+
+def join(root: Path, address: str, cluster_id: str = "c", **options) -> BrokerConfig:
+    """Broker 3 has moved to 127.0.0.9 and is down."""
+    ports = {"client": 7171, "peer": 7172, "raft": 7173, "kafka": 9092}
+    brokers = [
+        BrokerDescription(n, host, 7171, "r", n == 3, endpoints={k: EndpointInfo(host, p) for k, p in ports.items()})
+        for n, host in enumerate(("127.0.0.1", "127.0.0.2", "127.0.0.9"), 1)
+    ]
+    cluster = DescribeClusterResponse(cluster_id, 1, 1, brokers)
+    files = plan_join(FS, str(root), cluster, parse_broker(address), NOW, **options)
+    write_broker(FS, files)
+    return load_config(files.file.path, {}, {})[0]
+
+
+def test_an_observer_gets_current_addresses_and_an_unused_kafka_port(root: Path) -> None:
+    config = join(root, "4@127.0.0.1:8171:8172:8173")
+    assert (config.cluster.observer, config.cluster.brokers[2]) == ("4@127.0.0.1:8172:8173", "3@127.0.0.9:7172:7173")
+    assert (config.kafka.enabled, config.kafka.port, config.broker.first_user) == (True, 9093, "")
+    assert Path(config.listen.key).stat().st_mode & 0o777 == 0o600
+
+
+def test_a_replacement_keeps_the_rack_and_must_rejoin(root: Path) -> None:
+    (root / "3").rename(root / "3.lost")
+    config = join(root, "3@127.0.0.9", replace=True)
+    assert (config.broker.rack, config.cluster.observer, config.kafka.port) == ("r", "", 9092)
+    assert not (root / "3/data/raft").exists()
+
+
+def test_refusals_write_nothing(root: Path) -> None:
+    (root / "authority.pem").write_bytes(create_authority("c", NOW).certificate)
+    before = set(root.rglob("*"))
+    for address, options, reason in (
+        ("4@127.0.0.1:7171:8172:8173", {}, "already used by broker 1"),
+        ("4@127.0.0.4", {"cluster_id": "other"}, "does not belong"),
+        ("4@127.0.0.4", {"rack": "\u00e9"}, "ASCII"),
+        ("4@127.0.0.4", {}, "not the cluster's CA"),
+        ("4@127.0.0.4", {"replace": True}, "no broker 4"),
+        ("2@127.0.0.4", {"replace": True}, "is running"),
+        ("3@127.0.0.4", {"replace": True}, "already exists"),
+    ):
+        with pytest.raises(FlyqError, match=reason):
+            join(root, address, **options)
+    assert set(root.rglob("*")) == before

@@ -1,0 +1,85 @@
+"""The displayed lag, members and assignments of a group."""
+
+from __future__ import annotations
+
+import pytest
+
+from flyq.cli.common.output import short_seconds
+from flyq.cli.state.groups import assigned_text, group_document, ranges, split_lag_requests
+from flyq.client.consumer.lag import OffsetLag
+from flyq.model.errors import BrokerUnreachable
+from flyq.model.group_lag import lag_seconds
+from flyq.model.ids import TopicPartition
+from flyq.model.messages.offset import CommittedPartition, GroupInfo, MemberInfo
+
+NAMES = {5: "orders", 6: "events"}
+
+
+def info(**fields: object) -> GroupInfo:
+    member = MemberInfo(b"\x01", 3, "app", "127.0.0.1:1", None, ["orders"], [(5, 1), (9, 0)])
+    offsets = [CommittedPartition(topic_id=5, partition=0, offset=4, metadata=b"\xff"), CommittedPartition(topic_id=9)]
+    return GroupInfo(group=b"g\n", state="stable", coordinator=2, members=[member], offsets=offsets, **fields)  # type: ignore[arg-type]
+
+
+def test_lag_and_owners() -> None:
+    found = {
+        (b"g\n", TopicPartition("orders", 0)): OffsetLag(0, 10, 6, 9_000),
+        (b"g\n", TopicPartition("orders", 1)): OffsetLag(0, 3, 3),
+    }
+    document = group_document(info(), NAMES, found, 10_500, {})
+    assert (document["group"], document["lag_records"], document["lag_seconds"]) == ("g\\x0a", 6, 1.5)
+    first, second = document["offsets"]
+    assert (first["committed"], first["end"], first["metadata"], first["member"]) == (4, 10, "\\xff", None)
+    assert (second["committed"], second["end"], second["lag_records"]) == (None, 3, None)
+    assert (second["member"], second["client_id"]) == ("01", "app")
+    [member] = document["members"]
+    assert member["assigned"] == [{"topic": "#9", "partition": 0}, {"topic": "orders", "partition": 1}]
+
+
+def test_an_unreachable_partition_is_shown_as_such() -> None:
+    found = {(b"g\n", TopicPartition("orders", 0)): BrokerUnreachable("broker 3 is gone")}
+    document = group_document(info(), NAMES, found, 0, {})
+    assert (document["lag_records"], document["lag_seconds"]) == (None, None)
+    assert document["offsets"][0]["committed"] == 4
+    assert document["offsets"][0]["error"]["message"] == "broker 3 is gone"
+
+
+def test_nothing_committed_is_no_lag() -> None:
+    document = group_document(GroupInfo(group=b"g", state="empty"), NAMES, {}, 0, {})
+    assert (document["lag_records"], document["lag_seconds"], document["coordinator"]) == (0, 0.0, None)
+
+
+@pytest.mark.parametrize(
+    ("standing", "seconds"),
+    [
+        (OffsetLag(0, 5, 0), 0.0), (OffsetLag(0, 5, 2), None), (OffsetLag(0, 5, 2, 400), 0.6),
+        (OffsetLag(0, 5, 2, 4_000), 0.0),
+    ],
+)  # fmt: skip
+def test_lag_in_seconds(standing: OffsetLag, seconds: float | None) -> None:
+    assert lag_seconds(standing.lag, standing.next_timestamp_ms, 1_000) == seconds
+
+
+def test_a_position_is_requested_once() -> None:
+    a, b = TopicPartition("a", 0), TopicPartition("b", 0)
+    assert split_lag_requests([{a: 5, b: -1}, {a: 5}, {a: 7, b: 0}]) == [{a: 5, b: 0}, {a: 7}]
+    assert split_lag_requests([]) == []
+
+
+def test_assignments_are_short() -> None:
+    assert ranges([0, 1, 2, 5, 7, 8]) == "0-2,5,7-8"
+    assert ranges([]) == "-"
+    parts = [{"topic": "a", "partition": n} for n in (0, 1, 3)] + [{"topic": "b", "partition": 0}]
+    assert assigned_text(parts) == "a 0-1,3; b 0"
+    assert assigned_text([]) == "-"
+
+
+@pytest.mark.parametrize(
+    ("seconds", "shown"),
+    [
+        (0, "0 s"), (0.04, "0.0 s"), (0.25, "0.2 s"), (9.94, "9.9 s"), (12.4, "12 s"), (59.6, "1 m 0 s"),
+        (250, "4 m 10 s"), (7_500, "2 h 5 m"), (86_400 * 3 + 4 * 3600, "3 d 4 h"),
+    ],
+)  # fmt: skip
+def test_durations(seconds: float, shown: str) -> None:
+    assert short_seconds(seconds) == shown
