@@ -293,9 +293,11 @@ def test_changing_successors_do_not_lengthen_a_transfer() -> None:
     bench = Bench()
     bench.lead()
     bench.feed(TransferRequest())
-    for gone in (1, 2, 1, 2, 1, 2):
+    for gone in (1, 2, 1, 2):
         bench.wait(200)
         bench.feed(PeerDown(gone), PeerUp(gone, 1, process_id(gone), False))
+    assert bench.machine.role is Role.LEADER
+    bench.wait(200)  # after 1.2 s, it would resign anyway for lack of a quorum
     assert bench.machine.role is not Role.LEADER
 
 
@@ -303,9 +305,11 @@ def test_a_second_request_does_not_lengthen_a_transfer() -> None:
     bench = Bench()
     bench.lead()
     bench.feed(TransferRequest())
-    for _ in range(6):
+    for _ in range(4):
         bench.wait(200)
         bench.feed(TransferRequest())
+    assert bench.machine.role is Role.LEADER
+    bench.wait(200)  # after 1.2 s, it would resign anyway for lack of a quorum
     assert bench.machine.role is not Role.LEADER
 
 
