@@ -14,8 +14,9 @@ import errno
 import random
 from unittest.mock import patch
 
-from flyq.model.errors import CorruptLog, StorageFailed, StorageFull
+from flyq.model.errors import CorruptBatch, CorruptLog, StorageFailed, StorageFull
 from flyq.records.builder import encode_batch
+from flyq.records.reader import read_records
 from flyq.storage.datadir.directory import JOURNAL_FORMAT_VERSION, read_directory_meta
 from flyq.storage.journal.format import BLOCK
 from flyq.storage.journal.router import EXPIRY_SECONDS, _sync_unless_closed
@@ -336,7 +337,7 @@ class JournalSim:
             # It is reported as damaged (S4), although its files have every acknowledged record.
             error = broker.report.damaged[partition]
             assert partition == self.without_state and "below the recovery point" in error.message, broker.report
-            assert error.details["offset"] >= self.models[partition].acknowledged, broker.report
+            self.check_files(partition)
         for path, value in self.moved.items():
             assert value in self.fs.read_bytes(path), f"S11: {path} lacks an acknowledged record"
         for partition in PARTITIONS:
@@ -349,6 +350,17 @@ class JournalSim:
             broker.logs[partition].begin_epoch(1)
         broker.manager.clear_lossy()
         self.damaged, self.without_state = False, None
+
+    def check_files(self, partition) -> None:
+        """Look for the acknowledged records in the segments of a log that cannot be opened."""
+        directory, model, found = f"/data/t-{partition.partition}", self.models[partition], {}
+        for name in sorted(self.fs.list_dir(directory)):
+            if name.endswith(".log"):
+                with contextlib.suppress(CorruptBatch):  # a torn write may follow the acknowledged records
+                    for record in read_records(self.fs.read_bytes(f"{directory}/{name}")):
+                        found[record.offset] = record.value
+        lost = [offset for offset in model.required() if found.get(offset) != model.records[offset]]
+        assert not lost, f"I16: the files of {partition} lack the acknowledged offsets {lost}"
 
     def check(self, partition) -> None:
         log, model = self.broker.logs.get(partition), self.models[partition]

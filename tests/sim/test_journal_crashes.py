@@ -10,8 +10,11 @@ from flyq.storage.journal.format import decode_journal
 from flyq.storage.journal.router import FlushRouter
 from flyq.storage.journal.space import JournalSpace
 from flyq.storage.log.log import Log
+from flyq.storage.log.recovery import Recovery
 from flyq.storage.manager import LogManager
+from tests.sim.journal_sim import JournalSim
 from tests.sim.run_storage import run_seed
+from tests.support.journaled_logs import PARTITIONS
 from tests.support.mutation import FunctionEdit, check_detection
 from tests.support.seed import SEED
 
@@ -64,6 +67,29 @@ FIRST_SEEDS = {
 
 def test_acknowledged_records_survive():
     assert sum(run_seed(SEED * SEEDS + seed, simulation="journal") for seed in range(SEEDS)) > SEEDS
+
+
+def recover_a_truncated_log_without_its_state():
+    """Few seeds reach this case, in which a replica is damaged but not lossy."""
+    sim, partition = JournalSim(0), PARTITIONS[0]
+    sim.write_and_wait(partition, 8)
+    sim.checkpoint(partition)
+    sim.broker.logs[partition].truncate_to(3)
+    sim.models[partition].truncated(3)
+    sim.fs.crash()
+    sim.fs.unlink("/data/t-0/log.state")
+    sim.without_state = partition
+    sim.start()
+    assert partition in sim.broker.report.damaged
+
+
+def test_a_damaged_replica_keeps_its_records():
+    recover_a_truncated_log_without_its_state()
+    empties_the_file = FunctionEdit(
+        Recovery._recover_active, "raise corrupt(", "self._fs.open_append(segment.path).truncate(0); raise corrupt("
+    )
+    with empties_the_file.applied(), pytest.raises(AssertionError, match=r"lack the acknowledged offsets \[0, 1, 2\]"):
+        recover_a_truncated_log_without_its_state()
 
 
 @pytest.mark.parametrize("name", MUTANTS)
