@@ -14,7 +14,9 @@ import time
 from functools import partial
 
 import flyq
+from flyq.model import reasons
 from flyq.model.errors import TopicExists, UnknownTopic
+from flyq.storage.journal.file import JOURNAL_FILE
 from tests.chaos import disks, links, reports
 from tests.chaos.context import RECOVERY_SECONDS, NoEffect
 from tests.chaos.quiet import expect_idle
@@ -75,13 +77,19 @@ async def slow_reads(context, node):
             yield
 
 
+def _check_of_queued_flushes(context, node):
+    """Moderately slow flushes are a stall only if writes wait for a thread (B6), which depends on the journal."""
+    size = context.cluster.settings.get("FLYQ_STORAGE__JOURNAL_BYTES")
+    if size == "0":
+        return None
+    if size is None and (node.data / JOURNAL_FILE).exists():
+        return reports.expect_absent  # one flush serves all partitions
+    return reports.expect_agreement  # logs sync their own files while the journal is full or not yet created (S10)
+
+
 @contextlib.asynccontextmanager
 async def flush_queue(context, node):
-    """Flushes are moderately slow, and many partitions need one at the same time.
-
-    Yields whether the broker has an append journal. One flush then serves all partitions, so no write waits for a
-    thread, and the disk is not stalled (B6).
-    """
+    """Flushes are moderately slow, and many partitions need one at the same time. Yields a `check_stall`."""
     async with _extra_topic(context, "wide", QUEUED_PARTITIONS) as write:
 
         async def keep_writing():
@@ -93,7 +101,7 @@ async def flush_queue(context, node):
         writer = asyncio.create_task(keep_writing())
         try:
             async with _injected(f"slow {QUEUED_FLUSH_SECONDS}", context, node):
-                yield context.cluster.settings.get("FLYQ_STORAGE__JOURNAL_BYTES") != "0"
+                yield _check_of_queued_flushes(context, node)
         finally:
             writer.cancel()
             await asyncio.gather(writer, return_exceptions=True)
@@ -161,15 +169,22 @@ async def _choose_broker(context, step, probe):
     return node
 
 
-async def _check_service(context, step, probe, node, *, quiet, shown_by=None, is_tolerated=False):
-    """Check service until the reports have been checked and the fault has been held long enough."""
+async def _check_service(context, step, probe, node, *, quiet, shown_by=None, check_stall=None):
+    """Check service until the reports have been checked and the fault has been held long enough.
+
+    The reports must show the fault, unless the impairment gives its own `check_stall`.
+    """
     end = time.monotonic() + context.limits.hold
     if quiet:
         await asyncio.sleep(min(2 * step.hold, context.limits.hold))
     late = await probe.run_round(context.limits.service)
     healthy_node = context.cluster.others(node)[0]
     shown_by = shown_by or reports.about_broker(node.node_id)
-    expected = asyncio.sleep(0) if is_tolerated else reports.expect_shown(context, step, healthy_node, shown_by)
+    if check_stall:
+        stall = reports.about_code(node.node_id, reasons.DISK_STALLED)
+        expected = check_stall(context, step, healthy_node, stall, until=end)
+    else:
+        expected = reports.expect_shown(context, step, healthy_node, shown_by)
     shown = asyncio.create_task(expected)
     try:
         if quiet:
@@ -193,8 +208,8 @@ async def outage(impair, context, step, *, quiet=False):
     await context.wait_until_healthy()
     async with open_probe(context.cluster, RECOVERY_SECONDS) as probe:
         node = await _choose_broker(context, step, probe)
-        async with impair(context, node) as is_tolerated:
-            await _check_service(context, step, probe, node, quiet=quiet, is_tolerated=is_tolerated)
+        async with impair(context, node) as check_stall:
+            await _check_service(context, step, probe, node, quiet=quiet, check_stall=check_stall)
         await context.wait_until_healthy()
         await reports.expect_cleared(context, step, node)
 

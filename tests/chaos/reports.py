@@ -32,6 +32,8 @@ _GAUGES = {
     "flyq_partitions_under_replicated": reasons.UNDER_REPLICATED,
 }
 _HTTP_SECONDS = 30.0
+_ABSENCE_PAUSE_SECONDS = 3.0
+"""Shorter than the shortest stall (B6)."""
 
 
 class Problem(NamedTuple):
@@ -185,6 +187,25 @@ async def expect_shown(context, step, node, predicate):
     """Record a violation for each source that does not show the problem."""
     for text in await wrong_reports(context.cluster, node, predicate, shown=True, timeout=SHOW_SECONDS):
         context.violation(f"{step}: {text}")
+
+
+async def expect_absent(context, step, node, predicate, *, until):
+    """Record a violation for each source that shows the problem between now and the monotonic time `until`."""
+    while True:
+        wrong = await wrong_reports(context.cluster, node, predicate, shown=False, timeout=0)
+        for text in wrong:
+            context.violation(f"{step}, which should be tolerated: {text}")
+        if wrong or time.monotonic() >= until:
+            return
+        await asyncio.sleep(_ABSENCE_PAUSE_SECONDS)
+
+
+async def expect_agreement(context, step, node, predicate, *, until):
+    """If the metrics show the problem at the monotonic time `until`, require every source to show it."""
+    await asyncio.sleep(max(until - time.monotonic(), 0))
+    if any(map(predicate, await _metrics(context.cluster, node))):
+        context.log("the metrics show a problem, so all reports must")
+        await expect_shown(context, step, node, predicate)
 
 
 async def expect_cleared(context, step, node, predicate=about_availability):
