@@ -28,6 +28,16 @@ class Scheduling(LoadFileScheduling):
             self.workqueue.move_to_end(scope, last=False)
         super()._assign_work_unit(node)
 
+    def remove_node(self, node):
+        """Return the test that ended its worker, if any. pytest-xdist would run that test again in each new worker."""
+        for tests in self.assigned_work[node].values():
+            for nodeid, completed in tests.items():
+                if not completed:
+                    tests[nodeid] = True
+                    super().remove_node(node)
+                    return nodeid
+        return super().remove_node(node)
+
 
 def pytest_xdist_make_scheduler(config, log):
     return Scheduling(config, log) if config.getvalue("dist") == "loadfile" else None
