@@ -31,6 +31,7 @@ from flyq.client.records import ConsumerRecord
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.clock import boot_time
 from flyq.model.dead_letters import REPLAY_HEADER, skips_replay
+from flyq.model.errors import FlyqError
 
 CLEANUP_SECONDS = 5.0
 """How long a cancelled coroutine may continue, within another time limit, before it counts as hung."""
@@ -78,6 +79,7 @@ class Attempts:
         group_id: bytes,
         spans: AttemptSpans,
         on_hung: Callable[[Call, Failure], None],
+        stop_run: Callable[[FlyqError], None],
         take_next: Callable[[Call], bool] | None,
     ) -> None:
         self.running: dict[Call, None] = {}
@@ -87,6 +89,7 @@ class Attempts:
         self._group_id = group_id
         self._spans = spans
         self._on_hung = on_hung
+        self._stop_run = stop_run
         self._take_next = take_next
         self._on_call, children, _ = settings.supervision or Supervision()
         self._is_isolated = children is not None
@@ -151,6 +154,8 @@ class Attempts:
                         log.warning(_NOT_ASYNC_WARNING, self._settings.concurrency)
                     if _forks != self._forks:
                         exit_fork(None)
+                    if call.lost_output is not None:
+                        self._stop_run(call.lost_output)
                     if call.timed_out_at is not None or call.is_abandoned:
                         raise Abandoned  # the handler may have swallowed its cancellation, so its return proves nothing
                     if call.may_defer and self.window.admit(self._accumulator.buffered):
@@ -182,7 +187,7 @@ class Attempts:
     def conditions_of_success(self, call: Call) -> list[tuple[object, str, object]]:
         """The attributes that `_make` checks after a handler has returned, each with the value that it requires."""
         forks = sys.modules[__name__], "_forks", self._forks
-        return [forks, (call, "timed_out_at", None), (call, "is_abandoned", False)]
+        return [forks, (call, "lost_output", None), (call, "timed_out_at", None), (call, "is_abandoned", False)]
 
     def limits_of_deferral(self) -> list[tuple[object, str, int]]:
         """The attributes that must stay below a limit for `_make` to leave an attempt unconfirmed."""
@@ -225,6 +230,8 @@ class Attempts:
         assert call.task is not None
         if _forks != self._forks:
             exit_fork(error)
+        if call.lost_output is not None:
+            self._stop_run(call.lost_output)
         if call.timed_out_at is not None and (threads := list(call.blocking_calls or ())):
             self._give_up(call)
             await asyncio.gather(*map(asyncio.wrap_future, threads), return_exceptions=True)
@@ -253,7 +260,7 @@ class Attempts:
         assert self._take_next is not None
         topic, started = call.record.topic, call.started
         with call.lock:
-            if call.is_abandoned or self.hung or not self._take_next(call):
+            if call.is_abandoned or call.lost_output is not None or self.hung or not self._take_next(call):
                 return False
         if self._on_call is not None:
             self._on_call(topic, True, call.started - started)
@@ -303,6 +310,11 @@ class Attempts:
     def uses_default_executor(self) -> bool:
         """Whether an attempt without an outcome occupies one of its threads."""
         return any(_holds_thread(call) for call in self.running if not call.is_abandoned)
+
+    def lose_output(self, error: FlyqError) -> None:
+        """Mark the attempts in progress, any of which may lack a record. Any thread may call this."""
+        for call in self.running.copy():
+            call.lose_output(error)
 
     def abandon_all(self) -> None:
         """Ignore the results of the attempts in progress."""

@@ -167,13 +167,16 @@ def executor_caller(handler: Callable[..., Any], settings: RunSettings, spans: A
 
 def _call_and_capture(caller_pid: int, handler: Callable[..., Any], call: Call) -> Any:
     """Return any exception, so that it is not mistaken for a failure of the executor."""
-    token = current_call.set(call)
+    tokens = current_call.set(call), stop_current_run.set(call.lose_output)
     try:
         result = handler(call.record)
+        if call.lost_output is not None:
+            raise call.lost_output
     except BaseException as error:
         return error if os.getpid() == caller_pid else _picklable(error)
     finally:
-        current_call.reset(token)
+        current_call.reset(tokens[0])
+        stop_current_run.reset(tokens[1])
     return result if inspect.iscoroutine(result) else None
 
 

@@ -25,6 +25,7 @@ from flyq.client.handlers.failure import Failure, FailureLogger, assess
 from flyq.client.handlers.remote_producer import AsyncRemoteProducer, RemoteProducer, Request
 from flyq.client.handlers.sends import TrackedSends
 from flyq.client.handlers.signature import is_async
+from flyq.client.producer.misuse import stop_current_run
 from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
@@ -129,6 +130,7 @@ class ChildServer:
 
     def _attempt(self, call: Call) -> Failure | None:
         current_call.set(call)
+        stop_current_run.set(call.lose_output)
         producer = _ChildProducer(self._channel) if self._takes_producer else None
         try:
             self._call(call, producer)
@@ -136,6 +138,8 @@ class ChildServer:
                 exit_fork(None)
             if producer is not None:
                 producer.run_callbacks()
+            if call.lost_output is not None:
+                raise call.lost_output
         except BaseException as error:
             if os.getpid() != self._channel.pid:
                 exit_fork(error)

@@ -61,7 +61,9 @@ class HandlerRun(ABC):
         self._is_supervised = settings.supervision is not None
         is_isolated = settings.supervision is not None and settings.supervision.children is not None
         self._spans = AttemptSpans(None if is_isolated else tracing.active(), group_id, cluster.settings.client_id)
-        self.attempts = Attempts(handler, settings, group_id, self._spans, self._on_hung, take_next)
+        self.attempts = Attempts(
+            handler, settings, group_id, self._spans, self._on_hung, self._stop_without_committing, take_next
+        )
         self.stall: str | None = None
         """Why the run cannot make progress until an operator acts."""
         self._cluster = cluster
@@ -235,6 +237,8 @@ class HandlerRun(ABC):
 
     def _on_lost_output(self, error: FlyqError) -> None:
         """End the run, because a handler's send was refused and the handler may still succeed. Thread-safe."""
+        self.attempts.lose_output(error)
+        # The handler's result may reach the event loop before this call, which only saves waiting for that result.
         self._call_in_loop(self._stop_without_committing, error)
 
     def _call_in_loop(self, function: Callable[[FlyqError], None], error: FlyqError) -> None:

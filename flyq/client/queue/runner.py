@@ -51,7 +51,6 @@ class JobRunner(HandlerRun):
         self._starting = 0
         self._pass_deadline = 0.0
         """Shared by the tasks of one event loop iteration."""
-        self._has_lost_output = False
         self._background_letters = 0
         self._kept: dict[tuple[PartitionKey, int], tuple[int, Failure]] = {}
         """The last attempts of jobs whose dead letter could not be written. A redelivery only repeats the write."""
@@ -73,10 +72,6 @@ class JobRunner(HandlerRun):
 
     def _running_records(self) -> Iterable[ConsumerRecord]:
         return [job.record for job in self._jobs.running()]
-
-    def _on_lost_output(self, error: FlyqError) -> None:
-        self._has_lost_output = True  # the thread must not accept its job before the loop learns of this
-        super()._on_lost_output(error)
 
     def _stop_without_committing(self, error: FlyqError) -> None:
         if not self._ended.is_set():
@@ -161,7 +156,7 @@ class JobRunner(HandlerRun):
 
     def _take_next(self, call: Call) -> bool:
         """Accept the call's job and give it the next. Any thread may call this."""
-        if self._stopping.is_set() or self._has_lost_output or self._kept:
+        if self._stopping.is_set() or self._kept:
             return False
         if (job := self._jobs.accept_and_take(call.item)) is None:
             return False

@@ -18,6 +18,8 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -111,6 +113,13 @@ def start_descendants():
     Path("subprocess").write_text(" ".join(map(str, pids)))
 
 
+def send_outside_transaction():
+    with flyq.sync.connect(os.environ["FLYQ_BOOTSTRAP_SERVERS"]) as client:
+        with client.producer(transactional_id=f"own-{os.getpid()}") as producer:
+            with contextlib.suppress(flyq.errors.UsageError):
+                producer.send("unused", b"v")
+
+
 def misbehave(kind):
     if kind in RAISED:
         raise RAISED[kind]()
@@ -132,6 +141,9 @@ def misbehave(kind):
             if not (pid := os.fork()):
                 return False
             assert os.waitpid(pid, 0)[1] == 0
+        case "ignores_refusal":
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(copy_context().run, send_outside_transaction).result()
         case "ends_process":
             os._exit(0)
         case "killed":

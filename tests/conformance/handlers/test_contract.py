@@ -68,6 +68,8 @@ def stopping_kinds(path):
     kinds = ["exits"] if (path.api, path.mode) == ("asyncio", "coroutine") else []
     if (path.source, path.mode) == ("exactly_once", "coroutine"):
         kinds.append("forgets_await")
+    if path.api == "command" and path.is_isolated:
+        kinds.append("ignores_refusal")
     return kinds
 
 

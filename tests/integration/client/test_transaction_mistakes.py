@@ -6,9 +6,11 @@ import asyncio
 import inspect
 import threading
 from collections.abc import AsyncIterator, Iterator
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import Executor, ThreadPoolExecutor, wait
 from contextlib import suppress
+from contextvars import copy_context
 from copy import deepcopy
+from functools import partial
 from typing import Any
 
 import pytest
@@ -380,3 +382,43 @@ def test_sync_sends_that_are_refused_and_ignored_stop_the_run(blocking: sync.Cli
             finally:
                 watchdog.cancel()
         assert total(blocking.admin.group_offsets("g")) == 0
+
+
+# -- refused sends that the event loop has not heard of yet -------------------------------------------------------
+
+
+def send_and_ignore(producer: sync.Producer, record: ConsumerRecord) -> None:
+    with suppress(e.UsageError):
+        producer.send("out", record.value)
+
+
+@pytest.mark.parametrize("first_refused", [0, 5])
+@pytest.mark.parametrize("source", ["consumer", "worker"])
+async def test_a_send_refused_in_a_thread_keeps_its_record_unfinished(
+    client: Client, blocking: sync.Client, source: str, first_refused: int
+) -> None:
+    async def handle(record: ConsumerRecord) -> None:
+        if record.offset >= first_refused:  # the loop is blocked, so it runs no callback before the handler returns
+            pool.submit(copy_context().run, send_and_ignore, producer, record).result()
+
+    producer = await asyncio.to_thread(lambda: blocking.producer(transactional_id="p").__enter__())
+    reader = client.consumer("in", **GROUP) if source == "consumer" else client.worker("in", group_id="g")
+    with ThreadPoolExecutor(1) as pool, pytest.raises(e.UsageError, match="a record was not sent"):
+        async with reader:
+            await asyncio.wait_for(reader.run(handle, concurrency=1, **DEAD), HANG_SECONDS)
+    assert total(await client.admin.group_offsets("g")) <= first_refused
+
+
+class OwnExecutor(Executor):
+    """An application's executor that is no `ThreadPoolExecutor`."""
+
+    def submit(self, function, /, *arguments):
+        with ThreadPoolExecutor(1) as pool:
+            return pool.submit(function, *arguments)
+
+
+def test_a_refused_send_stops_a_run_in_any_executor(blocking: sync.Client) -> None:
+    with blocking.producer(transactional_id="p") as producer, blocking.consumer("in", **GROUP) as consumer:
+        with pytest.raises(e.HandlerFailed, match="a record was not sent"), sync.timeout(HANG_SECONDS):
+            consumer.run(partial(send_and_ignore, producer), executor=OwnExecutor(), **DEAD)
+    assert total(blocking.admin.group_offsets("g")) == 0
