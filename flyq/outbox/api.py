@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import queue
 import threading
-from collections.abc import Callable
-from concurrent.futures import Future
 from functools import partial
-from typing import Any, TypeVar
 
 from flyq import sync
 from flyq.client.api import Client
 from flyq.client.arguments import wrong_type
 from flyq.model.errors import NotAvailable, UsageError
+from flyq.outbox.caller_queries import CallerQueries
 from flyq.outbox.checkpoint import count_relays, create_topic, last_checkpoint, outbox_name
 from flyq.outbox.copies import copy_message
 from flyq.outbox.database import StoreCall
@@ -23,9 +20,6 @@ from flyq.outbox.store import Store
 from flyq.outbox.writer import BatchWriter
 from flyq.sync.background import current
 from flyq.sync.boundary import Call
-from flyq.sync.deadline import seconds_left
-
-T = TypeVar("T")
 
 _POLL_SECONDS = 0.1
 
@@ -81,29 +75,8 @@ def publish_pending(client: sync.Client, store: Store) -> None:
     """
     _require_blocking(client, store, "await apublish_pending()")
     # The queries run in the caller's thread, because only its connection sees the open transaction of a Django test.
-    calls: queue.Queue[tuple[Callable[[], Any], Future[Any]] | None] = queue.Queue()
-
-    async def call(method: Callable[..., T], /, *arguments: Any) -> T:
-        result: Future[T] = Future()
-        calls.put((partial(method, *arguments), result))
-        return await asyncio.wrap_future(result)
-
-    loop = client._ensure_connected().background.loop
-    done = asyncio.run_coroutine_threadsafe(_publish_pending(client._inner, store, call), loop)
-    done.add_done_callback(lambda _: calls.put(None))
-    try:
-        while (next_call := calls.get(timeout=seconds_left(threading.TIMEOUT_MAX))) is not None:
-            function, result = next_call
-            try:
-                result.set_result(function())
-            except Exception as error:
-                result.set_exception(error)
-        done.result()
-    except queue.Empty:
-        message = "the call exceeded its flyq.sync.timeout while waiting for the FlyQ brokers"
-        raise TimeoutError(cluster.explain(message) if (cluster := client._inner._cluster) else message) from None
-    finally:
-        done.cancel()
+    connection = client._ensure_connected()
+    CallerQueries(connection, partial(_publish_pending, connection.inner, store)).run("publish_pending()")
 
 
 async def apublish_pending(client: Client, store: Store) -> None:

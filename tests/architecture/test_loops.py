@@ -26,7 +26,6 @@ SUPERVISED = {
     "client/group/passes.py: _confirm_all",
     "client/group/passes.py: _run_pass",
     "host/tasks.py: _supervise",
-    "outbox/api.py: _publish_pending",
     "outbox/api.py: relay.run",
     "outbox/relay.py: _repeat",
     "replica/maintenance/housekeeping.py: _drain",
