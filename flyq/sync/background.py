@@ -36,7 +36,8 @@ def current() -> Background:
         # Registered first, because an interrupted call may leave the thread running.
         atexit.register(_ExitHandler(closes=bool(vars(threading).get("_SHUTTING_DOWN"))))
         at_child_exit(_shut_down)
-        started, errors = Waiter(), list[Exception]()
+        started = Waiter()
+        errors: list[Exception] = []
         callbacks = _starting[os.getpid()] = Callbacks()
         threading.Thread(target=_run, args=(callbacks, started, errors), name="flyq-sync", daemon=True).start()
         started.wait(-1)
@@ -53,14 +54,17 @@ def _run(callbacks: Callbacks, started: Waiter, errors: list[Exception]) -> None
         try:
             background = Background(callbacks)
             callbacks.thread.start()
-            is_first = _by_process.setdefault(os.getpid(), background) is background
+            registered = _by_process.setdefault(os.getpid(), background)
         except Exception as error:  # for example, no file descriptor is left
             errors.append(error)
             return
         finally:
             _starting.pop(os.getpid(), None)
             started.wake()
-        background.serve() if is_first else callbacks.stop()
+        if registered is background:
+            background.serve()
+        else:  # another thread started a loop at the same time
+            callbacks.stop()
         background.loop.close()
 
 

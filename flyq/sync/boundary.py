@@ -11,6 +11,7 @@ again. The rules of this package follow from that:
 
 CPython runs signal handlers and switches threads only at calls and at the ends of loops. Statements that must take
 effect together therefore have no call between them, and use `del items[0]` instead of `items.pop()`.
+A comment that begins with "No call" marks each such place.
 """
 
 from __future__ import annotations
@@ -177,8 +178,9 @@ class Call(Generic[T]):
                 raise self._error
             return True
         except BaseException:
+            # No call before this append, because a second signal could raise in it.
             self._is_abandoned = True
-            background.queue.append(self.take_back)  # before any Python call, in which a second signal could raise
+            background.queue.append(self.take_back)
             background.wake()
             raise
         finally:

@@ -43,7 +43,11 @@ class Callbacks:
         if is_report and len(self._reports) >= _MAX_REPORTS:
             self._dropped += 1
             return
-        counters = [self.pending] * is_callback + [self._reports] * is_report
+        counters: list[deque[None]] = []
+        if is_callback:
+            counters.append(self.pending)
+        if is_report:
+            counters.append(self._reports)
         for counter in counters:
             counter.append(None)
         self._queue.put((function, counters))
@@ -72,12 +76,19 @@ class Callbacks:
         """
         if threads.in_loop_thread() or threading.get_ident() == self.thread.ident or _is_in_logging():
             return True
-        waiter, deadline, completed = Waiter(), math.inf if seconds < 0 else boot_time() + seconds, self._completed
+        waiter = Waiter()
+        deadline = math.inf if seconds < 0 else boot_time() + seconds
+        patience = max(patience, 1.0)
+        completed = self._completed
         self._queue.put((partial(self._reached, waiter), []))
-        while not waiter.wait(max(0.0, min(deadline - boot_time(), max(patience, 1.0)))):
-            if completed == (completed := self._completed) or boot_time() >= deadline:
+        while True:
+            remaining = max(0.0, deadline - boot_time())
+            if waiter.wait(min(remaining, patience)):
+                return True
+            completed_before = completed
+            completed = self._completed
+            if completed == completed_before or boot_time() >= deadline:
                 return False
-        return True
 
     def _reached(self, waiter: Waiter) -> None:
         self._is_slow = False
@@ -85,7 +96,9 @@ class Callbacks:
 
     def catch_up(self) -> None:
         """Let quick callbacks run before the call that caused them returns. Slow ones delay only one call."""
-        if (self.pending or self._reports) and not self._is_slow and not self.wait(seconds_left(_CATCH_UP_SECONDS)):
+        if self._is_slow or not (self.pending or self._reports):
+            return
+        if not self.wait(seconds_left(_CATCH_UP_SECONDS)):
             self._is_slow = True
 
 

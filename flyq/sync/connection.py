@@ -118,7 +118,10 @@ class Connection:
         def dropped() -> None:
             if is_open() and not self.background.forked and not self.background.stopped:
                 self._close_later(close)
-                self.background.callbacks.submit(warn, is_report=True) if threads.in_loop_thread() else warn()
+                if threads.in_loop_thread():
+                    self.background.callbacks.submit(warn, is_report=True)
+                else:
+                    warn()
 
         weakref.finalize(owner, dropped).atexit = False
 

@@ -109,7 +109,7 @@ class Consumer(Generic[K, V]):
         """Yield records until the consumer is closed. Raises the same errors as `getmany`."""
         return self._iterate()
 
-    # Each method takes its result in its own frame, so that no call separates that from the return; see `Call`.
+    # Each method takes its result in its own frame, because a helper would add a call before the return; see `Call`.
 
     def _iterate(self) -> Iterator[AnyRecord]:
         background = self._background
@@ -126,7 +126,7 @@ class Consumer(Generic[K, V]):
                 raise
             try:
                 record, cursor = result[0]
-                del result[0]
+                del result[0]  # No call from here until the caller has the record.
             except IndexError:
                 continue
             self._cursor = cursor
@@ -140,7 +140,7 @@ class Consumer(Generic[K, V]):
             result = self._read("getone()", self._inner._next_records, lambda fetched: fetched[:1])
             try:
                 record, cursor = result[0]
-                del result[0]
+                del result[0]  # No call from here until the caller has the record.
             except IndexError:
                 continue
             self._cursor = cursor
@@ -155,7 +155,7 @@ class Consumer(Generic[K, V]):
             result = self._read("getmany()", get, lambda fetched: [found[0] for found in fetched.values()])
             try:
                 fetched = result[0]
-                del result[0]
+                del result[0]  # No call from here until the caller has the records.
             except IndexError:
                 continue
             return fetched
@@ -176,7 +176,7 @@ class Consumer(Generic[K, V]):
                     return
                 batch = ConsumerBatch(found, self._background, self)
                 try:
-                    del result[0]
+                    del result[0]  # No call from here until the caller has the batch.
                 except IndexError:
                     continue
                 yield batch
@@ -194,7 +194,7 @@ class Consumer(Generic[K, V]):
         """The partitions assigned to this consumer."""
         return frozenset(self._run("assignment", lambda: self._inner.assignment))
 
-    assign = blocking(AsyncConsumer.assign)
+    assign = blocking(AsyncConsumer.assign, marks_processed=True)
     seek = in_loop(AsyncConsumer.seek)
     seek_to_beginning = blocking(AsyncConsumer.seek_to_beginning)
     seek_to_end = blocking(AsyncConsumer.seek_to_end)
@@ -209,7 +209,7 @@ class Consumer(Generic[K, V]):
     offsets_for_times = blocking(AsyncConsumer.offsets_for_times)
     skip_corrupt = in_loop(AsyncConsumer.skip_corrupt)
     lag = blocking(AsyncConsumer.lag)
-    commit = blocking(AsyncConsumer.commit)
+    commit = blocking(AsyncConsumer.commit, marks_processed=True)
     committed = blocking(AsyncConsumer.committed)
 
     # -- groups -------------------------------------------------------------------------------------------
@@ -246,10 +246,11 @@ class Consumer(Generic[K, V]):
 
     # -- internals ----------------------------------------------------------------------------------------
 
-    def _run(self, what: str, function: Callable[[], Any]) -> Any:
+    def _run(self, what: str, function: Callable[[], Any], *, marks_processed: bool = False) -> Any:
+        """`marks_processed` says that the call counts all returned records as processed, whichever thread read them."""
+
         def call() -> Any:
-            # These two count all returned records as processed, whichever thread calls them.
-            if what in ("commit()", "assign()") and (read := self._latest_read) is not None and read.result:
+            if marks_processed and (read := self._latest_read) is not None and read.result:
                 read.take_back()
             return function()
 

@@ -286,6 +286,7 @@ class Inbox:
             self.put(delivery, if_fits=False, claim=[(waiter, for_result)])
             waiter.wait(limit)
         finally:
+            # No call until the record is withdrawn and its bytes are subtracted.
             try:
                 del (delivery._claim or [])[0]
             except IndexError:

@@ -156,7 +156,9 @@ class Transaction:
 
         gate = self._gate
         try:
-            aborted, gate.open, gate.is_aborted = gate.is_aborted, None, False
+            # No call before the gate is closed.
+            aborted = gate.is_aborted
+            gate.open, gate.is_aborted = None, False
             enclosing_sync_block.set(self._outer_block)
             if error is None and not aborted:
                 self._connection.run("committing the transaction", commit, threading.get_ident())
@@ -187,6 +189,7 @@ class Transaction:
 
         if gate.block.get(None) is token:
             background.call_soon(abort)
+            # No call until the block is free, so that it cannot stay occupied with its gate closed.
             gate.open, gate.is_aborted, self._watcher = None, False, None
             del gate.block[None]
             # Wait even after a `flyq.sync.timeout`, because a consumer returns buffered records without the loop.

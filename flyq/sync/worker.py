@@ -91,7 +91,7 @@ class Worker(Generic[K, V]):
                     return
                 job = Job(self, found)
                 try:
-                    del call.result[0]  # see `Call`
+                    del call.result[0]  # No call from here until the caller has the job; see `Call`.
                 except IndexError:
                     continue
                 yield job

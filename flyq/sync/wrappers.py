@@ -10,17 +10,22 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
-    """Make a blocking method from a coroutine method. Its class needs `_inner`, and a `_run` like `Connection.run`."""
-    return cast("Callable[Concatenate[Any, P], T]", in_loop(method))
+def blocking(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], **run_options: object
+) -> Callable[Concatenate[Any, P], T]:
+    """Make a blocking method from a coroutine method.
+
+    Its class needs `_inner`, and a `_run` like `Connection.run`, which also gets `run_options`.
+    """
+    return cast("Callable[Concatenate[Any, P], T]", in_loop(method, **run_options))
 
 
-def in_loop(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+def in_loop(method: Callable[Concatenate[Any, P], T], **run_options: object) -> Callable[Concatenate[Any, P], T]:
     """Like `blocking`, for a plain method that must run in the background event loop."""
     name = method.__name__
 
     def wrapper(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        return self._run(f"{name}()", lambda: getattr(self._inner, name)(*args, **kwargs))
+        return self._run(f"{name}()", lambda: getattr(self._inner, name)(*args, **kwargs), **run_options)
 
     # Not functools.wraps: tools that follow `__wrapped__` would see a coroutine function.
     wrapper.__name__, wrapper.__qualname__, wrapper.__doc__ = name, method.__qualname__, method.__doc__

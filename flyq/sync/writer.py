@@ -128,15 +128,23 @@ class BlockingWriter:
         if self._inbox.has_ended or (threads.in_loop_thread() and not self._inbox.buffered_bytes):
             return
         seconds = None if timeout_ms is None else timeout_ms / 1000
-        limit, started = None if seconds is None else seconds + _FLUSH_GRACE_SECONDS, _clock.monotonic()
+        limit = None if seconds is None else seconds + _FLUSH_GRACE_SECONDS
+        started = _clock.monotonic()
         call = Call(self.background, flush, "flush()", self._inner.explain_pending)
         if not call.run(limit) or not call.result[0]:
             message = f"flush timed out with {self._inbox.buffered_bytes} bytes undelivered after {timeout_ms} ms"
             raise DeliveryTimeout(self._inner.explain_pending(message))
-        callbacks, limit = self.background.callbacks, limit and limit - (_clock.monotonic() - started)
-        if callbacks.pending and not callbacks.wait(seconds_left(limit)):
-            kind = TimeoutError if limit is None or seconds_left() == 0 else DeliveryTimeout
-            raise kind("flush timed out: its records are acknowledged or have failed, but callbacks are still running")
+        elapsed = _clock.monotonic() - started
+        self._flush_callbacks(None if limit is None else limit - elapsed)
+
+    def _flush_callbacks(self, seconds: float | None) -> None:
+        callbacks = self.background.callbacks
+        if not callbacks.pending or callbacks.wait(seconds_left(seconds)):
+            return
+        message = "flush timed out: its records are acknowledged or have failed, but callbacks are still running"
+        if seconds is None or seconds_left() == 0:  # the limit was that of `flyq.sync.timeout`
+            raise TimeoutError(message)
+        raise DeliveryTimeout(message)
 
     def close(self, timeout_ms: int | None) -> None:
         seconds = self._connection.close_timeout if timeout_ms is None else timeout_ms / 1000
