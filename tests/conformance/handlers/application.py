@@ -114,10 +114,12 @@ def start_descendants():
 
 
 def send_outside_transaction():
-    with flyq.sync.connect(os.environ["FLYQ_BOOTSTRAP_SERVERS"]) as client:
-        with client.producer(transactional_id=f"own-{os.getpid()}") as producer:
-            with contextlib.suppress(flyq.errors.UsageError):
-                producer.send("unused", b"v")
+    with (
+        flyq.sync.connect(os.environ["FLYQ_BOOTSTRAP_SERVERS"]) as client,
+        client.producer(transactional_id=f"own-{os.getpid()}") as producer,
+        contextlib.suppress(flyq.errors.UsageError),
+    ):
+        producer.send("unused", b"v")
 
 
 def misbehave(kind):

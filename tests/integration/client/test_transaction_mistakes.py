@@ -418,7 +418,11 @@ class OwnExecutor(Executor):
 
 
 def test_a_refused_send_stops_a_run_in_any_executor(blocking: sync.Client) -> None:
-    with blocking.producer(transactional_id="p") as producer, blocking.consumer("in", **GROUP) as consumer:
-        with pytest.raises(e.HandlerFailed, match="a record was not sent"), sync.timeout(HANG_SECONDS):
-            consumer.run(partial(send_and_ignore, producer), executor=OwnExecutor(), **DEAD)
+    with (
+        blocking.producer(transactional_id="p") as producer,
+        blocking.consumer("in", **GROUP) as consumer,
+        pytest.raises(e.HandlerFailed, match="a record was not sent"),
+        sync.timeout(HANG_SECONDS),
+    ):
+        consumer.run(partial(send_and_ignore, producer), executor=OwnExecutor(), **DEAD)
     assert total(blocking.admin.group_offsets("g")) == 0
