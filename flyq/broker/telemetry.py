@@ -1,4 +1,7 @@
-"""The broker's counters. A cell is one labelled series of a metric. Cells are cached to speed up the hot path."""
+"""The broker's counters. A cell is one labelled series of a metric. Cells are cached to speed up the hot path.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

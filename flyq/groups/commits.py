@@ -2,6 +2,8 @@
 
 Commits wait only while another command is in flight, and not once the batch is full. A malformed commit is rejected
 before batching; individual partitions are validated when the command is applied.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ without the first, the first could never be written, and librdkafka would report
 oldest unacknowledged batch may set the starting sequence of such a producer. The first batch on this connection need
 not be the oldest, because an older one may have gone to another leader. A batch is known to be the oldest only if this
 leader has refused a batch, and the client then begins its retry with this one.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

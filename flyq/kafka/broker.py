@@ -1,4 +1,7 @@
-"""The Kafka listener's settings, and its view of the broker."""
+"""The Kafka listener's settings, and its view of the broker.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

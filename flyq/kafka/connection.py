@@ -2,6 +2,8 @@
 
 Clients rely on a connection processing one request at a time. Requests run concurrently only if they are
 consecutive and have the same API, and that API is marked as `pipelined`.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""What the handler of a Kafka API returns: an encoded response, or the means to get one."""
+"""What the handler of a Kafka API returns: an encoded response, or the means to get one.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

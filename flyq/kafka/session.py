@@ -1,4 +1,7 @@
-"""The context of a Kafka request handler: the state of a connection, and the current request."""
+"""The context of a Kafka request handler: the state of a connection, and the current request.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

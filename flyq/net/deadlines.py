@@ -1,4 +1,7 @@
-"""Decide when a connection has timed out. No I/O; times are event loop seconds."""
+"""Decide when a connection has timed out. No I/O; times are event loop seconds.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,8 @@ The first request of an iteration is served at once, so a lone request never wai
 receive in the same iteration are served after all sockets have been read, and their responses are written after the
 last of them. This lets the broker combine their appends. It also saves CPU time, because system calls no longer
 alternate with Python code and a client is woken once for several responses.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 Reading pauses while too many requests are in flight, the client is not reading responses, or request memory is
 unavailable. A large frame that has already reserved memory is read to its end.
 `net/closing.py` decides how a connection closes.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

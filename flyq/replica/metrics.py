@@ -1,4 +1,7 @@
-"""Track ISR changes and flush latency for metrics."""
+"""Track ISR changes and flush latency for metrics.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

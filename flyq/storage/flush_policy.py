@@ -7,6 +7,8 @@ The topic's flush.policy decides when a flush is due:
 - `os`: never; the kernel decides, and appends do not wait.
 
 With `group` and `interval`, an append waits while it would exceed flush.max.unflushed.bytes.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

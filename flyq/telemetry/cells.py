@@ -1,4 +1,7 @@
-"""The values of one labelled series of a metric, which the hot path updates."""
+"""The values of one labelled series of a metric, which the hot path updates.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

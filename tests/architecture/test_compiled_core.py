@@ -18,6 +18,7 @@ from tests.compat.signatures import public_paths
 from tests.support import compiled
 from tests.support.commands import ROOT, environment
 
+NOTICE = "Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules."
 CLIENT = """
 import importlib, pathlib, sys, flyq
 
@@ -36,6 +37,12 @@ def nodes() -> list[tuple[str, ast.AST]]:
     """Each syntax node of the compiled modules, with its module's name."""
     trees = {name: ast.parse((ROOT / f"{name.replace('.', '/')}.py").read_text()) for name in MODULES}
     return [(name, node) for name, tree in trees.items() for node in ast.walk(tree)]
+
+
+def test_the_compiled_modules_and_no_others_say_so() -> None:
+    found = [path for path in (ROOT / "flyq").rglob("*.py") if NOTICE in path.read_text()]
+    assert sorted(".".join(path.relative_to(ROOT).with_suffix("").parts) for path in found) == sorted(MODULES)
+    assert all(ast.get_docstring(ast.parse(path.read_text())).endswith(NOTICE) for path in found)
 
 
 def test_no_compiled_module_has_a_coroutine(nodes: list[tuple[str, ast.AST]]) -> None:

@@ -1,4 +1,7 @@
-"""Topic metadata for `__consumer_offsets`."""
+"""Topic metadata for `__consumer_offsets`.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

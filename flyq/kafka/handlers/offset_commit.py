@@ -1,4 +1,7 @@
-"""OffsetCommit."""
+"""OffsetCommit.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Produce. The handler submits batches without awaiting, which preserves their order."""
+"""Produce. The handler submits batches without awaiting, which preserves their order.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

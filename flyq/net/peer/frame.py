@@ -2,6 +2,8 @@
 
 The size is checked against the current limit before any allocation (RF15). Small frames use the reader's buffer, and
 large ones get their own. Frames have no checksum because TLS protects their integrity.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 A ping's body is `sent:u64`, and its pong's is `sent:u64 busy:u64`, in microseconds. `busy` is the total time for which
 the responder's timer was late or it was handling this connection's messages. Releases up to 0.3.0 ignore the body of a
 ping, and send an empty pong.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 Large buffers are never joined or copied, so they must not change until sent. The asyncio transport copies any data that
 the socket does not accept, so the queue writes one chunk at a time and stops as soon as the socket is full.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Validates the records of small produced batches on the event loop. `record_check` has the rules."""
+"""Validates the records of small produced batches on the event loop. `record_check` has the rules.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

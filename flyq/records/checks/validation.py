@@ -1,4 +1,7 @@
-"""Validates the headers of produced batches: fields, lengths, CRC and record counts. See also `record_check`."""
+"""Validates the headers of produced batches: fields, lengths, CRC and record counts. See also `record_check`.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

@@ -15,6 +15,8 @@ that may lack committed records; `recovery_epoch` is the leader epoch of the lat
 Invariants: the offset `matched` is at most the log end offset, and the log below `matched` equals the leader's.
 Only F2 and F4 truncate, and never below the local high watermark (I8). Records that may have been acknowledged are
 kept in `set-aside/` (I23).
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

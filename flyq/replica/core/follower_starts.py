@@ -1,4 +1,7 @@
-"""The log start offsets that followers have beyond their leader's, which the leader must verify and adopt (L16)."""
+"""The log start offsets that followers have beyond their leader's, which the leader must verify and adopt (L16).
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

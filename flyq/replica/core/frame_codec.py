@@ -4,6 +4,8 @@ The head is `version:u8 sender:i32 incarnation:i64 seq:i64 echo:i64 pushes:u16 a
 field order (`_PUSH`, `_ACK`). The head uses fixed-width big-endian integers, because every append sends a frame and
 CBOR would cost three times as much. The payload is the batches and producer snapshots of the pushes, concatenated. For
 any input, `decode_frame` returns a frame with valid fields whose sizes match the payload, or raises `InvalidRequest`.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ proposed ISR members are in the quorum, and a proposal that times out is sent ag
 
 A replica's position is the offset up to which it counts as having the records: its flushed offset with flush.policy
 `group`, otherwise its log end offset. `me` is the leader's broker id.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

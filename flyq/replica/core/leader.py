@@ -8,6 +8,8 @@ exclusive step blocks appends. A push is a message that sends batches to a follo
 log end offset, or its flushed offset if flush.policy is `group`. An impaired broker has a full or stalled disk.
 The ELR (eligible leader replicas) are replicas that have left the ISR but may still be elected. The outbox,
 `store.out`, collects the responses, messages and steps that the caller must deliver or run.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 The lease runs from the send time of the latest acknowledged heartbeat, on a clock that keeps running while the host is
 suspended. The lease is checked after each request is decoded, so a process that was paused for too long sees that
 its lease has expired before it serves the request.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 A frame is a numbered message between two brokers. It carries pushes (batches from a leader to a follower) and acks. A
 heartbeat is an empty frame, sent per broker pair rather than per partition. Each frame also echoes the number of the
 latest frame processed in the opposite direction. The echo confirms frames, and distinguishes lost from queued frames.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

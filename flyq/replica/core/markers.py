@@ -7,6 +7,8 @@ requests. The image is this broker's copy of the metadata.
 Invariant: each decision gets one marker in this leader epoch, even if the log has no open transaction for it. A former
 leader may hold an unreplicated batch of that transaction. The marker makes it truncate the batch, which could otherwise
 join the producer's next transaction.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

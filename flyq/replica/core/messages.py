@@ -2,6 +2,8 @@
 
 A frame carries pushes for partitions that the sender leads and acks for those it follows. An empty frame is a heartbeat
 (L3).
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

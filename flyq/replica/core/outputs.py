@@ -1,4 +1,7 @@
-"""Outputs of the replication state machines, which do no I/O themselves. The replication driver executes them."""
+"""Outputs of the replication state machines, which do no I/O themselves. The replication driver executes them.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

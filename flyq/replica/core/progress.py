@@ -4,6 +4,8 @@ Invariants: `matched` and `flushed` were acknowledged in this leader epoch by th
 never decrease; `flushed <= matched`; in-flight data ends at or below `next`. `matched` is the offset below which the
 follower's log equals the leader's, `flushed` the offset below which the follower's log is on disk, and `next` the
 offset at which the next push (message with batches) starts.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

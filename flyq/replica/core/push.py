@@ -3,6 +3,8 @@
 The quorum is the ISR plus any replicas proposed for it. A probe is a push that tests where a follower's log matches the
 leader's. Each rewind to an earlier offset starts a new round of pushes. A follower's log equals the leader's below the
 offset `matched`, and is on disk below the offset `flushed`. A new replica is one that a reassignment is adding.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

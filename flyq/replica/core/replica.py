@@ -6,6 +6,8 @@ step from the previous leader epoch may still be in flight until then, but nothi
 log is then set aside: moved to `set-aside/` and replaced by an empty one.
 
 Followers do not fetch: the leader sends them batches and offsets in messages called pushes.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ A step is a disk operation that runs in a worker thread. An exclusive step block
 Invariants: nothing is appended while `busy` is set. The result of a flush is ignored if the flush was requested before
 the latest truncation finished. `position` is the offset up to which this replica counts as having the records when the
 leader computes the high watermark (L5).
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

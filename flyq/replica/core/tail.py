@@ -2,6 +2,8 @@
 
 Invariants: the cache equals the end of the log, so any change to the log other than an append must clear the cache.
 A broker's caches together hold at most `MAX_BYTES` bytes and `MAX_APPENDS` appends; the oldest are evicted first.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

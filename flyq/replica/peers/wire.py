@@ -6,6 +6,8 @@ A message is `kind:u8 correlation:u32 method:u16 head_size:u32 head payload`, bi
 the head and payload of a frame; the method defines those of a call or response. An error has no payload,
 and its head is encoded like an error in the client protocol. For any input, `decode_message` returns a message whose
 payload is a slice of the input, or raises `MalformedFrame`.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

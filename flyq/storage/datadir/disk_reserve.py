@@ -6,6 +6,8 @@ of the operations above finds the disk full. Once space is available, the file i
 
 A disk without inodes, or at its quota, refuses writes although it reports free space. So after a refused write, appends
 resume only once a test write has succeeded.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

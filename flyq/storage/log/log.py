@@ -13,6 +13,8 @@ next append.
 
 A swap replaces sealed segments with a rewritten one from `LogCompaction`. The state file's `generation` is
 incremented by every truncation and reset, which invalidates checkpoints and compaction passes from before then.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The offsets that a log shares with its readers."""
+"""The offsets that a log shares with its readers.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The interface through which the replication state machines use a log."""
+"""The interface through which the replication state machines use a log.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@
 Cases are checked in this order: evicted or unknown producer, older epoch, newer epoch, next in sequence, duplicate,
 older than the window (the producer's last five batches), gap. If one batch is rejected, none of the request's batches
 for the partition is written.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Each producer has an epoch, a last append time and a window of recent batches (f
 packed as bytes to save memory. Replicas apply the same batches and so have the same state (I13).
 
 Times are monotonic milliseconds. Producers are ordered by last append, oldest first.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""One producer's state in a partition (P2), with its window of recent batches."""
+"""One producer's state in a partition (P2), with its window of recent batches.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 One thread appends while others search. Each index is a pair of arrays: the keys that are searched, and their values. An
 append extends the keys last, so a search never finds a key whose value is still missing.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The checksummed file is durable before an epoch's first append, so every stored batch can be validated against it (S5).
 Other threads read immutable snapshots.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

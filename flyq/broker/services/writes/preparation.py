@@ -1,4 +1,7 @@
-"""Decides what a topic's configuration requires of produced batches before their append."""
+"""Decides what a topic's configuration requires of produced batches before their append.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 

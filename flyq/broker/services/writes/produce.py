@@ -3,6 +3,8 @@
 On the hot path, batches are validated on the event loop and handed to the partition before the handler returns, which
 preserves a connection's order. Batches that take longer to validate go to `QueuedAppends`. A transactional write may
 first wait in `EarlyWrites` until this broker's metadata allows it to be appended.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

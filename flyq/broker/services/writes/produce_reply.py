@@ -1,4 +1,7 @@
-"""Builds the reply to a produce request from the outcomes of its appends, waiting for them until the timeout (L6)."""
+"""Builds the reply to a produce request from the outcomes of its appends, waiting for them until the timeout (L6).
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 
