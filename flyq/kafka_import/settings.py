@@ -7,24 +7,21 @@ from collections.abc import Mapping
 from flyq.kafka_import.report import Omission
 from flyq.kafka_import.source.configs import Setting
 from flyq.model.config_input import normalize_config
+from flyq.model.config_key import Kind
 from flyq.model.errors import InvalidConfig
 from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, KAFKA_ONLY_KEYS, split_kafka_only
 from flyq.model.limits import MAX_BATCH_BYTES
-from flyq.model.topic_config import FOREVER, MAX_DURATION_MS, TOPIC_CONFIG_KEYS
+from flyq.model.retention_changes import RETENTION_KEYS
+from flyq.model.topic_config import FOREVER, MAX_DURATION_MS, MAX_LIMIT, TOPIC_CONFIG_KEYS
 
 PARTITIONER = "partitioner"
 ALWAYS_COPIED = (
-    "cleanup.policy",
-    "retention.ms",
-    "retention.bytes",
-    "delete.retention.ms",
-    "min.compaction.lag.ms",
+    *sorted(key for key in RETENTION_KEYS if TOPIC_CONFIG_KEYS[key].kafka_broker_name),
     "message.timestamp.type",
 )
 """These decide which records stay. They are copied even as defaults, because Kafka reports a broker's
 `log.retention.hours` as a default, and because FlyQ's defaults may differ."""
 _KEPT_PREFIXES = ("flush.", "min.insync.replicas", "leader.replication.", "follower.replication.")
-_UNLIMITED_ABOVE = {"retention.ms": MAX_DURATION_MS, "retention.bytes": 10**18}
 
 
 def translate_settings(
@@ -82,11 +79,13 @@ def _canonical(key: str, value: str) -> dict[str, str]:
         return accepted if key in KAFKA_ONLY_KEYS else {}
     if key not in TOPIC_CONFIG_KEYS:
         raise InvalidConfig("FlyQ has no such setting")
-    if value.removeprefix("-").isdecimal():
-        if key in _UNLIMITED_ABOVE and not 0 <= int(value) <= _UNLIMITED_ABOVE[key]:
-            value = str(FOREVER)
+    if key in RETENTION_KEYS and value.removeprefix("-").isdecimal():
+        setting = TOPIC_CONFIG_KEYS[key]
+        maximum = MAX_DURATION_MS if setting.kind is Kind.DURATION else MAX_LIMIT
+        if setting.unlimited is not None and not 0 <= int(value) <= maximum:
+            value = str(setting.unlimited)
         elif key == "delete.retention.ms" and int(value) == FOREVER:  # Redpanda's value for keeping tombstones
-            value = str(MAX_DURATION_MS)
-        elif key in ("delete.retention.ms", "min.compaction.lag.ms"):
-            value = str(min(int(value), MAX_DURATION_MS))
+            value = str(maximum)
+        elif setting.unlimited is None and setting.kind is Kind.DURATION:
+            value = str(min(int(value), maximum))
     return normalize_config({key: value})

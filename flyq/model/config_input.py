@@ -1,7 +1,7 @@
 """Topic and group configuration as users write it, converted to canonical values before it is proposed to Raft.
 
-Add new spellings and stricter checks here. The parsers of `topic_config` must not change, because they run in the
-replicated state machine.
+Add new spellings to a setting's row, and stricter checks here. The parsers of `topic_config` must not change, because
+they run in the replicated state machine.
 """
 
 from __future__ import annotations
@@ -9,28 +9,14 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Mapping
 
+from flyq.model.config_key import Kind
 from flyq.model.errors import ConfigError, InvalidConfig
 from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, LONG_MAX
 from flyq.model.limits import MAX_CONFIG_VALUE
-from flyq.model.topic_config import FOREVER, MAX_DURATION_MS, MAX_FLUSH_MESSAGES, TOPIC_CONFIG_KEYS, canonical_config
+from flyq.model.topic_config import TOPIC_CONFIG_KEYS, canonical_config, kafka_maximum
 from flyq.model.units import parse_duration_ms, parse_size, parse_stored_size
 
-_OPTIONAL_LIMIT_KEYS = ("retention.ms", "retention.bytes", "max.compaction.lag.ms")
 _UNLIMITED = ("-1", "forever", "unlimited", "never", "infinite", LONG_MAX)
-_LIST_KEYS = ("cleanup.policy", "index.secondary", "index.strategy.partitions", "validators")
-_CASE_INSENSITIVE = (
-    "cleanup.policy",
-    "flush.policy",
-    "validate.records",
-    "compression.type",
-    "errors.deadletterqueue.group.enable",
-)
-_TIMESTAMP_LIMIT_KEYS = ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms")
-_SPELLINGS = {
-    ("compression.type", "none"): "uncompressed",
-    ("message.timestamp.type", "createtime"): "CreateTime",
-    ("message.timestamp.type", "logappendtime"): "LogAppendTime",
-}
 
 
 def normalize_config(configs: Mapping[str, str]) -> dict[str, str]:
@@ -64,30 +50,32 @@ def normalize_group_config(configs: Mapping[str, str]) -> dict[str, str]:
 
 def rewrite_value(key: str, text: str) -> str:
     """Convert a value to the syntax of `topic_config`, which validates the result later. Raises `ConfigError`."""
-    if key not in TOPIC_CONFIG_KEYS or len(text) > MAX_CONFIG_VALUE:
+    setting = TOPIC_CONFIG_KEYS.get(key)
+    if setting is None or len(text) > MAX_CONFIG_VALUE:
         return text
     text = text.strip()
-    if key in _OPTIONAL_LIMIT_KEYS and text.lower() in _UNLIMITED:
-        return str(FOREVER)
-    if key in _TIMESTAMP_LIMIT_KEYS and text.lower() in _UNLIMITED:
-        return LONG_MAX
-    if spelling := _SPELLINGS.get((key, text.lower())):
+    if setting.unlimited is not None and text.lower() in _UNLIMITED:
+        return str(setting.unlimited)
+    if spelling := setting.spellings.get(text.lower()):
         return spelling
-    if text == LONG_MAX and key == "flush.messages":
-        return str(MAX_FLUSH_MESSAGES)
-    if text == LONG_MAX and key.endswith(".ms"):
-        return str(MAX_DURATION_MS)
-    if key.endswith((".ms", ".bytes")):
-        return str(_duration_ms(key, text) if key.endswith(".ms") else parse_size(text))
-    if key in _LIST_KEYS and text.startswith("[") and text.endswith("]"):
+    if text == LONG_MAX and (maximum := kafka_maximum(setting)) is not None:
+        return str(maximum)
+    if setting.kind is Kind.DURATION:
+        return str(_duration_ms(key, text))
+    if setting.kind.is_size:
+        return str(parse_size(text))
+    if setting.kind is Kind.LIST and text.startswith("[") and text.endswith("]"):
         text = ",".join(item.strip().strip("'\"") for item in text[1:-1].split(","))
     if key == "validators":
         return ",".join(map(_rewrite_validator, text.split(",")))
-    return text.lower() if key in _CASE_INSENSITIVE else text
+    return text.lower() if setting.lowercase else text
 
 
 def is_retention_period(key: str) -> bool:
     """Whether a setting decides how long data is kept, so that a user might write `6M` for months, not minutes."""
+    if setting := TOPIC_CONFIG_KEYS.get(key):
+        return setting.could_mean_months
+    # The key is a group's, is Kafka-only, or is known only to a newer broker.
     return key.endswith(("retention.ms", "compaction.lag.ms"))
 
 

@@ -11,9 +11,10 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from flyq.model.config_key import Kind
 from flyq.model.errors import InvalidConfig
-from flyq.model.feature_levels import KAFKA_LEVEL, RECORD_SETTINGS_LEVEL, SHARE_GROUPS_LEVEL
-from flyq.model.topic_config import SHARE_TOPIC_KEYS
+from flyq.model.feature_levels import KAFKA_LEVEL
+from flyq.model.topic_config import TOPIC_CONFIG_KEYS
 
 LONG_MAX = str(2**63 - 1)
 """Java's `Long.MAX_VALUE`, which Kafka's settings use to mean "no limit"."""
@@ -22,6 +23,7 @@ LONG_MAX = str(2**63 - 1)
 class KafkaOnlyKey(NamedTuple):
     """A Kafka-only key. It accepts `default` and values that match `pattern`, and refuses others with `error_text`."""
 
+    kind: Kind
     default: str
     error_text: str
     pattern: str | None = None
@@ -29,45 +31,42 @@ class KafkaOnlyKey(NamedTuple):
 
 _NUMBER = ("must be a number", r"-?[0-9]{1,19}")
 _BOOLEAN = ("must be true or false", "true|false")
-_REPLICAS = KafkaOnlyKey("", "must be * or a list of PARTITION:BROKER", r"\*|[0-9:, ]+")
+_REPLICAS = KafkaOnlyKey(Kind.LIST, "", "must be * or a list of PARTITION:BROKER", r"\*|[0-9:, ]+")
 _NO_TIERED_STORAGE = "FlyQ has no tiered storage"
 
 KAFKA_ONLY_KEYS = {
-    "compression.gzip.level": KafkaOnlyKey("-1", *_NUMBER),
-    "compression.lz4.level": KafkaOnlyKey("9", *_NUMBER),
-    "compression.zstd.level": KafkaOnlyKey("3", *_NUMBER),
+    "compression.gzip.level": KafkaOnlyKey(Kind.INT, "-1", *_NUMBER),
+    "compression.lz4.level": KafkaOnlyKey(Kind.INT, "9", *_NUMBER),
+    "compression.zstd.level": KafkaOnlyKey(Kind.INT, "3", *_NUMBER),
     "follower.replication.throttled.replicas": _REPLICAS,
     "leader.replication.throttled.replicas": _REPLICAS,
-    "local.retention.bytes": KafkaOnlyKey("-2", _NO_TIERED_STORAGE),
-    "local.retention.ms": KafkaOnlyKey("-2", _NO_TIERED_STORAGE),
-    "message.downconversion.enable": KafkaOnlyKey("false", *_BOOLEAN),
+    "local.retention.bytes": KafkaOnlyKey(Kind.LONG_SIZE, "-2", _NO_TIERED_STORAGE),
+    "local.retention.ms": KafkaOnlyKey(Kind.DURATION, "-2", _NO_TIERED_STORAGE),
+    "message.downconversion.enable": KafkaOnlyKey(Kind.BOOLEAN, "false", *_BOOLEAN),
     "message.timestamp.difference.max.ms": KafkaOnlyKey(
-        LONG_MAX, "use message.timestamp.before.max.ms and message.timestamp.after.max.ms"
+        Kind.DURATION, LONG_MAX, "use message.timestamp.before.max.ms and message.timestamp.after.max.ms"
     ),
-    "preallocate": KafkaOnlyKey("false", *_BOOLEAN),
-    "remote.storage.enable": KafkaOnlyKey("false", _NO_TIERED_STORAGE),
-    "segment.index.bytes": KafkaOnlyKey("10485760", *_NUMBER),
-    "segment.jitter.ms": KafkaOnlyKey("0", *_NUMBER),
+    "preallocate": KafkaOnlyKey(Kind.BOOLEAN, "false", *_BOOLEAN),
+    "remote.storage.enable": KafkaOnlyKey(Kind.BOOLEAN, "false", _NO_TIERED_STORAGE),
+    "segment.index.bytes": KafkaOnlyKey(Kind.INT_SIZE, "10485760", *_NUMBER),
+    "segment.jitter.ms": KafkaOnlyKey(Kind.DURATION, "0", *_NUMBER),
     "unclean.leader.election.enable": KafkaOnlyKey(
-        "false", "use flyq admin partitions recover to elect a replica that is not in sync"
+        Kind.BOOLEAN, "false", "use flyq admin partitions recover to elect a replica that is not in sync"
     ),
 }
 
 UNSTORED_KEYS = {
-    "max.decompressed.message.bytes": KafkaOnlyKey("2147483639", "use validators=record-size:SIZE"),
-    "remote.copy.lag.bytes": KafkaOnlyKey("-1", _NO_TIERED_STORAGE),
-    "remote.copy.lag.ms": KafkaOnlyKey("0", _NO_TIERED_STORAGE),
-    "remote.log.copy.disable": KafkaOnlyKey("false", _NO_TIERED_STORAGE),
-    "remote.log.delete.on.disable": KafkaOnlyKey("false", _NO_TIERED_STORAGE),
+    "max.decompressed.message.bytes": KafkaOnlyKey(Kind.INT_SIZE, "2147483639", "use validators=record-size:SIZE"),
+    "remote.copy.lag.bytes": KafkaOnlyKey(Kind.LONG_SIZE, "-1", _NO_TIERED_STORAGE),
+    "remote.copy.lag.ms": KafkaOnlyKey(Kind.DURATION, "0", _NO_TIERED_STORAGE),
+    "remote.log.copy.disable": KafkaOnlyKey(Kind.BOOLEAN, "false", _NO_TIERED_STORAGE),
+    "remote.log.delete.on.disable": KafkaOnlyKey(Kind.BOOLEAN, "false", _NO_TIERED_STORAGE),
 }
 """Keys that accept only their default and are removed before a proposal, so that adding one needs no feature level."""
 ACCEPTED_KAFKA_KEYS = KAFKA_ONLY_KEYS | UNSTORED_KEYS
 
 RECORD_SETTINGS = {
-    "compression.type": "producer",
-    "message.timestamp.after.max.ms": LONG_MAX,
-    "message.timestamp.before.max.ms": LONG_MAX,
-    "message.timestamp.type": "CreateTime",
+    key: setting.kafka_only_value for key, setting in TOPIC_CONFIG_KEYS.items() if setting.kafka_only_value is not None
 }
 """Keys that take effect from feature level 6 (`RECORD_SETTINGS_LEVEL`) on, with their defaults.
 
@@ -77,15 +76,14 @@ At level 5 (`KAFKA_LEVEL`) they are Kafka-only keys that accept just these defau
 
 def required_feature_level(configs: Mapping[str, str], *, for_topic: bool = True) -> int:
     """Return the feature level needed to store canonical `configs`. `for_topic` is false for cluster-wide defaults."""
-    if any(key in configs for key in SHARE_TOPIC_KEYS):
-        return SHARE_GROUPS_LEVEL
-    level = 1
-    for key, value in configs.items():
-        if key in RECORD_SETTINGS and not (for_topic and value == RECORD_SETTINGS[key]):
-            return RECORD_SETTINGS_LEVEL
-        if key in RECORD_SETTINGS or key in KAFKA_ONLY_KEYS:
-            level = KAFKA_LEVEL
-    return level
+    return max((_level_of(key, value, for_topic) for key, value in configs.items()), default=1)
+
+
+def _level_of(key: str, value: str, for_topic: bool) -> int:
+    setting = TOPIC_CONFIG_KEYS.get(key)
+    if setting is None:
+        return KAFKA_LEVEL if key in KAFKA_ONLY_KEYS else 1
+    return KAFKA_LEVEL if for_topic and value == setting.kafka_only_value else setting.feature_level
 
 
 def is_storable(key: str, level: int, *, for_topic: bool = True) -> bool:

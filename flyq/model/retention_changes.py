@@ -4,17 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from flyq.model.topic_config import parse_topic_config
+from flyq.model.topic_config import TOPIC_CONFIG_KEYS, parse_topic_config
 from flyq.model.units import format_size, short_seconds
 
-RETENTION_KEYS = (
-    "cleanup.policy",
-    "retention.strategy",
-    "retention.ms",
-    "retention.bytes",
-    "min.compaction.lag.ms",
-    "delete.retention.ms",
-)
+RETENTION_KEYS = tuple(key for key, setting in TOPIC_CONFIG_KEYS.items() if setting.decides_retention)
 """The settings that decide which records a topic keeps."""
 
 

@@ -10,11 +10,13 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from functools import cached_property
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, Final
 
 import msgspec
 
+from flyq.model.config_key import ConfigKey, Kind, Scope
 from flyq.model.errors import ConfigError, InvalidConfig
+from flyq.model.feature_levels import RECORD_SETTINGS_LEVEL, SHARE_GROUPS_LEVEL
 from flyq.model.index_fields import canonical_index_fields
 from flyq.model.limits import (
     CLOCK_SKEW_MS,
@@ -35,12 +37,11 @@ FOREVER: Final = -1
 
 DAY_MS = 86_400_000
 MAX_DURATION_MS = 10**15
+MAX_LIMIT = 10**18
 MAX_FLUSH_MESSAGES = 10**12
 NO_TIMESTAMP_LIMIT = 2**63 - 1
 
 SHARE_DELAY_MS = "share.delay.ms"
-SHARE_TOPIC_KEYS = (SHARE_DELAY_MS, "errors.deadletterqueue.group.enable")
-"""These need feature level 9, and have no cluster or broker default."""
 
 RESTORED_FROM = "restore.backup.id"
 RESTORE_INCOMPLETE = "restore.incomplete"
@@ -155,13 +156,6 @@ class RestoringConfig(TopicConfig, frozen=True):
     restoring: ClassVar[bool] = True
 
 
-class ConfigKey(NamedTuple):
-    """The parser and description of a configuration key."""
-
-    parse: Callable[[str], int | float | str]
-    meaning: str
-
-
 def _int(low: int, high: int, parse: Callable[[str], int] = int) -> Callable[[str], int]:
     def read(text: str) -> int:
         value = parse(text)
@@ -182,7 +176,7 @@ def _duration(low: int, high: int = MAX_DURATION_MS) -> Callable[[str], int]:
 
 def _limit(parse: Callable[[str], int]) -> Callable[[str], int]:
     def read(text: str) -> int:
-        return FOREVER if text.strip() in ("-1", "forever", "unlimited") else _int(0, 10**18, parse)(text)
+        return FOREVER if text.strip() in ("-1", "forever", "unlimited") else _int(0, MAX_LIMIT, parse)(text)
 
     return read
 
@@ -254,86 +248,227 @@ def _partition_strategies(text: str) -> str:
 
 TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
     "segment.bytes": ConfigKey(
+        Kind.INT_SIZE,
         _size(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES),
         "size at which a segment is rolled, unless retention.bytes needs smaller segments",
+        kafka_broker_name="log.segment.bytes",
     ),
-    "segment.ms": ConfigKey(_duration(1), "a segment is rolled when its first record is this old"),
-    "retention.bytes": ConfigKey(_limit(parse_stored_size), "oldest segments are deleted beyond this size; -1 = never"),
-    "retention.ms": ConfigKey(_limit(parse_stored_duration_ms), "segments older than this are deleted; -1 = never"),
-    "retention.strategy": ConfigKey(_name, "strategy that selects segments for deletion"),
+    "segment.ms": ConfigKey(
+        Kind.DURATION,
+        _duration(1),
+        "a segment is rolled when its first record is this old",
+        kafka_broker_name="log.roll.ms",
+    ),
+    "retention.bytes": ConfigKey(
+        Kind.LONG_SIZE,
+        _limit(parse_stored_size),
+        "oldest segments are deleted beyond this size; -1 = never",
+        kafka_broker_name="log.retention.bytes",
+        unlimited=FOREVER,
+        decides_retention=True,
+    ),
+    "retention.ms": ConfigKey(
+        Kind.DURATION,
+        _limit(parse_stored_duration_ms),
+        "segments older than this are deleted; -1 = never",
+        kafka_broker_name="log.retention.ms",
+        unlimited=FOREVER,
+        could_mean_months=True,
+        decides_retention=True,
+    ),
+    "retention.strategy": ConfigKey(
+        Kind.TEXT,
+        _name,
+        "strategy that selects segments for deletion",
+        decides_retention=True,
+    ),
     "cleanup.policy": ConfigKey(
-        _cleanup_policy, "delete (apply retention), compact (keep each key's latest record) or compact,delete"
+        Kind.LIST,
+        _cleanup_policy,
+        "delete (apply retention), compact (keep each key's latest record) or compact,delete",
+        kafka_broker_name="log.cleanup.policy",
+        lowercase=True,
+        decides_retention=True,
     ),
-    "compaction.strategy": ConfigKey(_name, "strategy that decides when to compact"),
-    "min.cleanable.dirty.ratio": ConfigKey(_ratio, "uncompacted fraction of the log that triggers compaction"),
-    "min.compaction.lag.ms": ConfigKey(_duration(0), "minimum age of a record before it is compacted"),
+    "compaction.strategy": ConfigKey(Kind.TEXT, _name, "strategy that decides when to compact"),
+    "min.cleanable.dirty.ratio": ConfigKey(
+        Kind.RATIO,
+        _ratio,
+        "uncompacted fraction of the log that triggers compaction",
+        kafka_broker_name="log.cleaner.min.cleanable.ratio",
+    ),
+    "min.compaction.lag.ms": ConfigKey(
+        Kind.DURATION,
+        _duration(0),
+        "minimum age of a record before it is compacted",
+        kafka_broker_name="log.cleaner.min.compaction.lag.ms",
+        could_mean_months=True,
+        decides_retention=True,
+    ),
     "max.compaction.lag.ms": ConfigKey(
-        _limit(parse_stored_duration_ms), "record age that triggers compaction regardless of the ratio; -1 = never"
+        Kind.DURATION,
+        _limit(parse_stored_duration_ms),
+        "record age that triggers compaction regardless of the ratio; -1 = never",
+        kafka_broker_name="log.cleaner.max.compaction.lag.ms",
+        unlimited=FOREVER,
+        kafka_maximum=FOREVER,
+        could_mean_months=True,
     ),
-    "delete.retention.ms": ConfigKey(_duration(0), "how long a tombstone is retained after its first compaction"),
-    "file.delete.delay.ms": ConfigKey(_duration(0), "delay before deleted segment files are removed from disk"),
-    "index.strategy": ConfigKey(_name, "strategy that selects offset index entries"),
+    "delete.retention.ms": ConfigKey(
+        Kind.DURATION,
+        _duration(0),
+        "how long a tombstone is retained after its first compaction",
+        kafka_broker_name="log.cleaner.delete.retention.ms",
+        could_mean_months=True,
+        decides_retention=True,
+    ),
+    "file.delete.delay.ms": ConfigKey(
+        Kind.DURATION,
+        _duration(0),
+        "delay before deleted segment files are removed from disk",
+        kafka_broker_name="log.segment.delete.delay.ms",
+    ),
+    "index.strategy": ConfigKey(Kind.TEXT, _name, "strategy that selects offset index entries"),
     "index.strategy.partitions": ConfigKey(
-        _partition_strategies, "per-partition index strategies, such as 0=per-batch,3=sparse-time"
+        Kind.LIST, _partition_strategies, "per-partition index strategies, such as 0=per-batch,3=sparse-time"
     ),
-    "index.interval.bytes": ConfigKey(_size(64, GIB), "bytes between index entries with index.strategy=sparse-bytes"),
+    "index.interval.bytes": ConfigKey(
+        Kind.INT_SIZE,
+        _size(64, GIB),
+        "bytes between index entries with index.strategy=sparse-bytes",
+        kafka_broker_name="log.index.interval.bytes",
+    ),
     "index.interval.records": ConfigKey(
-        _int(1, 10**9), "records between index entries with index.strategy=sparse-records"
+        Kind.INT, _int(1, 10**9), "records between index entries with index.strategy=sparse-records"
     ),
-    "index.interval.ms": ConfigKey(_duration(1), "time between index entries with index.strategy=sparse-time"),
+    "index.interval.ms": ConfigKey(
+        Kind.DURATION, _duration(1), "time between index entries with index.strategy=sparse-time"
+    ),
     "index.secondary": ConfigKey(
-        canonical_index_fields, "fields with a secondary index: key, header:NAME, json:PATH, cbor:PATH"
+        Kind.LIST, canonical_index_fields, "fields with a secondary index: key, header:NAME, json:PATH, cbor:PATH"
     ),
-    "flush.policy": ConfigKey(_choice("group", "interval", "os"), "when data is flushed to disk"),
-    "flush.ms": ConfigKey(_duration(1), "maximum time between flushes with flush.policy=interval"),
+    "flush.policy": ConfigKey(
+        Kind.TEXT,
+        _choice("group", "interval", "os"),
+        "when data is flushed to disk",
+        lowercase=True,
+    ),
+    "flush.ms": ConfigKey(
+        Kind.DURATION,
+        _duration(1),
+        "maximum time between flushes with flush.policy=interval",
+        kafka_broker_name="log.flush.interval.ms",
+    ),
     "flush.messages": ConfigKey(
-        _int(1, MAX_FLUSH_MESSAGES), "maximum records between flushes with flush.policy=interval"
+        Kind.LONG,
+        _int(1, MAX_FLUSH_MESSAGES),
+        "maximum records between flushes with flush.policy=interval",
+        kafka_broker_name="log.flush.interval.messages",
+        kafka_maximum=MAX_FLUSH_MESSAGES,
     ),
     "flush.max.unflushed.bytes": ConfigKey(
+        Kind.LONG_SIZE,
         _size(MIB, 64 * GIB),
         "unflushed bytes above which producers wait, with flush.policy=group or interval",
     ),
-    "max.message.bytes": ConfigKey(_size(KIB, MAX_BATCH_BYTES), "maximum size of a record batch"),
-    "min.insync.replicas": ConfigKey(
-        _int(1, 5), "in-sync replicas required for acks=all (capped at the replication factor)"
+    "max.message.bytes": ConfigKey(
+        Kind.INT_SIZE,
+        _size(KIB, MAX_BATCH_BYTES),
+        "maximum size of a record batch",
+        kafka_broker_name="message.max.bytes",
     ),
-    "partitioner": ConfigKey(_name, "how producers assign records to partitions"),
+    "min.insync.replicas": ConfigKey(
+        Kind.INT,
+        _int(1, 5),
+        "in-sync replicas required for acks=all (capped at the replication factor)",
+        kafka_broker_name="min.insync.replicas",
+        scope=Scope.CLUSTER,
+    ),
+    "partitioner": ConfigKey(Kind.TEXT, _name, "how producers assign records to partitions"),
     "validate.records": ConfigKey(
+        Kind.TEXT,
         _choice("header", "full"),
         "full (check every produced record) or header (check only batch headers and checksums)",
+        lowercase=True,
     ),
-    "validators": ConfigKey(_validators, "validators for every batch, such as key-required,header-required:trace-id"),
+    "validators": ConfigKey(
+        Kind.LIST, _validators, "validators for every batch, such as key-required,header-required:trace-id"
+    ),
     "compression.type": ConfigKey(
+        Kind.TEXT,
         _choice("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"),
         "codec of stored batches: producer (as sent), uncompressed, gzip, snappy, lz4 or zstd",
+        kafka_broker_name="compression.type",
+        feature_level=RECORD_SETTINGS_LEVEL,
+        kafka_only_value="producer",
+        lowercase=True,
+        spellings={"none": "uncompressed"},
     ),
     "message.timestamp.type": ConfigKey(
-        _choice("CreateTime", "LogAppendTime"), "CreateTime (the producer's timestamp) or LogAppendTime (the leader's)"
+        Kind.TEXT,
+        _choice("CreateTime", "LogAppendTime"),
+        "CreateTime (the producer's timestamp) or LogAppendTime (the leader's)",
+        kafka_broker_name="log.message.timestamp.type",
+        feature_level=RECORD_SETTINGS_LEVEL,
+        kafka_only_value="CreateTime",
+        spellings={"createtime": "CreateTime", "logappendtime": "LogAppendTime"},
     ),
     "message.timestamp.before.max.ms": ConfigKey(
-        _duration(0, NO_TIMESTAMP_LIMIT), "how far a CreateTime timestamp may be behind the leader's clock"
+        Kind.DURATION,
+        _duration(0, NO_TIMESTAMP_LIMIT),
+        "how far a CreateTime timestamp may be behind the leader's clock",
+        kafka_broker_name="log.message.timestamp.before.max.ms",
+        feature_level=RECORD_SETTINGS_LEVEL,
+        kafka_only_value=str(NO_TIMESTAMP_LIMIT),
+        unlimited=NO_TIMESTAMP_LIMIT,
     ),
     "message.timestamp.after.max.ms": ConfigKey(
-        _duration(0, NO_TIMESTAMP_LIMIT), "how far a CreateTime timestamp may be ahead of the leader's clock"
+        Kind.DURATION,
+        _duration(0, NO_TIMESTAMP_LIMIT),
+        "how far a CreateTime timestamp may be ahead of the leader's clock",
+        kafka_broker_name="log.message.timestamp.after.max.ms",
+        feature_level=RECORD_SETTINGS_LEVEL,
+        kafka_only_value=str(NO_TIMESTAMP_LIMIT),
+        unlimited=NO_TIMESTAMP_LIMIT,
     ),
     SHARE_DELAY_MS: ConfigKey(
+        Kind.DURATION,
         _duration(0),
         "age at which share groups first get a record, and from which retention.ms counts; "
         "needs message.timestamp.type=LogAppendTime",
+        feature_level=SHARE_GROUPS_LEVEL,
+        scope=Scope.TOPIC,
     ),
     "errors.deadletterqueue.group.enable": ConfigKey(
-        _choice("true", "false"), "whether brokers may write the dead letters of share groups to this topic"
+        Kind.BOOLEAN,
+        _choice("true", "false"),
+        "whether brokers may write the dead letters of share groups to this topic",
+        feature_level=SHARE_GROUPS_LEVEL,
+        scope=Scope.TOPIC,
+        lowercase=True,
     ),
 }
+"""Every topic setting. See "Adding a topic setting" in CONTRIBUTING.md."""
+
+TOPIC_ONLY_KEYS = tuple(key for key, setting in TOPIC_CONFIG_KEYS.items() if setting.scope is Scope.TOPIC)
+"""The settings that have no cluster or broker default."""
+_NO_BROKER_DEFAULT = {key for key, setting in TOPIC_CONFIG_KEYS.items() if setting.scope is Scope.CLUSTER}
+_DESCRIBED_ONLY_IF_SET = {
+    key for key, setting in TOPIC_CONFIG_KEYS.items() if setting.feature_level > 1 and setting.kafka_only_value is None
+}
+"""Tools that write a description back would otherwise raise the feature level to that of these settings."""
 
 
 def broker_defaults(configs: Mapping[str, str]) -> dict[str, str]:
-    """Return the topic defaults that a broker's `log` section sets, without `min.insync.replicas`.
+    """Return the topic defaults that a broker's `log` section sets, without those of `Scope.CLUSTER`."""
+    return {key: value for key, value in configs.items() if key not in _NO_BROKER_DEFAULT}
 
-    The replicated state machine reads that key and must get the same value on every broker (M0), so one broker's
-    configuration cannot set it.
-    """
-    return {key: value for key, value in configs.items() if key != "min.insync.replicas"}
+
+def kafka_maximum(setting: ConfigKey) -> int | None:
+    """Return the value of a setting that Kafka clients see as `Long.MAX_VALUE`, if it has one."""
+    if setting.kafka_maximum is None and setting.kind is Kind.DURATION:
+        return MAX_DURATION_MS
+    return setting.kafka_maximum
 
 
 def field_name(key: str) -> str:
@@ -373,17 +508,24 @@ def parse_topic_config(canonical: Mapping[str, str]) -> TopicConfig:
     return TopicConfig(**fields)
 
 
+def effective_values(canonical: Mapping[str, str]) -> dict[str, str]:
+    """Return the value of every setting: the one in `canonical`, or else the default."""
+    parsed = parse_topic_config(canonical)
+    return {key: str(getattr(parsed, field_name(key))) for key in TOPIC_CONFIG_KEYS}
+
+
 def describe_config(**layers: Mapping[str, str]) -> dict[str, tuple[str, str]]:
-    """Return the effective value and origin of every key, except unset `SHARE_TOPIC_KEYS`.
+    """Return the effective value and origin of every key, except unset ones of `_DESCRIBED_ONLY_IF_SET`.
 
     `layers` hold canonical values, lowest precedence first. The origin is the name of the last layer that sets the key,
     or `default`.
     """
     merged = {key: value for layer in layers.values() for key, value in layer.items()}
     incomplete = merged.pop(RESTORE_INCOMPLETE, "")
-    parsed = parse_topic_config(merged)
     origins = {key: name for name, layer in layers.items() for key in layer}
-    # Tools that write a description back must not raise the feature level by doing so.
-    keys = [key for key in TOPIC_CONFIG_KEYS if key in merged or key not in SHARE_TOPIC_KEYS]
-    described = {key: (str(getattr(parsed, field_name(key))), origins.get(key, "default")) for key in keys}
+    described = {
+        key: (value, origins.get(key, "default"))
+        for key, value in effective_values(merged).items()
+        if key in merged or key not in _DESCRIBED_ONLY_IF_SET
+    }
     return described | {RESTORE_INCOMPLETE: (incomplete, "topic")} if incomplete else described

@@ -15,7 +15,7 @@ from flyq.model.kafka_topic_config import (
     split_kafka_only,
 )
 from flyq.model.nearest import did_you_mean
-from flyq.model.topic_config import SHARE_DELAY_MS, SHARE_TOPIC_KEYS, TOPIC_CONFIG_KEYS, canonical_config
+from flyq.model.topic_config import SHARE_DELAY_MS, TOPIC_CONFIG_KEYS, TOPIC_ONLY_KEYS, canonical_config
 
 
 def altered_configs(
@@ -54,9 +54,9 @@ def checked_configs(configs: Mapping[str, str], level: int = 1, *, for_topic: bo
     # `RECORD_SETTINGS` are the compression and timestamp settings.
     native = {key: value.strip() if key in RECORD_SETTINGS else value for key, value in native.items()}
     for key, value in native.items():
-        if key in SHARE_TOPIC_KEYS and not for_topic:
+        if key in TOPIC_ONLY_KEYS and not for_topic:
             raise InvalidConfig(f"{key} can be set only for a topic")
-        is_gated = key in RECORD_SETTINGS or key in SHARE_TOPIC_KEYS
+        is_gated = key in TOPIC_CONFIG_KEYS and TOPIC_CONFIG_KEYS[key].feature_level > 1
         if is_gated and level < (needed := required_feature_level({key: value}, for_topic=for_topic)):
             raise InvalidConfig(f"{key}={value[:100]} needs feature level {needed}; upgrade all brokers first")
     return dict(sorted((canonical_config(native) | kafka_only).items()))

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 from flyq.app.config import KafkaSection
 from flyq.kafka.config_names import BROKER
 from flyq.kafka.errors import Code
+from flyq.kafka.tables.configs import AlterConfigsRequest, ResourceValues
 from tests.integration.kafka.test_admin import values
 from tests.integration.kafka.test_group_protocol import JOIN
 from tests.support.kafka import kafka_broker, raw_client
@@ -26,3 +27,10 @@ async def test_the_minimum_session_timeout_is_configurable(tmp_path):
         codes = [(await raw.call(replace(JOIN, session_timeout_ms=ms))).error_code for ms in (499, 500)]
         assert codes == [Code.INVALID_SESSION_TIMEOUT, Code.MEMBER_ID_REQUIRED]
         assert (await values(raw, BROKER, "1"))["group.min.session.timeout.ms"] == "500"
+
+
+async def test_replacing_the_defaults_skips_settings_above_the_feature_level(tmp_path):
+    """AlterConfigs resets every setting that it omits, including those that a new cluster cannot store yet."""
+    async with kafka_broker(tmp_path) as broker, raw_client(broker.kafka_address) as raw:
+        [result] = (await raw.call(AlterConfigsRequest([ResourceValues(BROKER, "")]))).responses
+    assert (result.error_code, result.error_message) == (Code.NONE, None)

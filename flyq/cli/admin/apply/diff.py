@@ -30,7 +30,7 @@ from flyq.model.security import (
     SecurityView,
     user_principal,
 )
-from flyq.model.topic_config import broker_defaults, describe_config
+from flyq.model.topic_config import broker_defaults, effective_values
 from flyq.security.authn.scram import make_credential
 from flyq.security.authz.authorizer import decide
 
@@ -224,7 +224,7 @@ class _Planner:
         if 0 < factor < topic.replication_factor:
             plan.warnings.append(f"topic {name} will have fewer replicas and tolerate fewer failures")
         keys = [key for key in (*plan.defaults.set, *plan.defaults.remove) if configs and key not in entry.configs]
-        temporary = {key: value for key, (value, _) in describe_config(all=defaults).items() if key in keys}
+        temporary = {key: value for key, value in effective_values(defaults).items() if key in keys}
         plan.altered_topics[name] = TopicUpdate(configs, temporary, partitions, factor)
         plan.changes.append(Change(ALTER, "topic", name, (*details, *_details(current, entry.configs, "default"))))
 
