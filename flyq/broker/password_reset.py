@@ -18,8 +18,9 @@ from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.settings import BrokerSettings
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem, write_durably
-from flyq.metadata.commands.commands import Command, SetFeatureLevel, encode_command
+from flyq.metadata.commands.commands import Command, encode_command
 from flyq.metadata.commands.security_commands import AlterUser, Scram, ScramSha512
+from flyq.metadata.controller.levels import level_command, try_command
 from flyq.metadata.controller.security import feature_level_for_password, super_users
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, InvalidRequest, NotAuthorized, UnknownUser
@@ -143,9 +144,10 @@ class PasswordResets:
             scram = Scram(credential.salt, credential.iterations, credential.stored_key, credential.server_key)
             command, image = AlterUser(name, scram), self._control_plane.machine.image
             if sha512 and feature_level_for_password(image) == SCRAM_SHA_512_LEVEL:
-                if image.feature_level < SCRAM_SHA_512_LEVEL:
-                    await self._propose(SetFeatureLevel(SCRAM_SHA_512_LEVEL))
                 command = AlterUser(name, scram, ScramSha512(*msgspec.structs.astuple(sha512)))
+                if raise_level := level_command(image, SCRAM_SHA_512_LEVEL):
+                    try_command(image, command, SCRAM_SHA_512_LEVEL)
+                    await self._propose(raise_level)
             await self._propose(command)
         except FlyqError as error:
             self._audit(msgspec.structs.replace(event, outcome=error.message))

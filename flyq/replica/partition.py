@@ -29,6 +29,7 @@ from flyq.records.header import BatchHeader
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.outputs import WriteOutcome
+from flyq.replica.core.produce import check_acks
 from flyq.replica.core.replica import Replica
 from flyq.replica.driver import BUSY_TICK_SECONDS, PendingWrite, ReplicationDriver
 from flyq.replica.waiters import Watchers
@@ -225,11 +226,26 @@ class Partition:
         """
         self._check_epoch(leader_epoch, restore)
         if not self._context.admit(len(data)):
-            if not self._context.disk_full:
-                raise StorageFull(f"the disk has no room for {len(data)} bytes; send smaller batches or free space")
-            self._resign_for_full_disk()
-            raise StorageFull(self._context.disk_full)
+            self._refuse_for_disk_space(len(data))
         return self._driver.produce(self.id, pending or PendingWrite(), data, batches, acks, may_defer)
+
+    def check_produce(
+        self, size: int, batches: Sequence[tuple[int, BatchHeader]], acks: int, leader_epoch: int
+    ) -> None:
+        """Raise the error with which `produce` would now refuse these non-transactional batches. Nothing is written."""
+        self._check_epoch(leader_epoch)
+        if not self._context.admit(size):
+            self._refuse_for_disk_space(size)
+        self.replica.leader.check_admission(acks, self._driver.now())
+        check_acks(batches, acks)
+        if self.replica.store.busy is None:  # otherwise a worker may be changing the producer state
+            self.log.check_sequences(batches, self._driver.shared.may_evict_producers)
+
+    def _refuse_for_disk_space(self, size: int) -> None:
+        if not self._context.disk_full:
+            raise StorageFull(f"the disk has no room for {size} bytes; send smaller batches or free space")
+        self._resign_for_full_disk()
+        raise StorageFull(self._context.disk_full)
 
     def _resign_for_full_disk(self) -> None:
         """Give up leadership because the disk is full (L2, M12).

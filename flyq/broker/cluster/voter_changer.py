@@ -8,7 +8,8 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from flyq.broker.cluster.voter_plan import check_brokers, plan_steps
-from flyq.metadata.commands.commands import Command, SetFeatureLevel, encode_command
+from flyq.metadata.commands.commands import Command, encode_command
+from flyq.metadata.controller.levels import level_command
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import NotAvailable, NotLeader, NotReady, RequestTimedOut
 from flyq.model.feature_levels import VOTERS_LEVEL
@@ -58,8 +59,8 @@ class VoterChanger:
                 steps = self._plan(target)
                 if request.validate_only or not steps:
                     return AlterVotersResponse(before, sorted(target), done + steps)
-                if self._image().feature_level < VOTERS_LEVEL:
-                    await commit(node, SetFeatureLevel(VOTERS_LEVEL))
+                if raise_level := level_command(self._image(), VOTERS_LEVEL):  # `_plan` has refused older brokers
+                    await commit(node, raise_level)
                     continue
                 await self._apply(steps[0])
             except NotAvailable as error:

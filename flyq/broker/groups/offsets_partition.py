@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, NoReturn
 
 from flyq.broker.groups.kafka_offsets_reader import KafkaOffsetsReader
 from flyq.host.filesystem import Buffer
@@ -111,6 +111,12 @@ class OffsetsPartition:
         """Raises `InternalTopic`."""
         raise InternalTopic(f"topic {self.topic} is internal; its logs and indexes are rebuilt automatically")
 
+    def check_produce(
+        self, size: int, batches: Sequence[tuple[int, BatchHeader]], acks: int, leader_epoch: int
+    ) -> NoReturn:
+        """Raises `InternalTopic`."""
+        raise InternalTopic(f"topic {self.topic} is internal; commit offsets instead of producing to it")
+
     def produce(
         self,
         data: memoryview,
@@ -122,7 +128,7 @@ class OffsetsPartition:
         pending: object = None,
     ) -> asyncio.Future[object]:
         """Raises `InternalTopic`."""
-        raise InternalTopic(f"topic {self.topic} is internal; commit offsets instead of producing to it")
+        self.check_produce(len(data), batches, acks, leader_epoch)
 
     async def delete_records(self, before_offset: int) -> int:
         """Raises `InternalTopic`."""

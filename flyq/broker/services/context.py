@@ -99,6 +99,9 @@ class ServedPartition(Protocol):
     @property
     def log_end_offset(self) -> int: ...
 
+    def check_produce(self, size: int, batches: Batches, acks: int, leader_epoch: int) -> None:
+        """Raise the error with which `produce` would now refuse the batches. Nothing is written."""
+
     def produce(
         self,
         data: memoryview,

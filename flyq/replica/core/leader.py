@@ -207,6 +207,11 @@ class Leader:
         `data` must be writable and `batches` validated. Raises `NotReady`, `NotEnoughReplicas`, `LeaseExpired`,
         `StorageFull`, `PartitionOverloaded` or `InvalidRequest` without writing anything.
         """
+        self.check_admission(acks, now)
+        self.produce_queue.add(request, data, batches, acks)
+
+    def check_admission(self, acks: int, now: Now) -> None:
+        """Raise the error of `admit` if this leader now accepts no request with these `acks`."""
         if not self.serving:
             raise NotReady(f"this broker is still becoming the leader of partition {self._store.id}; retry shortly")
         if acks == ACKS_ALL and self._shared.image.impaired:
@@ -221,7 +226,6 @@ class Leader:
         disk_full_at = self.produce_queue.disk_full_at
         if disk_full_at is not None and now.seconds - disk_full_at < DISK_FULL_BACKOFF_SECONDS:
             raise StorageFull
-        self.produce_queue.add(request, data, batches, acks)
 
     def append_queued(self, now: Now) -> None:
         """Append the admitted requests that need not wait for the disk."""

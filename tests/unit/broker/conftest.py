@@ -70,6 +70,9 @@ class FakePartition:
     def latest_offset(self, committed: bool = True) -> int:
         return self.high_watermark
 
+    def check_produce(self, size: int, batches: Any, acks: int, leader_epoch: int) -> None:
+        pass
+
     def produce(
         self, data: memoryview, batches: Any, acks: int, leader_epoch: int, may_defer: bool = False, pending: Any = None
     ) -> Any:

@@ -5,26 +5,26 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Iterable
 from functools import partial
+from typing import Any
 
 from msgspec.structs import replace
 
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.feature_level import FeatureLevel
-from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.metadata import brokers
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.services.proposer import Proposer
 from flyq.broker.transactions.changes import TransactionChanges
 from flyq.broker.transactions.decisions import offset_commit
-from flyq.groups.commits import CommitResult
+from flyq.groups.commits import CommitResult, PartitionOutcome
 from flyq.metadata.commands.commands import encode_command
-from flyq.metadata.commands.group_commands import CreateOffsetsTopic
+from flyq.metadata.commands.group_commands import CommitOffsets, CreateOffsetsTopic
 from flyq.metadata.image.group_image import NO_OFFSETS, GroupsImage, OffsetEntry, OffsetsPartition, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import Outcome
-from flyq.model.errors import GroupHasMembers, NotAvailable, NotCoordinator, NotReady
-from flyq.model.feature_levels import SHARE_GROUPS_LEVEL, START_OFFSETS_LEVEL
+from flyq.model.errors import GroupHasMembers, NotAvailable, NotCoordinator, NotReady, error_from_code
+from flyq.model.feature_levels import KAFKA_LEVEL, SHARE_GROUPS_LEVEL, START_OFFSETS_LEVEL
 from flyq.model.ids import REWOUND_MEMBER, START_MEMBER, PartitionId
 from flyq.model.messages.core import error_fields
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
@@ -59,8 +59,11 @@ class GroupDirectory:
     def __init__(self, context: ClusterContext, driver: GroupDriver | None) -> None:
         self._context = context
         self._driver = driver
-        self._kafka_level = KafkaLevel(context)
-        self._share_level = FeatureLevel(context, SHARE_GROUPS_LEVEL, "share groups")
+        self.kafka_level = FeatureLevel(context, KAFKA_LEVEL, "groups of Kafka clients")
+        self.long_metadata_level = FeatureLevel(
+            context, KAFKA_LEVEL, f"offsets with more than {SHORT_METADATA_BYTES} bytes of metadata"
+        )
+        self.share_level = FeatureLevel(context, SHARE_GROUPS_LEVEL, "share groups")
         self._creating: asyncio.Lock | None = None
 
     @property
@@ -89,24 +92,17 @@ class GroupDirectory:
             raise NotAvailable("consumer groups are being set up; retry shortly")
         return groups_image
 
-    async def kafka_groups(self, feature: str = "groups of Kafka clients") -> GroupsImage:
-        """Like `groups`, but first raise the feature level to `KAFKA_LEVEL`.
+    async def kafka_groups(self) -> GroupsImage:
+        """Like `groups`, but raises `NotAvailable` while a broker is too old for `KAFKA_LEVEL`.
 
-        Raises `NotAvailable` while any broker's FlyQ version is too old for that level. The error message names
-        `feature` as the unavailable feature.
+        The level is not raised here, but when a join or commit has proved valid (M9).
         """
-        await self._kafka_level.activate(feature)
+        self.kafka_level.check_supported()
         return await self.groups()
 
     async def share_groups(self) -> GroupsImage:
         """Like `kafka_groups`, for `SHARE_GROUPS_LEVEL`."""
-        await self._share_level.activate()
-        return await self.groups()
-
-    async def groups_for(self, offsets: Iterable[OffsetCommitPartition | ResetPartition]) -> GroupsImage:
-        """Like `groups`, but first raise the feature level if any offset's metadata exceeds `SHORT_METADATA_BYTES`."""
-        if _has_long_metadata(offsets):
-            return await self.kafka_groups(f"offsets with more than {SHORT_METADATA_BYTES} bytes of metadata")
+        self.share_level.check_supported()
         return await self.groups()
 
     async def find_coordinator(self, key: bytes, request: ServiceRequest) -> FindCoordinatorResponse:
@@ -135,7 +131,8 @@ class GroupDirectory:
             )
 
 
-def _has_long_metadata(offsets: Iterable[OffsetCommitPartition | ResetPartition]) -> bool:
+def has_long_metadata(offsets: Iterable[OffsetCommitPartition | ResetPartition]) -> bool:
+    """Whether storing these offsets needs `KAFKA_LEVEL`."""
     return any(len(offset.metadata) > SHORT_METADATA_BYTES for offset in offsets)
 
 
@@ -217,13 +214,18 @@ class GroupHandlers:
         if (
             self._context.image().groups is None
             or message.member == START_MEMBER
-            or _has_long_metadata(message.partitions)
+            or has_long_metadata(message.partitions)
         ):
             return self._prepare_and_commit(message)
         return self._commit(message)
 
     async def _prepare_and_commit(self, message: OffsetCommitRequest) -> Reply[OffsetCommitResponse]:
-        await self._directory.groups_for(message.partitions)
+        await self._directory.groups()
+        command = CommitOffsets([offset_commit(message, self._context.wall_ms())])
+        if has_long_metadata(message.partitions) and (
+            result := await self._directory.long_metadata_level.activate_for(command)
+        ):
+            return _unchanged_reply(message, result)
         is_below = self._context.image().feature_level < START_OFFSETS_LEVEL
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         reply = await self._commit(message)
@@ -232,6 +234,10 @@ class GroupHandlers:
         # shows that, because a member can join while the commit is in flight.
         errors = (result.error for result in reply.message.partitions)
         if is_below and message.member == START_MEMBER and GroupHasMembers.code in errors:
+            if self._context.image().supports(START_OFFSETS_LEVEL) and (
+                result := await self._proposer.result_if_unchanged(command, START_OFFSETS_LEVEL, deadline)
+            ):
+                return _unchanged_reply(message, result)
             await self._proposer.raise_feature_level(START_OFFSETS_LEVEL, deadline)
             return await self._commit(message)
         return reply
@@ -239,6 +245,14 @@ class GroupHandlers:
     def _commit(self, message: OffsetCommitRequest) -> asyncio.Future[Reply[OffsetCommitResponse]]:
         commit = offset_commit(message, self._context.wall_ms())
         return self._directory.driver.commit(commit, partial(_commit_reply, message), message.timeout_ms / 1000)
+
+
+def _unchanged_reply(message: OffsetCommitRequest, result: dict[str, Any]) -> Reply[OffsetCommitResponse]:
+    """Return the response to a commit that is not proposed, from the result of its dry run."""
+    outcomes = [
+        PartitionOutcome(error_from_code(code, "") if code else None, index) for code, index in result["results"][0]
+    ]
+    return _commit_reply(message, CommitResult(None, outcomes))
 
 
 def _commit_reply(message: OffsetCommitRequest, result: CommitResult) -> Reply[OffsetCommitResponse]:

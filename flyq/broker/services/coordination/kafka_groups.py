@@ -43,7 +43,6 @@ class KafkaGroupHandlers:
 
     async def join(self, request: ServiceRequest[JoinGroupRequest]) -> Reply[JoinGroupResponse]:
         """Join a classic group and wait for its next generation, for up to the rebalance timeout."""
-        # If needed, this increases the cluster's feature level and creates `__consumer_offsets`.
         await self._directory.kafka_groups()
         message, peer = request.message, request.peer
         return Reply(await self._directory.driver.join(message, peer.client_id, peer.remote))

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Iterable
 from functools import partial
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -15,7 +14,7 @@ from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.services.proposer import Proposer
 from flyq.groups.classic.consumer_protocol import CONSUMER, decode_subscription
 from flyq.groups.commits import ENTRY_BYTES, MAX_COMMIT_BYTES_PER_COMMAND, CommitResult
-from flyq.metadata.commands.group_commands import DeleteOffsets, KafkaCommit, KafkaOffset
+from flyq.metadata.commands.group_commands import CommitKafkaOffsets, DeleteOffsets, KafkaCommit, KafkaOffset
 from flyq.metadata.image.group_image import NO_OFFSETS, GroupState, OffsetsPartition, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
@@ -40,8 +39,6 @@ from flyq.model.messages.kafka_group import (
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import ResourceKind
 
-T = TypeVar("T")
-
 TIMEOUT_SECONDS = 5.0
 """The default of Kafka's `offsets.commit.timeout.ms`. Kafka's offset requests carry no timeout of their own."""
 
@@ -64,7 +61,8 @@ class KafkaOffsetHandlers:
             return self._prepare_and_commit(request, number)
         partition = image.groups.partition_of(request.message.group)
         self._directory.check_coordinator(partition, request)
-        return self._submit(request.message, partition, number, offsets, partial(_commit_reply, items))
+        commit = self._kafka_commit(request.message, partition, number, offsets)
+        return self._directory.driver.commit(commit, partial(_commit_reply, items), TIMEOUT_SECONDS)
 
     async def _prepare_and_commit(
         self, request: ServiceRequest[KafkaCommitRequest], number: int
@@ -73,23 +71,23 @@ class KafkaOffsetHandlers:
         self._directory.check_coordinator(partition, request)
         named = await NamedCommit.resolve(self._context, request.message.partitions)
         for part in named.parts():
-            outcomes = await self._submit(request.message, partition, number, part, lambda result: result.outcomes)
-            named.record(part, [outcome.error.code if outcome.error else 0 for outcome in outcomes])
+            named.record(part, await self._commit_part(self._kafka_commit(request.message, partition, number, part)))
         return Reply(named.response())
 
-    def _submit(
-        self,
-        message: KafkaCommitRequest,
-        partition: OffsetsPartition,
-        number: int,
-        offsets: list[KafkaOffset],
-        make_response: Callable[[CommitResult], T],
-    ) -> asyncio.Future[T]:
-        commit = KafkaCommit(
+    async def _commit_part(self, commit: KafkaCommit) -> list[int]:
+        """Return the error code of each offset. The feature level is raised only if an offset will change."""
+        if unchanged := await self._directory.kafka_level.activate_for(CommitKafkaOffsets([commit])):
+            return [code for code, _ in unchanged["results"][0]]
+        outcomes = await self._directory.driver.commit(commit, lambda result: result.outcomes, TIMEOUT_SECONDS)
+        return [outcome.error.code if outcome.error else 0 for outcome in outcomes]
+
+    def _kafka_commit(
+        self, message: KafkaCommitRequest, partition: OffsetsPartition, number: int, offsets: list[KafkaOffset]
+    ) -> KafkaCommit:
+        return KafkaCommit(
             partition.leader_epoch, number, message.group, message.member, message.instance, message.generation,
             self._context.wall_ms(), offsets,
         )  # fmt: skip
-        return self._directory.driver.commit(commit, make_response, TIMEOUT_SECONDS)
 
     async def fetch(self, request: ServiceRequest[KafkaOffsetsRequest]) -> Reply[NamedOffsetsResponse]:
         """Read offsets (O2). A group or partition that does not exist has no committed offset."""
@@ -126,7 +124,6 @@ class KafkaOffsetHandlers:
 
     async def delete(self, request: ServiceRequest[DeleteOffsetsRequest]) -> Reply[NamedOffsetsResponse]:
         """Delete the offsets of topics that no member subscribes to."""
-        # This call upgrades the cluster's feature level to the one that Kafka groups need.
         await self._directory.kafka_groups()
         message, image = request.message, await latest_image(self._context)
         group = image.groups.group(message.group) if image.groups is not None else None
@@ -142,7 +139,8 @@ class KafkaOffsetHandlers:
                 results.append(item)
         if keys:
             command = DeleteOffsets(message.group, keys, image.index, self._context.wall_ms())
-            await self._proposer.propose(command, int(TIMEOUT_SECONDS * 1000))
+            if await self._directory.kafka_level.activate_for(command) is None:
+                await self._proposer.propose(command, int(TIMEOUT_SECONDS * 1000))
         return Reply(NamedOffsetsResponse(results))
 
 

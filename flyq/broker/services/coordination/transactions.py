@@ -20,7 +20,7 @@ from flyq.broker.services.proposer import Proposer
 from flyq.broker.services.writes.producer_ids import ProducerIds
 from flyq.broker.transactions import decisions
 from flyq.broker.transactions.manager import Transactions
-from flyq.metadata.commands.transaction_commands import OperationResult, TransactionOperation
+from flyq.metadata.commands.transaction_commands import ChangeTransactions, OperationResult, TransactionOperation
 from flyq.metadata.image.group_image import PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, OutcomeUnknown, TransactionNotReady, UnknownTransactionalId
@@ -98,17 +98,32 @@ class TransactionHandlers:
         message = request.message
         decisions.check_producer(message.producer_id, message.producer_epoch)
         decisions.check_timeout(message.transaction_timeout_ms, self._context.max_transaction_timeout_ms)
-        with suppress(FlyqError):  # transactions also work without this level
-            deadline = asyncio.get_running_loop().time() + TIMEOUT_MS / 1000
-            await self._proposer.raise_feature_level(TRANSACTION_HISTORY_LEVEL, deadline)
-        await self._level.activate()
+        self._level.check_supported()
         await self._directory.groups()  # the offsets topic determines the coordinators
-        result = await self.apply(decisions.init_operation(message, seen, await self._spare_id(request)))
+        number = await self._ids.allocate()
+        await self._raise_level_for(decisions.init_operation(message, seen, self._spare_id(request, number)))
+        # A higher level can bind the producer id to its principal, so the operation is built again.
+        result = await self.apply(decisions.init_operation(message, seen, self._spare_id(request, number)))
         await self._wait_for_markers(
             message.transactional_id, lambda image: decisions.inherited_markers(image, message, result.index)
         )
         request.peer.announced_index = 0
         return _response(result)
+
+    async def _raise_level_for(self, operation: TransactionOperation) -> None:
+        """Raise the feature level if necessary, or instead raise the error that would refuse the operation (M9)."""
+        image = self._context.image()
+        level = TRANSACTION_HISTORY_LEVEL if image.supports(TRANSACTION_HISTORY_LEVEL) else TRANSACTIONS_LEVEL
+        if image.feature_level >= level:
+            return
+        deadline = asyncio.get_running_loop().time() + TIMEOUT_MS / 1000
+        command = ChangeTransactions([operation], self._context.wall_ms())
+        unchanged = await self._proposer.result_if_unchanged(command, level, deadline)
+        if unchanged and (error := OperationResult(*unchanged["results"][0]).error()):
+            raise error
+        with suppress(FlyqError):  # transactions also work without this level
+            await self._proposer.raise_feature_level(TRANSACTION_HISTORY_LEVEL, deadline)
+        await self._level.activate()
 
     async def add_partitions(
         self, request: ServiceRequest[t.AddPartitionsToTransactionRequest], seen: int
@@ -168,7 +183,7 @@ class TransactionHandlers:
     async def end(self, request: ServiceRequest[t.EndTransactionRequest], seen: int) -> t.TransactionResponse:
         """Commit or abort. The response does not wait for the markers, because the decision is final (T4)."""
         message = request.message
-        spare_id = await self._spare_id(request) if decisions.needs_spare_id(message) else None
+        spare_id = self._spare_id(request, await self._ids.allocate()) if decisions.needs_spare_id(message) else None
         operation = decisions.end_operation(message, seen, self._context.wall_ms(), spare_id)
         peer = request.peer
         result = await self.apply(decisions.with_announcement(self._context.image(), operation, peer.announced_index))
@@ -186,9 +201,8 @@ class TransactionHandlers:
             raise error
         return result
 
-    async def _spare_id(self, request: ServiceRequest) -> decisions.SpareId:
-        """Allocate a producer id for the state machine to use if the transactional id needs a new one."""
-        number = await self._ids.allocate()
+    def _spare_id(self, request: ServiceRequest, number: int) -> decisions.SpareId:
+        """Turn an allocated number into a producer id, for use if the transactional id needs a new one."""
         principal, image = request.peer.principal, self._context.image()
         return decisions.SpareId(producer_id_for(number, principal, image), owner_of(principal, image))
 

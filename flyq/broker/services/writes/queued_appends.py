@@ -66,13 +66,12 @@ class QueuedAppends:
     ) -> Appended:
         """Prepare the batches if `config` is given, wait for the previous request, append, and unblock the next one."""
         resuming, size = isinstance(batches, ResumingBatches), len(data)
+        is_kafka = batches[0][1].magic == MAGIC_KAFKA
         async with AsyncExitStack() as stack:
             try:
                 try:
                     if config is not None:
                         data, batches = await self._prepare(partition.topic, config, data, batches)
-                    if batches[0][1].magic == MAGIC_KAFKA:
-                        await self._kafka_level.activate()
                 except RejectedByValidator as error:
                     self._count_rejection(partition, error)
                     raise
@@ -81,8 +80,14 @@ class QueuedAppends:
                         await previous
                 if config is not None and rewrites(config, batches):
                     data, batches = await stack.enter_async_context(self._rewriter.rewritten(config, data, batches))
+                if resuming:
+                    batches = ResumingBatches(batches)
+                if is_kafka and not self._kafka_level.is_active:
+                    self._kafka_level.check_supported()
+                    partition.check_produce(len(data), batches, acks, leader_epoch)  # M9
+                    await self._kafka_level.activate()
                 end = partition.log_end_offset
-                outcome = partition.produce(data, ResumingBatches(batches) if resuming else batches, acks, leader_epoch)
+                outcome = partition.produce(data, batches, acks, leader_epoch)
                 self._metrics.topic(partition.topic).received(partition.config, size, batches, self._context.wall_ms())
             finally:
                 append_done.set_result(None)

@@ -13,7 +13,7 @@ from flyq.broker.services.coordination import groups, transactions
 from flyq.metadata.commands.transaction_commands import AddToTransaction, ReportMarker
 from flyq.metadata.image.transaction_image import LAST_EPOCH
 from flyq.model import errors
-from flyq.model.feature_levels import TRANSACTIONS_LEVEL
+from flyq.model.feature_levels import TRANSACTION_HISTORY_LEVEL, TRANSACTIONS_LEVEL
 from flyq.model.limits import MAX_OFFSET_METADATA
 from flyq.model.messages import offset as o
 from flyq.model.messages import transaction as t
@@ -454,3 +454,18 @@ async def test_an_operator_abort_fences_the_producer_and_is_audited(rig: Any) ->
         (CHANGE, "User:ann", "abort transaction t", False),
         (CHANGE, ANONYMOUS, "abort transaction t", True),
     ]
+
+
+async def test_a_fenced_producer_does_not_raise_the_feature_level(new_rig: Any) -> None:
+    metadata = new_rig.metadata
+    for broker in (1, 2, 3):
+        metadata.register(broker, level=TRANSACTIONS_LEVEL)
+    _, producer_id, epoch = await init(new_rig)
+    await init(new_rig)
+    for broker in (1, 2, 3):
+        metadata.register(broker, level=TRANSACTION_HISTORY_LEVEL)
+    with pytest.raises(errors.FencedProducer):
+        await new_rig.start(t.InitTransactionsRequest(b"t", producer_id=producer_id, producer_epoch=epoch))
+    assert metadata.image.feature_level == TRANSACTIONS_LEVEL
+    await init(new_rig)
+    assert metadata.image.feature_level == TRANSACTION_HISTORY_LEVEL

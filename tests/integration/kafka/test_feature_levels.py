@@ -1,0 +1,541 @@
+"""Each operation of the upgrade guide raises the feature level only if it changes something (M9)."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+import flyq
+from flyq.groups.classic.consumer_protocol import encode_subscription
+from flyq.kafka.config_names import BROKER, GROUP, TOPIC
+from flyq.kafka.errors import Code
+from flyq.kafka.tables import acls, configs, group_offsets, groups, quotas, reassignments, share_groups, topics, users
+from flyq.kafka.tables.produce import InitProducerIdRequest
+from flyq.model import errors as e
+from flyq.model.ids import START_MEMBER
+from flyq.model.messages import backup, cluster, core, managed, offset, security
+from flyq.model.messages.group import JOIN, GroupHeartbeatRequest
+from flyq.model.messages.reassignment import AlterReassignmentsRequest, ReplicaTarget
+from flyq.model.messages.share import ShareHeartbeatRequest
+from flyq.model.messages.transaction import InitTransactionsRequest
+from flyq.model.queues.share_pages import encode_page
+from flyq.model.queues.share_runs import Run, encode_runs
+from flyq.model.security import Operation, ResourceKind
+from flyq.net.client import ClientConnection
+from flyq.protocol import apis
+from tests.support.kafka import kafka_broker, raw_client
+from tests.support.kafka_requests import batch, produce_request
+
+pytestmark = pytest.mark.slow
+
+GUIDE = Path(__file__).parents[3] / "docs/operations/upgrades.md"
+CASES = []
+NO_TOPIC = 999
+RATE = "bytes_in_per_second"
+CREATE, ALTER = security.Change.CREATE, security.Change.ALTER
+SHARE_KEY = "share.delivery.count.limit"
+
+
+def case(level, *operations, raises_to=None):
+    """Register a case for the guide's operations that begin with these words.
+
+    A case sends requests that must not raise the level, and returns an awaitable request that does, or None if a
+    standalone broker cannot accept one.
+    """
+
+    def register(function):
+        CASES.append((function, level, operations, raises_to or level))
+        return function
+
+    return register
+
+
+def first_error(value):
+    """The first error code anywhere in a response, or 0."""
+    if isinstance(value, list):
+        return next(filter(None, map(first_error, value)), 0)
+    fields = getattr(value, "__struct_fields__", ())
+    code = getattr(value, "error_code", 0) or getattr(value, "error", 0)
+    return code or (first_error([getattr(value, name) for name in fields]) if fields else 0)
+
+
+class Ports:
+    """Both ports of a broker with the topic `t`. Each request is checked for its expected error."""
+
+    def __init__(self, client, connection, raw, topic):
+        self.client, self.connection, self.raw = client, connection, raw
+        self.topic_id, self.broker_id = topic.topic_id, topic.partitions[0].leader
+        self.expected_level = 1
+
+    async def level(self):
+        return (await self.client.admin.describe_cluster()).feature_level
+
+    async def native(self, api, request, error=None):
+        try:
+            code = first_error((await self.connection.start_call(api, request))[0])
+        except e.FlyqError as raised:
+            code = raised.code
+        assert (code, await self.level()) == (error.code if error else 0, self.expected_level), request
+
+    async def kafka(self, request, error=0, version=None):
+        code = first_error(await self.raw.call(request, version))
+        assert (code, await self.level()) == (error, self.expected_level), request
+
+
+def scram(salt=bytes(16)):
+    return security.Scram(salt, 4096, bytes(32), bytes(32))
+
+
+def sha512():
+    return security.ScramSha512(bytes(16), 4096, bytes(64), bytes(64))
+
+
+def dry(request):
+    return replace(request, validate_only=True)
+
+
+def kafka_configs(kind, name, values):
+    """A value of None deletes the setting."""
+    changes = [configs.ConfigChange(key, int(value is None), value) for key, value in values.items()]
+    return configs.IncrementalAlterConfigsRequest([configs.ResourceChanges(kind, name, changes)])
+
+
+def kafka_topic(name, partitions=1, assignments=(), settings=()):
+    factor = -1 if assignments else 1
+    topic = topics.NewTopic(name, partitions, factor, list(assignments), [topics.NewConfig(*s) for s in settings])
+    return topics.CreateTopicsRequest([topic], 10_000)
+
+
+def kafka_quota(kind, value, name="ann"):
+    change = quotas.QuotaChange("producer_byte_rate", value or 0.0, value is None)
+    return quotas.AlterClientQuotasRequest([quotas.EntityChanges([quotas.EntityPart(kind, name)], [change])])
+
+
+def kafka_acl(resource_type, principal="User:ann"):
+    return acls.CreateAclsRequest([acls.AclBinding(resource_type, "t", 3, principal, "*", 4, 3)])
+
+
+def kafka_user(name="ann", salt=bytes(16)):
+    return users.AlterCredentialsRequest([], [users.Upsertion(name, 1, 4096, salt, bytes(32))])
+
+
+def kafka_commit(value=5, topic="t", member="", generation=-1):
+    committed = group_offsets.CommitTopic(topic, [group_offsets.CommitPartition(0, value, -1, "")])
+    return group_offsets.OffsetCommitRequest("g", generation, member, topics=[committed])
+
+
+async def create_user(ports):
+    ports.expected_level = 2
+    await ports.native(apis.ALTER_USERS, security.AlterUsersRequest([security.UserChange(CREATE, "ann", scram())]))
+
+
+async def commit_native(ports):
+    partition = offset.OffsetCommitPartition(ports.topic_id, 0, 1, previous=0)
+    await ports.native(apis.OFFSET_COMMIT, offset.OffsetCommitRequest(b"g", b"m", 0, 1, [partition]))
+
+
+# -- security -------------------------------------------------------------------------------------------------
+
+
+@case(2, "Creating a user")
+async def native_security(ports):
+    def user(name):
+        return security.AlterUsersRequest([security.UserChange(CREATE, name, scram())])
+
+    await ports.native(apis.ALTER_USERS, user("no name"), e.InvalidName)
+    await ports.native(apis.ALTER_USERS, dry(user("ann")))
+    token = security.TokenChange(CREATE, "ann", "a" * 16, bytes(32))
+    await ports.native(apis.ALTER_TOKENS, security.AlterTokensRequest([token]), e.UnknownUser)
+    acl = security.AclInfo("User:ann", Operation.READ, ResourceKind.TOPIC, "t")
+    await ports.native(apis.ALTER_ACLS, security.AlterAclsRequest([replace(acl, principal="ann")]), e.InvalidName)
+    await ports.native(apis.ALTER_ACLS, dry(security.AlterAclsRequest([acl])))
+    await ports.native(apis.ALTER_ACLS, security.AlterAclsRequest(remove=[acl]))
+    await ports.native(apis.ALTER_QUOTA, security.AlterQuotaRequest("User:ann", {"x": 1}), e.InvalidRequest)
+    await ports.native(apis.ALTER_QUOTA, dry(security.AlterQuotaRequest("User:ann", {RATE: 100_000})))
+    await ports.native(apis.ALTER_QUOTA, security.AlterQuotaRequest("User:ann", remove_limits=[RATE]))
+    return ports.native(apis.ALTER_USERS, user("ann"))
+
+
+@case(2, "Creating a user")
+async def kafka_security(ports):
+    await ports.kafka(users.AlterCredentialsRequest([users.Deletion("ann", 1)], []), Code.RESOURCE_NOT_FOUND)
+    await ports.kafka(kafka_acl(2, "ann"), Code.INVALID_REQUEST)
+    await ports.kafka(kafka_quota("user", -1.0), Code.INVALID_REQUEST)
+    await ports.kafka(dry(kafka_quota("user", 1e6)))
+    await ports.kafka(kafka_quota("user", None))
+    return ports.kafka(kafka_acl(2))
+
+
+@case(5, "ACLs on transactional ids")
+async def native_extended_acl(ports):
+    acl = security.AclInfo("User:ann", Operation.WRITE, ResourceKind.TRANSACTIONAL_ID, "t")
+    await ports.native(apis.ALTER_ACLS, security.AlterAclsRequest([replace(acl, principal="ann")]), e.InvalidName)
+    await ports.native(apis.ALTER_ACLS, dry(security.AlterAclsRequest([acl])))
+    await ports.native(apis.ALTER_ACLS, security.AlterAclsRequest(remove=[acl]))
+    return ports.native(apis.ALTER_ACLS, security.AlterAclsRequest([acl]))
+
+
+@case(5, "ACLs on transactional ids")
+async def kafka_extended_acl(ports):
+    await ports.kafka(kafka_acl(5, "ann"), Code.INVALID_REQUEST)
+    await ports.kafka(acls.DeleteAclsRequest([acls.AclFilter(5, "t", 3, "User:ann", "*", 4, 3)]))
+    return ports.kafka(kafka_acl(5))
+
+
+@case(6, "a quota for a client id")
+async def native_client_quota(ports):
+    request = security.AlterQuotaRequest("default", {RATE: 100_000})
+    await ports.native(apis.ALTER_QUOTA, replace(request, set_limits={RATE: 0}), e.InvalidRequest)
+    await ports.native(apis.ALTER_QUOTA, dry(request))
+    await ports.native(apis.ALTER_QUOTA, security.AlterQuotaRequest("default", remove_limits=[RATE]))
+    return ports.native(apis.ALTER_QUOTA, request)
+
+
+@case(6, "a quota for a client id")
+async def kafka_client_quota(ports):
+    await ports.kafka(kafka_quota("client-id", -1.0), Code.INVALID_REQUEST)
+    await ports.kafka(dry(kafka_quota("client-id", 1e6)))
+    await ports.kafka(kafka_quota("client-id", None))
+    return ports.kafka(kafka_quota("client-id", 1e6))
+
+
+@case(9, "rotating a password")
+async def native_rotation(ports):
+    request = security.RotatePasswordRequest("ann", scram(), sha512(), 60_000)
+    await ports.native(apis.ROTATE_PASSWORD, request, e.UnknownUser)
+    await create_user(ports)
+    await ports.native(apis.ROTATE_PASSWORD, replace(request, scram=scram(b"x" * 16)), e.MetadataConflict)
+    await ports.native(apis.ROTATE_PASSWORD, dry(request))
+    await ports.native(apis.ROTATE_PASSWORD, security.RotatePasswordRequest("ann"))
+    return ports.native(apis.ROTATE_PASSWORD, request)
+
+
+@case(9, "a SCRAM salt")
+async def native_salt(ports):
+    def change(kind):
+        return security.AlterUsersRequest([security.UserChange(kind, "ann", scram(b"salt"))])
+
+    await ports.native(apis.ALTER_USERS, change(ALTER), e.UnknownUser)
+    await ports.native(apis.ALTER_USERS, dry(change(CREATE)))
+    return ports.native(apis.ALTER_USERS, change(CREATE))
+
+
+@case(9, "a SCRAM salt")
+async def kafka_salt(ports):
+    await ports.kafka(kafka_user("no name", b"salt"), Code.UNACCEPTABLE_CREDENTIAL)
+    return ports.kafka(kafka_user("ann", b"salt"))
+
+
+# -- topics and brokers ---------------------------------------------------------------------------------------
+
+
+@case(5, "topic settings that only Kafka has")
+async def kafka_only_setting(ports):
+    await ports.kafka(kafka_topic("t", settings=[("preallocate", "true")]), Code.TOPIC_ALREADY_EXISTS)
+    request = kafka_configs(TOPIC, "t", {"preallocate": "true"})
+    await ports.kafka(kafka_configs(TOPIC, "t", {"preallocate": "true", "retention.ms": "x"}), Code.INVALID_CONFIG)
+    await ports.kafka(dry(request))
+    await ports.kafka(kafka_configs(TOPIC, "t", {"preallocate": None}))
+    return ports.kafka(request)
+
+
+@case(5, "assigning or moving replicas")
+async def native_reassignment(ports):
+    def move(broker):
+        return AlterReassignmentsRequest([ReplicaTarget(ports.topic_id, 0, [broker])])
+
+    await ports.native(apis.ALTER_REASSIGNMENTS, move(9), e.InvalidRequest)
+    await ports.native(apis.ALTER_REASSIGNMENTS, move(ports.broker_id))
+
+
+@case(5, "assigning or moving replicas")
+async def kafka_assignment(ports):
+    def move(broker):
+        topic = reassignments.ReassignableTopic("t", [reassignments.ReassignablePartition(0, [broker])])
+        return reassignments.AlterPartitionReassignmentsRequest(10_000, True, [topic])
+
+    def create(broker):
+        return kafka_topic("u", -1, [topics.ReplicaAssignment(0, [broker])])
+
+    await ports.kafka(move(9), Code.INVALID_REPLICA_ASSIGNMENT)
+    await ports.kafka(move(ports.broker_id))
+    await ports.kafka(create(9), Code.INVALID_REPLICA_ASSIGNMENT)
+    await ports.kafka(dry(create(ports.broker_id)))
+    return ports.kafka(create(ports.broker_id))
+
+
+@case(5, "adding a broker")
+async def native_broker(ports):
+    await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(9, "add"), e.InvalidRequest)
+    await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(ports.broker_id, "resume"), e.UnknownBroker)
+
+
+@case(9, "changing the voters")
+async def native_voters(ports):
+    await ports.native(apis.ALTER_VOTERS, cluster.AlterVotersRequest([1, 2, 3]), e.InvalidRequest)
+
+
+@case(6, "Acknowledging a data loss")
+async def native_acknowledgement(ports):
+    await ports.native(apis.ACKNOWLEDGE_LOSS, cluster.AcknowledgeLossRequest(ports.topic_id, 9), e.UnknownPartition)
+    await ports.native(apis.ACKNOWLEDGE_LOSS, cluster.AcknowledgeLossRequest(ports.topic_id, 0, 7), e.MetadataConflict)
+
+
+@case(6, "a Kafka tool's replication throttle")
+async def kafka_throttle(ports):
+    def throttle(value):
+        return kafka_configs(BROKER, str(ports.broker_id), {"leader.replication.throttled.rate": value})
+
+    await ports.kafka(throttle("x"), Code.INVALID_CONFIG)
+    await ports.kafka(dry(throttle("1000000")))
+    await ports.kafka(throttle(None))
+    return ports.kafka(throttle("1000000"))
+
+
+@case(6, "a topic name that starts with")
+async def native_underscores(ports):
+    request = core.CreateTopicsRequest([core.NewTopic("__u")])
+    too_many = core.CreateTopicsRequest([core.NewTopic("__u", 1, 3)])
+    await ports.native(apis.CREATE_TOPICS, too_many, e.InvalidReplicationFactor)
+    await ports.native(apis.CREATE_TOPICS, dry(request))
+    return ports.native(apis.CREATE_TOPICS, request)
+
+
+@case(6, "a topic name that starts with")
+async def kafka_underscores(ports):
+    await ports.kafka(kafka_topic("__u", 1_000_000), Code.INVALID_PARTITIONS)
+    await ports.kafka(dry(kafka_topic("__u")))
+    return ports.kafka(kafka_topic("__u"))
+
+
+@case(6, "compression or timestamp settings")
+async def native_compression(ports):
+    values = {"compression.type": "gzip"}
+    await ports.native(
+        apis.CREATE_TOPICS, core.CreateTopicsRequest([core.NewTopic("t", configs=values)]), e.TopicExists
+    )
+    fewer = core.AlterTopicsRequest([core.TopicAlteration("t", values, partitions=1)])
+    await ports.native(apis.ALTER_TOPICS, fewer, e.InvalidPartitions)
+    await ports.native(apis.ALTER_TOPICS, dry(core.AlterTopicsRequest([core.TopicAlteration("t", values)])))
+    await ports.native(apis.ALTER_TOPICS, core.AlterTopicsRequest([core.TopicAlteration("t", {}, list(values))]))
+    stale = cluster.AlterConfigsRequest(values, expected={"retention.ms": "1"})
+    await ports.native(apis.ALTER_CONFIGS, stale, e.MetadataConflict)
+    await ports.native(apis.ALTER_CONFIGS, dry(cluster.AlterConfigsRequest(values)))
+    return ports.native(apis.ALTER_CONFIGS, cluster.AlterConfigsRequest(values))
+
+
+@case(6, "compression or timestamp settings")
+async def kafka_compression(ports):
+    await ports.kafka(kafka_topic("t", settings=[("compression.type", "gzip")]), Code.TOPIC_ALREADY_EXISTS)
+    await ports.kafka(dry(kafka_configs(TOPIC, "t", {"compression.type": "gzip"})))
+    await ports.kafka(kafka_configs(TOPIC, "t", {"compression.type": None}))
+    return ports.kafka(kafka_configs(TOPIC, "t", {"compression.type": "gzip"}))
+
+
+@case(5, "a restore")
+async def native_restore(ports):
+    await ports.native(apis.RESTORE_TOPIC, backup.RestoreTopicRequest(core.NewTopic("t"), "b" * 16), e.TopicExists)
+    request = backup.RestoreTopicRequest(core.NewTopic("u"), "b" * 16)
+    await ports.native(apis.RESTORE_TOPIC, dry(request))
+    return ports.native(apis.RESTORE_TOPIC, request)
+
+
+@case(8, "A restore that replaces a topic")
+async def native_replacement(ports):
+    await ports.native(apis.FREEZE_TOPIC, backup.FreezeTopicRequest(NO_TOPIC), e.UnknownTopicId)
+    await ports.native(apis.FREEZE_TOPIC, dry(backup.FreezeTopicRequest(ports.topic_id)))
+    return ports.native(apis.FREEZE_TOPIC, backup.FreezeTopicRequest(ports.topic_id))
+
+
+@case(9)
+async def native_explicit_request_of_apply(ports):
+    return ports.native(apis.ALTER_MANAGED, managed.AlterManagedRequest())
+
+
+# -- writes ---------------------------------------------------------------------------------------------------
+
+
+@case(5, "A Kafka client's write")
+async def kafka_write(ports):
+    await ports.kafka(produce_request(batch(b"v")[:-1] + b"x", acks=-1), Code.CORRUPT_MESSAGE, 9)
+    # A sequence that does not start at 0 is refused with a retriable error.
+    await ports.kafka(produce_request(batch(b"v", producer=(7, 0, 5)), acks=-1), Code.NOT_ENOUGH_REPLICAS, 9)
+    return ports.kafka(produce_request(batch(b"v"), acks=-1), version=9)
+
+
+@case(7, "Starting a transactional producer", raises_to=9)
+async def native_transactions(ports):
+    await ports.native(apis.INIT_TRANSACTIONS, InitTransactionsRequest(b"x", 2**30), e.InvalidTransactionTimeout)
+    await ports.native(apis.INIT_TRANSACTIONS, InitTransactionsRequest(b"x", 60_000, 7), e.InvalidRequest)
+    return ports.native(apis.INIT_TRANSACTIONS, InitTransactionsRequest(b"x", 60_000))
+
+
+@case(7, "Starting a transactional producer", raises_to=9)
+async def kafka_transactions(ports):
+    await ports.kafka(InitProducerIdRequest("x", 2**30), Code.INVALID_TRANSACTION_TIMEOUT)
+    await ports.kafka(InitProducerIdRequest("x", 60_000, 7), Code.INVALID_REQUEST)
+    return ports.kafka(InitProducerIdRequest("x", 60_000))
+
+
+# -- groups ---------------------------------------------------------------------------------------------------
+
+
+@case(5, "A Kafka client's write")
+async def kafka_classic_join(ports):
+    protocol = groups.JoinProtocol("range", encode_subscription(["t"]))
+    join = groups.JoinGroupRequest("g", 60_000, 60_000, "", None, "consumer", [protocol])
+    await ports.kafka(replace(join, session_timeout_ms=1), Code.INVALID_SESSION_TIMEOUT)
+    await ports.kafka(replace(join, member_id="gone"), Code.UNKNOWN_MEMBER_ID)
+    await ports.kafka(replace(join, group_id="other"), Code.MEMBER_ID_REQUIRED)
+    return ports.kafka(join, version=3)
+
+
+@case(5, "A Kafka client's write")
+async def kafka_consumer_join(ports):
+    join = groups.ConsumerGroupHeartbeatRequest("g", "m", 0, None, None, 60_000, ["t"], topic_partitions=[])
+    await ports.kafka(replace(join, server_assignor="nope"), Code.UNSUPPORTED_ASSIGNOR)
+    await ports.kafka(replace(join, member_epoch=7), Code.UNKNOWN_MEMBER_ID)
+    return ports.kafka(join)
+
+
+@case(5, "A Kafka client's write")
+async def kafka_offsets(ports):
+    delete = group_offsets.OffsetDeleteRequest(
+        "g", [group_offsets.DeleteTopic("t", [group_offsets.DeletePartition(1)])]
+    )
+    await ports.kafka(delete, Code.GROUP_ID_NOT_FOUND)
+    await ports.kafka(kafka_commit(topic="missing"), Code.UNKNOWN_TOPIC_OR_PARTITION)
+    await ports.kafka(kafka_commit(-1))
+    await commit_native(ports)
+    await ports.kafka(kafka_commit(member="gone", generation=3), Code.UNKNOWN_MEMBER_ID)
+    await ports.kafka(delete)
+    return ports.kafka(kafka_commit())
+
+
+@case(5, "offset metadata above")
+async def native_long_metadata(ports):
+    long = b"x" * 1025
+    reset = offset.ResetOffsetsRequest(b"g", [offset.ResetPartition(ports.topic_id, 0, 1, metadata=long)])
+    stale = replace(reset, partitions=[replace(reset.partitions[0], expected=7)])
+    await ports.native(apis.RESET_OFFSETS, stale, e.OffsetConflict)
+    await ports.native(apis.RESET_OFFSETS, replace(reset, dry_run=True))
+
+    def commit(previous):
+        partition = offset.OffsetCommitPartition(ports.topic_id, 0, 1, metadata=long, previous=previous)
+        return offset.OffsetCommitRequest(b"g", b"m", 0, 1, [partition])
+
+    await ports.native(apis.OFFSET_COMMIT, commit(7), e.OffsetConflict)
+    return ports.native(apis.OFFSET_COMMIT, commit(0))
+
+
+@case(4)
+async def native_start_offset(ports):
+    def start(partition):
+        committed = offset.OffsetCommitPartition(ports.topic_id, partition, 0, previous=0)
+        return offset.OffsetCommitRequest(b"g", START_MEMBER, 0, 1, [committed])
+
+    await commit_native(ports)
+    await ports.native(apis.GROUP_HEARTBEAT, GroupHeartbeatRequest(b"g", b"m" * 16, JOIN, 1, topics=["t"]))
+    await ports.native(apis.OFFSET_COMMIT, start(0), e.OffsetConflict)
+    return ports.native(apis.OFFSET_COMMIT, start(1))
+
+
+@case(6, "configuring a group before it exists")
+async def native_new_group(ports):
+    request = offset.AlterGroupRequest(b"g", {"max.members": "3"})
+    await ports.native(apis.ALTER_GROUP, replace(request, remove_configs=["max.members"]), e.InvalidConfig)
+    await ports.native(apis.ALTER_GROUP, offset.AlterGroupRequest(b"g", {}, ["max.members"]))
+    return ports.native(apis.ALTER_GROUP, request)
+
+
+@case(6, "configuring a group before it exists")
+async def kafka_new_group(ports):
+    key = "consumer.session.timeout.ms"
+    await ports.kafka(kafka_configs(GROUP, "g", {key: "1"}), Code.INVALID_CONFIG)
+    await ports.kafka(dry(kafka_configs(GROUP, "g", {key: "50000"})))
+    await ports.kafka(kafka_configs(GROUP, "g", {key: None}))
+    return ports.kafka(kafka_configs(GROUP, "g", {key: "50000"}))
+
+
+@case(9, "Using or configuring a queue")
+async def native_queue_settings(ports):
+    request = offset.AlterGroupRequest(b"g", {SHARE_KEY: "3"})
+    await ports.native(apis.ALTER_GROUP, replace(request, remove_configs=[SHARE_KEY]), e.InvalidConfig)
+    await ports.native(apis.ALTER_GROUP, offset.AlterGroupRequest(b"g", {}, [SHARE_KEY]))
+    return ports.native(apis.ALTER_GROUP, request)
+
+
+@case(9, "Using or configuring a queue")
+async def kafka_queue_settings(ports):
+    await ports.kafka(kafka_configs(GROUP, "g", {SHARE_KEY: "0"}), Code.INVALID_CONFIG)
+    await ports.kafka(dry(kafka_configs(GROUP, "g", {SHARE_KEY: "3"})))
+    await ports.kafka(kafka_configs(GROUP, "g", {SHARE_KEY: None}))
+    return ports.kafka(kafka_configs(GROUP, "g", {SHARE_KEY: "3"}))
+
+
+@case(9, "Using or configuring a queue")
+async def native_queue(ports):
+    await commit_native(ports)
+    join = ShareHeartbeatRequest(b"g", b"w" * 16, JOIN, 1, topics=["t"])
+    await ports.native(apis.SHARE_HEARTBEAT, join, e.WrongGroupType)
+    await ports.native(apis.SHARE_HEARTBEAT, replace(join, group=b"q", epoch=7), e.UnknownMember)
+    reset = offset.ResetOffsetsRequest(b"g", [offset.ResetPartition(ports.topic_id, 0, 0)], share=True)
+    await ports.native(apis.RESET_OFFSETS, reset, e.WrongGroupType)
+    await ports.native(apis.RESET_OFFSETS, replace(reset, group=b"q", dry_run=True))
+    return ports.native(apis.SHARE_HEARTBEAT, replace(join, group=b"q"))
+
+
+@case(9, "Using or configuring a queue")
+async def kafka_share_group(ports):
+    await commit_native(ports)
+    join = share_groups.ShareGroupHeartbeatRequest("g", "w", 0, None, ["t"])
+    await ports.kafka(join, Code.GROUP_ID_NOT_FOUND)
+    await ports.kafka(share_groups.ShareGroupHeartbeatRequest("q", "w", 7), Code.UNKNOWN_MEMBER_ID)
+    start = share_groups.TopicStartOffsets("t", [share_groups.StartOffset(0, 0)])
+    await ports.kafka(share_groups.AlterShareGroupOffsetsRequest("g", [start]), Code.GROUP_ID_NOT_FOUND)
+    return ports.kafka(replace(join, group_id="q"))
+
+
+@case(10, "Restoring parked jobs")
+async def native_parked_jobs(ports):
+    start, state = encode_runs([], 1, 1, 0)
+    state = replace(state, pages=(encode_page(1, [Run(0, 1, due_ms=5)], 0),))
+    partition = offset.ResetPartition(ports.topic_id, 0, start, share=state)
+    request = offset.ResetOffsetsRequest(b"q", [partition], share=True)
+    await ports.native(
+        apis.RESET_OFFSETS, replace(request, partitions=[replace(partition, expected=7)]), e.OffsetConflict
+    )
+    await ports.native(apis.RESET_OFFSETS, replace(request, dry_run=True))
+    return ports.native(apis.RESET_OFFSETS, request)
+
+
+@pytest.mark.parametrize(("run", "level"), [pytest.param(c[0], c[3], id=c[0].__name__) for c in CASES])
+async def test_only_a_change_raises_the_level(tmp_path, run, level):
+    async with (
+        kafka_broker(tmp_path) as broker,
+        flyq.connect(broker.address) as client,
+        raw_client(broker.kafka_address) as raw,
+    ):
+        await client.admin.create_topics({"t": {"num_partitions": 2}})
+        host, _, port = broker.address.rpartition(":")
+        connection = await ClientConnection.open(host, int(port), client_id="test")
+        try:
+            ports = Ports(client, connection, raw, (await client.admin.describe_topics(["t"]))["t"])
+            if accepted := await run(ports):
+                ports.expected_level = level
+                await accepted
+        finally:
+            connection.close()
+
+
+def test_every_operation_of_the_upgrade_guide_has_a_case():
+    table = GUIDE.read_text().split("| Level | Operations |")[1].split("\n\n")[0]
+    rows = re.findall(r"^\| (\d+) \| (.*) \|$", re.sub(r"\[(.*?)\]\(.*?\)", r"\1", table), re.MULTILINE)
+    documented = [(int(level), operation) for level, row in rows for operation in row.split("; ")]
+    tested = {(level, words) for _, level, operations, _ in CASES for words in operations}
+    matches = {(entry, t) for entry in documented for t in tested if entry[0] == t[0] and entry[1].startswith(t[1])}
+    assert {entry for entry, _ in matches} == set(documented)
+    assert {t for _, t in matches} == tested
