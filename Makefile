@@ -5,6 +5,7 @@
 #   make test-pure        client, record and protocol tests without the accelerator
 #   make test-compiled    cluster, Kafka, upgrade, simulation and chaos tests on the compiled wheel
 #   make test-debian      the unit tests of make test on Debian 12's Python 3.11.2
+#   make test-released    a release's tests and examples on the current code     RELEASE=0.5.0 ARGS="-k words"
 #   make lint             ruff, mypy, and the checks of layers and style
 #   make docs             build the manual in build/manual; any warning fails
 #   make release          build and check the sdist, wheels, chart and image     PYTHONS="python3.12 ..." ARGS=--help
@@ -38,6 +39,7 @@ STEPS ?= 1500
 SECONDS ?= 60
 INPUTS ?=
 RUNS ?=
+RELEASE ?=
 BASE ?=
 HEAD ?=
 MINUTES ?= 10
@@ -61,7 +63,7 @@ FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 pyt
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
 .PHONY: demo test test-slow test-pure lint docs release kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions failover soak clean
-.PHONY: test-compiled compiled-wheel test-debian kafka-environments install-accelerator install-packages
+.PHONY: test-compiled compiled-wheel test-debian test-released kafka-environments install-accelerator install-packages
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
@@ -91,6 +93,9 @@ test-debian: $(VENV)/.installed-test
 	echo "import site; site.addsitedir('$(CURDIR)/$(VENV)/lib/python3.11/site-packages')" \
 		> $(VENV)/debian/lib/python3.11/site-packages/shared.pth
 	$(VENV)/debian/bin/python -m tests.run_all -m "not slow" tests/unit $(ARGS)
+
+test-released: $(VENV)/.installed-test
+	$(PY) -m tests.released --release "$(RELEASE)" $(ARGS)
 
 lint: $(VENV)/.installed-test
 	$(PY) -m pytest $(LINT) $(ARGS)

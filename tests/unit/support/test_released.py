@@ -1,0 +1,200 @@
+"""The logic of `make test-released`."""
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+import types
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+import flyq
+from flyq.gateway import authenticator
+from tests.compat.versions import RELEASES
+from tests.released import expected, suites, tree
+from tests.released.__main__ import find_release
+from tests.released.causes import Causes, bypassed_interface
+from tests.released.internals import Moves, Package, PublicNames
+from tests.support.commands import environment
+
+PUBLIC = PublicNames(["Use `flyq.sync.connect` or flyq.client.api.Client."])
+
+
+@pytest.mark.parametrize("text", ["0.5.0", "5fa5de5a", RELEASES["0.5.0"]])
+def test_a_version_or_commit_names_a_release(text):
+    assert find_release(text) == "0.5.0"
+
+
+def test_the_default_is_the_latest_release():
+    assert find_release("", {"0.9.0": "a", "0.10.0": "b"}) == "0.10.0"
+
+
+@pytest.mark.parametrize("text", ["0.5", "5", "main", "5fa5de5b"])
+def test_another_value_is_refused(text):
+    with pytest.raises(argparse.ArgumentTypeError, match=r"is not the version or commit .* 0\.5\.0 \(5fa5de5a\)"):
+        find_release(text)
+
+
+def test_suites_are_selected_in_each_layout():
+    selected = ["test_client_admin.py", "client/test_admin.py", "broker/", "broker/test_http_produce.py", "new/"]
+    others = ["test_backup.py", "backup/", "broker/test_damage.py", "test_micro_benchmarks.py"]
+    assert [file for file in selected + others if suites.runs_by_default(f"tests/integration/{file}")] == selected
+
+
+RELEASED = {
+    "flyq/app/plan.py": "def moved(): ...\ndef gone(): ...\nkept = twice = OK = 1",
+    "flyq/other.py": "def gone(): ...",
+    "flyq/sync/__init__.py": "def connect(): ...",
+}
+CURRENT = {
+    "flyq/app/plan.py": "kept = 1",
+    "flyq/offline/plan.py": "def moved(): ...\nOK = 1",
+    "flyq/other.py": "def gone(): ...\nOK = twice = 2",
+    "flyq/third.py": "def connect(): ...\ntwice = 3",
+    "flyq/sync/__init__.py": "",
+}
+MOVES = Moves(Package(RELEASED), Package(CURRENT), PUBLIC)
+
+
+def test_imports_follow_internal_names_and_keep_line_numbers():
+    source = "if x:\n    from flyq.app.plan import (\n        OK, gone as g, kept, moved,\n    )\nend"
+    imports = "from flyq.offline.plan import OK; from flyq.app.plan import kept; from flyq.offline.plan import moved"
+    assert MOVES.rewrite(source) == (f"if x:\n    {imports}\n\n\nend", {"g": "flyq.app.plan.gone"})
+
+
+def test_an_ambiguous_move_is_not_followed():
+    assert MOVES.rewrite("from flyq.app.plan import twice") == ("pass", {"twice": "flyq.app.plan.twice"})
+
+
+def test_a_public_import_is_never_changed():
+    assert MOVES.rewrite("from flyq.sync import connect") == ("from flyq.sync import connect", {})
+
+
+def cause(code, module="tests.test_old"):
+    names = {"__name__": module, "flyq": flyq, "internal": authenticator, "mock": mock, "types": types}
+    names |= {"patch": pytest.MonkeyPatch(), "Gateway": type("Gateway", (), {"__module__": "flyq.gateway.server"})}
+    with pytest.raises(Exception) as raised:
+        exec(compile(code, "/tree/tests/test_old.py", "exec"), names)
+    causes = Causes(Path("/tree"), PUBLIC, {"tests/test_old.py": {"Call": "flyq.sync.call.Call"}})
+    return causes.missing_internal(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("code", "name"),
+    [
+        ("Call()", "flyq.sync.call.Call"),
+        ("import flyq.gateway.gone", "flyq.gateway.gone"),
+        ("internal.gone", "flyq.gateway.authenticator.gone"),
+        ("patch.setattr(internal, 'gone', 1)", "flyq.gateway.authenticator.gone"),
+        ("mock.patch.object(internal, 'gone').start()", "flyq.gateway.authenticator.gone"),
+        ("Gateway().gone", "flyq.gateway.server.Gateway.gone"),
+        ("flyq.Client._gone", "flyq.client.api.Client._gone"),
+    ],
+)
+def test_a_missing_internal_name_leaves_a_test_out(code, name):
+    assert cause(code) == name
+
+
+def test_a_name_that_flyq_itself_misses_is_a_failure():
+    assert cause("internal.gone", module="flyq.client.api") is None
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "assert False",
+        "misspelled",
+        "import missing_package",
+        "flyq.Client.gone",
+        "flyq.Producer.gone",
+        "types.SimpleNamespace()._gone",
+        "None._gone",
+        "try:\n assert False\nfinally:\n Call()",
+        "try:\n Call()\nexcept NameError as error:\n found = error\nraise ExceptionGroup('', [found, ValueError()])",
+    ],
+)
+def test_other_failures_count(code):
+    assert cause(code) is None
+
+
+def reads_a_private_attribute(producer):
+    assert producer._inbox.size == 0
+
+
+def patches_a_module(monkeypatch):
+    monkeypatch.setattr(authenticator, "LIMIT", 1)
+
+
+def patches_a_path():
+    mock.patch("flyq.sync.background.current", None)
+
+
+def uses_only_interfaces(monkeypatch, record):
+    monkeypatch.setattr(sys, "argv", [authenticator.LIMIT, flyq.__version__, record._asdict()])
+    os._exit(0)
+
+
+@pytest.mark.parametrize(
+    ("function", "name"),
+    [
+        (reads_a_private_attribute, "producer._inbox"),
+        (patches_a_module, "authenticator.LIMIT"),
+        (patches_a_path, "flyq.sync.background.current"),
+        (uses_only_interfaces, None),
+    ],
+)
+def test_private_attributes_and_patches_are_internals(function, name):
+    assert bypassed_interface(function) == name
+
+
+def test_the_expected_failures_name_releases_and_results():
+    for entry in expected.read(expected.FILE.read_text()):
+        assert set(entry.releases) <= RELEASES.keys() and all((entry.releases, entry.tests))
+        assert entry.fails_with and entry.corrected
+
+
+OLD_TESTS = """
+def test_passes(): ...
+def test_internal(): Call()
+def test_internal_state(request): assert not request._pyfuncitem
+def test_corrected(): assert 1 == 2, "wrong result"
+def test_broken(): assert 1 == 2, "real break"
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("listed", "selection", "code", "output"),
+    [
+        ("corrected", "not broken", 0, "2 ran, of which 1 failed as expected; 4 left out"),
+        ("corrected", "", 1, "1 failed, 1 passed"),
+        ("corrected broken", "", 1, "fails in another way"),
+        ("corrected passes", "not broken", 1, "The test passes"),
+        ("corrected absent", "", 1, "test_absent, which was not collected"),
+        ("", "internal", 1, "No test ran"),
+    ],
+)
+def test_the_outcome_of_a_run(tmp_path, listed, selection, code, output):
+    files = {
+        "pytest.ini": "[pytest]\ntestpaths = old",
+        "old/test_a.py": OLD_TESTS,
+        "old/test_b.py": "Call()\ndef test_one(): ...\nasync def test_two(): ...",
+        tree.MISSING_NAMES: json.dumps({f"old/test_{x}.py": {"Call": "flyq.sync.call.Call"} for x in "ab"}),
+        "flyq/__init__.py": "__version__ = '2'",
+        "README.md": "",
+        "tests/compat/public_api.txt": "",
+        "tests/compat/public_types.txt": "",
+        "listed.toml": "[[failure]]\nreleases = ['1']\nfails_with = 'wrong result'\ncorrected = 'x'\n"
+        f"tests = {[f'old/test_a.py::test_{name}' for name in listed.split()]}",
+        "listing.py": "import pathlib, tests.released.expected as e; e.FILE = pathlib.Path('listed.toml')",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    command = [sys.executable, "-m", "pytest", "-p", "listing", "-p", "tests.released.plugin", "--release=1"]
+    variables = environment(PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    done = subprocess.run([*command, "-k", selection], cwd=tmp_path, env=variables, capture_output=True, text=True)
+    assert (done.returncode, output in done.stdout) == (code, True), done.stdout + done.stderr
