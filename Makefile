@@ -3,7 +3,8 @@
 #   make test             tests of every area                                    ARGS="-k words"
 #   make test-slow        all other tests, except those of make lint
 #   make test-pure        client, record and protocol tests without the accelerator
-#   make test-compiled    cluster, Kafka, upgrade, simulation and chaos tests on the compiled wheel
+#   make test-compiled    client, cluster, Kafka, upgrade, simulation and chaos tests on the compiled wheel
+#   make test-newest      the same on the newest Python; needs micromamba and FLYQ_TEST_PRIVILEGED=1
 #   make test-debian      the unit tests of make test on Debian 12's Python 3.11.2
 #   make test-released    a release's tests and examples on the current code     RELEASE=0.5.0 ARGS="-k words"
 #   make lint             ruff, mypy, and the checks of layers and style
@@ -63,7 +64,7 @@ FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 pyt
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
 .PHONY: demo test test-slow test-pure lint docs release kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions failover soak clean
-.PHONY: test-compiled compiled-wheel test-debian test-released kafka-environments install-accelerator install-packages
+.PHONY: test-compiled compiled-wheel test-newest newest-wheel test-debian test-released kafka-environments install-accelerator install-packages
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
@@ -86,6 +87,16 @@ compiled-wheel: $(VENV)/.installed-test
 
 test-compiled: $(VENV)/.installed-test
 	$(ON_WHEEL) -m tests.run_all -m compiled $$($(PY) -m tests.support.compiled) $(ARGS)
+
+# These have an environment of their own inside .venv, and share its programs from conda-forge.
+test-newest newest-wheel: export FLYQ_TEST_PROGRAMS ?= $(CURDIR)/$(VENV)/conda-programs
+ON_NEWEST = python=$$($(PY) -m tests.support.newest_python) && $(MAKE) VENV=$(VENV)/newest PYTHON=$$python
+
+newest-wheel: $(VENV)/.installed-test
+	$(ON_NEWEST) compiled-wheel
+
+test-newest: $(VENV)/.installed-test
+	$(ON_NEWEST) test-compiled
 
 # Its standard library has faults that 3.11.5 fixed. It uses the packages of .venv, which must also have Python 3.11.
 test-debian: $(VENV)/.installed-test

@@ -2,6 +2,7 @@
 
 import functools
 import inspect
+import pkgutil
 import re
 from pathlib import Path
 from unittest import mock
@@ -11,7 +12,7 @@ import pytest
 import flyq
 from flyq.host.compiled_modules import MODULES
 
-TESTS = (
+BROKER_TESTS = (
     "tests/chaos/test_chaos.py",
     "tests/chaos/test_scaling.py",
     "tests/compat/test_upgrade.py",
@@ -24,6 +25,19 @@ TESTS = (
     "tests/sim/test_transaction_log_crashes.py",
 )
 """These run on the compiled wheel, unless they use the `monkeypatch` fixture or are marked `interpreted`."""
+CLIENT_TESTS = (
+    "tests/conformance/handlers",
+    "tests/integration/cli/test_worker.py",
+    "tests/integration/cli/test_worker_environments.py",
+    "tests/integration/client",
+    "tests/integration/sync",
+    "tests/integration/tasks",
+    "tests/integration/worker",
+    "tests/unit/client",
+    "tests/unit/host/test_cached_reads.py",
+    "tests/unit/sync",
+)
+"""These run there too, unless they are marked `interpreted`. They may patch the client, which is not compiled."""
 PACKAGE = Path(flyq.__file__).parent
 
 
@@ -57,8 +71,9 @@ def is_ignored(target, name):
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
     for item in items:
-        patches = "monkeypatch" in getattr(item, "fixturenames", ()) or item.get_closest_marker("interpreted")
-        if item.nodeid.startswith(TESTS) and not patches:
+        uses_monkeypatch = "monkeypatch" in getattr(item, "fixturenames", ())
+        listed = CLIENT_TESTS if uses_monkeypatch else BROKER_TESTS + CLIENT_TESTS
+        if item.nodeid.startswith(listed) and not item.get_closest_marker("interpreted"):
             item.add_marker("compiled")
 
 
@@ -67,16 +82,31 @@ def pytest_runtest_protocol(item):
     """Check the patches of these tests on the source too, which needs no build."""
     if not item.get_closest_marker("compiled"):
         return (yield)
-    get_original = mock._patch.get_original
+    get_original, set_attribute = mock._patch.get_original, pytest.MonkeyPatch.setattr
 
-    def checked(patch):
-        if is_ignored(target := patch.getter(), patch.attribute):
-            pytest.fail(f"compiled code ignores a patch of {patch.attribute} in {target!r}; mark the test interpreted")
+    def checked_mock(patch):
+        _require_effect(patch.getter(), patch.attribute)
         return get_original(patch)
 
-    with mock.patch.object(mock._patch, "get_original", checked):
+    def checked_monkeypatch(patch, target, name, *arguments, **options):
+        if isinstance(target, str):
+            owner, _, attribute = target.rpartition(".")
+            _require_effect(pkgutil.resolve_name(owner), attribute)
+        else:
+            _require_effect(target, name)
+        return set_attribute(patch, target, name, *arguments, **options)
+
+    with (
+        mock.patch.object(pytest.MonkeyPatch, "setattr", checked_monkeypatch),
+        mock.patch.object(mock._patch, "get_original", checked_mock),
+    ):
         return (yield)
 
 
+def _require_effect(target, name):
+    if is_ignored(target, name):
+        pytest.fail(f"compiled code ignores a patch of {name} in {target!r}; mark the test interpreted")
+
+
 if __name__ == "__main__":
-    print(*TESTS)
+    print(*BROKER_TESTS, *CLIENT_TESTS)

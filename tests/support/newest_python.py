@@ -1,7 +1,10 @@
-"""A virtual environment of the newest Python, with FlyQ and its accelerator installed from a wheel."""
+"""The newest Python, from conda-forge. As a program, this installs it and prints its path."""
 
 import subprocess
+import sys
 from pathlib import Path
+
+import pytest
 
 from tests.support import conda
 from tests.support.commands import ROOT, environment
@@ -12,7 +15,9 @@ PACKAGES = ["pytest", "pytest-asyncio", "hypothesis", "opentelemetry-sdk", "djan
 
 
 def interpreter(build_once: BuildOnce) -> Path:
-    """Return the environment's Python. Skip the test unless privileged tests are enabled."""
+    """Return a Python that has FlyQ and Django 6. If none may be installed, skip the test."""
+    if sys.version_info >= (3, 12):
+        return Path(sys.executable)
     return build_once("newest-python", _install) / "bin/python"
 
 
@@ -21,3 +26,10 @@ def _install(directory: Path) -> None:
     subprocess.run([conda.program("python"), "-m", "venv", directory], env=env, check=True)
     pip = [directory / "bin/python", "-m", "pip", "install", "--quiet", "--no-compile"]
     subprocess.run([*pip, f"{ROOT}[fast]", *PACKAGES], cwd=directory, env=env, check=True)
+
+
+if __name__ == "__main__":
+    try:
+        print(conda.program("python"))
+    except (pytest.skip.Exception, pytest.fail.Exception) as error:
+        sys.exit(error.msg)

@@ -12,7 +12,6 @@ FIRST = (
     ONE_AT_A_TIME[0],
     "tests/sim/test_seeds.py",
     "tests/architecture/test_wheel.py",
-    "tests/compat/test_newest_python.py",
     "tests/compat/test_lowest_versions.py",
     "tests/integration/testing/test_examples.py",
 )

@@ -6,7 +6,7 @@ import pytest
 
 
 def allowed_reasons():
-    reasons = {"eager tasks need Python 3.12"}  # run by tests/compat/test_newest_python.py
+    reasons = {"eager tasks need Python 3.12"}  # run by `make test-newest`
     if os.environ.get("FLYQ_NO_EXTENSIONS") == "1":
         reasons |= {"needs the accelerator", "the accelerator is not in use"}  # run by `make test`
     return reasons

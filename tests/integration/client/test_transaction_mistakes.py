@@ -406,6 +406,7 @@ async def test_a_send_refused_in_a_thread_keeps_its_record_unfinished(
     with ThreadPoolExecutor(1) as pool, pytest.raises(e.UsageError, match="a record was not sent"):
         async with reader:
             await asyncio.wait_for(reader.run(handle, concurrency=1, **DEAD), HANG_SECONDS)
+    await asyncio.to_thread(producer.close)
     assert total(await client.admin.group_offsets("g")) <= first_refused
 
 
