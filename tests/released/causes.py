@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import ast
 import inspect
+import re
+import sys
 import textwrap
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType, ModuleType
@@ -15,6 +17,7 @@ from tests.released.internals import PublicNames, is_private
 
 _PATCHERS = ("_pytest.monkeypatch", "unittest.mock")
 _PATCH_CALLS = ("setattr", "patch", "patch.object")
+_PRIVATE_PATH = re.compile(r"flyq(\.\w+)*\._[^\W_]\w*")
 _NAMED_TUPLE_MEMBERS = ("_asdict", "_fields", "_make", "_replace")
 
 
@@ -67,19 +70,33 @@ class Causes:
 
 
 def bypassed_interface(test: Callable[..., object]) -> str | None:
-    """Return a private attribute that the test's own function uses, or a part of FlyQ that it patches.
+    """Return a private name that the test's own function uses, or a part of FlyQ that it patches.
 
     Unlike a missing name, these can change their meaning, so the test can fail in any way. Fixtures and helpers are not
     examined: nearly every test has one that uses internals.
     """
     test = inspect.unwrap(test)
-    for node in ast.walk(ast.parse(textwrap.dedent(inspect.getsource(test)))):
-        if name := _private_attribute(node, test.__globals__) or _patched_name(node, test.__globals__):
+    for node in _nodes(inspect.getsource(test)):
+        if name := _private_name(node, test.__globals__) or _patched_name(node, test.__globals__):
             return name
     return None
 
 
-def _private_attribute(node: ast.AST, names: Mapping[str, object]) -> str | None:
+def _nodes(source: str) -> Iterator[ast.AST]:
+    """Yield the nodes of `source`, and of each program that it has in a string."""
+    try:
+        module = ast.parse(textwrap.dedent(source))
+    except (SyntaxError, ValueError):  # other text
+        return
+    for node in ast.walk(module):
+        yield node
+        if _is_text(node) and "\n" in node.value:
+            yield from _nodes(node.value)
+
+
+def _private_name(node: ast.AST, names: Mapping[str, object]) -> str | None:
+    if _is_text(node) and _PRIVATE_PATH.fullmatch(node.value):
+        return node.value
     if not isinstance(node, ast.Attribute) or not is_private(node.attr) or node.attr in _NAMED_TUPLE_MEMBERS:
         return None
     module = _module_of(node.value, names)
@@ -95,7 +112,7 @@ def _patched_name(node: ast.AST, names: Mapping[str, object]) -> str | None:
     return ".".join(part.value if _is_text(part) else ast.unparse(part) for part in target)
 
 
-def _is_text(node: ast.expr) -> bool:
+def _is_text(node: ast.AST) -> bool:
     return isinstance(node, ast.Constant) and isinstance(node.value, str)
 
 
@@ -103,9 +120,13 @@ def _module_of(node: ast.expr, names: Mapping[str, object]) -> str:
     """Return the module that an expression starts from, or "" if it starts from a local variable."""
     if _is_text(node):
         return node.value
-    while isinstance(node, ast.Attribute):
+    while isinstance(node, ast.Attribute | ast.Subscript):
         node = node.value
-    value = names.get(node.id) if isinstance(node, ast.Name) else None
+    if not isinstance(node, ast.Name):
+        return ""
+    if node.id not in names:  # a program in a string has its own imports
+        return node.id if node.id in sys.stdlib_module_names else ""
+    value = names[node.id]
     return value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", "")
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import textwrap
 from collections.abc import Generator
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from tests.released import expected, suites, tree
 from tests.released.causes import Causes, bypassed_interface
 
 _LEFT_OUT = "needs the internal "
+_ERROR_CHARACTERS = 160
 _TEST_FUNCTION = re.compile(r"^ *(?:async )?def test_", re.MULTILINE)
 
 
@@ -69,9 +71,11 @@ class ReleasedRun:
             else:
                 report.outcome, report.wasxfail = "skipped", entry.corrected
         elif report.failed and call.excinfo:
-            name = self._causes.missing_internal(call.excinfo.value)
-            if name := name or (report.when == "call" and bypassed_interface(item.function)):
+            if name := self._causes.missing_internal(call.excinfo.value):
                 _leave_out(report, name)
+            elif report.when == "call" and (name := bypassed_interface(item.function)):
+                # The internal need not be the cause, so the reader gets the error too.
+                _leave_out(report, f"{name}; {textwrap.shorten(call.excinfo.exconly(), _ERROR_CHARACTERS)}")
         return report
 
     def pytest_collectreport(self, report: pytest.CollectReport | pytest.TestReport) -> None:

@@ -10,6 +10,7 @@ _OPERATIONS = re.compile(
     r"tests/integration/("
     r"(backup|bench|cluster|privileged|raft|replica|security|support)/"
     r"|broker/(?!test_http|$)"
+    r"|cli/test_kubernetes"
     r"|test_(\w*bench|backup|disaster_recovery|restore|soak)"
     r")"
 )

@@ -132,7 +132,16 @@ def patches_a_path():
     mock.patch("flyq.sync.background.current", None)
 
 
-def uses_only_interfaces(monkeypatch, record):
+def names_a_private_module():
+    assert "flyq._aliases" in sys.modules
+
+
+def runs_a_program(run):
+    run("client = connect()\nclient._background.stop()")
+
+
+def uses_only_interfaces(monkeypatch, record, run):
+    run("import threading\nthreading._shutdown()", stdin="not a\nprogram")
     monkeypatch.setattr(sys, "argv", [authenticator.LIMIT, flyq.__version__, record._asdict()])
     os._exit(0)
 
@@ -143,10 +152,12 @@ def uses_only_interfaces(monkeypatch, record):
         (reads_a_private_attribute, "producer._inbox"),
         (patches_a_module, "authenticator.LIMIT"),
         (patches_a_path, "flyq.sync.background.current"),
+        (names_a_private_module, "flyq._aliases"),
+        (runs_a_program, "client._background"),
         (uses_only_interfaces, None),
     ],
 )
-def test_private_attributes_and_patches_are_internals(function, name):
+def test_private_names_and_patches_are_internals(function, name):
     assert bypassed_interface(function) == name
 
 
