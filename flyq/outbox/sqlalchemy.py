@@ -73,7 +73,8 @@ def publish(
     """Store a record, which the relay publishes if the session's transaction commits.
 
     Args:
-        session: The session or connection that saves the data. A session is flushed first.
+        session: The session or connection that saves the data. A session is flushed first, unless the caller is
+            one of its flush hooks.
         topic: The topic name.
         value: The value. Text is encoded as UTF-8, here and in the key and headers.
         key: The key, which selects the partition.
@@ -82,8 +83,8 @@ def publish(
         value_serializer: The same for the value.
 
     Raises:
-        UsageError: The session is asynchronous or in autocommit mode, or it is unclear which database to use. The
-            session's commit raises this if the record and the data would commit separately.
+        UsageError: The session is asynchronous, a mock or in autocommit mode, or it is unclear which database to use.
+            The session's commit raises this if the record and the data would certainly commit separately.
         InvalidRecord: An argument has the wrong type, or a serializer failed.
     """
     _insert(session, new_columns(topic, value, key, headers, RecordSerializer.of(key_serializer, value_serializer)))
@@ -116,8 +117,9 @@ async def apublish(
     """
     from sqlalchemy.ext.asyncio import async_scoped_session  # needs greenlet, unlike the rest of this module
 
-    if isinstance(session, async_scoped_session):
+    if isinstance(session, async_scoped_session) and not _is_mock(session):
         session = session()
+    _refuse_mock(session, "apublish")
     if not hasattr(session, "run_sync"):
         raise UsageError(f"apublish() needs an AsyncSession or AsyncConnection, not {type(session).__name__}")
     serializer = RecordSerializer.of(key_serializer, value_serializer)
@@ -125,16 +127,31 @@ async def apublish(
 
 
 def _insert(session: object, columns: dict[str, Any]) -> None:
-    if isinstance(session, scoped_session):
+    if isinstance(session, scoped_session) and not _is_mock(session):
         session = session()
+    _refuse_mock(session, "publish")
     if isinstance(session, Session):
-        sessions.insert(session, _ROWS, columns)
+        # A proxy, such as Werkzeug's LocalProxy, passes for a session, but stands for another one in each request.
+        sessions.insert(getattr(session.get_transaction, "__self__", session), _ROWS, columns)
     elif isinstance(session, sa.Connection):
         sessions.require_transaction(session)
         session.execute(_ROWS.insert(), columns)
     else:
         raise UsageError(
             f"publish() needs a Session or Connection, not {type(session).__name__}; with asyncio, await apublish()"
+        )
+
+
+def _is_mock(session: object) -> bool:
+    """A mock with a `spec` passes `isinstance`. This also recognizes those of the `mock` package."""
+    return hasattr(type(session), "mock_add_spec")
+
+
+def _refuse_mock(session: object, function: str) -> None:
+    if _is_mock(session):
+        raise UsageError(
+            f"{function}() needs a real session or connection, not a mock; in a test, use a SQLite database, or patch "
+            f"{function} itself"
         )
 
 

@@ -10,7 +10,6 @@ from uuid import UUID, uuid4
 
 from asgiref.sync import sync_to_async
 from django import db
-from django.apps import apps as registry
 from django.db.models import Case, CharField, F, Func, Max, When
 from django.db.models.functions import Cast, Coalesce, Length
 from django.utils import timezone
@@ -18,6 +17,7 @@ from django.utils import timezone
 from flyq.client.serialization import RecordSerializer, Serializer
 from flyq.model.errors import UsageError
 from flyq.outbox import mysql
+from flyq.outbox.django.writing import in_transaction, objects, warn_if_data_may_be_elsewhere
 from flyq.outbox.rows import MAX_LISTED_KEY_BYTES, NOT_IN_TRANSACTION, Data, Headers, Row, RowInfo, new_columns
 from flyq.outbox.store import MAX_COUNTED_ROWS, Backlog, Scan, Store, describe_location
 from flyq.records.type_variables import K, V
@@ -53,13 +53,14 @@ def publish(
         UsageError: No transaction is open.
         InvalidRecord: An argument has the wrong type, or a serializer failed.
     """
-    connection = db.connections[using]
-    # Ignore the transactions of a TestCase, so that tests find a missing `atomic`.
-    in_test_only = connection.atomic_blocks and getattr(connection.atomic_blocks[-1], "_from_testcase", False)
-    if connection.get_autocommit() or in_test_only:
+    if not in_transaction(db.connections[using]):
         raise UsageError(f"{NOT_IN_TRANSACTION}; put both in `with transaction.atomic():`")
     serializer = RecordSerializer.of(key_serializer, value_serializer)
-    _objects("Record", using).create(**new_columns(topic, value, key, headers, serializer))
+    if using == db.DEFAULT_DB_ALIAS:  # any other alias is the caller's own choice
+        warn_if_data_may_be_elsewhere(
+            using, "if the data is there, pass that alias as `using` to atomic() and publish()"
+        )
+    objects("Record", using).create(**new_columns(topic, value, key, headers, serializer))
 
 
 class DjangoStore(Store):
@@ -84,7 +85,7 @@ class DjangoStore(Store):
         self._is_mysql = db.connections[using].vendor in mysql.VENDORS
 
     def identity(self) -> UUID:
-        token: UUID = _objects("Identity", self._using).get_or_create(id=1, defaults={"token": uuid4()})[0].token
+        token: UUID = objects("Identity", self._using).get_or_create(id=1, defaults={"token": uuid4()})[0].token
         return token
 
     def location(self) -> str:
@@ -155,11 +156,4 @@ class DjangoStore(Store):
         return await sync_to_async(method)(*arguments)
 
     def _rows(self) -> Any:
-        return _objects("Record", self._using).order_by("id")
-
-
-def _objects(model: str, using: str) -> Any:
-    """Look a model up late, because Django imports this module before it allows models to be imported."""
-    if not registry.is_installed(__name__):
-        raise UsageError(f"add {__name__!r} to INSTALLED_APPS, and run `manage.py migrate`")
-    return registry.get_model("flyq_outbox", model).objects.using(using)
+        return objects("Record", self._using).order_by("id")

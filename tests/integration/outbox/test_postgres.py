@@ -18,6 +18,7 @@ import httpx
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
 
 import flyq
 from flyq.cli.outbox.stores import open_store
@@ -27,7 +28,7 @@ from flyq.outbox import apublish_pending, publish_pending
 from flyq.outbox.relay import Relay
 from flyq.outbox.sqlalchemy import SqlAlchemyStore, add_tables, apublish, publish
 from tests.support.commands import ROOT, environment
-from tests.support.outbox import save, waiting
+from tests.support.outbox import execute, open_outbox, save, waiting
 from tests.support.pgbouncer import pgbouncer
 from tests.support.postgres import Postgres
 from tests.support.silent_proxy import SilentProxy
@@ -346,3 +347,37 @@ def test_the_django_example_handles_every_order_through_an_outage(postgres, flyq
             if name.endswith("orders"):
                 traces[trace_id].add(name)
     assert list(traces.values()) == [{"POST orders", "send orders", "process orders"}] * len(saved)
+
+
+@pytest.mark.parametrize("steps", ["copy publish", "publish copy", "publish"])
+def test_a_commit_is_refused_only_if_postgresql_confirms_that_the_row_has_no_data(engine, steps):
+    audit = sa.create_engine("sqlite://")
+    execute(engine, "CREATE TABLE prices (cents int)")
+    execute(audit, "CREATE TABLE entries (id)")
+    outcome = contextlib.nullcontext() if "copy" in steps else pytest.raises(UsageError, match="commit separately")
+    with outcome, Session(engine) as session, session.begin():
+        for step in steps.split():
+            if step == "publish":
+                publish(session, "prices", "imported")
+            else:
+                with session.connection().connection.cursor().copy("COPY prices FROM STDIN") as copy:
+                    copy.write_row([1])
+        session.execute(sa.text("INSERT INTO entries VALUES (1)"), bind_arguments={"bind": audit})
+    assert waiting(engine) == len(execute(audit, "SELECT * FROM entries")) == ("copy" in steps)
+    audit.dispose()
+
+
+@pytest.mark.parametrize("statement", ["SELECT 1", "SELECT 1 / 0", "INSERT INTO prices VALUES (1)"])
+def test_the_row_follows_only_a_write_that_preceded_the_first_publish(engine, statement, tmp_path):
+    primary = open_outbox(f"sqlite:///{tmp_path}/primary")
+    execute(engine, "CREATE TABLE prices (cents int)")
+
+    class Router(Session):
+        def get_bind(self, **_):
+            return primary if self._flushing else engine
+
+    with Router() as session, session.begin():
+        with contextlib.suppress(sa.exc.DataError):
+            session.execute(sa.text(statement))
+        publish(session, "prices", "1")
+    assert (waiting(engine), waiting(primary)) == ((1, 0) if "INSERT" in statement else (0, 1))

@@ -148,11 +148,60 @@ def test_a_read_from_the_replica_does_not_attract_the_record(engines, kind):
 
 def test_a_read_from_the_outboxs_database_does_not_count_as_data(engines):
     with pytest.raises(UsageError, match="separately"), sessionmaker(**KINDS["router by model"](*engines))() as session:
+        publish(session, "orders", "1")
         session.execute(sa.text("WITH t AS (SELECT replace ('a', 'a', 'b')) SELECT 'update t' FROM t"))
         session.scalar(sa.select(sa.func.count()).select_from(sa.table("orders")))
         session.add(Order())
-        publish(session, "orders", "1")
         session.commit()
+
+
+def test_a_connection_that_was_used_before_the_first_publish_is_only_reported(engines, caplog):
+    with sessionmaker(**KINDS["router by model"](*engines)).begin() as session:
+        session.execute(sa.text("SELECT 1"))
+        session.add(Order())
+        publish(session, "orders", "1")
+    assert "commit separately" in caplog.text
+
+
+def test_an_object_that_was_flushed_before_the_first_publish_is_data(engines):
+    with Session(**KINDS["binds by model"](*engines)) as session:
+        session.add(order := Order())
+        session.flush()
+        publish(session, "orders", str(order.id))
+        with pytest.raises(UsageError, match="commit separately"):
+            session.commit()
+
+
+@pytest.mark.parametrize("emits_begin", [False, True])
+def test_a_read_from_the_replica_is_not_reported(engines, emits_begin, caplog):
+    if emits_begin:
+        sa.event.listen(engines[1], "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+    with sessionmaker(**KINDS["router by flush"](*engines)).begin() as session:
+        session.get(Order, 1)
+        publish(session, "orders", "1")
+        session.add(Order())
+    assert (waiting(engines[0]), caplog.text) == (1, "")
+
+
+def test_a_refused_commit_leaves_nothing_on_the_pooled_connections(engines):
+    with Session(**KINDS["binds by model"](*engines)) as session:
+        publish(session, "orders", "1")
+        session.add(Order())
+        with pytest.raises(UsageError, match="commit separately"):
+            session.commit()
+    assert contents(*engines) == [(0, 0), (0, 0)]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("hook", ["before_flush", "after_flush", "after_flush_postexec", "before_commit"])
+def test_a_record_from_a_hook_is_routed_and_checked(engines, kind, hook):
+    session, (outcome, expected) = sessionmaker(**KINDS[kind](*engines))(), expect(kind, hook != "before_flush")
+    sa.event.listen(session, hook, lambda *_: publish(session, "orders", "1"), once=True)
+    if kind == "router with new engines" and "after" in hook:  # the flush's connection cannot be identified
+        outcome, expected = contextlib.nullcontext(), [(1, 1), (0, 0)]
+    with outcome, session.begin():
+        session.add(order := Order(id=1))
+    assert order and contents(*engines) == expected
 
 
 def test_the_record_follows_a_statement_that_a_router_takes_for_a_read(engines):
