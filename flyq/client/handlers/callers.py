@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, NoReturn
 
 from flyq.client.handlers.call import Call, Caller, current_call
+from flyq.client.handlers.contexts import CallerContext
 from flyq.client.handlers.failure import ExecutorFailed, Failed, assess, describe
 from flyq.client.handlers.remote_producer import ProducerServer, RemoteProducer, Request
 from flyq.client.handlers.settings import RunSettings
@@ -88,11 +89,9 @@ class ThreadCaller:
             server, loop = ProducerServer(producer), asyncio.get_running_loop()
             producer = RemoteProducer(partial(_request_from_thread, server, loop, copy_context(), call))
         record = None if self._decodes_in_thread else self._decode(call)
-        work = partial(self._spans.bind(self._in_thread), call, record, producer, stop_current_run.get())
-        # The producer of an exactly-once run finds the attempt in a context variable.
-        is_exactly_once = self._settings.exactly_once is not None
+        work = partial(self._spans.bind(self._in_thread), call, record, producer, CallerContext.current())
         call.is_queued, call.lock = True, threading.Lock()
-        return await _submit(self._executor, call, partial(copy_context().run, work) if is_exactly_once else work)
+        return await _submit(self._executor, call, work)
 
     def _decode(self, call: Call) -> AnyRecord:
         if (deserializer := self._settings.deserializer) is None:
@@ -106,35 +105,34 @@ class ThreadCaller:
         finally:
             self._decoding.release()
 
-    def _in_thread(self, call: Call, record: AnyRecord | None, producer: Any, stop_run: Any) -> Any:
+    def _in_thread(self, call: Call, record: AnyRecord | None, producer: Any, caller: CallerContext) -> Any:
         if call.is_abandoned:  # the run has ended
             return None
         call.thread, call.started, call.is_queued = threading.get_ident(), boot_time(), False
-        tokens = current_call.set(call), stop_current_run.set(stop_run)
+        context = caller.for_this_thread()
+        context.run(current_call.set, call)
         try:
-            return self._call_series(call, record, producer)
+            return self._call_series(call, record, producer, context)
         except BaseException as error:
             if os.getpid() != self._pid:
                 exit_fork(error)
             return Failed(assess(error, call, self._settings.retry))
-        finally:
-            current_call.reset(tokens[0])
-            stop_current_run.reset(tokens[1])
 
-    def _call_series(self, call: Call, decoded: AnyRecord | None, producer: Any) -> Any:
+    def _call_series(self, call: Call, decoded: AnyRecord | None, producer: Any, context: Context) -> Any:
         deadline, take_next = call.started + _SERIES_SECONDS, self._take_next
         is_raw = self._settings.deserializer is None
         while True:
-            record = call.record if is_raw else self._decode(call) if decoded is None else decoded
+            run = context.copy().run
+            record = call.record if is_raw else run(self._decode, call) if decoded is None else decoded
             if call.is_abandoned:
                 return None
-            result = self._handler(record) if producer is None else self._handler(record, producer=producer)
+            result = run(self._handler, record) if producer is None else run(self._handler, record, producer=producer)
             if os.getpid() != self._pid:
                 exit_fork(None)
             if result is not None and inspect.iscoroutine(result):
                 return result
             if type(producer) is RemoteProducer:
-                producer.run_callbacks()
+                run(producer.run_callbacks)
             if take_next is None or call.started >= deadline or not take_next(call):
                 return None
 
@@ -157,7 +155,8 @@ def executor_caller(handler: Callable[..., Any], settings: RunSettings, spans: A
     async def call_handler(call: Call) -> Any:
         assert settings.executor is not None
         record = call.record if settings.deserializer is None else settings.deserializer.deserialize(call.record)
-        work = partial(_call_and_capture, os.getpid(), spans.bind(handler), Call(record, call.number, call.limit))
+        attempt = partial(_call_and_capture, os.getpid(), spans.bind(handler), Call(record, call.number, call.limit))
+        work = partial(_call_in_context, CallerContext.current(), attempt)
         if isinstance(outcome := await _submit(settings.executor, call, work), BaseException):
             raise Failed(assess(outcome, call, settings.retry))
         return outcome
@@ -165,18 +164,21 @@ def executor_caller(handler: Callable[..., Any], settings: RunSettings, spans: A
     return call_handler
 
 
+def _call_in_context(caller: CallerContext, function: Callable[[], Any]) -> Any:
+    return caller.for_this_thread().run(function)
+
+
 def _call_and_capture(caller_pid: int, handler: Callable[..., Any], call: Call) -> Any:
     """Return any exception, so that it is not mistaken for a failure of the executor."""
-    tokens = current_call.set(call), stop_current_run.set(call.lose_output)
+    current_call.set(call)
+    if stop_current_run.get() is None:  # the run is in another process
+        stop_current_run.set(call.lose_output)
     try:
         result = handler(call.record)
         if call.lost_output is not None:
             raise call.lost_output
     except BaseException as error:
         return error if os.getpid() == caller_pid else _picklable(error)
-    finally:
-        current_call.reset(tokens[0])
-        stop_current_run.reset(tokens[1])
     return result if inspect.iscoroutine(result) else None
 
 

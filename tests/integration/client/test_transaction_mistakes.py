@@ -422,7 +422,7 @@ def test_a_refused_send_stops_a_run_in_any_executor(blocking: sync.Client) -> No
     with (
         blocking.producer(transactional_id="p") as producer,
         blocking.consumer("in", **GROUP) as consumer,
-        pytest.raises(e.HandlerFailed, match="a record was not sent"),
+        pytest.raises(e.UsageError, match="a record was not sent"),
         sync.timeout(HANG_SECONDS),
     ):
         consumer.run(partial(send_and_ignore, producer), executor=OwnExecutor(), **DEAD)

@@ -471,7 +471,8 @@ def test_sys_exit_in_a_forked_child(client: sync.Client, topic: str, program: Pr
     """The child ends as any program does; its parent's records are neither lost nor sent twice."""
     running = program(
         """
-import os
+import os, warnings
+warnings.filterwarnings("ignore", ".*multi-threaded", DeprecationWarning)  # Python 3.12 warns of any such fork
 client = flyq.sync.connect(address)
 producer = client.producer(linger_ms=60_000)
 for number in range(100):
