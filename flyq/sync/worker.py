@@ -69,7 +69,14 @@ class Worker(Generic[K, V]):
         self._run("starting the worker", self._start.join, self._inner.start)
         self._inner._check_open()
 
+    pause = in_loop(AsyncWorker.pause)
+    resume = in_loop(AsyncWorker.resume)
     stats = in_loop(AsyncWorker.stats)
+
+    @property
+    @same_doc(AsyncWorker.is_paused)
+    def is_paused(self) -> bool:
+        return self._inner.is_paused
 
     @same_doc(AsyncWorker.aclose)
     def close(self) -> None:

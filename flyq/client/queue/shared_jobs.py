@@ -78,6 +78,15 @@ class SharedJobs:
         with self._lock:
             self._jobs.pause()
 
+    @property
+    def is_suspended(self) -> bool:
+        return self._jobs.is_suspended
+
+    def set_suspended(self, is_suspended: bool) -> None:
+        with self._lock:
+            self._jobs.set_suspended(is_suspended)
+        self._wake_driver()
+
     def set_free(self, free: int) -> None:
         """Set the number of idle handlers."""
         with self._lock:

@@ -181,6 +181,22 @@ class Worker(Generic[K, V]):
         if self._runner is not None:
             raise UsageError("run() is already active on this worker")
 
+    def pause(self) -> None:
+        """Start no further job until `resume` is called, in `run` or in iteration.
+
+        Running jobs finish, and prefetched ones return to the queue without using an attempt. Schedules continue.
+        """
+        self._jobs.set_suspended(True)
+
+    def resume(self) -> None:
+        """Take jobs again after `pause`."""
+        self._jobs.set_suspended(False)
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether `pause` is in effect."""
+        return self._jobs.is_suspended
+
     def stats(self) -> dict[str, int]:
         """Count this worker's jobs.
 
