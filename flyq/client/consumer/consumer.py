@@ -319,6 +319,9 @@ class Consumer(Generic[K, V]):
     def pause(self, *partitions: TopicPartition) -> None:
         """Stop returning records from partitions until `resume` is called.
 
+        In `run`, calls in progress finish, and no other record of these partitions starts. Retries wait too, unless a
+        handler called this method.
+
         Args:
             *partitions: The default is all assigned partitions.
 
@@ -326,11 +329,13 @@ class Consumer(Generic[K, V]):
             UsageError: A partition is not assigned to this consumer.
         """
         fetcher = self._require_fetcher()
-        for state in self._states(partitions):
+        states = self._states(partitions)
+        for state in states:
             state.paused = True
             if self._is_partly_consumed(state):
                 fetcher.state.refetch(state)  # discard the decoded records; they are fetched again after `resume`
         fetcher.changed()
+        self._on_paused(states)
 
     @checked
     def resume(self, *partitions: TopicPartition) -> None:
@@ -342,9 +347,17 @@ class Consumer(Generic[K, V]):
         Raises:
             UsageError: A partition is not assigned to this consumer.
         """
-        for state in self._states(partitions):
+        states = self._states(partitions)
+        for state in states:
             state.paused = False
         self._require_fetcher().changed()
+        self._on_resumed(states)
+
+    def _on_paused(self, states: list[PartitionState]) -> None:
+        """A hook for subclasses that keep polled records."""
+
+    def _on_resumed(self, states: list[PartitionState]) -> None:
+        """See `_on_paused`."""
 
     def paused(self) -> frozenset[TopicPartition]:
         """Return the paused partitions."""

@@ -43,7 +43,7 @@ class Item(msgspec.Struct, eq=False):
         attempts: The number of attempts that have begun.
         running_since: When it last entered `RUNNING`, on the session's clock.
         letter_error: Why its dead letter could not be written.
-        successor: The task that took the record over from one that waits for a hung handler.
+        successor: The task that took the record over for a retry, or from one that waits for a hung handler.
     """
 
     owned: AssignedPartition
