@@ -117,9 +117,8 @@ async def apublish(
     """
     from sqlalchemy.ext.asyncio import async_scoped_session  # needs greenlet, unlike the rest of this module
 
-    if isinstance(session, async_scoped_session) and not _is_mock(session):
+    if isinstance(session, async_scoped_session):
         session = session()
-    _refuse_mock(session, "apublish")
     if not hasattr(session, "run_sync"):
         raise UsageError(f"apublish() needs an AsyncSession or AsyncConnection, not {type(session).__name__}")
     serializer = RecordSerializer.of(key_serializer, value_serializer)
@@ -127,9 +126,13 @@ async def apublish(
 
 
 def _insert(session: object, columns: dict[str, Any]) -> None:
-    if isinstance(session, scoped_session) and not _is_mock(session):
+    if hasattr(type(session), "mock_add_spec"):  # a mock with a `spec` passes `isinstance`
+        raise UsageError(
+            "publish() needs a real session or connection, not a mock; in a test, use a SQLite database, or patch "
+            "publish itself"
+        )
+    if isinstance(session, scoped_session):
         session = session()
-    _refuse_mock(session, "publish")
     if isinstance(session, Session):
         # A proxy, such as Werkzeug's LocalProxy, passes for a session, but stands for another one in each request.
         sessions.insert(getattr(session.get_transaction, "__self__", session), _ROWS, columns)
@@ -139,19 +142,6 @@ def _insert(session: object, columns: dict[str, Any]) -> None:
     else:
         raise UsageError(
             f"publish() needs a Session or Connection, not {type(session).__name__}; with asyncio, await apublish()"
-        )
-
-
-def _is_mock(session: object) -> bool:
-    """A mock with a `spec` passes `isinstance`. This also recognizes those of the `mock` package."""
-    return hasattr(type(session), "mock_add_spec")
-
-
-def _refuse_mock(session: object, function: str) -> None:
-    if _is_mock(session):
-        raise UsageError(
-            f"{function}() needs a real session or connection, not a mock; in a test, use a SQLite database, or patch "
-            f"{function} itself"
         )
 
 

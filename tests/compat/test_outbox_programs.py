@@ -105,14 +105,18 @@ SPECS = [None, Session, scoped_session, sa.Connection, AsyncSession, async_scope
 
 @pytest.mark.parametrize("kind", [mock.Mock, mock.MagicMock, mock.AsyncMock, mock.NonCallableMock])
 @pytest.mark.parametrize("spec", SPECS)
-async def test_a_mock_is_refused(kind, spec):
+def test_a_mock_is_refused(kind, spec):
     session = kind(spec=spec)
     if spec is Session:  # ends a regression before it takes all memory
         session.flush.side_effect = session.get_transaction.side_effect = AssertionError
     with pytest.raises(UsageError, match=r"^publish\(\) needs a real session or connection, not a mock"):
         publish(session, "prices", "1")
-    with pytest.raises(UsageError, match=r"^apublish\(\) needs a real session or connection, not a mock"):
-        await apublish(session, "prices", "1")
+
+
+@pytest.mark.parametrize("spec", [None, AsyncSession, AsyncConnection])
+async def test_an_asynchronous_mock_is_accepted(spec):
+    await apublish(session := mock.AsyncMock(spec=spec), "prices", "1")
+    session.run_sync.assert_awaited_once()
 
 
 STORED = "an outbox row is stored in the database 'default', but"
