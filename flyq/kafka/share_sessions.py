@@ -11,6 +11,7 @@ from typing import NamedTuple, TypeAlias
 import msgspec
 
 from flyq.kafka.errors import Code
+from flyq.kafka.share_pace import SharePace
 from flyq.kafka.tables.share_fetch import CLOSE_SESSION, OPEN_SESSION
 from flyq.model.messages.share import SessionLocks
 
@@ -46,6 +47,7 @@ class ShareSession(msgspec.Struct, eq=False):
     locks: SessionLocks
     epoch: int = 1
     partitions: set[WirePartition] = set()
+    pace: SharePace = msgspec.field(default_factory=SharePace)
 
 
 class ShareSessions:

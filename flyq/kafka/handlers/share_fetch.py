@@ -146,6 +146,7 @@ class _Exchange:
     ) -> None:
         sessions = self._call.broker.share_sessions
         partitions = self._acknowledged_partitions(request.topics, request.is_renew_ack)
+        self._session.pace.acknowledged(partitions, asyncio.get_running_loop().time())
         # The task starts once the acknowledgements have freed their locks, and reads while they are being stored.
         fetching = None if fetch is None else asyncio.create_task(self._fetch(fetch))
         try:
@@ -215,10 +216,11 @@ class _Exchange:
                 self._set_fetched(key, error.code, error.message)
         waits = 0 < len(partitions) == len(session.partitions)
         is_strict = request.share_acquire_mode == _RECORD_LIMIT_MODE
+        whole_batches = not is_strict and session.pace.completes_batch(request.max_records)
         message = s.KafkaShareFetchRequest(
             session.key.group, session.key.member, partitions, request.max_records,
             max(0, request.max_wait_ms) if waits else 0, request.max_bytes, (MAGIC_KAFKA,), session=session.locks,
-            serial=self._call.session.is_librdkafka or is_strict, whole_batches=not is_strict,
+            serial=self._call.session.is_librdkafka or is_strict, whole_batches=whole_batches,
         )  # fmt: skip
         try:
             reply = await self._execute(message)
@@ -231,6 +233,7 @@ class _Exchange:
             for partition in partitions:
                 self._set_fetched(self._key(partition), error.code, error.message)
         else:
+            session.pace.delivered(reply.message.partitions, self.lock_ms, asyncio.get_running_loop().time())
             payload = iter(reply.payload)
             for found in reply.message.partitions:
                 result = self._set_fetched(self._key(found), found.error, found.message)
