@@ -1,4 +1,4 @@
-"""Which build of FlyQ runs. This is decided once, when `flyq` is imported.
+"""Which modules of FlyQ run. The build is chosen once, when `flyq` is imported, and each module runs once.
 
 A compiled wheel has an extension beside the source of each module in `flyq/host/compiled_modules.py`, and Python
 prefers the extension. `FLYQ_NO_EXTENSIONS=1` reverses that preference for the whole package, because compiled modules
@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import sys
 from importlib import machinery
+from types import ModuleType
 
 _PACKAGE = os.path.dirname(__file__)
 _LIBRARY = os.path.join(os.path.dirname(_PACKAGE), f"flyq_core__mypyc{machinery.EXTENSION_SUFFIXES[0]}")
@@ -17,6 +18,73 @@ _LIBRARY = os.path.join(os.path.dirname(_PACKAGE), f"flyq_core__mypyc{machinery.
 NO_EXTENSIONS = os.environ.get("FLYQ_NO_EXTENSIONS", "") not in ("", "0")
 _HAS_CORE = os.path.exists(_LIBRARY)
 COMPILED_CORE = _HAS_CORE and not NO_EXTENSIONS
+
+_INTEGRATIONS = frozenset((
+    "flyq.cli.outbox", "flyq.client.backup.object_storage", "flyq.client.tracing.spans", "flyq.host.green_loop",
+    "flyq.outbox", "flyq.tasks", "flyq.testing.container", "flyq.worker.django_support",
+))  # fmt: skip
+"""These use the classes of the application's libraries, so they must run again when those libraries do."""
+_DEPENDENCIES = sys.stdlib_module_names | {"msgspec"}
+"""FlyQ exchanges these packages' objects with the application, so both must use the same copy."""
+
+
+def _loaded_modules(package: ModuleType) -> dict[str, ModuleType]:
+    """Return a package and its imported submodules, which remain its attributes even if `sys.modules` loses them."""
+    found = {package.__name__: package}
+    for attribute, value in vars(package).copy().items():
+        name = f"{package.__name__}.{attribute}"
+        if type(value) is ModuleType and value.__name__ == name and name not in _INTEGRATIONS:
+            found |= _loaded_modules(value)
+    return found
+
+
+class ModuleRestorer:
+    """Import hook that puts FlyQ's modules back into `sys.modules`, instead of running them a second time.
+
+    `mock.patch.dict(sys.modules)` and coverage.py remove the modules that were imported while they were active. An
+    extension cannot run again, so it would keep the old classes, and reject instances of the new ones.
+    """
+
+    def __init__(self, package: ModuleType) -> None:
+        self._package = package
+        self._seen: dict[str, ModuleType] = {}
+        """The contents of `sys.modules` whenever a module of FlyQ was imported."""
+
+    def find_spec(self, name: str, path: object, target: object = None) -> machinery.ModuleSpec | None:
+        if name.partition(".")[0] == "flyq":
+            self._seen.update(sys.modules)
+            parent, _, attribute = name.rpartition(".")
+            was_loaded = not parent or attribute in getattr(sys.modules.get(parent), "__dict__", ())
+        else:
+            was_loaded = name in self._seen
+        removed = self._removed_modules() if was_loaded and target is None else {}
+        if (module := removed.get(name)) is None or module.__spec__ is None:
+            return None
+        # The type error arises because this class does not inherit importlib.abc.Loader, which is slow to import.
+        spec = machinery.ModuleSpec(name, self, origin=module.__spec__.origin)  # type: ignore[arg-type]
+        spec.submodule_search_locations = module.__spec__.submodule_search_locations
+        spec.loader_state = removed
+        return spec
+
+    def create_module(self, spec: machinery.ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        assert module.__spec__ is not None
+        # Restore all at once, because msgspec and dataclasses look a class's module up without importing it.
+        sys.modules.update(module.__spec__.loader_state)
+
+    def _removed_modules(self) -> dict[str, ModuleType]:
+        """Return the modules to restore. Unless one of FlyQ's is among them, other imports are left alone."""
+        own = _loaded_modules(self._package)
+        if all(name in sys.modules for name in own):
+            return {}
+        dependencies = {
+            name: module
+            for name, module in self._seen.copy().items()
+            if name.partition(".")[0] in _DEPENDENCIES and type(module) is ModuleType and module.__spec__ is not None
+        }
+        return {name: module for name, module in (dependencies | own).items() if name not in sys.modules}
 
 
 def _source_first(directory: str) -> machinery.FileFinder:
@@ -30,7 +98,8 @@ def _source_first(directory: str) -> machinery.FileFinder:
 
 
 def select_modules() -> None:
-    """Make later imports load the selected build."""
+    """Make later imports load the selected build, once."""
+    sys.meta_path.insert(0, ModuleRestorer(sys.modules["flyq"]))
     if _HAS_CORE and NO_EXTENSIONS:
         # Unlike a finder in `sys.meta_path`, this also applies under import hooks that search the path themselves.
         sys.path_hooks.insert(0, _source_first)

@@ -36,6 +36,15 @@ class SystemClock:
     """The machine's clock."""
 
     def wall_ms(self) -> int:
-        return time.time_ns() // 1_000_000
+        # An application's tests may mock this function, also for a broker's thread. Compiled code needs an int.
+        try:
+            now: object = time.time_ns()
+            if type(now) is int:
+                return now // 1_000_000
+            if isinstance(now, int | float):
+                return int(now) // 1_000_000
+        except Exception:  # noqa: S110  # such as a mock that has run out of values
+            pass
+        return time.clock_gettime_ns(time.CLOCK_REALTIME) // 1_000_000
 
     monotonic = staticmethod(boot_time)

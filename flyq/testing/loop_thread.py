@@ -10,10 +10,18 @@ from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Generic, TypeVar
 
+from flyq.host.clock import boot_time
 from flyq.model.errors import UsageError
 
 S = TypeVar("S")
 T = TypeVar("T")
+
+
+class _EventLoop(asyncio.SelectorEventLoop):
+    """Ignores the application's event loop policy, and runs its timers while a test mocks `time.monotonic`."""
+
+    def time(self) -> float:
+        return boot_time()
 
 
 class LoopThread(Generic[S]):
@@ -66,7 +74,7 @@ class LoopThread(Generic[S]):
         for future in (self._started, self._stopped):
             future.set_running_or_notify_cancel()  # so that cancelling a task that awaits the future leaves it intact
         self._stop = asyncio.Event()
-        loop = asyncio.SelectorEventLoop()  # independent of the application's event loop policy
+        loop = _EventLoop()
         self._task = loop.create_task(self._serve())
         self._thread = threading.Thread(target=self._run, args=(self._task,), name="flyq-testing", daemon=True)
         self._thread.start()

@@ -23,6 +23,8 @@ BROKER_TESTS = (
     "tests/sim/test_seeds.py",
     "tests/sim/test_storage_crashes.py",
     "tests/sim/test_transaction_log_crashes.py",
+    "tests/compat/test_fixture_under_test_tools.py",
+    "tests/compat/test_share_polls.py",
 )
 """These run on the compiled wheel, unless they use the `monkeypatch` fixture or are marked `interpreted`."""
 CLIENT_TESTS = (

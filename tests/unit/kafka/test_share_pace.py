@@ -12,7 +12,9 @@ def deliver(pace, first, count, now=0.0, lock_ms=30_000):
 
 
 def acknowledge(pace, first, count, now, action=s.ACCEPT, partition=0):
-    pace.acknowledged([s.AcknowledgedPartition(7, partition, [s.Acknowledgement(first, first + count - 1, action)])], now)
+    pace.acknowledged(
+        [s.AcknowledgedPartition(7, partition, [s.Acknowledgement(first, first + count - 1, action)])], now
+    )
 
 
 def after_poll(count, seconds, action=s.ACCEPT, lock_ms=30_000):
