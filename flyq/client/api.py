@@ -13,6 +13,7 @@ from typing import Any, Unpack, overload
 
 from flyq.client.admin.admin import Admin
 from flyq.client.arguments import check_listener, checked, to_ms, topic_names
+from flyq.client.closing import Run, start_closing, wait_until_closed
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection, Connector
@@ -81,6 +82,7 @@ class Client:
         self._heartbeats = Heartbeats(self._cluster_for_heartbeats, SystemClock().monotonic)
         self._retentions = Retentions()
         self._closed = False
+        self._closing: asyncio.Task[None] | None = None
 
     def _cluster_for_heartbeats(self, events: Notifier) -> Cluster:
         """Create a second `Cluster`, with its own connections. Called in the heartbeat thread."""
@@ -97,7 +99,7 @@ class Client:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self.aclose()
+        await wait_until_closed(self._begin_closing(), self._runs())
 
     async def start(self) -> None:
         """Connect to the cluster. `async with` calls this.
@@ -122,19 +124,46 @@ class Client:
             raise
 
     async def aclose(self) -> None:
-        """Close consumers, flush and close producers, then disconnect. Each step may take `close_timeout_ms`."""
+        """Close consumers, flush and close producers, then disconnect. Each step may take `close_timeout_ms`.
+
+        In a handler of `run`, this only begins closing, and `run` returns once the client is closed.
+        If a timeout or another first cancellation interrupts this call, the client disconnects at once.
+        """
+        closing, caller = self._begin_closing(), asyncio.current_task()
+        was_cancelled = caller is not None and caller.cancelling()
+        try:
+            await wait_until_closed(closing, self._runs())
+        except asyncio.CancelledError:
+            if not was_cancelled:
+                closing.cancel()
+                await wait_until_closed(closing)
+            raise
+
+    def _runs(self) -> list[Run | None]:
+        in_groups = (each for each in self._consumers if isinstance(each, GroupConsumer))
+        return [*(each._runner for each in in_groups), *(each._runner for each in self._workers)]
+
+    def _begin_closing(self) -> asyncio.Task[None]:
         if self._cluster is not None:
             self._cluster.check_loop()
         self._closed = True
+        # An earlier task may have been cancelled, or have ended before `start` connected.
+        if self._closing is None or self._closing.done():
+            self._closing = start_closing(self._close(), "flyq-close-client")
+        return self._closing
+
+    async def _close(self) -> None:
         try:
             await asyncio.gather(
                 *(consumer.aclose() for consumer in self._consumers), *(worker.aclose() for worker in self._workers)
             )
             await asyncio.gather(*(producer.aclose() for producer in self._producers))
         finally:
-            await self._heartbeats.aclose()
-            if self._cluster is not None:
-                await self._cluster.aclose()
+            try:
+                await self._heartbeats.aclose()
+            finally:
+                if self._cluster is not None:
+                    await self._cluster.aclose()
 
     @property
     def admin(self) -> Admin:
@@ -346,7 +375,7 @@ class Client:
             consumer = GroupConsumer(
                 cluster, settings, names, assigned, group, self._heartbeats, listener, deserializer, discovery
             )
-        self._consumers = [c for c in self._consumers if not c.is_closed]
+        self._consumers = [c for c in self._consumers if not c._has_ended]
         self._consumers.append(consumer)
         return consumer
 

@@ -109,6 +109,7 @@ class Client:
         """Flush and close producers, close consumers, then disconnect. Each step may take `close_timeout_ms`.
 
         Workers, and consumers in `run`, close first, so that their handlers can still send.
+        In such a handler, this only begins closing, and `run` returns once the client is closed.
         A forked child closes only the connections that it opened.
         """
         self._closed = True

@@ -93,6 +93,7 @@ class Consumer(Generic[K, V]):
         """Stop reading. A group consumer makes its final automatic commit and leaves within `close_timeout_ms`.
 
         If `run` is active with a `shutdown_timeout_ms` above the default, its handlers get that time first.
+        In one of those handlers, this only begins closing, and `run` returns once the consumer is closed.
         Iteration in another thread ends, and other calls in progress raise `ClientClosed`. In a forked child, this does
         nothing to an inherited consumer.
         """

@@ -194,6 +194,11 @@ class Consumer(Generic[K, V]):
         """Whether the consumer is closed."""
         return self._closed
 
+    @property
+    def _has_ended(self) -> bool:
+        """Whether closing has finished."""
+        return self._closed
+
     # -- assignment and positions -------------------------------------------------------------------------
 
     @checked

@@ -12,6 +12,7 @@ from contextvars import copy_context
 from typing import Any
 
 from flyq.client import tracing
+from flyq.client.closing import start_closing, wait_until_closed
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import Notifier, log
 from flyq.client.handlers.attempts import CLEANUP_SECONDS, Attempts
@@ -31,6 +32,8 @@ from flyq.model.errors import ClientClosed, FlyqError, HandlerFailed, UsageError
 
 _MAX_NAMED_RECORDS = 100
 _CHECK_SECONDS = 0.5
+_HAND_OVER_SECONDS = 1.0
+"""How long a task that a handler has started waits for the handlers when it closes their reader."""
 _MIN_HUNG_SECONDS = 60.0
 """A run that nothing restarts waits for hung handlers for another time limit, and at least this long."""
 
@@ -79,6 +82,8 @@ class HandlerRun(ABC):
         self._context.run(current_call.set, None)
         self._stopping = asyncio.Event()
         self._ended = asyncio.Event()
+        self._closing_tasks: set[asyncio.Task[None]] = set()
+        """Those for which handlers could not wait. `run` does, because the program may end once it returns."""
         self._error: BaseException | None = None
         self._aborting = False
         self._default_executor = DefaultExecutor() if self._is_supervised else None
@@ -131,18 +136,20 @@ class HandlerRun(ABC):
         finally:
             stopping.cancel()
             poll_task.cancel()
-            end = self._loop.create_task(self._finish(poll_task), name="flyq-run-end")
+            end = start_closing(self._finish(poll_task), "flyq-run-end")
             try:
-                await asyncio.shield(end)
+                await wait_until_closed(end)
             except asyncio.CancelledError:
                 self._abort()  # handlers must not outlive the run: the next run may handle the same keys
-                await asyncio.shield(end)
+                await wait_until_closed(end)
                 raise
             finally:
                 checks.cancel()
                 active_runs.discard(self)
                 if remove_sigterm_handler is not None:
                     remove_sigterm_handler()
+            while self._closing_tasks:
+                await wait_until_closed(self._closing_tasks.pop())
         if self._error is not None:
             raise self._error
 
@@ -153,6 +160,24 @@ class HandlerRun(ABC):
     def is_called_by_handler(self) -> bool:
         """Whether the caller is one of this run's handlers, or a task that one of them started."""
         return stop_current_run.get() == self._on_lost_output
+
+    async def hand_over(self, closing: asyncio.Task[None]) -> bool:
+        """Return whether the run waits for `closing` instead of the caller, because a handler waits for the caller."""
+        if not self.is_called_by_handler() or self._ended.is_set():
+            return False
+        self._stopping.set()
+        self._closing_tasks.add(closing)
+        if self._settings.executor is not None or asyncio.current_task() in self._tasks:
+            await asyncio.sleep(0)  # a task whose handler never suspends goes on to the next records
+            return True
+        # A handler has started this task. Only time shows whether it also awaits the task, as `asyncio.gather` does.
+        deadline = self._loop.time() + min(_HAND_OVER_SECONDS, self.shutdown_seconds / 2)
+        await self._wait_for_handlers(deadline)
+        return bool(self._tasks)
+
+    async def _wait_for_handlers(self, deadline: float) -> None:
+        while self._tasks and (remaining := deadline - self._loop.time()) > 0:
+            await asyncio.wait(self._tasks, timeout=remaining, return_when=asyncio.FIRST_COMPLETED)
 
     async def stop(self, deadline: float | None) -> None:
         """Stop the run and wait for it to end. At `deadline` (event loop time), cancel the remaining handlers."""
@@ -193,9 +218,7 @@ class HandlerRun(ABC):
             self._error = self._error or error
         self._stopping.set()
         self._dispatch()
-        deadline = self._loop.time() + self._settings.shutdown_seconds
-        while self._tasks and (remaining := deadline - self._loop.time()) > 0:
-            await asyncio.wait(self._tasks, timeout=remaining, return_when=asyncio.FIRST_COMPLETED)
+        await self._wait_for_handlers(self._loop.time() + self._settings.shutdown_seconds)
         self._abort()
         # A handler may swallow its cancellation. The process of `flyq worker` is about to end it.
         if self._tasks:

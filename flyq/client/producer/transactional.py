@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
+from flyq.client.closing import Run, start_closing, wait_until_closed
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.attempt import AttemptOutput, Send, SendBuffer, current_output
@@ -50,7 +51,7 @@ class TransactionalWriter:
         self._has_written_before_discard = False
         self._consumers: weakref.WeakSet[OffsetSource] = weakref.WeakSet()
         self._aborted_at = float("-inf")
-        self.stop_run: Callable[[float], Awaitable[None]] | None = None
+        self.run: Run | None = None
         """Set while `consumer.run` owns this producer."""
         self.on_stray_send: Callable[[FlyqError], None] | None = None
         """Tells that run of a send that belongs to none of its handlers. Thread-safe."""
@@ -73,7 +74,7 @@ class TransactionalWriter:
     # -- transactions -------------------------------------------------------------------------------------
 
     def transaction(self) -> Transaction:
-        if self.stop_run is not None:
+        if self.run is not None:
             raise misuse("consumer.run(exactly_once=producer) is active and begins this producer's transactions")
         return Transaction(self)
 
@@ -139,7 +140,7 @@ class TransactionalWriter:
 
     def release(self, *, aborted: bool) -> None:
         # Rewind the consumers of earlier transactions too, because a block can fail before it calls `add_offsets`.
-        if aborted and self.stop_run is None:
+        if aborted and self.run is None:
             self._aborted_at = self._loop.time()
             for source in list(self._consumers):
                 source.rewind()
@@ -154,7 +155,7 @@ class TransactionalWriter:
             is_over = enclosing is not transaction or enclosing._abort_requested
             if is_over and enclosing._owner is self and enclosing._outcome == "aborted":
                 raise TransactionAborted("the caller belongs to a transaction that was aborted, so it cannot send")
-        if transaction is None or transaction._phase != "open" or self.stop_run is not None:
+        if transaction is None or transaction._phase != "open" or self.run is not None:
             error = self.refuse_send()
             if transaction in enclosing_transactions.get() and asyncio._get_running_loop() is self._loop:
                 assert transaction is not None
@@ -356,16 +357,16 @@ class TransactionalWriter:
         self.cluster.check_loop()
         if self._close_task is None:
             limit = self.cluster.settings.close_timeout_ms if timeout_ms is None else timeout_ms
-            self._close_task = self.cluster.spawn(self._close(limit), "flyq-close-producer")
-        await asyncio.wait([self._close_task])
+            self._close_task = self.cluster.own(start_closing(self._close(limit), "flyq-close-producer"))
+        await wait_until_closed(self._close_task, [self.run])
 
     async def _close(self, limit: int) -> None:
         """Let an exactly-once run commit, abort any other open transaction, and wait for the brokers to confirm."""
         deadline = self._loop.time() + limit / 1000
         closed = ClientClosed("the producer is closed")
         try:
-            if self.stop_run is not None:
-                await self.stop_run(deadline)
+            if self.run is not None:
+                await self.run.stop(deadline)
             self._closing = True
             if self.latest_transaction is not None:
                 self.latest_transaction._abort(closed)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from flyq.client.arguments import check_destination, wrong_type
+from flyq.client.closing import start_closing, wait_until_closed
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.event_loop import CooperativeYield, LoopOwner, caller_yields_soon, check_loop
 from flyq.client.partitioner import KeyHash, StickyKeyHash
@@ -482,8 +483,8 @@ class Writer:
         if self._close_task is None:
             self._refuse_sends()
             limit = self._cluster.settings.close_timeout_ms if timeout_ms is None else timeout_ms
-            self._close_task = self._cluster.spawn(self._close(limit), "flyq-close-producer")
-        await asyncio.wait([self._close_task])
+            self._close_task = self._cluster.own(start_closing(self._close(limit), "flyq-close-producer"))
+        await wait_until_closed(self._close_task)
 
     def _refuse_sends(self) -> None:
         self._closing = True

@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import Any, Generic
 
 from flyq.client.arguments import checked
+from flyq.client.closing import start_closing, wait_until_closed
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import log
 from flyq.client.group.heartbeats import Heartbeats
@@ -120,7 +121,10 @@ class Worker(Generic[K, V]):
                 self._scheduling = [scheduler.start() for scheduler in self._schedulers]
 
     async def aclose(self) -> None:
-        """Stop any `run`, return the unfinished jobs, wait up to `close_timeout_ms` for confirmation, and leave."""
+        """Stop any `run`, return the unfinished jobs, wait up to `close_timeout_ms` for confirmation, and leave.
+
+        In a handler of that `run`, this only begins closing, and `run` returns once the worker is closed.
+        """
         await self._close(RETURN)
 
     @property
@@ -135,10 +139,9 @@ class Worker(Generic[K, V]):
     async def _close(self, action: int) -> None:
         self._cluster.check_loop()
         if self._closing is None:
-            self._closing = self._cluster.spawn(self._shut_down(action), "flyq-worker-close")
+            self._closing = self._cluster.own(start_closing(self._shut_down(action), "flyq-worker-close"))
             self._changed.set()
-        if not self._closing.done():
-            await asyncio.shield(self._closing)
+        await wait_until_closed(self._closing, [self._runner])
 
     def _stop_schedules(self) -> None:
         """Cancel each task only once, so that it can leave its election."""

@@ -1,0 +1,341 @@
+"""Closing under cancellation, and from inside a handler."""
+
+import asyncio
+import itertools
+import signal
+import sys
+from contextlib import suppress
+
+import anyio
+import pytest
+from fastapi import FastAPI
+from fastapi.responses import StreamingResponse
+
+import flyq
+from flyq.protocol import apis
+from flyq.testing import FlyqBroker
+from tests.integration.client.test_groups import hold
+from tests.support.client_transactions import until
+from tests.support.commands import environment
+from tests.support.fake_broker import HANG, FakeBroker
+from tests.support.timeouts import HANG_SECONDS, LONG_MS
+
+SOURCES = pytest.mark.parametrize("source", ["group", "queue"])
+RUN = {"dead_letter_topic": None, "shutdown_timeout_ms": LONG_MS, "concurrency": 1}
+LINGER = {"linger_ms": 60_000, "delivery_timeout_ms": LONG_MS}
+_numbers = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def broker():
+    with FlyqBroker() as broker:
+        yield broker
+
+
+@pytest.fixture
+def topic(broker):
+    """A topic with three records. Its group has the same name, and `TOPIC.out` is empty."""
+    name = f"t{next(_numbers)}"
+    broker.create_topic(name)
+    broker.create_topic(f"{name}.out")
+    with connect(broker, flyq.sync) as client, client.producer() as producer:
+        producer.send_many(name, [(b"k", b"v")] * 3)
+    return name
+
+
+@pytest.fixture
+async def fake():
+    async with FakeBroker() as fake:
+        fake.add_topic("t", 1)
+        yield fake
+
+
+def connect(broker, api=flyq):
+    return api.connect(broker.bootstrap_servers, close_timeout_ms=HANG_SECONDS * 1000)
+
+
+def reader_of(client, source, topic):
+    if source == "queue":
+        return client.worker(topic, group_id=topic)
+    return client.consumer(topic, group_id=topic, auto_offset_reset="earliest")
+
+
+async def outcome(broker, topic):
+    """The numbers of finished records, of remaining members and of output records."""
+    async with connect(broker) as client:
+        [lag] = (await client.admin.group_lag(topic)).values()
+        [group] = (await client.admin.describe_groups([topic])).values()
+    return 3 - lag.records, len(group.members), len(await broker.aio.read_records(f"{topic}.out"))
+
+
+# -- cancellation -----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("closed", ["client", "producer"])
+async def test_a_cancelled_scope_waits_for_the_flush_without_spinning(fake, closed):
+    async def respond():
+        await until(lambda: producer.is_closed)
+        for _ in range(100):
+            await asyncio.sleep(0)
+        counts.append(caller.cancelling())
+        response.set()
+
+    caller, counts = asyncio.current_task(), []
+    async with flyq.connect(fake.address, close_timeout_ms=LONG_MS) as client:
+        producer = client.producer(**LINGER)
+        delivery = await producer.send("t", b"v")
+        response = hold(fake, apis.PRODUCE)
+        responding = asyncio.create_task(respond())
+        with anyio.CancelScope() as scope:
+            scope.cancel()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await (client if closed == "client" else producer).aclose()
+        assert scope.cancelled_caught and delivery.result().offset == 0
+        await responding
+    assert counts == [1]
+
+
+async def test_a_cancelled_scope_waits_for_the_abort_of_a_transaction(broker, topic):
+    with anyio.CancelScope() as scope:
+        async with (
+            connect(broker) as client,
+            client.producer(transactional_id=topic) as producer,
+            producer.transaction(),
+        ):
+            await producer.send_and_wait(topic, b"aborted")
+            scope.cancel()
+            await asyncio.Event().wait()
+    async with connect(broker) as client, client.consumer(topic) as consumer:
+        assert list((await consumer.end_offsets(consumer.assignment)).values()) == [5]  # the record and its marker
+
+
+@SOURCES
+async def test_a_cancelled_scope_stops_a_run_gracefully(broker, topic, source):
+    async def handle(record, producer):
+        scope.cancel()
+        await until(reader._runner._stopping.is_set)
+        await producer.send(f"{topic}.out", b"v")
+
+    with anyio.CancelScope() as scope:
+        async with connect(broker) as client, reader_of(client, source, topic) as reader:
+            await reader.run(handle, producer=client.producer(), **RUN)
+    assert scope.cancelled_caught
+    assert await outcome(broker, topic) == (1, 0, 1)
+
+
+async def test_a_fastapi_stream_whose_client_disconnects(broker, topic):
+    async def copy():
+        async with (
+            connect(broker) as client,
+            client.producer(**LINGER) as producer,
+            reader_of(client, "group", topic) as consumer,
+        ):
+            async for record in consumer:
+                await producer.send(f"{topic}.out", record.value)
+                yield record.value
+
+    async def receive():
+        await until(lambda: len(messages) == 4)
+        return {"type": "http.disconnect"}
+
+    async def send(message):
+        messages.append(message)
+
+    app, messages = FastAPI(), []
+    app.add_api_route("/", lambda: StreamingResponse(copy()))
+    request = {"type": "http", "method": "GET", "path": "/", "query_string": b"", "headers": []}
+    await app(request | {"asgi": {"version": "3.0", "spec_version": "2.3"}}, receive, send)
+    assert await outcome(broker, topic) == (3, 0, 3)
+
+
+@pytest.mark.parametrize("leaves_block", [False, True])
+async def test_repeated_cancellation_does_not_shorten_closing(fake, leaves_block):
+    async def work():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await (client.__aexit__(None, None, None) if leaves_block else client.aclose())
+
+    async with flyq.connect(fake.address, close_timeout_ms=LONG_MS) as client:
+        delivery = await client.producer(**LINGER).send("t", b"v")
+        response, task = hold(fake, apis.PRODUCE), asyncio.create_task(work())
+        while not task.done():
+            await asyncio.sleep(0)
+            task.cancel()
+        response.set()
+        assert (await delivery).offset == 0
+
+
+@pytest.mark.parametrize("kind", ["asyncio", "wait_for", "anyio"])
+async def test_a_timeout_ends_only_the_wait(fake, kind):
+    async with flyq.connect(fake.address, close_timeout_ms=LONG_MS) as client:
+        producer = client.producer(**LINGER)
+        delivery, response = await producer.send("t", b"v"), hold(fake, apis.PRODUCE)
+        with pytest.raises(TimeoutError):
+            if kind == "wait_for":
+                await asyncio.wait_for(producer.aclose(), 0.01)
+            elif kind == "asyncio":
+                async with asyncio.timeout(0.01):
+                    await producer.aclose()
+            else:
+                with anyio.fail_after(0.05):
+                    await producer.aclose()
+        response.set()
+        assert (await delivery).offset == 0
+
+
+@SOURCES
+async def test_a_second_cancellation_aborts_a_run(broker, topic, source):
+    async def handle(record):
+        run.cancel()
+        await until(reader._runner._stopping.is_set)
+        run.cancel()
+        await asyncio.Event().wait()
+
+    async with connect(broker) as client, reader_of(client, source, topic) as reader:
+        run = asyncio.create_task(reader.run(handle, **RUN))
+        await asyncio.wait([run], timeout=HANG_SECONDS)
+        assert run.cancelled()
+    assert await outcome(broker, topic) == (0, 0, 0)
+
+
+async def test_a_client_waits_for_a_consumer_that_is_still_closing(broker, topic):
+    class Listener:
+        async def on_partitions_revoked(self, partitions):
+            client.consumer(topic)
+            closing.cancel()
+            await until(lambda: client._closed)
+            await asyncio.sleep(0.05)
+
+    async with connect(broker) as client:
+        options = {"auto_offset_reset": "earliest", "auto_commit_interval_ms": LONG_MS, "listener": Listener()}
+        consumer = client.consumer(topic, group_id=topic, **options)
+        await consumer.start()
+        await consumer.getone()
+        await consumer.getone()
+        await asyncio.wait([closing := asyncio.create_task(consumer.aclose())])
+    assert await outcome(broker, topic) == (1, 0, 0)
+
+
+PROGRAM = """
+import asyncio, signal, sys
+import anyio, flyq
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+address, kind = sys.argv[1:]
+options = {"close_timeout_ms": 3_600_000, "request_timeout_ms": 3_600_000}
+linger = {"linger_ms": 600_000, "delivery_timeout_ms": 3_600_000}
+
+async def main():
+    async with flyq.connect(address, **options) as client, client.producer(**linger) as producer:
+        await producer.send("t", b"v")
+        print(flush=True)
+        await asyncio.Event().wait()
+
+anyio.run(main) if kind == "anyio" else asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["asyncio", "anyio"])
+async def test_a_second_ctrl_c_aborts_closing(fake, kind):
+    fake.always[apis.PRODUCE.name] = HANG
+    pipes = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.PIPE}
+    command = sys.executable, "-c", PROGRAM, fake.address, kind
+    process = await asyncio.create_subprocess_exec(*command, env=environment(), **pipes)
+    try:
+        async with asyncio.timeout(HANG_SECONDS):
+            await process.stdout.readline()
+            process.send_signal(signal.SIGINT)
+            await fake.until(lambda: fake.seen(apis.PRODUCE))
+            process.send_signal(signal.SIGINT)
+            assert b"KeyboardInterrupt" in (await process.communicate())[1]
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()
+
+
+# -- from inside a handler --------------------------------------------------------------------------------
+
+
+@SOURCES
+@pytest.mark.parametrize("closed", ["reader", "client"])
+@pytest.mark.parametrize("through_task", [False, True])
+async def test_a_handler_only_begins_closing(broker, topic, source, closed, through_task, monkeypatch):
+    async def handle(record):
+        close = (reader if closed == "reader" else client).aclose()
+        await (asyncio.gather(close) if through_task else close)
+        producer.send_nowait(f"{topic}.out", b"v")
+
+    monkeypatch.setattr("flyq.client.handlers.run._HAND_OVER_SECONDS", 0.01 if through_task else LONG_MS)
+    async with asyncio.timeout(HANG_SECONDS), connect(broker) as client, reader_of(client, source, topic) as reader:
+        producer = client.producer(**LINGER)
+        await reader.run(handle, **RUN)
+        assert await outcome(broker, topic) == (1, 0, int(closed == "client"))
+
+
+@SOURCES
+@pytest.mark.parametrize("closed", ["reader", "client"])
+async def test_a_blocking_handler_only_begins_closing(broker, topic, source, closed):
+    def handle(record):
+        (reader if closed == "reader" else client).close()
+        producer.send(f"{topic}.out", b"v")
+
+    def run():
+        nonlocal reader, producer
+        reader, producer = reader_of(client, source, topic), client.producer(**LINGER)
+        with flyq.sync.timeout(HANG_SECONDS):
+            reader.run(handle, **RUN)
+
+    client, reader, producer = connect(broker, flyq.sync), None, None
+    try:
+        await asyncio.to_thread(run)
+        assert await outcome(broker, topic) == (1, 0, int(closed == "client"))
+    finally:
+        await asyncio.to_thread(client.close)
+
+
+@pytest.mark.parametrize("closed", ["consumer", "producer", "client"])
+@pytest.mark.parametrize("sync", [False, True])
+async def test_an_exactly_once_handler_only_begins_closing(broker, topic, closed, sync):
+    def run_blocking():
+        def handle(record):
+            {"consumer": consumer, "producer": producer, "client": client}[closed].close()
+            producer.send(f"{topic}.out", b"v")
+
+        with connect(broker, flyq.sync) as client, reader_of(client, "group", topic) as consumer:
+            producer = client.producer(transactional_id=topic)
+            with flyq.sync.timeout(HANG_SECONDS):
+                consumer.run(handle, exactly_once=producer, **RUN)
+
+    async def handle(record):
+        await {"consumer": consumer, "producer": producer, "client": client}[closed].aclose()
+        await producer.send(f"{topic}.out", b"v")
+
+    if sync:
+        await asyncio.to_thread(run_blocking)
+    else:
+        async with connect(broker) as client, reader_of(client, "group", topic) as consumer:
+            producer = client.producer(transactional_id=topic)
+            await asyncio.wait_for(consumer.run(handle, exactly_once=producer, **RUN), HANG_SECONDS)
+    assert await outcome(broker, topic) == (1, 0, 1)
+
+
+@SOURCES
+async def test_a_task_that_outlives_its_handler_waits_for_closing(broker, topic, source, monkeypatch):
+    async def shut_down():
+        await reader.aclose()
+        return reader._has_ended
+
+    async def handle(record):
+        tasks.append(asyncio.create_task(shut_down()))
+        await until(reader._runner._stopping.is_set)
+
+    monkeypatch.setattr("flyq.client.handlers.run._HAND_OVER_SECONDS", HANG_SECONDS)
+    tasks = []
+    async with connect(broker) as client, reader_of(client, source, topic) as reader:
+        await reader.run(handle, **RUN)
+        assert await asyncio.gather(*tasks) == [True]
