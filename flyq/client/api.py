@@ -269,6 +269,7 @@ class Client:
         enable_auto_commit: bool = True,
         auto_commit_interval_ms: int | timedelta = 1_000,
         listener: Listener | None = None,
+        raise_listener_errors: bool = False,
         auto_offset_reset: AutoOffsetReset | None = None,
         fetch_max_wait_ms: int | timedelta = 500,
         fetch_min_bytes: int = 1,
@@ -296,6 +297,8 @@ class Client:
             enable_auto_commit: Commit processed records periodically.
             auto_commit_interval_ms: The interval between automatic commits.
             listener: A `RebalanceListener`, or an object with some of its methods.
+            raise_listener_errors: Once the listener has raised, deliver no more records and raise `ListenerFailed`.
+                By default, its exception is only logged.
             auto_offset_reset: Where to read without a valid offset: `"earliest"`, `"latest"` or `"none"` (raise).
                 `None` is like `"latest"`, except that a group does not skip records written after it first subscribed:
                 if retention has removed its offset, it continues at the log start. For a group with `pattern` or
@@ -342,6 +345,7 @@ class Client:
                 max_poll_interval_ms=to_ms(max_poll_interval_ms),
                 enable_auto_commit=enable_auto_commit,
                 auto_commit_interval_ms=to_ms(auto_commit_interval_ms),
+                raise_listener_errors=raise_listener_errors,
                 has_explicit_offset_reset=auto_offset_reset is not None,
             )
         elif group_instance_id is not None or partition_assignment_strategy or listener is not None:

@@ -12,7 +12,8 @@ from flyq.model.ids import TopicPartition
 class RebalanceListener:
     """Callbacks for assignment changes. Pass an instance to `client.consumer(..., listener=...)`.
 
-    Methods may be plain or coroutine functions. They are called one at a time; exceptions are logged and ignored.
+    Methods may be plain or coroutine functions. They are called one at a time. Their exceptions are only logged,
+    unless you also pass `raise_listener_errors=True`.
     """
 
     def on_partitions_assigned(self, partitions: list[TopicPartition]) -> Any:

@@ -175,6 +175,7 @@ class GroupSettings(msgspec.Struct, frozen=True, kw_only=True):
     max_poll_interval_ms: int = 300_000
     enable_auto_commit: bool = True
     auto_commit_interval_ms: int = 1_000
+    raise_listener_errors: bool = False
     has_explicit_offset_reset: bool = False
     """Whether the application passed `auto_offset_reset` explicitly, instead of relying on the default."""
 

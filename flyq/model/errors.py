@@ -447,6 +447,10 @@ class UndecodableRecord(ClientError, code=131):
     """The `ConsumerRecord` with its original bytes."""
 
 
+class ListenerFailed(ClientError, code=132):
+    """A rebalance listener raised (details: method, partitions), so the consumer delivers no more records."""
+
+
 # -- users and tokens: from 150 -------------------------------------------------------------------------
 
 

@@ -165,6 +165,7 @@ class Client:
         enable_auto_commit: bool = True,
         auto_commit_interval_ms: int | timedelta = 1_000,
         listener: Listener | None = None,
+        raise_listener_errors: bool = False,
         auto_offset_reset: AutoOffsetReset | None = None,
         fetch_max_wait_ms: int | timedelta = 500,
         fetch_min_bytes: int = 1,

@@ -557,6 +557,7 @@ class Consumer(Generic[K, V]):
         Raises:
             CorruptBatch: The next batch is corrupt. See `skip_corrupt`.
             UndecodableRecord: A deserializer failed on the next record. See `skip_corrupt`.
+            ListenerFailed: The rebalance listener has raised, and `raise_listener_errors` is set.
             OffsetOutOfRange: The position is not in the log and `auto_offset_reset` is `"none"`.
             UsageError: An argument is out of range, or another call is already waiting for records.
             FlyqError: Any other error that cannot be retried, such as `UnknownTopic`.

@@ -87,6 +87,7 @@ class AssignedPartition:
         running_count: The number of records that the handlers of `consumer.run` are processing.
         highest_started: The highest offset for which a handler has started.
         ready: Whether records may be delivered.
+        is_seek_provisional: Whether `done` comes from a seek that may be committed only once the partition is ready.
         reset_offset: The target of an offset reset. `done` is set to it once the earlier records are processed.
         has_uncommitted: Whether the application has received records that no commit covers.
         rewind_offset: The offset to return to if a transaction aborts, or -1 before there is a position.
@@ -101,6 +102,7 @@ class AssignedPartition:
         "highest_started",
         "index",
         "is_removed",
+        "is_seek_provisional",
         "key",
         "ready",
         "reset_offset",
@@ -126,6 +128,7 @@ class AssignedPartition:
         self.running_count = 0
         self.highest_started = -1
         self.ready = False
+        self.is_seek_provisional = False
         self.reset_offset: int | None = None
         self.has_uncommitted = False
         self.rewind_offset = -1
@@ -356,7 +359,7 @@ class AssignmentState:
         for owned in self.by_key.values():
             owned.sync_with_tracker()
             owned.sync_with_position()
-            if owned.done is not None and owned.done != owned.committed:
+            if owned.done is not None and owned.done != owned.committed and not owned.is_seek_provisional:
                 offsets_to_commit[owned] = owned.done
         return offsets_to_commit
 

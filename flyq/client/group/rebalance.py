@@ -36,7 +36,7 @@ from flyq.client.group.membership import (
 from flyq.client.group.offsets import fetch_committed, set_position, store_start_offsets
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.host.tasks import start_loop
-from flyq.model.errors import FlyqError
+from flyq.model.errors import FlyqError, ListenerFailed
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import AT_EARLIEST
 from flyq.model.messages.group import ASSIGNED, ASSIGNING
@@ -69,6 +69,8 @@ class Rebalance:
         """Set once the application's rebalance listener may be called."""
         self.auto_commits = group.enable_auto_commit
         self.fatal_error: FlyqError | None = None
+        self.listener_error: ListenerFailed | None = None
+        """The listener's first failure, if the application wants it raised. Every later read raises it."""
         self.joined = False
         self.left = asyncio.Event()
         self._progress = ASSIGNING
@@ -84,6 +86,8 @@ class Rebalance:
         self._committer = committer
         self._listener = listener
         self._listener_lock = asyncio.Lock()
+        self._unprepared: set[AssignedPartition] = set()
+        """Partitions whose `on_partitions_assigned` failed. The listener has no state of theirs to save or discard."""
         self._change_event = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -267,8 +271,9 @@ class Rebalance:
         listing = ", ".join(map(str, partitions))
         self._emit("partitions_assigned", f"assigned {listing}", partitions=list(map(str, partitions)))
         await self._call_listener("on_partitions_assigned", new)
-        for owned in new:
-            owned.ready = True
+        if self.listener_error is None:
+            for owned in new:
+                owned.ready, owned.is_seek_provisional = True, False
         self.notify_changed()
 
     async def _store_start_offsets(self, waiting: list[AssignedPartition]) -> None:
@@ -377,15 +382,32 @@ class Rebalance:
             self.spawn(self._call_listener("on_partitions_lost", fetching))
 
     async def _call_listener(self, name: str, assignments: list[AssignedPartition]) -> None:
-        """Call a listener method, one call at a time. Its exceptions are logged."""
+        """Call a listener method, one call at a time."""
         if self._listener is None:
             return
         async with self._listener_lock:
             await self.listener_enabled.wait()
+            partitions = [owned.tp for owned in assignments if owned.tp is not None and owned not in self._unprepared]
             try:
-                await listeners.call(self._listener, name, [owned.tp for owned in assignments if owned.tp is not None])
-            except Exception:
-                log.exception("the rebalance listener's %s failed", name)
+                if partitions:
+                    await listeners.call(self._listener, name, partitions)
+            except Exception as error:
+                message = f"the rebalance listener's {name} failed"
+                if not self._group.raise_listener_errors:
+                    log.exception("%s, but the consumer continues; pass raise_listener_errors=True to stop it", message)
+                    return
+                log.exception("%s, so the consumer delivers no more records", message)  # no read may follow
+                if name == "on_partitions_assigned":
+                    self._unprepared.update(assignments)
+                details = {"method": name, "partitions": list(map(str, sorted(partitions)))}
+                self._stop_delivering(ListenerFailed(f"{message}: {error!r}", details), error)
+
+    def _stop_delivering(self, error: ListenerFailed, cause: Exception) -> None:
+        error.__cause__ = cause
+        self.listener_error = self.listener_error or error
+        for owned in list(self._assignments.by_key.values()):
+            owned.close_cursor()
+        self.notify_changed()
 
     # -- closing ---------------------------------------------------------------------------------------------
 
