@@ -169,7 +169,8 @@ class WorkerProcess:
     def _interrupt(self) -> None:
         if self._stopping and self._task is not None:
             self._shutdown_deadline = 0.0
-            self._task.cancel()  # a second cancellation makes the run abandon its handlers
+            # A second cancellation makes the run abandon its handlers. asyncio would merge it with an undelivered one.
+            self._task.get_loop().call_soon(self._task.cancel)
         self.stop()
 
     async def _work(self) -> None:

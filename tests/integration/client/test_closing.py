@@ -4,7 +4,7 @@ import asyncio
 import itertools
 import signal
 import sys
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 
 import anyio
 import pytest
@@ -238,24 +238,74 @@ anyio.run(main) if kind == "anyio" else asyncio.run(main())
 """
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", ["asyncio", "anyio"])
-async def test_a_second_ctrl_c_aborts_closing(fake, kind):
-    fake.always[apis.PRODUCE.name] = HANG
-    pipes = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.PIPE}
-    command = sys.executable, "-c", PROGRAM, fake.address, kind
-    process = await asyncio.create_subprocess_exec(*command, env=environment(), **pipes)
+HANDLERS = """
+import asyncio, os, signal, sys, threading
+import flyq.sync
+
+async def handle(record):
+    print("started", flush=True)
+    await asyncio.Event().wait()
+
+def block(record):
+    print("started", flush=True)
+    threading.Event().wait()
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    address, topic = sys.argv[1:]
+    client = flyq.sync.connect(address)
+    consumer = client.consumer(topic, group_id=topic, auto_offset_reset="earliest")
+    try:
+        consumer.run(block, shutdown_timeout_ms=3_600_000)
+    except KeyboardInterrupt:
+        try:
+            print("stopping", flush=True)
+            client.close()
+        except KeyboardInterrupt:
+            os._exit(0)
+    os._exit(1)
+"""
+
+
+@asynccontextmanager
+async def python(*arguments, **options):
+    pipes = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.STDOUT}
+    process = await asyncio.create_subprocess_exec(sys.executable, *arguments, env=environment(), **pipes, **options)
     try:
         async with asyncio.timeout(HANG_SECONDS):
-            await process.stdout.readline()
-            process.send_signal(signal.SIGINT)
-            await fake.until(lambda: fake.seen(apis.PRODUCE))
-            process.send_signal(signal.SIGINT)
-            assert b"KeyboardInterrupt" in (await process.communicate())[1]
+            yield process
     finally:
         with suppress(ProcessLookupError):
             process.kill()
         await process.wait()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["asyncio", "anyio"])
+async def test_a_second_ctrl_c_aborts_closing(fake, kind):
+    fake.always[apis.PRODUCE.name] = HANG
+    async with python("-c", PROGRAM, fake.address, kind) as process:
+        await process.stdout.readline()
+        process.send_signal(signal.SIGINT)
+        await fake.until(lambda: fake.seen(apis.PRODUCE))
+        process.send_signal(signal.SIGINT)
+        assert b"KeyboardInterrupt" in (await process.communicate())[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["sync", "--topic", "--queue"])
+async def test_a_second_ctrl_c_does_not_wait_for_handlers(broker, topic, kind, tmp_path):
+    (tmp_path / "app.py").write_text(HANDLERS)
+    arguments = ["app.py", broker.bootstrap_servers, topic]
+    if kind != "sync":
+        arguments = ["-m", "flyq", "worker", "app:handle", kind, topic, f"--group={topic}", "--shutdown-timeout=1h"]
+        arguments += [f"--dead-letter-topic={topic}.out", f"--bootstrap-servers={broker.bootstrap_servers}"]
+    async with python(*arguments, cwd=tmp_path) as process:
+        for word in (b"started", b"stopping"):
+            await process.stdout.readuntil(word)
+            process.send_signal(signal.SIGINT)
+        output, _ = await process.communicate()
+    assert process.returncode == 0, output
 
 
 # -- from inside a handler --------------------------------------------------------------------------------
