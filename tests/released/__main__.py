@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -62,6 +63,7 @@ def main(arguments: list[str]) -> int:
             name: value for name, value in os.environ.items() if name not in ("CI", "PYTHONDONTWRITEBYTECODE")
         }
         command = [sys.executable, "-m", "pytest", *options, *pytest_arguments]
+        signal.signal(signal.SIGINT, lambda *_: None)  # pytest gets Ctrl-C too, and must stop its brokers and report
         return subprocess.call(command, cwd=root, env=environment | {"PYTHONPATH": str(root)})
 
 
