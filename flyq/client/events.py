@@ -8,6 +8,7 @@ from typing import Any, Literal, TypeAlias, get_args
 
 import msgspec
 
+from flyq.client.coroutines import start_returned
 from flyq.client.repeats import INTERVAL_SECONDS, Repeats
 from flyq.host.clock import boot_time
 
@@ -72,7 +73,7 @@ class StateEvent(msgspec.Struct, frozen=True):
     facts: dict[str, Any]
 
 
-OnState: TypeAlias = Callable[[StateEvent], None]
+OnState: TypeAlias = Callable[[StateEvent], object]
 
 
 class Notifier:
@@ -111,7 +112,8 @@ class Notifier:
         if self._callback is None:
             return
         try:
-            self._callback(StateEvent(kind, message, facts))
+            if (result := self._callback(StateEvent(kind, message, facts))) is not None:
+                start_returned(result, "the on_state callback")
         except Exception:
             log.exception("the on_state callback failed")
 

@@ -28,7 +28,10 @@ class DaemonExecutor(ThreadPoolExecutor):
         self._thread_count = 0
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        """Run `fn` in a worker thread. Only the event loop's thread may call this."""
+        """Run `fn` in a worker thread. Only the event loop's thread may call this.
+
+        Raises `RuntimeError` if there is no worker and none can start.
+        """
         future: Future[T] = Future()
 
         def run() -> None:
@@ -39,14 +42,26 @@ class DaemonExecutor(ThreadPoolExecutor):
             except BaseException as error:
                 future.set_exception(_safe_for_event_loop(error))
 
-        self._work.put(run)
         if not self._idle_workers.acquire(blocking=False) and self._thread_count < self._max_threads:
-            self._thread_count += 1
-            threading.Thread(target=self._serve, name=f"{self._name}-{self._thread_count}", daemon=True).start()
+            try:
+                self._start_thread()
+            except RuntimeError:  # the interpreter is shutting down, or the thread limit is reached
+                if not self._thread_count:
+                    raise
+        self._work.put(run)
         return future
 
-    def _serve(self) -> None:
-        idle_workers = self._idle_workers
+    def start_worker(self) -> None:
+        """Start an idle worker, so that `submit` also works once no more threads can start."""
+        self._start_thread()
+        self._idle_workers.release()
+
+    def _start_thread(self) -> None:
+        name = f"{self._name}-{self._thread_count + 1}"
+        threading.Thread(target=self._serve, args=(self._idle_workers,), name=name, daemon=True).start()
+        self._thread_count += 1
+
+    def _serve(self, idle_workers: threading.Semaphore) -> None:
         while (work := self._work.get()) is not None:
             work()
             idle_workers.release()

@@ -2,7 +2,7 @@
 
 A lookup cannot be interrupted and can take over ten seconds. In the event loop's shared executor, retries for one name
 would occupy every thread and delay shutdown. This module runs at most one thread for each host and port, and never
-joins it.
+joins it. Only where no thread can start does a lookup block the event loop.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import os
 import socket
 import threading
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from flyq.host.threads import ModuleLock
@@ -41,13 +42,17 @@ def _shared_lookup(host: str, port: int) -> Future[list[HostAddress]]:
     key = (host, port, os.getpid())  # a forked child does not inherit the lookup threads
     with _lock.get():
         future = _in_flight.get(key)
-        if future is None:
-            future = Future()
-            future.set_running_or_notify_cancel()  # so that one cancelled waiter cannot cancel the shared future
+        if future is not None:
+            return future
+        future = Future()
+        future.set_running_or_notify_cancel()  # so that one cancelled waiter cannot cancel the shared future
+        with suppress(RuntimeError):  # the interpreter is shutting down, or the thread limit is reached
             threading.Thread(target=_run_lookup, args=(key, future), name="flyq-names", daemon=True).start()
             # The thread is already running, but it cannot remove this entry until the lock is released.
             _in_flight[key] = future
-        return future
+            return future
+    _run_lookup(key, future)
+    return future
 
 
 def _run_lookup(key: tuple[str, int, int], future: Future[list[HostAddress]]) -> None:

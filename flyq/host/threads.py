@@ -8,6 +8,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import FrameType
 
 _loop_threads: dict[int, int] = {}
 """The process id by thread id, because a forked child reuses the ids of its parent's threads."""
@@ -42,6 +43,11 @@ def in_loop_thread() -> bool:
     """Whether the caller runs inside `loop_thread`, as any finalizer may."""
     pid = _loop_threads.get(threading.get_ident())
     return pid is not None and pid == os.getpid()
+
+
+def loop_thread_frames() -> list[FrameType]:
+    """Return the innermost frame of each native thread that is inside `loop_thread`."""
+    return [frame for thread, frame in sys._current_frames().items() if _loop_threads.get(thread) == os.getpid()]
 
 
 def forward_to_main_greenlet(error: BaseException) -> bool:

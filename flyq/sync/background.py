@@ -15,10 +15,11 @@ from flyq.client.events import log
 from flyq.host import threads
 from flyq.model.errors import ClientClosed
 from flyq.sync.boundary import STOP_SECONDS, Background, Call
-from flyq.sync.callbacks import Callbacks, divert_logging
+from flyq.sync.callbacks import Callbacks
 from flyq.sync.child_exit import at_child_exit
 from flyq.sync.connection import Connection, open_connections
 from flyq.sync.deadline import Waiter, limit_each_wait
+from flyq.sync.log_locks import prepare_to_wait
 
 _DEFAULT_CLOSE_SECONDS = 5.0
 _UWSGI_HOOKS = "py-call-uwsgi-fork-hooks"
@@ -39,6 +40,7 @@ def current() -> Background:
         started = Waiter()
         errors: list[Exception] = []
         callbacks = _starting[os.getpid()] = Callbacks()
+        prepare_to_wait(_defer_log)
         threading.Thread(target=_run, args=(callbacks, started, errors), name="flyq-sync", daemon=True).start()
         started.wait(-1)
         if errors:
@@ -52,7 +54,7 @@ def current() -> Background:
 def _run(callbacks: Callbacks, started: Waiter, errors: list[Exception]) -> None:
     with threads.loop_thread():
         try:
-            background = Background(callbacks)
+            background = Background(callbacks, _defer_log)
             callbacks.thread.start()
             registered = _by_process.setdefault(os.getpid(), background)
         except Exception as error:  # for example, no file descriptor is left
@@ -72,6 +74,14 @@ def running() -> Background | None:
     """Return the process's background loop, if it has started and not stopped."""
     background = _by_process.get(os.getpid())
     return None if background is None or background.stopped else background
+
+
+def _defer_log(handle: Callable[[], object]) -> bool:
+    """Queue the handling of a log record for the callback thread, if there is one."""
+    callbacks = getattr(running(), "callbacks", None) or _starting.get(os.getpid())
+    if callbacks is not None:
+        callbacks.submit(handle, is_callback=False, is_report=True)
+    return callbacks is not None
 
 
 def _warn_in_uwsgi_master() -> None:
@@ -137,6 +147,5 @@ def _after_fork() -> None:
         _inherited[-1].fork_noticed = True
 
 
-divert_logging(lambda: getattr(running(), "callbacks", None) or _starting.get(os.getpid()))
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)

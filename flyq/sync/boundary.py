@@ -4,7 +4,7 @@ Application code runs in the middle of any call: a signal handler or a finalizer
 again. The rules of this package follow from that:
 
 1. An application thread only appends to a queue and waits on a lock of its own. Only the loop changes asyncio objects.
-2. The loop hands logging and callbacks to another thread (`callbacks.py`).
+2. The loop hands logging and callbacks to another thread (`callbacks.py`, `log_locks.py`).
 3. The waiting thread enforces its deadline. A result or a waiting record is the one item of a list, and belongs to the
    thread that removes it.
 4. Only waiting is ever refused, and only where it cannot end.
@@ -31,6 +31,7 @@ from flyq.host.daemon_executor import DaemonExecutor
 from flyq.model.errors import ClientClosed, ClientForked, UsageError
 from flyq.sync.callbacks import Callbacks
 from flyq.sync.deadline import Waiter, seconds_left
+from flyq.sync.log_locks import Defer, prepare_to_wait
 
 T = TypeVar("T")
 
@@ -43,9 +44,11 @@ STOP_SECONDS = 1.0
 class Background:
     """A process's loop. Create it in the thread that will `serve` it. Under gevent, that thread is a greenlet."""
 
-    def __init__(self, callbacks: Callbacks) -> None:
+    def __init__(self, callbacks: Callbacks, defer_log: Defer) -> None:
         self.loop = threads.new_event_loop()
-        self.loop.set_default_executor(DaemonExecutor())
+        workers = DaemonExecutor()
+        workers.start_worker()  # Python 3.12.0 to 3.12.2 start no thread once the main thread has ended
+        self.loop.set_default_executor(workers)
         self.callbacks = callbacks
         self.queue: deque[Callable[[], object]] = deque()
         self.offered: set[Call[Any]] = set()
@@ -59,6 +62,7 @@ class Background:
         self._context = Context()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._has_warned = False
+        self._defer_log = defer_log
 
     @property
     def forked(self) -> bool:
@@ -76,7 +80,10 @@ class Background:
             raise ClientClosed("the interpreter is shutting down")
 
     def check_may_wait(self) -> None:
-        """Like `check_process`. Also raises `UsageError` if the loop could not run while this thread waits."""
+        """Like `check_process`. Also raises `UsageError` if the loop could not run while this thread waits.
+
+        Call this before giving the loop the work to wait for.
+        """
         self.check_process()
         if threads.in_loop_thread():
             raise UsageError(
@@ -85,6 +92,7 @@ class Background:
             )
         if self._gevent_thread is not None and self._gevent_thread != threading.get_native_id():
             raise UsageError("under gevent, use flyq.sync from greenlets only, not from gevent's native thread pool")
+        prepare_to_wait(self._defer_log)
         if asyncio._get_running_loop() is not None and not self._has_warned and "ipykernel" not in sys.modules:
             self._has_warned = True
             log.warning("flyq.sync is blocking an event loop; use `async with flyq.connect(...)` or asyncio.to_thread")

@@ -2,28 +2,27 @@
 
 from __future__ import annotations
 
-import logging
+import asyncio
 import math
 import os
 import queue
-import sys
 import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from contextvars import copy_context
 from functools import partial
-from traceback import print_exception, walk_stack
+from traceback import print_exception
 
+from flyq.client.coroutines import needs_running, run_returned
 from flyq.client.events import log
 from flyq.host import threads
 from flyq.host.clock import boot_time
 from flyq.sync.deadline import Waiter, seconds_left
+from flyq.sync.log_locks import is_in_logging
 
 _MAX_REPORTS = 10_000
 """Further log records and events are counted and dropped. The outcomes of sends never are; they slow the producer."""
 _CATCH_UP_SECONDS = 0.1
-_CLIENT_THREADS = ("flyq-sync", "flyq-heartbeats", "flyq-names", "flyq-compress")
 
 
 class Callbacks:
@@ -36,6 +35,7 @@ class Callbacks:
         self._queue: queue.SimpleQueue[tuple[Callable[[], object], list[deque[None]]] | None] = queue.SimpleQueue()
         self._dropped = self._completed = 0
         self._is_slow = False
+        self._runner = asyncio.Runner(loop_factory=threads.new_event_loop)  # its loop is created on first use
         self.thread = threading.Thread(target=self._serve, args=(os.getpid(),), name="flyq-callbacks", daemon=True)
 
     def submit(self, function: Callable[[], object], *, is_callback: bool = True, is_report: bool = False) -> None:
@@ -58,7 +58,7 @@ class Callbacks:
     def _serve(self, pid: int) -> None:
         while (item := self._queue.get()) is not None and os.getpid() == pid:  # a greenlet continues after a fork
             try:
-                item[0]()
+                self._call(item[0])
                 if self._dropped and len(self._reports) <= 1:
                     dropped, self._dropped = self._dropped, 0
                     log.warning("%d log records and events were dropped behind a slow handler or callback", dropped)
@@ -68,13 +68,19 @@ class Callbacks:
                 counter.pop()
             self._completed += 1
             item = None  # so that it keeps no producer alive
+        if os.getpid() == pid:
+            self._runner.close()
+
+    def _call(self, function: Callable[[], object]) -> None:
+        if (result := function()) is not None and needs_running(result):
+            self._runner.run(run_returned(result))
 
     def wait(self, seconds: float, patience: float = math.inf) -> bool:
         """Wait for the queued functions, unless they may be waiting for the caller.
 
         Returns False after `seconds` (-1 means never), or if none has returned for `patience` seconds (at least 1).
         """
-        if threads.in_loop_thread() or threading.get_ident() == self.thread.ident or _is_in_logging():
+        if threads.in_loop_thread() or threading.get_ident() == self.thread.ident or is_in_logging():
             return True
         waiter = Waiter()
         deadline = math.inf if seconds < 0 else boot_time() + seconds
@@ -109,32 +115,3 @@ def _report(error: BaseException) -> None:
         except Exception:  # a logging handler failed, and perhaps not for the first time
             with suppress(Exception):
                 print_exception(error)
-
-
-def _is_in_logging() -> bool:
-    """Whether this thread may hold a lock of `logging`, which it keeps while it calls, creates or closes a handler."""
-    modules = {frame.f_globals.get("__name__") for frame, _ in walk_stack(sys._getframe())}
-    return "logging" in modules or "logging.config" in modules
-
-
-def divert_logging(callbacks: Callable[[], Callbacks | None]) -> None:
-    """Keep the client's threads from taking the locks of `logging`, which a thread that waits for them may hold.
-
-    This covers every logger, because the garbage collector runs the application's finalizers in those threads too.
-    """
-    handle = logging.Logger.handle
-
-    def handle_or_queue(logger: logging.Logger, record: logging.LogRecord) -> None:
-        if threading.current_thread().name.startswith(_CLIENT_THREADS) and (target := callbacks()) is not None:
-            target.submit(partial(copy_context().run, handle, logger, record), is_callback=False, is_report=True)
-        else:
-            handle(logger, record)
-
-    def is_enabled_for(logger: logging.Logger, level: int) -> bool:
-        if not threads.in_loop_thread():
-            return type(logger).isEnabledFor(logger, level)
-        return level > logger.manager.disable and level >= logger.getEffectiveLevel()  # without the cache's lock
-
-    logging.Logger.handle = handle_or_queue  # type: ignore[method-assign, assignment]
-    for logger in map(logging.getLogger, ("flyq.client", "flyq.backup", "flyq.tasks", "asyncio")):
-        vars(logger)["isEnabledFor"] = partial(is_enabled_for, logger)

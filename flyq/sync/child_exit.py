@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 
 _PRIORITY = -1000
 """Finalizers run from high to low priority. FlyQ's runs late, because other finalizers may still send records."""
@@ -44,9 +45,10 @@ def _other_threads() -> list[threading.Thread]:
 
 def _finalize(handler: Callable[[], None]) -> None:
     if _other_threads():
-        _start_waiter(handler)
-    else:
-        handler()
+        with suppress(RuntimeError):  # no thread can start, and an early flush is better than none
+            _start_waiter(handler)
+            return
+    handler()
 
 
 def _start_waiter(handler: Callable[[], None]) -> None:

@@ -17,6 +17,7 @@ from typing import Any, Generic, TypeVar
 from flyq.client import records
 from flyq.client.arguments import check_listener, checked
 from flyq.client.consumer.consumer import Consumer as AsyncConsumer
+from flyq.client.coroutines import run_blocking
 from flyq.client.group.consumer import GroupConsumer
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.options import Ordering
@@ -335,7 +336,7 @@ class ThreadListener:
 
     async def _call(self, name: str, partitions: list[TopicPartition]) -> None:
         if (method := getattr(self._listener, name, None)) is not None:
-            await asyncio.to_thread(method, partitions)
+            await asyncio.to_thread(run_blocking, method, partitions)
 
     on_partitions_assigned = partialmethod(_call, "on_partitions_assigned")
     on_partitions_revoked = partialmethod(_call, "on_partitions_revoked")

@@ -12,6 +12,7 @@ from datetime import timedelta
 from flyq.client.arguments import to_seconds
 from flyq.host.clock import SystemClock
 from flyq.model.errors import UsageError
+from flyq.sync.log_locks import refuse_deadlock
 
 _clock = SystemClock()
 _deadlines: dict[int, float] = {}
@@ -41,6 +42,7 @@ class Waiter:
         while not self._lock.acquire(timeout=max(0.0, min(deadline - _clock.monotonic(), _SIGNAL_CHECK_SECONDS))):
             if _clock.monotonic() >= deadline:
                 return False
+            refuse_deadlock()
         return True
 
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 from weakref import ref
 
 from flyq.client.arguments import to_seconds, wrong_type
+from flyq.client.coroutines import needs_running, start_returned
 from flyq.client.producer import batch
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.delivery_errors import report_failed_records
@@ -109,18 +110,23 @@ class Delivery:
             return self._inner.exception()
         return None if self._error is None else batch.copy_without_traceback(self._error)  # each caller gets its own
 
-    def add_done_callback(self, callback: Callable[[Delivery], None]) -> None:
+    def add_done_callback(self, callback: Callable[[Delivery], object]) -> None:
         """Register a completion callback. If the delivery is already complete, call it now in this thread.
 
         Args:
             callback: Called with this delivery in FlyQ's callback thread. It may block. Its exceptions are logged.
+                A coroutine that it returns always runs in that thread.
         """
         if not callable(callback):
             raise wrong_type("callback", "a function", callback)
-        if self.done:
-            callback(self)
-        else:
-            self._notify(partial(self._inbox.background.callbacks.submit, partial(callback, self)))
+        background = self._inbox.background
+        if not self.done:
+            self._notify(partial(background.callbacks.submit, partial(callback, self)))
+        elif (result := callback(self)) is not None and needs_running(result):
+            if background.stopped or background.forked:
+                start_returned(result, "a delivery callback")
+            else:
+                background.callbacks.submit(lambda: result)
 
     def _notify(self, function: Callable[[], None]) -> None:
         """Have the loop call a function of FlyQ's once the delivery is complete."""

@@ -22,6 +22,7 @@ from flyq.client.cluster.leader_watch import LeaderWatch
 from flyq.client.cluster.metadata import MetadataCache, TopicView
 from flyq.client.cluster.refresher import Refresher
 from flyq.client.cluster.throttling import wait_for_quota
+from flyq.client.coroutines import wait_for_started
 from flyq.client.event_loop import check_loop
 from flyq.client.events import Notifier
 from flyq.client.retry import Backoff
@@ -118,7 +119,7 @@ class Cluster:
         self.own(start_loop("flyq-metadata", self._refresh_periodically))
 
     async def aclose(self) -> None:
-        """Close all connections, within `close_timeout_ms`."""
+        """Close all connections, then wait for asynchronous callbacks. Each step may take `close_timeout_ms`."""
         if self._closed:
             return
         self._closed = True
@@ -137,6 +138,7 @@ class Cluster:
                 task.cancel()
         self._links.clear()
         self.events.emit("closed", "the client is closed")
+        await wait_for_started(self.settings.close_timeout_ms / 1000)  # the end of the loop would cancel them
 
     def spawn(self, work: Any, name: str) -> asyncio.Task[Any]:
         """Start one operation, which is cancelled when the client closes. Awaiting it raises its exception."""

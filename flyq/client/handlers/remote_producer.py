@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import Any, NamedTuple
 
 from flyq.client.arguments import to_seconds
+from flyq.client.coroutines import start_returned, wait_for_started
 from flyq.client.events import log
 from flyq.client.producer.batch import Delivery
 from flyq.client.records import RecordMetadata
@@ -60,7 +61,7 @@ class RemoteProducer:
 
     def __init__(self, request: Callable[[Request], Any]) -> None:
         self._request = request
-        self._callbacks: list[tuple[RemoteDelivery, Callable[[RemoteDelivery], None]]] = []
+        self._callbacks: list[tuple[RemoteDelivery, Callable[[RemoteDelivery], object]]] = []
 
     def __getattr__(self, name: str) -> Any:
         if name not in ("settings", "is_closed", "buffered_bytes"):
@@ -98,7 +99,7 @@ class RemoteProducer:
             delivery, callback = self._callbacks.pop(0)
             delivery.exception()
             try:
-                callback(delivery)
+                start_returned(callback(delivery), "a delivery callback")
             except Exception:
                 log.exception("a delivery callback failed")
 
@@ -113,7 +114,10 @@ class AsyncRemoteProducer:
         member = getattr(self._blocking, name)
 
         async def call(*args: Any, **kwargs: Any) -> Any:
-            return member(*args, **kwargs)
+            result = member(*args, **kwargs)
+            if name == "flush":
+                await wait_for_started()  # the loop stops when the handler returns
+            return result
 
         return call if callable(member) and name != "send_nowait" else member
 
@@ -146,7 +150,7 @@ class RemoteDelivery:
         assert isinstance(self._outcome, RecordMetadata)
         return self._outcome
 
-    def add_done_callback(self, callback: Callable[[RemoteDelivery], None]) -> None:
+    def add_done_callback(self, callback: Callable[[RemoteDelivery], object]) -> None:
         self._producer._callbacks.append((self, callback))
 
     def __await__(self) -> Generator[None, None, RecordMetadata]:

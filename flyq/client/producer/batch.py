@@ -12,6 +12,7 @@ from operator import sub
 import msgspec
 
 from flyq.client.arguments import wrong_type
+from flyq.client.coroutines import start_returned
 from flyq.client.event_loop import check_loop
 from flyq.client.events import log
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
@@ -285,26 +286,29 @@ class Delivery(msgspec.Struct, gc=False, eq=False):  # `asyncio.gather` needs a 
             raise asyncio.InvalidStateError("the delivery is not done")
         return self._batch.failure(self._index)
 
-    def add_done_callback(self, callback: Callable[[Delivery], None]) -> None:
+    def add_done_callback(self, callback: Callable[[Delivery], object]) -> None:
         """Call a function when the delivery completes, or immediately if it already has.
 
         Args:
             callback: Called with this delivery in the event loop. Exceptions from a deferred call are logged.
+                A coroutine that it returns runs as a task.
         """
         if not callable(callback):
             raise wrong_type("callback", "a function", callback)
         if self._batch.done:
-            callback(self)
+            if (result := callback(self)) is not None:
+                start_returned(result, "a delivery callback")
         else:
             self._batch.waiters.append(lambda: self._invoke_callback(callback))
 
-    def _invoke_callback(self, callback: Callable[[Delivery], None]) -> None:
+    def _invoke_callback(self, callback: Callable[[Delivery], object]) -> None:
         if not self._batch.done:
             # The record was waiting for topic metadata and has only now joined a partition's batch. Wait for that one.
             self.add_done_callback(callback)
             return
         try:
-            callback(self)
+            if (result := callback(self)) is not None:
+                start_returned(result, "a delivery callback")
         except APPLICATION_ERRORS:  # an exception must not interrupt the producer's work on this and other batches
             log.exception("a delivery callback failed")
 

@@ -230,6 +230,61 @@ logging.getLogger("app").warning("line")
 
 
 @pytest.mark.slow
+def test_asyncio_may_log_while_a_handler_connects(client, topic, program):
+    """In debug mode, asyncio logs each new connection in the background thread."""
+    text = """
+import logging, os
+os.environ["PYTHONASYNCIODEBUG"] = "1"
+class Lazy(logging.Handler):
+    producer = flyq.sync.connect(address).producer()
+    def emit(self, record):
+        if record.name == "app" or record.msg.startswith("Using selector"):
+            self.producer.send_and_wait(argv[0], record.name.encode())
+logging.basicConfig(handlers=[Lazy()], level="DEBUG")
+logging.getLogger("app").info("line")
+"""
+    assert run(program, text, topic) == ("", "")
+    assert [record.value for record in read(client, topic, 2)] == [b"app", b"asyncio"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("lock", ["handler", "global"])
+def test_a_wait_that_a_lock_of_logging_makes_endless_is_refused(client, topic, program, lock):
+    """The background thread logs before the handler has a filter, or asks for a logger during `dictConfig`."""
+    text = """
+import logging, logging.config, threading
+producer = flyq.sync.connect(address).producer()
+producer.send_and_wait(argv[0], b"first")
+passed_filters = threading.Event()
+def wait_behind(function):
+    flyq.sync.background.current().call_soon(function)
+    passed_filters.wait()
+    try:
+        producer.send_nowait(argv[0], b"second")
+        producer.flush()
+    except flyq.errors.UsageError as error:
+        print("lock of `logging`" in str(error))
+class Handler(logging.Handler):
+    def __init__(self):
+        super().__init__()
+        if argv[1] == "global":
+            wait_behind(lambda: (passed_filters.set(), logging.getLogger("finalizer")))
+    def filter(self, record):
+        result = super().filter(record)
+        if record.msg == "collected":
+            passed_filters.set()
+        return result
+    def emit(self, record):
+        if record.msg == "line" and argv[1] == "handler":
+            wait_behind(lambda: logging.warning("collected"))
+logging.config.dictConfig({"version": 1, "handlers": {"h": {"()": Handler}}, "root": {"handlers": ["h"]}})
+logging.warning("line")
+"""
+    assert run(program, text, topic, lock) == ("True\n", "")
+    assert end_of(client, topic) == 2
+
+
+@pytest.mark.slow
 def test_the_exit_waits_for_slow_callbacks_and_reports_a_blocked_one(topic, program):
     text = """
 import threading

@@ -38,3 +38,20 @@ def test_at_most_four_at_once_and_none_is_lost() -> None:
     gate.set()
     assert cancelled
     assert [future.result(10) for future in futures[:9]] == list(range(9))
+
+
+def test_when_no_thread_can_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(thread: threading.Thread) -> None:
+        raise RuntimeError("can't start new thread")
+
+    empty, prepared, gate, calls = DaemonExecutor(), DaemonExecutor(), threading.Event(), []
+    prepared.start_worker()
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", refuse)
+        futures = [prepared.submit(gate.wait, 10) for _ in range(3)]
+        with pytest.raises(RuntimeError):
+            empty.submit(calls.append, "refused")
+    gate.set()
+    assert all(future.result(10) for future in futures)
+    empty.submit(calls.append, "later").result(10)
+    assert calls == ["later"]

@@ -1,0 +1,116 @@
+"""Keeps the client's threads from the locks of `logging`, which a thread that waits for them may hold.
+
+`logging` holds a handler's lock while it calls the handler, and its global lock while it is configured or fills a
+logger's cache of levels. The client's threads run code that logs: FlyQ, asyncio, deserializers and any finalizer.
+
+Filters pass the records of those threads to the callback thread. Only FlyQ's own loggers get such a filter, and the
+handlers that wait for the client.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+import threading
+import weakref
+from collections.abc import Callable
+from contextvars import copy_context
+from functools import partial
+from types import FrameType
+
+from flyq.host import threads
+from flyq.model.errors import UsageError
+
+Defer = Callable[[Callable[[], object]], bool]
+"""Queues a function for the callback thread. Returns False if that thread is not running."""
+
+_CLIENT_THREADS = ("flyq-sync", "flyq-heartbeats", "flyq-names", "flyq-compress")
+_OWN_LOGGERS = ("flyq.client", "flyq.backup", "flyq.tasks", "flyq.outbox", "flyq.net")
+_ASYNCIO_LOG = logging.getLogger("asyncio")
+_ASYNCIO_LEVELS = (logging.DEBUG, logging.INFO, logging.WARNING, logging.ERROR)
+_TAKE_HANDLER_LOCK = ("acquire", "handle")
+_TAKE_GLOBAL_LOCK = ("_acquireLock", "getLogger", "isEnabledFor")
+
+
+class _Diversion(logging.Filter):
+    """Rejects a record in a client thread, and offers it to the same logger or handler again in the callback thread."""
+
+    def __init__(self, target: logging.Logger | logging.Handler, defer: Defer) -> None:
+        super().__init__()
+        self._target, self._defer = weakref.ref(target), defer
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        if not threading.current_thread().name.startswith(_CLIENT_THREADS) or (target := self._target()) is None:
+            return True
+        return not self._defer(partial(copy_context().run, target.handle, record))
+
+
+def prepare_to_wait(defer: Defer) -> None:
+    """Call this before giving the client's threads work that the caller will wait for."""
+    for name in _OWN_LOGGERS:
+        # Not `getLogger`: `dictConfig` would disable a logger that exists before its module is imported.
+        logger = logging.root.manager.loggerDict.get(name)
+        if isinstance(logger, logging.Logger) and "isEnabledFor" not in vars(logger):
+            _divert(logger, defer)
+            vars(logger)["isEnabledFor"] = partial(_is_enabled_for, logger)
+    for handler in _active_handlers():
+        _divert(handler, defer)
+    for level in _ASYNCIO_LEVELS:
+        _ASYNCIO_LOG.isEnabledFor(level)  # fills the cache, which nobody can clear while the caller has the global lock
+
+
+def _divert(target: logging.Logger | logging.Handler, defer: Defer) -> None:
+    filters = getattr(target, "filters", [])
+    if not any(isinstance(each, _Diversion) for each in filters):
+        # First, so that other filters run only once. A new list, because another thread may be iterating.
+        target.filters = [_Diversion(target, defer), *filters]
+
+
+def _is_enabled_for(logger: logging.Logger, level: int) -> bool:
+    if not threads.in_loop_thread():
+        return type(logger).isEnabledFor(logger, level)
+    return level > logger.manager.disable and level >= logger.getEffectiveLevel()  # without the cache's lock
+
+
+def _logging_frames() -> list[FrameType]:
+    """Return the frames of `logging` and `logging.config` on this thread's stack."""
+    found = []
+    frame = sys._getframe().f_back
+    while frame is not None:
+        if frame.f_globals.get("__name__") in ("logging", "logging.config"):
+            found.append(frame)
+        frame = frame.f_back
+    return found
+
+
+def _active_handlers() -> list[logging.Handler]:
+    """Return the handlers that `logging` is calling, creating or closing in this thread."""
+    values = [value for frame in _logging_frames() for value in frame.f_locals.values()]
+    return [value for value in values if issubclass(type(value), logging.Handler)]  # `isinstance` wakes lazy objects
+
+
+def is_in_logging() -> bool:
+    """Whether this thread may hold a lock of `logging`."""
+    return bool(_logging_frames())
+
+
+def refuse_deadlock() -> None:
+    """Raise `UsageError` if a loop thread is waiting for a lock of `logging` that this thread holds.
+
+    That thread may have passed a handler's filters before `prepare_to_wait` added one, and no filter guards the global
+    lock. Greenlets are not examined.
+    """
+    if not (own_frames := _logging_frames()):
+        return
+    is_configuring = any(frame.f_globals["__name__"] == "logging.config" for frame in own_frames)
+    for frame in threads.loop_thread_frames():
+        if frame.f_globals is not vars(logging):
+            continue
+        function = frame.f_code.co_name
+        if (function in _TAKE_GLOBAL_LOCK and is_configuring) or (
+            function in _TAKE_HANDLER_LOCK and frame.f_locals.get("self") in _active_handlers()
+        ):
+            raise UsageError(
+                "this call waits for FlyQ's background thread, where a finalizer or other code waits for a lock of "
+                "`logging` that the caller holds; records that were already accepted are still sent"
+            )
