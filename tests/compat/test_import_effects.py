@@ -26,6 +26,7 @@ MODULES = [
     "flyq.testing.pytest_plugin",
     "flyq.outbox",
     "flyq.outbox.django",
+    "flyq.outbox.sqlalchemy",
 ]
 if find_spec("django.tasks"):
     MODULES += ["flyq.tasks.django", "flyq.tasks.django.backend"]
