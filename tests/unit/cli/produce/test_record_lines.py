@@ -200,3 +200,14 @@ def test_json_arrays_and_indented_objects_are_split(size: int) -> None:
     ):
         with pytest.raises(UsageError, match=message):
             split_json(wrong, size)
+
+
+def test_ignoring_unknown_fields_still_refuses_incomplete_records() -> None:
+    parse = line_parser("json", key=None, delimiter=None, empty_is_null=False, ignore_unknown=True)
+    assert parse(b'{"payload": "a", "unit": "C"}').value == b"a"
+    with pytest.raises(UsageError, match="not the whole record"):
+        parse(b'{"unit": "C", "value": "a", "offset": 1, "cut": true}')
+    with pytest.raises(UsageError, match='has no "value"'):
+        parse(b'{"unit": "C"}')
+    with pytest.raises(UsageError, match="needs -f json"):
+        line_parser("value", key=None, delimiter=None, empty_is_null=False, ignore_unknown=True)
