@@ -26,6 +26,13 @@ _MAX_ENTRY_BYTES = 600
 _MAX_TRACEBACK_BYTES = 65_536
 
 
+class WaitLimit(NamedTuple):
+    """For how long a worker may keep postponing a job, and the time at which that job became due."""
+
+    timeout_ms: float
+    due_ms: float
+
+
 class Failure(NamedTuple):
     """A failed attempt.
 
@@ -41,6 +48,7 @@ class Failure(NamedTuple):
         was_skipped: Whether the handler was not called, because its previous call for the record still runs.
         postpone_ms: The delay of a `Postpone`.
         is_logged: Whether a child process has passed it to its `FailureLogger`.
+        wait_limit: The limit of a `Postpone`.
     """
 
     error: BaseException | None
@@ -56,6 +64,7 @@ class Failure(NamedTuple):
     was_skipped: bool = False
     postpone_ms: int | None = None
     is_logged: bool = False
+    wait_limit: WaitLimit | None = None
 
     @property
     def for_log(self) -> BaseException | str:
@@ -79,12 +88,12 @@ class Failed(Exception):
 class Postpone(Exception):
     """Raised by a handler that has not begun a job, to return it to its queue without using an attempt.
 
-    If the job cannot wait, the attempt fails with `reason`.
+    If the job cannot wait, because of retention or `limit`, the attempt fails with `reason`.
     """
 
-    def __init__(self, reason: Exception, delay_ms: int) -> None:
-        super().__init__(reason, delay_ms)
-        self.reason, self.delay_ms = reason, delay_ms
+    def __init__(self, reason: Exception, delay_ms: int, limit: WaitLimit | None = None) -> None:
+        super().__init__(reason, delay_ms, limit)
+        self.reason, self.delay_ms, self.limit = reason, delay_ms, limit
 
 
 class ExecutorFailed(Exception):
@@ -111,7 +120,7 @@ def assess(error: BaseException, call: Call, retry: Retry) -> Failure:
     if type(error) is Failed:
         return error.failure
     if type(error) is Postpone:
-        return assess(error.reason, call, retry)._replace(postpone_ms=error.delay_ms)
+        return assess(error.reason, call, retry)._replace(postpone_ms=error.delay_ms, wait_limit=error.limit)
     if issubclass(type(error), Exception):
         _or_default(lambda: _drop_calling_frames(error), None)
     # These have a meaning to generators and event loops, so they must not be raised again.

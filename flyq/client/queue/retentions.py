@@ -58,6 +58,10 @@ class Retentions:
         """Whether the record's margin begins only after the delay."""
         return self.by_topic.get(record.topic, Retention()).remaining_ms(record.timestamp, wall_ms()) > delay_ms
 
+    def expires_ms(self, record: AnyRecord) -> float:
+        """Return the time at which retention may remove the record, or infinity."""
+        return record.timestamp + self.by_topic.get(record.topic, Retention()).expiry_ms
+
     def check_release(self, record: AnyRecord, delay_ms: int) -> None:
         """Raise `UsageError` for a delay beyond retention. The age is ignored, or a backlog would break a loop."""
         if delay_ms > (expiry_ms := self.by_topic.get(record.topic, Retention()).expiry_ms):

@@ -19,7 +19,9 @@ from flyq.client.handlers.control import MAX_DELAY_MS
 from flyq.client.handlers.failure import ExecutorFailed, Failure, describe
 from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, PASS_SECONDS, HandlerRun, log_failure
 from flyq.client.handlers.settings import RunSettings
+from flyq.client.queue.due_times import wall_ms
 from flyq.client.queue.locked_jobs import LockedJob
+from flyq.client.queue.postponements import Postponements
 from flyq.client.queue.session import WorkerSession
 from flyq.client.records import ConsumerRecord
 from flyq.host.clock import boot_time
@@ -52,6 +54,7 @@ class JobRunner(HandlerRun):
         self._pass_deadline = 0.0
         """Shared by the tasks of one event loop iteration."""
         self._background_letters = 0
+        self._postponements = Postponements()
         self._kept: dict[tuple[PartitionKey, int], tuple[int, Failure]] = {}
         """The last attempts of jobs whose dead letter could not be written. A redelivery only repeats the write."""
 
@@ -177,9 +180,15 @@ class JobRunner(HandlerRun):
         return lacks_threads or is_starved or len(hung) >= self._settings.slots
 
     def _postpone(self, job: LockedJob, failure: Failure) -> bool:
-        """Return the job if its handler asked for that, unless retention could remove it meanwhile."""
+        """Return the job if its handler asked for that, unless it has waited too long or retention could remove it."""
         if (delay_ms := failure.postpone_ms) is None or not self._shared.retentions.outlasts(job.record, delay_ms):
             return False
+        if (limit := failure.wait_limit) is not None:
+            key, expires_ms = (job.key, job.record.offset), self._shared.retentions.expires_ms(job.record)
+            if not self._postponements.may_wait(key, limit, expires_ms, wall_ms(), boot_time() * 1000):
+                if not failure.is_retriable:
+                    self._postponements.forget(key)
+                return False
         # Without the offset, the warnings of one cause count as repeats.
         message = f"a job of topic {job.record.topic} is left for another worker: {failure.summary}"
         self._cluster.events.emit("job_postponed", message, error=failure.type_name, **position_of(job.record))

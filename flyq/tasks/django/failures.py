@@ -45,4 +45,6 @@ def log_failure(record: ConsumerRecord, failure: Failure) -> None:
         # Without frames, an error tracker groups events by this text.
         kind = TimeoutError if failure.type_name == "TimeoutError" else HandlerFailed
         error = kind(f"{task}: {failure.summary.removeprefix(f'{kind.__name__}: ')}")
+        if failure.postpone_ms is not None:  # the error of an import stayed in the child that postponed the task
+            error.add_note(failure.traceback.decode())
     _log.error("Task id=%s path=%s state=%s", job_id[:_MAX_NAME_LENGTH], task, "FAILED", exc_info=error)

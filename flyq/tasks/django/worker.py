@@ -20,7 +20,7 @@ from django.utils.json import normalize_json
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.callers import exit_fork
 from flyq.client.handlers.control import Fail, current_attempt
-from flyq.client.handlers.failure import Postpone, assess, describe
+from flyq.client.handlers.failure import Postpone, WaitLimit, assess, describe
 from flyq.client.periodic.schedule import Schedule
 from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Retry
@@ -93,13 +93,15 @@ def _find_or_postpone(job: Job, record: ConsumerRecord) -> tuple[Task, Backend]:
     except Exception as error:
         options = [each.config for each in backends().values() if record.topic == each.config.queue_topic(job.queue)]
         timeout = max(each.unknown_task_timeout for each in options or [Options()])
-        # A time in the future must not let the job wait without end.
-        age = abs(timezone.now().timestamp() - max(record.timestamp / 1000, job.run_after or 0))
-        if age < timeout:
-            seconds = min(max(age / 2, _FIRST_POSTPONE_SECONDS), _MAX_POSTPONE_SECONDS)
-            # Without jitter, the job can keep meeting the same worker's fetch.
-            raise Postpone(error, round(seconds * _random.uniform(750, 1250))) from None
-        raise
+        if not timeout:
+            raise
+        due = max(record.timestamp / 1000, job.run_after or 0)
+        age = abs(timezone.now().timestamp() - due)
+        seconds = min(max(min(age, timeout) / 2, _FIRST_POSTPONE_SECONDS), _MAX_POSTPONE_SECONDS)
+        # Without jitter, the job can keep meeting the same worker's fetch.
+        delay_ms = round(seconds * _random.uniform(750, 1250))
+        # The parent counts the timeout, because children take turns and are replaced.
+        raise Postpone(error, delay_ms, WaitLimit(timeout * 1000, due * 1000)) from None
     return task, backend
 
 

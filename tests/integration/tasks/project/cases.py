@@ -38,6 +38,8 @@ from flyq.tasks.messages import Event
 
 ADDRESS = settings.FLYQ_CONNECTION["BOOTSTRAP_SERVERS"]
 LOG = Path("worker.log")
+MOST_OF_RETENTION = timedelta(days=4)
+"""At this age, an unknown task fails without waiting for another worker."""
 
 django.setup()
 
@@ -225,7 +227,7 @@ def test_a_success_outranks_later_events(client):
 )
 def test_anything_but_a_task_becomes_a_dead_letter(client, value):
     Path("script.py").write_text("raise SystemExit('imported')\nfrom invoke import task\n@task\ndef main(): pass")
-    send(client, "tasks.default", value, key := uuid4().hex, timestamp=timezone.now() - timedelta(minutes=15))
+    send(client, "tasks.default", value, key := uuid4().hex, timestamp=timezone.now() - MOST_OF_RETENTION)
     assert letter(client, key)["flyq-error"].startswith((b"InvalidTask", b"Fail: the record is not"))
 
 
@@ -243,7 +245,7 @@ def write_module(name, source):
 def test_a_record_imports_no_script_or_library(client, module):
     if module not in ("this", "distutils"):
         write_module(module, "raise SystemExit('imported')  # from django.tasks import task")
-    job, long_ago = {"id": "x", "task": f"{module}.main"}, timezone.now() - timedelta(minutes=15)
+    job, long_ago = {"id": "x", "task": f"{module}.main"}, timezone.now() - MOST_OF_RETENTION
     send(client, "tasks.default", job, module, timestamp=long_ago)
     assert letter(client, module)["flyq-error"].startswith(b"InvalidTask: a worker cannot import")
 
@@ -295,7 +297,7 @@ def test_a_task_of_a_library_that_is_not_an_app(library, caplog):
 )
 def test_a_record_imports_no_library_that_does_not_declare_its_task(client, library, module, source):
     (library / f"{module}.py").write_text(f"raise SystemExit('imported')\n{source}")
-    job, long_ago = {"id": "x", "task": f"{module}.work"}, timezone.now() - timedelta(minutes=15)
+    job, long_ago = {"id": "x", "task": f"{module}.work"}, timezone.now() - MOST_OF_RETENTION
     send(client, "tasks.default", job, module, timestamp=long_ago)
     assert b"does not declare the task" in letter(client, module)["flyq-error"]
 
