@@ -41,6 +41,19 @@ def apply_connection(target: Target, given: object) -> Target:
     return target._replace(settings=msgspec.structs.replace(target.settings, **values), advice=advice)
 
 
+def settings_source() -> str:
+    """Name the module of the loaded settings, and their class under django-configurations.
+
+    Their values cannot identify them: some differ in each process, and `--reload` changes others.
+    """
+    from django.conf import settings
+
+    # After `settings.configure` and under `override_settings`, `SETTINGS_MODULE` is None.
+    module = settings.SETTINGS_MODULE or os.environ.get("DJANGO_SETTINGS_MODULE", "")
+    configuration = os.environ.get("DJANGO_CONFIGURATION")
+    return f"{module} ({configuration})" if configuration else module
+
+
 def _as_in_toml(value: object) -> object:
     if isinstance(value, os.PathLike):
         return os.fspath(value)

@@ -19,8 +19,9 @@ from flyq.client.retry import Retry
 from flyq.client.serialization import Deserializer
 from flyq.model.errors import FlyqError, UsageError
 from flyq.model.nearest import did_you_mean
-from flyq.program.django_settings import apply_connection, with_django_settings
+from flyq.program.django_settings import apply_connection, settings_source, with_django_settings
 from flyq.worker.options import WorkerOptions
+from flyq.worker.sentry_support import with_own_sentry_scope
 
 _CODECS: dict[str, Callable[..., codecs.Codec[Any]]] = {"text": codecs.text, "json": codecs.json, "cbor": codecs.cbor}
 _TASKS = 64
@@ -52,6 +53,8 @@ def load_application(options: WorkerOptions) -> Application:
             from flyq.worker import django_support
 
             django_support.set_up()
+    if options.launch is not None:
+        _check_settings(options.launch.settings_source)
     handler = _import_object("HANDLER", options.handler)
     takes_producer = _check_handler(options.handler, handler)
     is_coroutine = is_async(handler)
@@ -60,7 +63,7 @@ def load_application(options: WorkerOptions) -> Application:
         raise UsageError("--transactional-id needs a handler of the form `handle(record, producer)`")
     if django_settings:
         handler = django_support.wrap_async(handler) if is_coroutine else django_support.wrap_plain(handler)
-    return Application(
+    application = Application(
         handler,
         is_coroutine,
         takes_producer,
@@ -70,6 +73,8 @@ def load_application(options: WorkerOptions) -> Application:
         _codec("--value-codec", options.value_codec),
         () if options.schedules is None else _schedules(options.schedules),
     )
+    # This comes last, because any of the imports may have set up Sentry.
+    return application._replace(handler=with_own_sentry_scope(handler, is_coroutine))
 
 
 def with_connection_settings(options: WorkerOptions) -> WorkerOptions:
@@ -85,6 +90,15 @@ def with_connection_settings(options: WorkerOptions) -> WorkerOptions:
 
 def load_failure_logger(options: WorkerOptions) -> FailureLogger | None:
     return None if options.launch is None else _import_object("the failure logger", options.launch.failure_logger)
+
+
+def _check_settings(expected: str) -> None:
+    if (loaded := settings_source()) != expected:
+        raise UsageError(
+            f"a child process loaded the settings {loaded}, but the worker was started with {expected}; "
+            "manage.py must choose the same settings when it runs again, for example with "
+            'os.environ.setdefault("DJANGO_SETTINGS_MODULE", ...)'
+        )
 
 
 def _check_handler(name: str, handler: Any) -> bool:

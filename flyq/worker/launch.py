@@ -19,6 +19,7 @@ class Launch(NamedTuple):
         sys_path: The children's `sys.path`.
         python_path: The children's `PYTHONPATH`.
         failure_logger: The `MODULE:NAME` of a `FailureLogger`.
+        settings_source: The settings that each child must have loaded.
     """
 
     connection: dict[str, Any]
@@ -26,6 +27,7 @@ class Launch(NamedTuple):
     sys_path: list[str]
     python_path: str
     failure_logger: str
+    settings_source: str
 
     @classmethod
     def from_environment(cls) -> Launch | None:

@@ -12,6 +12,7 @@ from tests.support.distributions import UNOPTIMIZED
 from tests.support.once import BuildOnce
 
 PACKAGES = ["pytest", "pytest-asyncio", "hypothesis", "opentelemetry-sdk", "django>=6", "psycopg[binary,pool]"]
+PACKAGES += ["sentry-sdk>=2,<3"]
 
 
 def interpreter(build_once: BuildOnce) -> Path:

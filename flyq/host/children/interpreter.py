@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Sequence
 
@@ -46,6 +47,24 @@ def program_command() -> list[str] | None:
     # A deploy may later point a symbolic link at another release.
     directory, name = os.path.split(path)
     return [sys.executable, *interpreter_options(), os.path.join(os.path.realpath(directory), name)]
+
+
+def original_arguments() -> list[str]:
+    """Return this program's arguments as they were before it changed `sys.argv`.
+
+    The interpreter's options precede the program's name, and so may a tool that runs it, such as coverage.py. If the
+    command line does not name the program, return its present arguments.
+    """
+    spec = getattr(sys.modules["__main__"], "__spec__", None)
+    module = None if spec is None else spec.name.removesuffix(".__main__")
+    for index, argument in enumerate(sys.orig_argv[1:], 1):
+        if module is None:
+            is_program = os.path.basename(argument) == os.path.basename(sys.argv[0])
+        else:
+            is_program = re.fullmatch(rf"(-[a-zA-Z]*m)?{re.escape(module)}", argument) is not None
+        if is_program:
+            return sys.orig_argv[index + 1 :]
+    return sys.argv[1:]
 
 
 def module_environment() -> dict[str, str]:

@@ -6,10 +6,12 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 import flyq
+from flyq.host.children.interpreter import original_arguments
 from flyq.host.children.pattern_worker import PatternProcess
 
 
@@ -53,3 +55,20 @@ def test_a_program_runs_again_with_its_options(tmp_path, arguments) -> None:
     (tmp_path / "show.py").write_text(SHOW)
     first, second = subprocess.check_output([sys.executable, *arguments.split(), "again"], cwd=tmp_path).splitlines()
     assert first == second
+
+
+@pytest.mark.parametrize(
+    ("start", "module"),
+    [
+        ("-X utf8 app/manage.py", None),
+        ("-m coverage run app/manage.py", None),
+        ("-W error -m app.manage", "app.manage"),
+        ("-Bmapp", "app.__main__"),
+    ],
+)
+def test_the_original_arguments(monkeypatch, start, module) -> None:
+    spec = module and SimpleNamespace(name=module)
+    monkeypatch.setitem(sys.modules, "__main__", SimpleNamespace(__spec__=spec))
+    monkeypatch.setattr(sys, "orig_argv", ["python", *start.split(), "--env", "app", "work"])
+    monkeypatch.setattr(sys, "argv", ["/srv/app/manage.py", "work"])
+    assert original_arguments() == ["--env", "app", "work"]
