@@ -59,7 +59,9 @@ def test_the_cases_of_a_project_on_postgres(build_once, tmp_path):
     try:
         ports = {"PGPORT": str(postgres.port), "BROKER_PORT": str(free_ports(1)[0])}
         env = environment(PYTHONPATH="", PYTHONDONTWRITEBYTECODE="", DJANGO_SETTINGS_MODULE="shop.settings", **ports)
+        env["SETUPTOOLS_USE_DISTUTILS"] = "stdlib"  # setuptools would import its distutils when it is only looked up
         command = [python, "-m", "pytest", "--maxfail=5", "--tb=short", f"--basetemp={tmp_path}/cases", "cases.py"]
+        command.append("-pno:django")  # pytest-django would block the database
         assert subprocess.run(command, cwd=project, env=env).returncode == 0
     finally:
         postgres.stop()
