@@ -24,6 +24,7 @@ from flyq.model.messages.transaction import InitTransactionsRequest
 from flyq.model.queues.share_pages import encode_page
 from flyq.model.queues.share_runs import Run, encode_runs
 from flyq.model.security import Operation, ResourceKind
+from flyq.model.topic_config import TOPIC_CONFIG_KEYS
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from tests.support.kafka import kafka_broker, raw_client
@@ -324,6 +325,8 @@ async def native_compression(ports):
     stale = cluster.AlterConfigsRequest(values, expected={"retention.ms": "1"})
     await ports.native(apis.ALTER_CONFIGS, stale, e.MetadataConflict)
     await ports.native(apis.ALTER_CONFIGS, dry(cluster.AlterConfigsRequest(values)))
+    await ports.native(apis.ALTER_CONFIGS, cluster.AlterConfigsRequest({}, list(TOPIC_CONFIG_KEYS)))
+    await ports.native(apis.ALTER_CONFIGS, cluster.AlterConfigsRequest({}, ["retension.ms"]), e.InvalidConfig)
     return ports.native(apis.ALTER_CONFIGS, cluster.AlterConfigsRequest(values))
 
 
