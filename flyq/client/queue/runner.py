@@ -66,7 +66,7 @@ class JobRunner(HandlerRun):
 
     async def _poll_loop(self) -> None:
         await self._dead_letters.check()
-        self._jobs.resume(self._settings.slots, self._settings.retry.attempts)
+        self._jobs.start_reading(self._settings.slots, self._settings.retry.attempts)
         self._dispatch()
         try:
             await self._stopping.wait()
@@ -95,7 +95,7 @@ class JobRunner(HandlerRun):
             self._error, shared.error = self._error or shared.error, None
             self._stopping.set()
         if self._stopping.is_set():
-            self._jobs.pause()
+            self._jobs.stop_reading()
         startable = self._jobs.startable()
         while self._starting < startable:
             self._starting += 1

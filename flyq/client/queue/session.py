@@ -54,7 +54,7 @@ class WorkerSession:
 
     async def drain(self) -> None:
         """Stop fetching, return the jobs that have not started, and wait until all outcomes are stored."""
-        self.shared.jobs.pause()
+        self.shared.jobs.stop_reading()
         if self._driving is None:
             return
         seconds = self._cluster.settings.close_timeout_ms / 1000

@@ -70,21 +70,21 @@ class SharedJobs:
 
     # -- for the application ---------------------------------------------------------------------------------
 
-    def resume(self, free: int, attempts: int | None) -> None:
+    def start_reading(self, free: int, attempts: int | None) -> None:
         with self._lock:
-            self._jobs.resume(free, attempts)
+            self._jobs.start_reading(free, attempts)
 
-    def pause(self) -> None:
+    def stop_reading(self) -> None:
         with self._lock:
-            self._jobs.pause()
+            self._jobs.stop_reading()
 
     @property
-    def is_suspended(self) -> bool:
-        return self._jobs.is_suspended
+    def is_paused(self) -> bool:
+        return self._jobs.is_paused
 
-    def set_suspended(self, is_suspended: bool) -> None:
+    def set_paused(self, is_paused: bool) -> None:
         with self._lock:
-            self._jobs.set_suspended(is_suspended)
+            self._jobs.set_paused(is_paused)
         self._wake_driver()
 
     def set_free(self, free: int) -> None:

@@ -156,7 +156,7 @@ class Worker(Generic[K, V]):
             if self._runner is not None:
                 await self._runner.stop(None)
                 return
-            self._jobs.pause()
+            self._jobs.stop_reading()
             unfinished = self._jobs.running()
             if action == RELEASE and len(unfinished) > 1:
                 action = ABANDON  # any of them may be the cause, so they must be able to become suspects (Q6)
@@ -189,16 +189,16 @@ class Worker(Generic[K, V]):
 
         Running jobs finish, and prefetched ones return to the queue without using an attempt. Schedules continue.
         """
-        self._jobs.set_suspended(True)
+        self._jobs.set_paused(True)
 
     def resume(self) -> None:
         """Take jobs again after `pause`."""
-        self._jobs.set_suspended(False)
+        self._jobs.set_paused(False)
 
     @property
     def is_paused(self) -> bool:
         """Whether `pause` is in effect."""
-        return self._jobs.is_suspended
+        return self._jobs.is_paused
 
     def stats(self) -> dict[str, int]:
         """Count this worker's jobs.
@@ -296,7 +296,7 @@ class Worker(Generic[K, V]):
             while self._closing is None:
                 shared.on_change, shared.on_overdue = self._changed.set, self._on_overdue
                 shared.raise_error()
-                jobs.resume(self._readers, None)
+                jobs.start_reading(self._readers, None)
                 if (locked := jobs.take()) is not None:
                     if self._warn_if_unacknowledged and jobs.running_count >= _UNACKNOWLEDGED_JOBS:
                         self._warn_if_unacknowledged = False

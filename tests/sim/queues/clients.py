@@ -148,12 +148,12 @@ class Worker(Client):
         super().__init__(world)
         self.jobs = LockedJobs(3600)
         self.jobs.lock_seconds = world.draw.lock_seconds
-        self.jobs.resume(self.concurrency, world.draw.attempts)
+        self.jobs.start_reading(self.concurrency, world.draw.attempts)
         self._ending: set[int] = set()
         self._is_woken = False
 
     def stop(self) -> None:
-        self.jobs.pause()
+        self.jobs.stop_reading()
         self.after(0.3, self._abandon)
 
     def _abandon(self) -> None:

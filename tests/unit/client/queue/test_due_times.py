@@ -66,7 +66,7 @@ def test_a_malformed_header_is_reported(value):
 
 def test_postponed_jobs_enlarge_the_next_fetch():
     jobs = LockedJobs(3600)
-    jobs.resume(1, None)
+    jobs.start_reading(1, None)
     jobs.postpone(LockedJob((1, 0), record(), 1, 1), 500, 0)
     assert [(outcome.action, outcome.delay_ms) for outcome in jobs.take_outcomes()] == [(RETURN, 500)]
     assert (jobs.take(0), jobs.unsettled, jobs.demand(0), jobs.demand(1)) == (None, 1, 2, 1)

@@ -24,7 +24,7 @@ def job(offset: int, count: int = 1, token: int = 1, *, suspect: bool = False) -
 
 def holding(free: int, *received: LockedJob, attempts: int | None = 5) -> LockedJobs:
     jobs = LockedJobs(3600)
-    jobs.resume(free, attempts)
+    jobs.start_reading(free, attempts)
     jobs.received(received, 0)
     return jobs
 
@@ -202,7 +202,7 @@ def test_a_lock_is_renewed_until_the_job_timeout() -> None:
 
 def test_a_stopped_worker_returns_late_arrivals() -> None:
     jobs = holding(8, job(0))
-    jobs.pause()
+    jobs.stop_reading()
     jobs.received([job(1)], 0)
     assert (returned(jobs), jobs.demand(0), jobs.unsettled) == ([0, 1], 0, 2)
 
