@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from contextvars import copy_context
-from typing import Any
+from typing import Any, TypeVar
 
 from flyq.client import tracing
 from flyq.client.closing import start_closing, wait_until_closed
@@ -29,6 +29,8 @@ from flyq.host.clock import boot_time
 from flyq.host.signals import SignalHandler
 from flyq.host.tasks import start_loop
 from flyq.model.errors import ClientClosed, FlyqError, HandlerFailed, UsageError
+
+T = TypeVar("T")
 
 _MAX_NAMED_RECORDS = 100
 _CHECK_SECONDS = 0.5
@@ -264,12 +266,12 @@ class HandlerRun(ABC):
         # The handler's result may reach the event loop before this call, which only saves waiting for that result.
         self._call_in_loop(self._stop_without_committing, error)
 
-    def _call_in_loop(self, function: Callable[[FlyqError], None], error: FlyqError) -> None:
+    def _call_in_loop(self, function: Callable[[T], None], argument: T) -> None:
         if asyncio._get_running_loop() is self._loop:
-            function(error)
+            function(argument)
         else:
             with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(function, error)
+                self._loop.call_soon_threadsafe(function, argument)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         # Not `create_task`: with an eager task factory, each handler would start the next one recursively.

@@ -1,6 +1,7 @@
 """`pause()` keeps a run from starting the records that it has already polled."""
 
 import asyncio
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 
@@ -8,6 +9,7 @@ import pytest
 
 import flyq
 from flyq import TopicPartition
+from flyq.client.group.scheduler import KeyedScheduler
 from tests.support.client_transactions import until, wait_for_slow_responses
 from tests.support.timeouts import HANG_SECONDS
 
@@ -184,3 +186,26 @@ async def test_the_synchronous_consumer(client, flyq_broker):
     finally:
         await asyncio.to_thread(blocking.close)
         await run
+
+
+async def test_a_thread_that_pauses_leaves_scheduling_to_the_event_loop(client, monkeypatch):
+    def handle(record):
+        if record.partition == 0:
+            seen.append(record.offset)
+            if record.offset == 10:
+                consumer.pause(FIRST)
+
+    def take(scheduler):
+        threads.add(threading.current_thread())
+        return original(scheduler)
+
+    seen, threads, consumer, original = [], set(), new_consumer(client), KeyedScheduler.take
+    monkeypatch.setattr(KeyedScheduler, "take", take)
+    with ThreadPoolExecutor(1) as pool:
+        async with running(consumer, handle, executor=pool):
+            await until(lambda: 10 in seen)
+            await other_partition_is_handled(client)
+            assert seen == list(range(11))
+            await asyncio.to_thread(consumer.resume)
+            await until(lambda: len(seen) >= 100)
+    assert threads == {threading.current_thread()}
