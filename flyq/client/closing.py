@@ -9,14 +9,17 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Coroutine, Iterable
+import weakref
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar, copy_context
 from math import inf
 from typing import Any, Protocol
 
-_in_closing_task: ContextVar[bool] = ContextVar("flyq_in_closing_task", default=False)
-"""Such a task must wait for the handlers, even if it has inherited the context of one."""
+TaskVariable = ContextVar[Callable[[], asyncio.Task[None] | None]]
+"""Names a task, also in the tasks and threads that inherit its context. A strong reference would form a cycle."""
+
+_enclosing_closing: TaskVariable = ContextVar("flyq_closing_task", default=lambda: None)
 
 
 class Run(Protocol):
@@ -32,16 +35,22 @@ class Run(Protocol):
 def start_closing(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
     """Start a closing task, which the caller must keep."""
     context = copy_context()
-    context.run(_in_closing_task.set, True)
     # Not `create_task`: an eager task factory would run the work before the caller has stored the task.
-    return asyncio.Task(work, loop=asyncio.get_running_loop(), name=name, context=context)
+    task = asyncio.Task(work, loop=asyncio.get_running_loop(), name=name, context=context)
+    context.run(_enclosing_closing.set, weakref.ref(task))
+    return task
 
 
 async def wait_until_closed(closing: asyncio.Task[None], runs: Iterable[Run | None] = ()) -> None:
-    """Wait for a closing task and raise its error. A handler of one of `runs` would wait for itself, so it returns."""
-    if closing.done():
+    """Wait for a closing task and raise its error.
+
+    A callback that this task has called, or a handler of one of `runs`, would wait for itself, so it returns.
+    """
+    enclosing = _enclosing_closing.get()()
+    if closing.done() or closing is enclosing:
         return
-    for run in () if _in_closing_task.get() else filter(None, runs):
+    # Another closing task must wait for the handlers, even if it has inherited the context of one.
+    for run in filter(None, runs) if enclosing is None or enclosing.done() else ():
         if await run.hand_over(closing):
             return
     with _shield_from_anyio():
@@ -63,6 +72,7 @@ def _shield_from_anyio() -> AbstractContextManager[object]:
         scope: AbstractContextManager[object] = anyio.CancelScope(
             shield=True, deadline=inf if deadline == -inf else deadline
         )
-    except AttributeError:  # anyio is not imported, or another thread is still importing it
+    # anyio is not imported or only partly, or a blocking call has brought along the context of a trio task.
+    except (AttributeError, RuntimeError):
         return nullcontext()
     return scope

@@ -75,7 +75,7 @@ class Consumer(Generic[K, V]):
     ) -> None:
         # If `kind` is None, the block ended normally, so the records already returned count as processed.
         self._cursor = _NO_RECORDS
-        if not self._inner.is_closed:
+        if not self._inner._has_ended:
             self._connection.close_part(partial(self._inner.__aexit__, kind, None, None))
 
     def start(self) -> None:

@@ -5,14 +5,15 @@ from __future__ import annotations
 import asyncio
 import signal
 import threading
+import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from typing import Any, TypeVar
 
 from flyq.client import tracing
-from flyq.client.closing import start_closing, wait_until_closed
+from flyq.client.closing import TaskVariable, start_closing, wait_until_closed
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import Notifier, log
 from flyq.client.handlers.attempts import CLEANUP_SECONDS, Attempts
@@ -28,6 +29,7 @@ from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.clock import boot_time
 from flyq.host.signals import SignalHandler
 from flyq.host.tasks import start_loop
+from flyq.host.threads import in_loop_thread
 from flyq.model.errors import ClientClosed, FlyqError, HandlerFailed, UsageError
 
 T = TypeVar("T")
@@ -35,7 +37,7 @@ T = TypeVar("T")
 _MAX_NAMED_RECORDS = 100
 _CHECK_SECONDS = 0.5
 _HAND_OVER_SECONDS = 1.0
-"""How long a task that a handler has started waits for the handlers when it closes their reader."""
+"""How long a task that a handler has started waits for that handler when it closes its reader."""
 _MIN_HUNG_SECONDS = 60.0
 """A run that nothing restarts waits for hung handlers for another time limit, and at least this long."""
 
@@ -44,6 +46,8 @@ HUNG = "hung_handlers"
 DEAD_LETTER_RETRY_SECONDS = 10.0
 PASS_SECONDS = 0.002
 """A task calls one handler after another for at most this long, so that the event loop can run."""
+
+_handler_task: TaskVariable = ContextVar("flyq_handler_task", default=lambda: None)
 
 
 class HandlerRun(ABC):
@@ -169,13 +173,14 @@ class HandlerRun(ABC):
             return False
         self._stopping.set()
         self._closing_tasks.add(closing)
-        if self._settings.executor is not None or asyncio.current_task() in self._tasks:
+        if (handler := _handler_task.get()()) is None or handler not in self._tasks:
+            return False
+        if asyncio.current_task() is handler or in_loop_thread():  # the handlers of `flyq.sync` block until it returns
             await asyncio.sleep(0)  # a task whose handler never suspends goes on to the next records
             return True
         # A handler has started this task. Only time shows whether it also awaits the task, as `asyncio.gather` does.
-        deadline = self._loop.time() + min(_HAND_OVER_SECONDS, self.shutdown_seconds / 2)
-        await self._wait_for_handlers(deadline)
-        return bool(self._tasks)
+        await asyncio.wait([handler], timeout=min(_HAND_OVER_SECONDS, self.shutdown_seconds / 2))
+        return not handler.done()
 
     async def _wait_for_handlers(self, deadline: float) -> None:
         while self._tasks and (remaining := deadline - self._loop.time()) > 0:
@@ -275,7 +280,8 @@ class HandlerRun(ABC):
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         # Not `create_task`: with an eager task factory, each handler would start the next one recursively.
-        task = asyncio.Task(work, loop=self._loop, context=self._context.copy())
+        task = asyncio.Task(work, loop=self._loop, context=(context := self._context.copy()))
+        context.run(_handler_task.set, weakref.ref(task))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task

@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import BrokenExecutor
 from contextlib import contextmanager
+from contextvars import Context, copy_context
 from typing import Any
 
 from flyq.client.cluster.cluster import Cluster
@@ -124,9 +125,9 @@ class JobRunner(HandlerRun):
         if not self._pass_deadline and self._settings.executor is None:
             self._pass_deadline = job.since + PASS_SECONDS
             self._loop.call_soon(self._end_pass)
-        deadline = self._pass_deadline
+        deadline, context = self._pass_deadline, copy_context()
         try:
-            while (failure := await self.attempts.make(call)) is None and self._may_continue(call, deadline):
+            while (failure := await self.attempts.make(call)) is None and self._may_continue(call, deadline, context):
                 following = Call(call.record, call.number, call.limit, call.item, call.task)
                 if not self._take_next(following):
                     break
@@ -151,11 +152,11 @@ class JobRunner(HandlerRun):
     def _end_pass(self) -> None:
         self._pass_deadline = 0.0
 
-    def _may_continue(self, call: Call, deadline: float) -> bool:
+    def _may_continue(self, call: Call, deadline: float, context: Context) -> bool:
         assert call.task is not None
         if deadline != self._pass_deadline or boot_time() >= deadline or call.task.cancelling():
             return False
-        return is_context_unchanged(self._context)
+        return is_context_unchanged(context)
 
     def _take_next(self, call: Call) -> bool:
         """Accept the call's job and give it the next. Any thread may call this."""

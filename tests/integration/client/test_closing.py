@@ -4,6 +4,8 @@ import asyncio
 import itertools
 import signal
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 
 import anyio
@@ -389,3 +391,112 @@ async def test_a_task_that_outlives_its_handler_waits_for_closing(broker, topic,
     async with connect(broker) as client, reader_of(client, source, topic) as reader:
         await reader.run(handle, **RUN)
         assert await asyncio.gather(*tasks) == [True]
+
+
+@SOURCES
+async def test_such_a_task_also_waits_for_slow_handlers_of_other_records(broker, topic, source, monkeypatch):
+    async def shut_down():
+        await until(lambda: len(handlers) == 2 and handlers[0].done())
+        await reader.aclose()
+        return reader._has_ended
+
+    async def handle(record):
+        if record.offset == 0:
+            handlers.append(asyncio.current_task())
+            tasks.append(asyncio.create_task(shut_down()))
+            await until(lambda: len(handlers) == 2)
+        elif record.offset == 3:
+            handlers.append(asyncio.current_task())
+            await until(lambda: reader._closing is not None)
+
+    monkeypatch.setattr("flyq.client.handlers.run._HAND_OVER_SECONDS", 0)
+    handlers, tasks = [], []
+    async with connect(broker) as client, reader_of(client, source, topic) as reader:
+        await client.producer().send_and_wait(topic, b"v", key=b"other")
+        await reader.run(handle, **RUN | {"concurrency": 4})
+        assert await asyncio.gather(*tasks) == [True]
+
+
+@SOURCES
+@pytest.mark.parametrize("waits", [False, True])
+async def test_a_handler_in_an_executor_has_the_event_loop_close(broker, topic, source, waits, monkeypatch):
+    async def shut_down():
+        await reader.aclose()
+        return reader._has_ended
+
+    def handle(record):
+        futures.append(asyncio.run_coroutine_threadsafe(shut_down(), loop))
+        stopping = asyncio.run_coroutine_threadsafe(until(reader._runner._stopping.is_set), loop)
+        (futures[0] if waits else stopping).result(HANG_SECONDS)
+
+    monkeypatch.setattr("flyq.client.handlers.run._HAND_OVER_SECONDS", 0 if waits else HANG_SECONDS)
+    futures, loop = [], asyncio.get_running_loop()
+    with ThreadPoolExecutor(1) as pool:
+        async with connect(broker) as client, reader_of(client, source, topic) as reader:
+            await reader.run(handle, executor=pool, **RUN)
+            assert await asyncio.wrap_future(futures[0]) is not waits
+    assert await outcome(broker, topic) == (1, 0, 0)
+
+
+# -- from other callbacks and threads ---------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("sync", [False, True])
+async def test_a_listener_that_closing_calls_does_not_wait_for_it(broker, topic, sync):
+    class Blocking:
+        def on_partitions_revoked(self, partitions):
+            consumer.close()
+
+    class Listener:
+        async def on_partitions_revoked(self, partitions):
+            await consumer.aclose()
+
+    def read():
+        nonlocal consumer
+        with flyq.sync.connect(broker.bootstrap_servers) as client:
+            consumer = client.consumer(topic, listener=Blocking(), **options)
+            consumer.getone()
+            consumer.getone()
+        return client
+
+    consumer, options = None, {"group_id": topic, "auto_offset_reset": "earliest", "auto_commit_interval_ms": LONG_MS}
+    if sync:
+        client = await asyncio.to_thread(read)
+    else:
+        async with flyq.connect(broker.bootstrap_servers) as client:
+            consumer = client.consumer(topic, listener=Listener(), **options)
+            await consumer.start()
+            await consumer.getone()
+            await consumer.getone()
+    assert not client.events.counts["commit_failed"]
+    assert await outcome(broker, topic) == (1, 0, 0)
+
+
+def test_a_second_blocking_close_waits_for_the_first(broker, topic):
+    class Listener:
+        def on_partitions_revoked(self, partitions):
+            revoking.set()
+            may_continue.wait(HANG_SECONDS)
+
+    revoking, may_continue = threading.Event(), threading.Event()
+    with connect(broker, flyq.sync) as client, ThreadPoolExecutor(1) as pool:
+        consumer = client.consumer(topic, group_id=topic, auto_offset_reset="earliest", listener=Listener())
+        consumer.getone()
+        pool.submit(consumer.close)
+        try:
+            assert revoking.wait(HANG_SECONDS)
+            with pytest.raises(TimeoutError), flyq.sync.timeout(0.01):
+                consumer.close()
+        finally:
+            may_continue.set()
+
+
+def test_a_blocking_close_under_trio(broker, topic, monkeypatch):
+    def current_effective_deadline():
+        raise RuntimeError("must be called from async context")
+
+    # The call inherits the context variable that makes anyio ask trio, which does not run in FlyQ's thread.
+    monkeypatch.setattr(anyio, "current_effective_deadline", current_effective_deadline)
+    with connect(broker, flyq.sync) as client, client.producer(**LINGER) as producer:
+        delivery = producer.send(topic, b"v")
+    assert delivery.result().offset == 3
