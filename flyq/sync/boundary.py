@@ -31,7 +31,7 @@ from flyq.host.daemon_executor import DaemonExecutor
 from flyq.model.errors import ClientClosed, ClientForked, UsageError
 from flyq.sync.callbacks import Callbacks
 from flyq.sync.deadline import Waiter, seconds_left
-from flyq.sync.log_locks import Defer, prepare_to_wait
+from flyq.sync.log_locks import Defer, divert_active_handlers, prepare_to_wait
 
 T = TypeVar("T")
 
@@ -86,6 +86,7 @@ class Background:
         """
         self.check_process()
         if threads.in_loop_thread():
+            divert_active_handlers(self._defer_log)  # so that such a handler can wait for its later records
             raise UsageError(
                 "this call must wait for FlyQ's background thread, but runs in it, as deserializers, partitioners and "
                 "some finalizers do; send() and close() work there"

@@ -4,7 +4,7 @@
 logger's cache of levels. The client's threads run code that logs: FlyQ, asyncio, deserializers and any finalizer.
 
 Filters pass the records of those threads to the callback thread. Only FlyQ's own loggers get such a filter, and the
-handlers that wait for the client.
+handlers that refer to the client or wait for it.
 """
 
 from __future__ import annotations
@@ -13,10 +13,11 @@ import logging
 import sys
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from types import FrameType
+from types import FrameType, FunctionType, ModuleType
 
 from flyq.host import threads
 from flyq.model.errors import UsageError
@@ -30,6 +31,9 @@ _ASYNCIO_LOG = logging.getLogger("asyncio")
 _ASYNCIO_LEVELS = (logging.DEBUG, logging.INFO, logging.WARNING, logging.ERROR)
 _TAKE_HANDLER_LOCK = ("acquire", "handle")
 _TAKE_GLOBAL_LOCK = ("_acquireLock", "getLogger", "isEnabledFor")
+
+_examined: list[weakref.ref[logging.Handler]] = []
+"""The handlers that existed at the last search for those that refer to the client."""
 
 
 class _Diversion(logging.Filter):
@@ -53,10 +57,53 @@ def prepare_to_wait(defer: Defer) -> None:
         if isinstance(logger, logging.Logger) and "isEnabledFor" not in vars(logger):
             _divert(logger, defer)
             vars(logger)["isEnabledFor"] = partial(_is_enabled_for, logger)
-    for handler in _active_handlers():
-        _divert(handler, defer)
+    divert_active_handlers(defer)
+    _divert_sending_handlers(defer)
     for level in _ASYNCIO_LEVELS:
         _ASYNCIO_LOG.isEnabledFor(level)  # fills the cache, which nobody can clear while the caller has the global lock
+
+
+def divert_active_handlers(defer: Defer) -> None:
+    """Add the filter to the handlers that this thread is in."""
+    for handler in _active_handlers():
+        _divert(handler, defer)
+
+
+def examine_handlers_again() -> None:
+    """Call this for a new producer, which an existing handler may be given."""
+    _examined.clear()
+
+
+def _divert_sending_handlers(defer: Defer) -> None:
+    """A handler's first record may come from the loop, where its first wait would be too late to add the filter."""
+    if (handlers := vars(logging)["_handlerList"]) == _examined:
+        return
+    _examined[:] = handlers
+    for reference in handlers.copy():
+        if (handler := reference()) is not None and any(map(_is_of_client, _referents(handler))):
+            _divert(handler, defer)
+
+
+def _referents(handler: logging.Handler) -> Iterator[object]:
+    """Yield a handler's attributes, and the global and enclosing variables that its methods use."""
+    yield from vars(handler).copy().values()
+    for kind in type(handler).__mro__:
+        for member in vars(kind).copy().values():
+            yield member
+            if type(member) is FunctionType and member.__globals__ is not vars(logging):
+                yield from map(member.__globals__.get, member.__code__.co_names)
+                for cell in member.__closure__ or ():
+                    with suppress(ValueError):  # the variable has no value yet
+                        yield cell.cell_contents
+
+
+def _is_of_client(value: object) -> bool:
+    """Whether this is `flyq`, or a module, function or object of `flyq.sync`. `isinstance` would wake lazy objects."""
+    if type(value) is ModuleType:
+        module = vars(value).get("__name__")
+    else:
+        module = (value if type(value) is FunctionType else type(value)).__module__
+    return module == "flyq" or f"{module}.".startswith("flyq.sync.")
 
 
 def _divert(target: logging.Logger | logging.Handler, defer: Defer) -> None:

@@ -1,13 +1,17 @@
-"""A bridge from `logging`, such as Loguru's, takes the first frame outside `logging` for the origin of a line."""
+"""Logging handlers beside `flyq.sync`: bridges to other libraries, and handlers that send and wait."""
 
 import logging
 import sys
+
+import pytest
 
 import flyq
 from flyq.testing import FlyqBroker
 
 
 class Bridge(logging.Handler):
+    """Like Loguru's bridge, this takes the first frame outside `logging` for the origin of a line."""
+
     def __init__(self):
         super().__init__()
         self.origins = []
@@ -39,3 +43,85 @@ def test_lines_are_attributed_to_the_application_in_every_thread(monkeypatch):
         with client.consumer("orders", listener=Listener(), **options) as consumer:
             consumer.getone()
     assert bridge.origins == ["charge"] * 4
+
+
+WAITING_HANDLERS = {
+    "attribute": """
+class Shipper(logging.Handler):
+    def emit(self, record):
+        self.producer.send_and_wait("logs", record.msg.encode())
+handler = Shipper()
+handler.producer = client.producer()
+""",
+    "global": """
+producer = client.producer()
+class Shipper(logging.Handler):
+    def emit(self, record):
+        producer.send("logs", record.msg.encode())
+        producer.flush()
+handler = Shipper()
+""",
+    "closure": """
+def create(producer):
+    class Shipper(logging.Handler):
+        def emit(self, record):
+            producer.send("logs", record.msg.encode()).result()
+    return Shipper()
+handler = create(client.producer())
+""",
+    "first use": """
+class Shipper(logging.Handler):
+    def emit(self, record):
+        with flyq.sync.connect(address) as own, own.producer() as producer:
+            producer.send("logs", record.msg.encode())
+handler = Shipper()
+""",
+}
+
+
+@pytest.fixture
+def client(flyq_broker):
+    for topic in ("orders", "logs"):
+        flyq_broker.create_topic(topic)
+    with flyq.sync.connect(flyq_broker.bootstrap_servers) as client:
+        yield client
+
+
+def consume_and_log(broker, client, handler, *values):
+    def decode(value):
+        log.warning(value.decode())
+        return value
+
+    log = logging.Logger("shop")
+    log.addHandler(handler)
+    for value in values:
+        broker.send("orders", value)
+    with client.consumer("orders", auto_offset_reset="earliest", value_deserializer=decode) as consumer:
+        assert tuple(consumer.getone().value for _ in values) == values
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("source", WAITING_HANDLERS.values(), ids=WAITING_HANDLERS)
+def test_the_first_line_of_a_handler_that_waits_may_come_from_a_deserializer(flyq_broker, client, source):
+    names = {"logging": logging, "flyq": flyq, "client": client, "address": flyq_broker.bootstrap_servers}
+    exec(source, names)
+    consume_and_log(flyq_broker, client, names["handler"], b"book")
+    assert [record.value for record in flyq_broker.read_records("logs", 1)] == [b"book"]
+
+
+@pytest.mark.slow
+def test_a_handler_that_hides_its_producer_is_refused_only_once(flyq_broker, client):
+    def ship(line):
+        try:
+            producer.send_and_wait("logs", line.encode())
+        except flyq.errors.UsageError:
+            refused.append(line)
+
+    class Shipper(logging.Handler):
+        def emit(self, record):
+            ship(record.msg)
+
+    producer, refused = client.producer(), []
+    consume_and_log(flyq_broker, client, Shipper(), b"book", b"lamp")
+    assert refused == ["book"]
+    assert [record.value for record in flyq_broker.read_records("logs", 1)] == [b"lamp"]
