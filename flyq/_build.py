@@ -47,18 +47,21 @@ class ModuleRestorer:
 
     def __init__(self, package: ModuleType) -> None:
         self._package = package
-        self._seen: dict[str, ModuleType] = {}
-        """The contents of `sys.modules` whenever a module of FlyQ was imported."""
+        self._seen: dict[str, ModuleType | None] = {}
+        """The contents of `sys.modules` whenever a module of FlyQ was imported, in the order of loading."""
 
     def find_spec(self, name: str, path: object, target: object = None) -> machinery.ModuleSpec | None:
         if name.partition(".")[0] == "flyq":
             self._seen.update(sys.modules)
+            self._seen.setdefault(name)
             parent, _, attribute = name.rpartition(".")
             was_loaded = not parent or attribute in getattr(sys.modules.get(parent), "__dict__", ())
         else:
             was_loaded = name in self._seen
         removed = self._removed_modules() if was_loaded and target is None else {}
         if (module := removed.get(name)) is None or module.__spec__ is None:
+            if was_loaded and name not in sys.modules:
+                self._seen.pop(name, None)  # it runs again, and so has a later place
             return None
         # The type error arises because this class does not inherit importlib.abc.Loader, which is slow to import.
         spec = machinery.ModuleSpec(name, self, origin=module.__spec__.origin)  # type: ignore[arg-type]
@@ -71,20 +74,29 @@ class ModuleRestorer:
 
     def exec_module(self, module: ModuleType) -> None:
         assert module.__spec__ is not None
+        removed = module.__spec__.loader_state
+        # Another thread, or a caller of `module_from_spec`, may already have the empty `module`.
+        vars(module).update(vars(removed[module.__name__]))
         # Restore all at once, because msgspec and dataclasses look a class's module up without importing it.
-        sys.modules.update(module.__spec__.loader_state)
+        sys.modules.update(removed)
 
     def _removed_modules(self) -> dict[str, ModuleType]:
         """Return the modules to restore. Unless one of FlyQ's is among them, other imports are left alone."""
-        own = _loaded_modules(self._package)
-        if all(name in sys.modules for name in own):
+        loaded = _loaded_modules(self._package)
+        if not (own := {name: module for name, module in loaded.items() if name not in sys.modules}):
             return {}
-        dependencies = {
-            name: module
-            for name, module in self._seen.copy().items()
-            if name.partition(".")[0] in _DEPENDENCIES and type(module) is ModuleType and module.__spec__ is not None
-        }
-        return {name: module for name, module in (dependencies | own).items() if name not in sys.modules}
+        dependencies: dict[str, ModuleType] = {}
+        is_after_own = False
+        for name, module in self._seen.copy().items():
+            is_after_own = is_after_own or name in own
+            is_dependency = name.partition(".")[0] in _DEPENDENCIES
+            if name not in sys.modules:
+                if is_dependency and type(module) is ModuleType and module.__spec__ is not None:
+                    dependencies[name] = module
+            elif (is_dependency or name in loaded) and not is_after_own:
+                # Those tools remove all modules from some point on, so the application has removed the earlier ones.
+                dependencies.clear()
+        return dependencies | own
 
 
 def _source_first(directory: str) -> machinery.FileFinder:

@@ -135,6 +135,34 @@ def test_order(is_followed, flyq_broker):
 """
 
 
+OTHER_IMPORTS = """
+import colorsys
+import importlib.util
+import sys
+from unittest import mock
+
+import flyq
+
+with mock.patch.dict(sys.modules):
+    import sched
+    import flyq.errors
+"""
+
+
+@pytest.mark.parametrize(
+    "check",
+    [
+        "del sys.modules['colorsys']; assert __import__('colorsys') is not colorsys",
+        "assert __import__('sched') is sched",
+        "spec = importlib.util.find_spec('sched'); module = importlib.util.module_from_spec(spec);"
+        "spec.loader.exec_module(module); module.scheduler()",
+    ],
+    ids=["removed-alone", "removed-with-flyq", "loaded-from-its-spec"],
+)
+def test_other_imports_while_modules_of_flyq_are_missing(check):
+    subprocess.run([sys.executable, "-c", OTHER_IMPORTS + check], env=environment(), check=True, timeout=240)
+
+
 def run_pytest(directory, tests, *arguments, application=""):
     (directory / "shop").mkdir()
     (directory / "shop/__init__.py").write_text(application)
