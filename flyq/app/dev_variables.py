@@ -93,5 +93,5 @@ def _check_host(host: str) -> None:
         family, kind, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)[0]
         with socket.socket(family, kind) as probe:
             probe.bind(address)
-    except OSError as error:
-        raise ConfigError(f"cannot listen on {host}: {error.strerror or error}") from None
+    except (OSError, UnicodeError) as error:  # a name with an empty or overlong label cannot be encoded
+        raise ConfigError(f"cannot listen on {host}: {getattr(error, 'strerror', None) or error}") from None

@@ -48,6 +48,11 @@ def test_another_host_applies_only_if_all_variables_do():
     assert "ignoring FLYQ_LISTEN__HOST: flyq dev stays on loopback" in warnings[-1]
 
 
+def test_a_host_name_that_cannot_be_encoded():
+    usable, [warning] = select(EXPOSED | {"FLYQ_LISTEN__HOST": "broker..example"})
+    assert "FLYQ_LISTEN__HOST" not in usable and "cannot listen on broker..example" in warning
+
+
 def test_the_address_of_another_machine(bind):
     bind.side_effect = OSError(errno.EADDRNOTAVAIL, "Cannot assign requested address")
     usable, [warning] = select(EXPOSED)
