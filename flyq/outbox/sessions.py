@@ -31,6 +31,7 @@ _with_flush_listener: WeakSet[Session] = WeakSet()
 def insert(session: Session, table: sa.Table, columns: dict[str, Any]) -> None:
     """Store a row with the session's data. The commit raises `UsageError` if they would not commit together."""
     commits.watch(session)
+    _leave_outer_rows(session)
     if session._flushing and not commits.has_flush_started_writing(session):
         # No event follows `before_flush` if the hooks leave nothing to write, so the row must be stored already.
         _wait_for_flush(session, _WaitingRow(table, columns, _write_provisionally(session, table, columns)))
@@ -41,6 +42,14 @@ def insert(session: Session, table: sa.Table, columns: dict[str, Any]) -> None:
             session.flush()
         _write_waiting_rows(session)
         _write(session, table, columns)
+
+
+def _leave_outer_rows(session: Session) -> None:
+    """A row that is stored outside the current savepoint keeps its id, or it would move behind the savepoint's rows."""
+    transaction = commits.innermost(session)
+    while transaction is not None and (transaction := transaction.parent) is not None:
+        if rows := _waiting.get(transaction):
+            rows[:] = [row for row in rows if row.provisional is None]
 
 
 def _wait_for_flush(session: Session, row: _WaitingRow) -> None:

@@ -109,3 +109,14 @@ def test_a_row_is_stored_if_the_hooks_leave_nothing_to_flush(engine, model):
         sa.event.listen(session, "before_flush", lambda *_: session.expunge_all())
         session.add(model())
     assert values(engine) == ["before_flush"]
+
+
+def test_such_a_row_stays_before_those_of_a_later_savepoint(engine, model):
+    with Session(engine) as session, session.begin():
+        publish_in("before_flush", session, model)
+        sa.event.listen(session, "before_flush", lambda *_: session.expunge_all())
+        session.add(model())
+        with session.begin_nested():
+            publish(session, "orders", "savepoint")
+        publish(session, "orders", "direct")
+    assert values(engine) == ["before_flush", "savepoint", "direct"]
