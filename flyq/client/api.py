@@ -13,7 +13,7 @@ from typing import Any, Unpack, overload
 
 from flyq.client.admin.admin import Admin
 from flyq.client.arguments import check_listener, checked, to_ms, topic_names
-from flyq.client.closing import Run, start_closing, wait_until_closed
+from flyq.client.closing import start_closing, wait_until_closed
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection, Connector
@@ -99,7 +99,7 @@ class Client:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await wait_until_closed(self._begin_closing(), self._runs())
+        await self._wait_until_closed(self._begin_closing())
 
     async def start(self) -> None:
         """Connect to the cluster. `async with` calls this.
@@ -132,16 +132,17 @@ class Client:
         closing, caller = self._begin_closing(), asyncio.current_task()
         was_cancelled = caller is not None and caller.cancelling()
         try:
-            await wait_until_closed(closing, self._runs())
+            await self._wait_until_closed(closing)
         except asyncio.CancelledError:
             if not was_cancelled:
                 closing.cancel()
                 await wait_until_closed(closing)
             raise
 
-    def _runs(self) -> list[Run | None]:
-        in_groups = (each for each in self._consumers if isinstance(each, GroupConsumer))
-        return [*(each._runner for each in in_groups), *(each._runner for each in self._workers)]
+    async def _wait_until_closed(self, closing: asyncio.Task[None]) -> None:
+        in_groups = [each for each in self._consumers if isinstance(each, GroupConsumer)]
+        runs = [*(each._runner for each in in_groups), *(each._runner for each in self._workers)]
+        await wait_until_closed(closing, runs, [each._closing for each in in_groups])
 
     def _begin_closing(self) -> asyncio.Task[None]:
         if self._cluster is not None:

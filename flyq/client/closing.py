@@ -41,13 +41,15 @@ def start_closing(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[No
     return task
 
 
-async def wait_until_closed(closing: asyncio.Task[None], runs: Iterable[Run | None] = ()) -> None:
-    """Wait for a closing task and raise its error.
+async def wait_until_closed(
+    closing: asyncio.Task[None], runs: Iterable[Run | None] = (), parts: Iterable[asyncio.Task[None] | None] = ()
+) -> None:
+    """Wait for a closing task and raise its error. `parts` are other closing tasks, for which it waits.
 
-    A callback that this task has called, or a handler of one of `runs`, would wait for itself, so it returns.
+    A callback that one of these tasks has called, or a handler of one of `runs`, would wait for itself, so it returns.
     """
     enclosing = _enclosing_closing.get()()
-    if closing.done() or closing is enclosing:
+    if closing.done() or (enclosing is not None and not enclosing.done() and enclosing in (closing, *parts)):
         return
     # Another closing task must wait for the handlers, even if it has inherited the context of one.
     for run in filter(None, runs) if enclosing is None or enclosing.done() else ():

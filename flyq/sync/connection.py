@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from flyq.client import api
-from flyq.client.closing import start_closing, wait_until_closed
+from flyq.client.closing import start_closing
 from flyq.client.group.consumer import GroupConsumer
 from flyq.client.queue.worker import Worker
 from flyq.host import threads
@@ -170,7 +170,7 @@ class Connection:
         self.is_closed = True
         if self._closing is None or self._closing.done():
             self._closing = start_closing(self._close(), "flyq-close-connection")
-        await wait_until_closed(self._closing, self.inner._runs())
+        await self.inner._wait_until_closed(self._closing)
 
     async def _close(self) -> None:
         try:

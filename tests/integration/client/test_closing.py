@@ -442,32 +442,37 @@ async def test_a_handler_in_an_executor_has_the_event_loop_close(broker, topic, 
 
 
 @pytest.mark.parametrize("sync", [False, True])
-async def test_a_listener_that_closing_calls_does_not_wait_for_it(broker, topic, sync):
+@pytest.mark.parametrize("closed", ["consumer", "client"])
+@pytest.mark.parametrize("first", ["consumer", "client"])
+async def test_a_listener_that_closing_calls_does_not_wait_for_it(broker, topic, sync, first, closed):
     class Blocking:
         def on_partitions_revoked(self, partitions):
-            consumer.close()
+            parts[closed].close()
 
     class Listener:
         async def on_partitions_revoked(self, partitions):
-            await consumer.aclose()
+            await parts[closed].aclose()
 
     def read():
-        nonlocal consumer
         with flyq.sync.connect(broker.bootstrap_servers) as client:
             consumer = client.consumer(topic, listener=Blocking(), **options)
+            parts.update(client=client, consumer=consumer)
             consumer.getone()
             consumer.getone()
+            parts[first].close()
         return client
 
-    consumer, options = None, {"group_id": topic, "auto_offset_reset": "earliest", "auto_commit_interval_ms": LONG_MS}
+    parts, options = {}, {"group_id": topic, "auto_offset_reset": "earliest", "auto_commit_interval_ms": LONG_MS}
     if sync:
         client = await asyncio.to_thread(read)
     else:
         async with flyq.connect(broker.bootstrap_servers) as client:
             consumer = client.consumer(topic, listener=Listener(), **options)
+            parts.update(client=client, consumer=consumer)
             await consumer.start()
             await consumer.getone()
             await consumer.getone()
+            await parts[first].aclose()
     assert not client.events.counts["commit_failed"]
     assert await outcome(broker, topic) == (1, 0, 0)
 
