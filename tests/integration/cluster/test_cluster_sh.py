@@ -17,6 +17,7 @@ import pytest
 
 from deploy.cluster_help import reasons
 from tests.support.commands import ROOT, environment
+from tests.support.pidfd import pidfd_open
 
 pytestmark = pytest.mark.slow
 
@@ -158,7 +159,7 @@ def test_a_pid_file_of_an_unrelated_process_does_not_kill_it(running: Script) ->
 
 def test_an_exited_broker_is_reported_with_its_last_log_lines(script: Script) -> None:
     script("up", "--nodes", "1")
-    with open(os.pidfd_open(script.pid(1)), "rb", buffering=0) as exited:
+    with open(pidfd_open(script.pid(1)), "rb", buffering=0) as exited:
         os.kill(script.pid(1), signal.SIGKILL)
         assert select.select([exited], [], [], 60)[0]  # or `up` may find it still running
     (script.directory / "1" / "node.pem").write_text("no certificate")

@@ -13,6 +13,7 @@ import pytest
 
 from flyq.errors import UnknownPartition, UsageError
 from tests.support.commands import environment
+from tests.support.pidfd import pidfd_open
 
 pytestmark = pytest.mark.slow
 
@@ -86,7 +87,7 @@ def test_brokers_do_not_outlive_pytest(tmp_path, number):
     with python(tmp_path, *PYTEST, "-qs") as process:
         assert process.stdout.readline() == "paused\n"
         lists = Path(f"/proc/{process.pid}/task").glob("*/children")
-        children = [os.pidfd_open(int(pid)) for path in lists for pid in path.read_text().split()]
+        children = [pidfd_open(int(pid)) for path in lists for pid in path.read_text().split()]
         process.send_signal(number)
         process.communicate(timeout=60)
     assert len(children) == 6  # each broker has a watchdog
