@@ -63,7 +63,7 @@ def _compiled_words():
 def is_ignored(target, name):
     """Whether compiled code may ignore a patch. It binds constants, its own functions and their methods early."""
     if not inspect.ismodule(target):
-        return (target if inspect.isclass(target) else type(target)).__module__ in MODULES
+        return (target if inspect.isclass(target) or inspect.isfunction(target) else type(target)).__module__ in MODULES
     if target.__name__ not in MODULES:
         return name in _final_names().get(target.__name__, ()) and name in _compiled_words()
     value = getattr(target, name, None)

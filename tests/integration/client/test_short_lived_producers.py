@@ -14,6 +14,8 @@ from flyq.client.producer.sequences import Identity, Sequencer
 from flyq.storage.producers.state import ProducerTable
 from flyq.testing import FlyqBroker
 
+pytestmark = pytest.mark.interpreted
+
 LIMIT = 4
 
 

@@ -126,6 +126,7 @@ def wait_for_idle_workers(statistics, max_requests):
 
 
 @pytest.mark.privileged
+@pytest.mark.interpreted  # uWSGI links to libpython, which conda-forge's newest Python lacks
 @pytest.mark.parametrize(
     "options", ["", "--threads 2", "--py-call-uwsgi-fork-hooks --max-requests 2 --min-worker-lifetime 0"]
 )

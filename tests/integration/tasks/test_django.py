@@ -24,7 +24,8 @@ def test_the_guide_is_short():
 @pytest.mark.privileged
 def test_the_guide_in_a_new_project(build_once, tmp_path):
     def start(line):
-        program, *arguments = shlex.split(line)
+        # The environment of the compiled wheel has only FlyQ's own scripts.
+        program, *arguments = shlex.split(line.replace("django-admin", "python -m django"))
         process = subprocess.Popen([programs / program, *arguments], cwd=tmp_path, env=env, stdout=subprocess.PIPE)
         stack.callback(stack.enter_context(process).terminate)
         return process
