@@ -16,6 +16,7 @@ __all__ = [
     "INSTALLED_APPS",
     "FlyqBroker",
     "FlyqCluster",
+    "Order",
     "asyncio",
     "client",
     "consumer",
@@ -36,6 +37,10 @@ client = flyq.connect("localhost:7171")
 producer = client.producer()
 consumer = client.consumer("orders", group_id="billing")
 flyq_broker = cast(FlyqBroker, None)
+
+
+class Order:
+    id: int
 
 
 async def handle(record: flyq.ConsumerRecord) -> None: ...
