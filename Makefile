@@ -6,6 +6,7 @@
 #   make test-compiled    client, cluster, Kafka, upgrade, simulation and chaos tests on the compiled wheel
 #   make test-newest      the same on the newest Python; needs micromamba and FLYQ_TEST_PRIVILEGED=1
 #   make test-debian      the unit tests of make test on Debian 12's Python 3.11.2
+#   make test-before-release  the slow tests that CI leaves out
 #   make test-released    a release's tests and examples on the current code     RELEASE=0.5.0 ARGS="-k words"
 #   make lint             ruff, mypy, and the checks of layers and style
 #   make docs             build the manual in build/manual; any warning fails
@@ -64,7 +65,7 @@ FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 pyt
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
 .PHONY: demo test test-slow test-pure lint docs release kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions failover soak clean
-.PHONY: test-compiled compiled-wheel test-newest newest-wheel test-debian test-released kafka-environments install-accelerator install-packages
+.PHONY: test-compiled compiled-wheel test-newest newest-wheel test-debian test-before-release test-released kafka-environments install-accelerator install-packages
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
@@ -104,6 +105,9 @@ test-debian: $(VENV)/.installed-test
 	echo "import site; site.addsitedir('$(CURDIR)/$(VENV)/lib/python3.11/site-packages')" \
 		> $(VENV)/debian/lib/python3.11/site-packages/shared.pth
 	$(VENV)/debian/bin/python -m tests.run_all -m "not slow" tests/unit $(ARGS)
+
+test-before-release: $(VENV)/.installed-fuzz
+	$(PY) -m tests.run_all -m before_release $(ARGS)
 
 test-released: $(VENV)/.installed-test
 	$(PY) -m tests.released --release "$(RELEASE)" $(ARGS)

@@ -117,6 +117,14 @@ def on_releases(*names: str) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("release", names, indirect=True)
 
 
+ON_OLDEST_AND_NEWEST_IN_CI = pytest.mark.parametrize(
+    "release",
+    [pytest.param(name, marks=[pytest.mark.before_release] * (name in list(RELEASES)[1:-2])) for name in RELEASES],
+    indirect=True,
+)
+"""Keeps CI from growing with each release. The tests of stored data and public names always cover every release."""
+
+
 def shared_release(build_once: BuildOnce, name: str) -> Version:
     """Return a release that is extracted, and so compiled to bytecode, once for all tests."""
     return Version(build_once(f"release-{name}", lambda target: extract_release(target, name)), name=name)

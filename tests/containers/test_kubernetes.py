@@ -260,6 +260,7 @@ def grow_volumes(release: Release) -> None:
     assert release.brokers() == pods
 
 
+@pytest.mark.before_release
 def test_one_broker_with_an_existing_certificate_and_the_jobs_grows_to_three(cluster: Kubernetes) -> None:
     namespace = namespace_for_jobs(cluster, "one")
     release, authority = Release(namespace), create_tls_secret(namespace, "company")
@@ -355,6 +356,7 @@ def recover_from_total_loss(cluster: Kubernetes, release: Release, load: Workloa
     assert back_up(cluster, namespace) == sizes
 
 
+@pytest.mark.before_release
 def test_six_brokers_survive_a_lost_zone_a_drain_and_a_total_loss(cluster: Kubernetes) -> None:
     release = Release(namespace_for_jobs(cluster, "six"))
     # Volumes are bound in any order here, so only a separate step makes the scheduler place the voters first.

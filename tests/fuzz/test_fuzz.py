@@ -83,7 +83,7 @@ fuzz(Target("planted", parse, [], seal=seal_end), sys.argv[1:])
 """
 
 
-@pytest.mark.slow
+@pytest.mark.before_release
 @pytest.mark.skipif(find_spec("atheris") is None, reason="needs the fuzz extra")
 def test_atheris_finds_a_bug_behind_a_checksum(tmp_path: Path) -> None:
     flags = ["-seed=1", "-runs=2000000", "-max_len=16", f"-exact_artifact_path={tmp_path}/input"]

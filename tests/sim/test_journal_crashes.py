@@ -93,6 +93,15 @@ def test_a_damaged_replica_keeps_its_records():
 
 
 @pytest.mark.parametrize("name", MUTANTS)
+def test_every_mutant_applies_to_the_current_source(name):
+    edit = FunctionEdit(*MUTANTS[name])
+    original = edit.function.__code__
+    with edit.applied():
+        assert edit.function.__code__ is not original
+
+
+@pytest.mark.before_release
+@pytest.mark.parametrize("name", MUTANTS)
 def test_a_broken_rule_is_detected(name):
     first = SEED * MUTANT_SEEDS + FIRST_SEEDS.get(name, 0)
     with FunctionEdit(*MUTANTS[name]).applied(), pytest.raises(AssertionError, match="replay: python") as failure:

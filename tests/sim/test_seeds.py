@@ -22,9 +22,10 @@ SIMULATIONS = {
 }
 
 
+@pytest.mark.parametrize("half", [0, pytest.param(1, marks=pytest.mark.before_release)])
 @pytest.mark.parametrize("name", SIMULATIONS)
-def test_no_invariant_is_violated(name: str) -> None:
+def test_no_invariant_is_violated(name: str, half: int) -> None:
     """A run raises if it violates an invariant."""
     run_seed, count = SIMULATIONS[name]
-    for seed in range(FIRST, FIRST + count):
+    for seed in range(FIRST + half, FIRST + count, 2):
         run_seed(seed)

@@ -107,7 +107,7 @@ def test_every_mutant_applies_to_the_current_source(monkeypatch: pytest.MonkeyPa
         monkeypatch.setattr(target, replacement)  # raises AttributeError if the name no longer exists
 
 
-@pytest.mark.slow
+@pytest.mark.before_release
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_mutant_is_detected(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     target, replacement, known_seed = MUTANTS[name]

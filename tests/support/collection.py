@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-_IMPLY_SLOW = ("long", "privileged")
+_IMPLY_SLOW = ("long", "privileged", "before_release")
 _SLOW_MODULE = re.compile(rf"^pytestmark = \[?pytest\.mark\.(slow|{'|'.join(_IMPLY_SLOW)})(,|$)", re.MULTILINE)
 
 

@@ -28,6 +28,7 @@ BROKER_TESTS = (
 )
 """These run on the compiled wheel, unless they use the `monkeypatch` fixture or are marked `interpreted`."""
 CLIENT_TESTS = (
+    "tests/compat/test_outbox_programs.py::test_the_task_backend_warns_like_publish",
     "tests/compat/test_task_commands.py",
     "tests/conformance/handlers",
     "tests/integration/cli/test_worker.py",

@@ -55,7 +55,7 @@ def git_url(source):
     return f"git+{source.as_uri()}"
 
 
-@pytest.mark.parametrize("origin", ["wheel", "git_url"])
+@pytest.mark.parametrize("origin", ["wheel", pytest.param("git_url", marks=pytest.mark.before_release)])
 def test_examples(tmp_path, build_once, origin):
     source = tmp_path / "source"
     source.mkdir()

@@ -34,7 +34,7 @@ def test_no_invariant_is_violated_with_kafka_clients(seed: int) -> None:
     run_seed(seed, steps=2000, kafka=True)
 
 
-@pytest.mark.slow
+@pytest.mark.before_release
 @pytest.mark.parametrize("name", ["o6_responses_are_not_held", "o7_join_does_not_wait", "o8_null_means_nothing_owned"])
 def test_kafka_mutant_is_detected(name: str) -> None:
     assert hunt(name, FIRST, 40, 2000) is not None
@@ -58,7 +58,7 @@ def test_the_same_seed_gives_the_same_trace() -> None:
     assert first.digest != run_seed(4712, 800).digest
 
 
-@pytest.mark.slow
+@pytest.mark.before_release
 @pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))
 def test_a_mutant_is_detected(name: str) -> None:
     assert hunt(name, FIRST, 40, 2000) is not None, f"{name} is not detected in 40 seeds"

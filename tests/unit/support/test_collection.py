@@ -15,6 +15,7 @@ FILES = {
     "slow": "@pytest.mark.slow",
     "long": "@pytest.mark.long",
     "privileged": "@pytest.mark.privileged",
+    "before_release": "@pytest.mark.before_release",
     "module": "pytestmark = pytest.mark.long\nprint('imported')",
     "quoted": "'''\npytestmark = pytest.mark.slow\n'''",
 }
