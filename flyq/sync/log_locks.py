@@ -121,10 +121,11 @@ def _is_enabled_for(logger: logging.Logger, level: int) -> bool:
 
 def _logging_frames() -> list[FrameType]:
     """Return the frames of `logging` and `logging.config` on this thread's stack."""
-    found = []
+    # Every blocking call runs this loop, so it calls nothing for an ordinary frame.
+    found, main, config = [], vars(logging), vars(sys.modules.get("logging.config", logging))
     frame = sys._getframe().f_back
     while frame is not None:
-        if frame.f_globals.get("__name__") in ("logging", "logging.config"):
+        if frame.f_globals is main or frame.f_globals is config:
             found.append(frame)
         frame = frame.f_back
     return found

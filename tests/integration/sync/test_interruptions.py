@@ -15,7 +15,6 @@ import pytest
 from flyq import TopicPartition, sync
 from flyq.model import errors as e
 from flyq.sync.background import current
-from flyq.sync.log_locks import _logging_frames
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
 pytestmark = pytest.mark.long
@@ -50,9 +49,8 @@ class Point:
         # it hands over a record: to the application, and from the pure Python cursor.
         is_handover = event == "return" and not in_package(frame.f_back)
         is_in_cursor = event in ("call", "return") and frame.f_code.co_name == "_while_member"
-        # These change nothing. The second has two points for each of pytest's frames, which would use up the records.
-        only_reads = frame.f_globals["__name__"] == "flyq.client.arguments" or frame.f_code is _logging_frames.__code__
-        if in_package(frame) and not (is_handover or is_in_cursor or only_reads):
+        only_checks_types = frame.f_globals["__name__"] == "flyq.client.arguments"
+        if in_package(frame) and not (is_handover or is_in_cursor or only_checks_types):
             self.left -= 1
             if self.left == -1:
                 self.action()
