@@ -50,7 +50,8 @@ class Point:
         is_handover = event == "return" and not in_package(frame.f_back)
         is_in_cursor = event in ("call", "return") and frame.f_code.co_name == "_while_member"
         only_checks_types = frame.f_globals["__name__"] == "flyq.client.arguments"
-        if in_package(frame) and not (is_handover or is_in_cursor or only_checks_types):
+        only_examines_log_handlers = frame.f_code.co_name in ("_referents", "_is_of_client")
+        if in_package(frame) and not (is_handover or is_in_cursor or only_checks_types or only_examines_log_handlers):
             self.left -= 1
             if self.left == -1:
                 self.action()
