@@ -59,8 +59,9 @@ def prepare_to_wait(defer: Defer) -> None:
             vars(logger)["isEnabledFor"] = partial(_is_enabled_for, logger)
     divert_active_handlers(defer)
     _divert_sending_handlers(defer)
+    # An uncached level check takes the global lock of `logging`. While the caller holds it, the cache stays filled.
     for level in _ASYNCIO_LEVELS:
-        _ASYNCIO_LOG.isEnabledFor(level)  # fills the cache, which nobody can clear while the caller has the global lock
+        _ASYNCIO_LOG.isEnabledFor(level)
 
 
 def divert_active_handlers(defer: Defer) -> None:
