@@ -384,18 +384,28 @@ async def test_a_frame_may_stall_only_shortly_once_others_have_waited_long() -> 
 
 async def test_a_frame_with_memory_is_read_to_its_end_beyond_the_pipeline_bound() -> None:
     """Else its memory would be kept for as long as the requests before it wait."""
-    async with served() as (broker, client, _):
+    async with served() as (broker, _, port):
         gate = asyncio.get_running_loop().create_future()
         broker.respond = lambda _: asyncio.shield(gate)
-        calls = [client.start_call(apis.METADATA, MetadataRequest()) for _ in range(limits.MAX_PIPELINED_REQUESTS)]
-        calls.append(client.start_call(apis.PRODUCE, ProduceRequest([]), [bytes(2 * MIB)]))
-        (connection,) = broker.registry.connections
+        request = pack_frame(Kind.REQUEST, apis.METADATA.key, 1, 1, encode_message(MetadataRequest()))
+        before = set(broker.registry.connections)
+        _, writer = await greeted(port, request * (limits.MAX_PIPELINED_REQUESTS - 1))
+        (connection,) = broker.registry.connections - before
         assert isinstance(connection, ServerConnection)
-        await until(lambda: connection._in_flight == limits.MAX_PIPELINED_REQUESTS and len(connection._waiting) == 1)
+        await until(lambda: connection._in_flight == limits.MAX_PIPELINED_REQUESTS - 1)
+
+        # The frame gets memory only if it begins in the read that fills the pipeline. One small write is read whole.
+        large = large_frame(2 * MIB)
+        writer.write(request + large[:100])
+        await until(lambda: connection._in_flight == limits.MAX_PIPELINED_REQUESTS)
+        assert connection._assembler.reserved == len(large)
+
+        writer.write(large[100:])
+        await until(lambda: len(connection._waiting) == 1)
         assert connection._assembler.is_idle
         gate.set_result(Reply(EMPTY_METADATA))
-        async with asyncio.timeout(10):
-            await asyncio.gather(*calls)
+        await until(lambda: broker.seen[-1].api is apis.PRODUCE)
+        writer.close()
 
 
 async def test_reading_pauses_while_the_budget_is_exceeded() -> None:
