@@ -87,6 +87,8 @@ librdkafka counts a broker as down until its next successful connection to any b
 restart disconnects before that, librdkafka 2.16 discards all brokers, and can deadlock while it does so.
 """
 _POLL_SECONDS = 0.1
+_FAILED_DISK_SECONDS = 1.0
+"""How long requests may finish after the disk has failed. Writes that wait for a flush never will."""
 
 
 class BrokerCore:
@@ -411,7 +413,10 @@ class BrokerCore:
             self._pipeline.stop()
         if self._groups is not None:
             await self._groups.stop_requests()
-        await self.registry.close(self._settings.shutdown_seconds)
+        seconds = self._settings.shutdown_seconds
+        if isinstance(self.failure, StorageFailed):
+            seconds = min(seconds, _FAILED_DISK_SECONDS)
+        await self.registry.close(seconds)
 
     async def _transfer_leadership(
         self, control_plane: ControlPlane, partitions: PartitionManager, redirect_seconds: float

@@ -25,7 +25,8 @@ PARTITIONS = 8
 @contextlib.asynccontextmanager
 async def running(fs, journal_bytes=1):
     storage = StorageSection(reserve_bytes=0, journal_bytes=journal_bytes, housekeeping_interval_ms=600_000)
-    config = BrokerConfig(broker=BrokerSection(data_dir="/data"), listen=ListenSection(port=0), storage=storage)
+    section = BrokerSection(data_dir="/data", shutdown_timeout_ms=3_600_000)  # no stop may need this timeout
+    config = BrokerConfig(broker=section, listen=ListenSection(port=0), storage=storage)
     async with Broker(config, fs=fs) as broker, flyq.connect(broker.address, close_timeout_ms=100) as client:
         await client.admin.create_topics({"t": {"num_partitions": PARTITIONS}}, raise_errors=False)
         yield broker, client
