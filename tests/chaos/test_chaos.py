@@ -22,6 +22,7 @@ from tests.support.seed import SEED
 pytestmark = pytest.mark.slow
 
 STEPS = int(os.environ.get("FLYQ_CHAOS_STEPS", "36"))
+STEPS_IN_CI = 15
 KINDS = 14
 ACKNOWLEDGED_PER_STEP = 833
 
@@ -33,19 +34,20 @@ async def wait_for_progress(context: FaultContext, workload: Workload, step: Ste
 
 
 @pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
-async def test_acknowledged_records_survive_chaos(tmp_path: Path) -> None:
+@pytest.mark.parametrize("steps", [min(STEPS, STEPS_IN_CI), pytest.param(STEPS, marks=pytest.mark.before_release)])
+async def test_acknowledged_records_survive_chaos(tmp_path: Path, steps: int) -> None:
     privileged = not why_unprivileged()
     # Voter changes, queues and the outbox are left to the campaigns: their extra processes would slow every step.
     kinds = sorted(
         {*(ALL if privileged else UNPRIVILEGED)} - LONG_OUTAGES - QUIET - {"damaged-sole-tail", *voters.FAULTS}
     )
-    plan = Plan(SEED, kinds, steps=STEPS, workloads={*WORKLOADS} - {*GROUPS, "outbox"}, after=wait_for_progress)
+    plan = Plan(SEED, kinds, steps=steps, workloads={*WORKLOADS} - {*GROUPS, "outbox"}, after=wait_for_progress)
     outcome = await campaign(tmp_path / "cluster", plan, privileged=privileged)
     assert not outcome.violations, f"make chaos SEED={SEED}: {outcome.violations}"
-    effective = STEPS * 2 // 3  # Some faults find nothing to act on.
+    effective = steps * 2 // 3  # Some faults find nothing to act on.
     assert outcome.faults.total() >= effective
     assert len(outcome.faults) >= min(KINDS, effective)
-    assert outcome.acknowledged >= ACKNOWLEDGED_PER_STEP * STEPS
+    assert outcome.acknowledged >= ACKNOWLEDGED_PER_STEP * steps
 
 
 @pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")

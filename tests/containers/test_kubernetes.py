@@ -165,6 +165,7 @@ def reinstall(release: Release, load: Workload) -> None:
     release.helm("install")
 
 
+@pytest.mark.before_release
 def test_three_brokers_lose_nothing_through_the_life_of_a_release(cluster: Kubernetes) -> None:
     release = Release(cluster.namespace("three"))
     access = release.follow(release.helm("install"))
@@ -260,7 +261,6 @@ def grow_volumes(release: Release) -> None:
     assert release.brokers() == pods
 
 
-@pytest.mark.before_release
 def test_one_broker_with_an_existing_certificate_and_the_jobs_grows_to_three(cluster: Kubernetes) -> None:
     namespace = namespace_for_jobs(cluster, "one")
     release, authority = Release(namespace), create_tls_secret(namespace, "company")

@@ -12,7 +12,7 @@ from tests.fuzz.asan import ROOT, runtime
 from tests.fuzz.targets.compiled import SANITIZED
 from tests.support.seed import SEED
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.before_release
 
 
 @pytest.mark.skipif(not accelerator.ENABLED or runtime() is None, reason="needs the accelerator and GCC's libasan")

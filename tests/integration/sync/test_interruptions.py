@@ -78,7 +78,7 @@ def points(action):
             return
 
 
-@pytest.fixture(params=["raise", "re-enter", "re-enter and raise"])
+@pytest.fixture(params=["raise", "re-enter", pytest.param("re-enter and raise", marks=pytest.mark.before_release)])
 def then(request):
     """Turns a nested use of the client into the action at each point."""
 
