@@ -23,7 +23,7 @@ from flyq.model.messages.core import Message
 from flyq.model.request import Peer, ServiceRequest, ServiceResult, StageTimer
 from flyq.model.security import Operation, ResourceKind
 from flyq.security.authn.scram import ScramServer
-from flyq.security.authz.authorizer import covers, decide
+from flyq.security.authz.authorizer import allowed_operations, covers
 
 OPERATIONS: Final = {
     2: Operation.ALL, 3: Operation.READ, 4: Operation.WRITE, 5: Operation.CREATE, 6: Operation.DELETE,
@@ -31,10 +31,11 @@ OPERATIONS: Final = {
     11: Operation.ALTER_CONFIGS, 12: Operation.IDEMPOTENT_WRITE,
 }  # fmt: skip
 """The FlyQ operation for each of Kafka's ACL operation codes."""
-_OPERATION_CODES_BY_KIND: Final = {
-    ResourceKind.TOPIC: (3, 4, 5, 6, 7, 8, 10, 11),
-    ResourceKind.GROUP: (3, 6, 8, 10, 11),
-    ResourceKind.CLUSTER: (5, 7, 8, 9, 10, 11, 12),
+_OPERATION_BITS: Final = {operation: 1 << code for code, operation in OPERATIONS.items()}
+_OPERATIONS_BY_KIND: Final = {
+    ResourceKind.TOPIC: [OPERATIONS[code] for code in (3, 4, 5, 6, 7, 8, 10, 11)],
+    ResourceKind.GROUP: [OPERATIONS[code] for code in (3, 6, 8, 10, 11)],
+    ResourceKind.CLUSTER: [OPERATIONS[code] for code in (5, 7, 8, 9, 10, 11, 12)],
 }
 _NO_PAYLOAD: Final = memoryview(b"")
 
@@ -158,12 +159,15 @@ class Call:
 
     def authorized_operations(self, kind: ResourceKind, name: str) -> int:
         """Return the operations that the client may perform on a resource, as Kafka's bit field."""
-        return sum(1 << code for code in _OPERATION_CODES_BY_KIND[kind] if self.allows(OPERATIONS[code], kind, name))
+        return sum(_OPERATION_BITS[operation] for operation in self._allowed(_OPERATIONS_BY_KIND[kind], kind, name))
 
     def allows(self, operation: Operation, kind: ResourceKind, name: str) -> bool:
         """Return whether the client has a permission, without auditing. Enforcement is left to the services."""
+        return bool(self._allowed([operation], kind, name))
+
+    def _allowed(self, operations: list[Operation], kind: ResourceKind, name: str) -> list[Operation]:
         peer = self.peer
         # `scopes`, if not empty, restricts the client to those operations, whatever its ACLs allow.
-        if peer.scopes and not any(covers(scope, operation) for scope in peer.scopes):
-            return False
-        return decide(self.broker.image.security, peer.principal, operation, kind, name).allowed
+        if peer.scopes:
+            operations = [wanted for wanted in operations if any(covers(scope, wanted) for scope in peer.scopes)]
+        return allowed_operations(self.broker.image.security, peer.principal, operations, kind, name)

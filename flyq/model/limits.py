@@ -162,7 +162,7 @@ MAX_USERS = 10_000
 """Every broker holds all users, tokens, ACLs and quotas in its metadata."""
 MAX_TOKENS = 10_000
 MAX_ACLS = 10_000
-"""Each change re-sorts all ACLs on the event loop, which takes a few milliseconds."""
+"""After a change, a principal's ACLs are indexed again on the event loop, which takes a few milliseconds for all."""
 MAX_ACLS_PER_COMMAND = 1_000
 MAX_QUOTAS = 10_000
 MAX_MANAGED_KEYS = 500_000

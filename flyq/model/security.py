@@ -7,15 +7,19 @@ a client that is not authenticated.
 from __future__ import annotations
 
 import re
+from bisect import bisect_left, bisect_right
 from collections.abc import Mapping
 from enum import StrEnum
 from functools import cached_property
+from operator import attrgetter
 from types import MappingProxyType
+from typing import NamedTuple
 
 import msgspec
 
 from flyq.model.errors import InvalidName
 from flyq.model.limits import MAX_ACL_PATTERN, MAX_USER_NAME
+from flyq.model.pattern_index import PatternIndex
 
 ANONYMOUS = "anonymous"
 USER_PREFIX = "User:"
@@ -164,6 +168,16 @@ class Acl(msgspec.Struct, frozen=True, order=True):
         return f"{verb} {self.principal} {self.operation} on {self.resource_kind} {pattern}"
 
 
+class _IndexedAcls(NamedTuple):
+    """The ACLs that have one `principal` and one `resource_kind`, and the operations of those that allow."""
+
+    patterns: PatternIndex[Acl]
+    allowed: frozenset[Operation]
+
+
+_PRINCIPAL = attrgetter("principal")
+
+
 class Quota(msgspec.Struct, frozen=True):
     """See `flyq.model.quota_subjects` for `subject`, and `QUOTA_LIMITS` for the names of `limits`."""
 
@@ -201,6 +215,7 @@ class SecurityView(msgspec.Struct, frozen=True, dict=True):
     users: Mapping[str, User] = MappingProxyType({})
     tokens: Mapping[str, Token] = MappingProxyType({})
     acls: tuple[Acl, ...] = ()
+    """Sorted, and without duplicates. Lookups rely on the order."""
     quotas: Mapping[str, Quota] = MappingProxyType({})
     index: int = 0
     """0 if security has never been configured."""
@@ -212,25 +227,60 @@ class SecurityView(msgspec.Struct, frozen=True, dict=True):
     def token(self, token_id: str) -> Token | None:
         return self.tokens.get(token_id)
 
-    def rules(self, principal: str, kind: ResourceKind) -> tuple[Acl, ...]:
-        """Return the ACLs for this principal and resource kind, including those for `User:*` and for all kinds."""
-        subjects = (principal, EVERY_USER) if principal.startswith(USER_PREFIX) else (principal,)
-        by_subject = self._by_subject
-        return tuple(
-            [
-                acl
-                for subject in subjects
-                for acl_kind in (kind, ResourceKind.ALL)
-                for acl in by_subject.get((subject, acl_kind), ())
-            ]
-        )
+    def matching_rules(self, principal: str, kind: ResourceKind, name: str | None) -> list[Acl]:
+        """Return the ACLs that apply to a principal and a resource. If `name` is None, return those for `*`.
+
+        The principal's own precede those for `User:*`. Within each, those for `kind` precede those for all kinds.
+        """
+        found: list[Acl] = []
+        for indexed in self._applicable(principal, kind):
+            found += sorted(indexed.patterns.matching(name))
+        return found
+
+    def operations_of_allow_rules(self, principal: str, kind: ResourceKind) -> set[Operation]:
+        """Return the operations of the allow ACLs that apply to a principal and to some resource of this kind."""
+        return {operation for indexed in self._applicable(principal, kind) for operation in indexed.allowed}
 
     @cached_property
-    def _by_subject(self) -> dict[tuple[str, ResourceKind], tuple[Acl, ...]]:
-        by_subject: dict[tuple[str, ResourceKind], list[Acl]] = {}
-        for acl in self.acls:
-            by_subject.setdefault((acl.principal, acl.resource_kind), []).append(acl)
-        return {subject: tuple(acls) for subject, acls in by_subject.items()}
+    def allows_anonymous(self) -> bool:
+        """Whether any ACL allows something to unauthenticated clients."""
+        return any(indexed.allowed for indexed in self._index_of(ANONYMOUS).values())
+
+    def _applicable(self, principal: str, kind: ResourceKind) -> list[_IndexedAcls]:
+        found = []
+        for subject in (principal, EVERY_USER) if principal.startswith(USER_PREFIX) else (principal,):
+            by_kind = self._index_of(subject)
+            if kind in by_kind:
+                found.append(by_kind[kind])
+            if ResourceKind.ALL in by_kind:
+                found.append(by_kind[ResourceKind.ALL])
+        return found
+
+    def _index_of(self, subject: str) -> dict[ResourceKind, _IndexedAcls]:
+        """Index a subject's ACLs at their first use, so that a new view costs nothing for the subjects not in use."""
+        index = self._indexes.get(subject)
+        if index is None:
+            start = bisect_left(self.acls, subject, key=_PRINCIPAL)
+            end = bisect_right(self.acls, subject, start, key=_PRINCIPAL)
+            index = _index_by_kind(self.acls[start:end])
+            # A client can ask about any principal, so remembering those without ACLs would take unlimited memory.
+            if index or subject == EVERY_USER:
+                self._indexes[subject] = index
+        return index
+
+    @cached_property
+    def _indexes(self) -> dict[str, dict[ResourceKind, _IndexedAcls]]:
+        return {}
+
+
+def _index_by_kind(acls: tuple[Acl, ...]) -> dict[ResourceKind, _IndexedAcls]:
+    by_kind: dict[ResourceKind, list[Acl]] = {}
+    for acl in acls:
+        by_kind.setdefault(acl.resource_kind, []).append(acl)
+    return {
+        kind: _IndexedAcls(PatternIndex(rules), frozenset(rule.operation for rule in rules if rule.allow))
+        for kind, rules in by_kind.items()
+    }
 
 
 NO_SECURITY = SecurityView()

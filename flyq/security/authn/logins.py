@@ -87,8 +87,6 @@ class Logins:
         self._attempts = LoginBackoff()
         self._fingerprint_key = secrets.token_bytes(32)
         self._password_check = asyncio.Lock()
-        self._requires_login = False
-        self._checked_view: SecurityView | None = None
         self.session_ms = session_ms
 
     # -- anonymous access ---------------------------------------------------------------------------------
@@ -96,10 +94,7 @@ class Logins:
     def requires_login(self) -> bool:
         """Return whether clients must log in: access control is enabled and no ACL allows anonymous access."""
         view = self._view()
-        if view is not self._checked_view:
-            allows_anonymous = any(rule.allow for kind in ResourceKind for rule in view.rules(ANONYMOUS, kind))
-            self._requires_login, self._checked_view = view.enabled and not allows_anonymous, view
-        return self._requires_login
+        return view.enabled and not view.allows_anonymous
 
     def can_describe_cluster(self, session: Session | None) -> bool:
         """Return whether the session has Describe permission on the cluster, for HTTP metrics and health details."""

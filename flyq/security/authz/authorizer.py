@@ -2,16 +2,18 @@
 
 Invariants: an operation that no ACL allows is denied; a deny overrides every allow; with access control disabled,
 everything is allowed. A superuser is simply a principal with an ACL that allows everything.
+
+A decision reads only the ACLs that match its principal and resource, which `SecurityView` finds in an index.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
 from flyq.model.errors import InvalidRequest
-from flyq.model.security import ANONYMOUS, CLUSTER, Acl, Operation, ResourceKind, SecurityView
+from flyq.model.security import CLUSTER, Acl, Operation, ResourceKind, SecurityView
 from flyq.security.authz.permissions import ACL_OPERATIONS, KAFKA_ACL_OPERATIONS
 
 MAX_CACHED_DECISIONS = 50_000
@@ -42,20 +44,40 @@ def decide(view: SecurityView, principal: str, operation: Operation, kind: Resou
     """Decide whether the principal may perform the operation on the named resource."""
     if not view.enabled:
         return Decision(True, None, "access control is disabled: every operation is allowed")
+    rule = _deciding_rule(view, principal, operation, kind, view.matching_rules(principal, kind, name))
+    if rule is None:
+        return Decision(False, None, f"no ACL allows {principal} {operation} on {kind} {name}")
+    return Decision(rule.allow, rule, f"matched ACL: {rule}")
+
+
+def allowed_operations(
+    view: SecurityView, principal: str, operations: Iterable[Operation], kind: ResourceKind, name: str
+) -> list[Operation]:
+    """Return those of `operations` that `decide` allows. The resource's ACLs are looked up only once."""
+    if not view.enabled:
+        return list(operations)
+    rules = view.matching_rules(principal, kind, name)
+    return [
+        operation
+        for operation in operations
+        if (rule := _deciding_rule(view, principal, operation, kind, rules)) is not None and rule.allow
+    ]
+
+
+def _deciding_rule(
+    view: SecurityView, principal: str, operation: Operation, kind: ResourceKind, matching: list[Acl]
+) -> Acl | None:
+    """Return the first of the matching ACLs that denies the operation, or else the first that allows it."""
     allowing: Acl | None = None
-    for rule in view.rules(principal, kind):
-        if not _matches(rule, name):
-            continue
-        if not rule.allow:
-            if rule.operation in (operation, Operation.ALL):
-                return Decision(False, rule, f"matched ACL: {rule}")
-        elif allowing is None and covers(rule.operation, operation):
-            allowing = rule
-    if allowing is None and (operation, kind) == (Operation.CREATE, ResourceKind.TOPIC):
-        allowing = _cluster_wide(view, principal, Operation.CREATE)
-    if allowing is not None:
-        return Decision(True, allowing, f"matched ACL: {allowing}")
-    return Decision(False, None, f"no ACL allows {principal} {operation} on {kind} {name}")
+    for rule in matching:
+        if rule.allow:
+            if allowing is None and covers(rule.operation, operation):
+                allowing = rule
+        elif _denies(rule, operation):
+            return rule
+    if allowing is None and operation is Operation.CREATE and kind is ResourceKind.TOPIC:
+        return _cluster_wide(view, principal, Operation.CREATE)
+    return allowing
 
 
 def allows_on_any_resource(view: SecurityView, principal: str, operation: Operation, kind: ResourceKind) -> bool:
@@ -65,13 +87,12 @@ def allows_on_any_resource(view: SecurityView, principal: str, operation: Operat
     """
     if not view.enabled:
         return True
-    rules = view.rules(principal, kind)
-    if any(not r.allow and r.operation in (operation, Operation.ALL) and _is_wildcard(r) for r in rules):
+    if any(_denies(rule, operation) for rule in view.matching_rules(principal, kind, None)):
         return False
     writes = (operation, kind) == (Operation.WRITE, ResourceKind.TOPIC)
     if writes and _cluster_wide(view, principal, Operation.IDEMPOTENT_WRITE):
         return True
-    return any(r.allow and covers(r.operation, operation) for r in rules)
+    return any(covers(allowed, operation) for allowed in view.operations_of_allow_rules(principal, kind))
 
 
 def _cluster_wide(view: SecurityView, principal: str, operation: Operation) -> Acl | None:
@@ -79,9 +100,10 @@ def _cluster_wide(view: SecurityView, principal: str, operation: Operation) -> A
 
     The ACL must name that exact operation; `all` on the cluster does not count.
     """
-    if not decide(view, principal, operation, ResourceKind.CLUSTER, CLUSTER).allowed:
+    rules = view.matching_rules(principal, ResourceKind.CLUSTER, CLUSTER)
+    if any(_denies(rule, operation) for rule in rules):
         return None
-    return next((rule for rule in view.rules(principal, ResourceKind.CLUSTER) if rule.operation is operation), None)
+    return next((rule for rule in rules if rule.operation is operation), None)
 
 
 class Authorizer:
@@ -116,24 +138,14 @@ class Authorizer:
         """See `allows_on_any_resource`."""
         return allows_on_any_resource(self._view(), principal, operation, kind)
 
-    def allows_anonymous(self) -> bool:
-        """Return whether any ACL allows something to unauthenticated clients."""
-        return any(rule.allow for kind in ResourceKind for rule in self._view().rules(ANONYMOUS, kind))
-
 
 def covers(allowed: Operation, requested: Operation) -> bool:
     """Return whether permission for `allowed` includes `requested`."""
     return allowed in (requested, Operation.ALL) or requested in _IMPLIED.get(allowed, ())
 
 
-def _matches(rule: Acl, name: str) -> bool:
-    if rule.prefix:
-        return name.startswith(rule.pattern)
-    return rule.pattern in ("*", name)
-
-
-def _is_wildcard(rule: Acl) -> bool:
-    return rule.pattern == "*" and not rule.prefix
+def _denies(rule: Acl, operation: Operation) -> bool:
+    return not rule.allow and rule.operation in (operation, Operation.ALL)
 
 
 def check_acl_operation(operation: Operation, kind: ResourceKind) -> None:

@@ -161,7 +161,7 @@ class RequestAuthorizer:
 
     def _check_request_level(self, request: ServiceRequest, permission: Permission) -> None:
         peer = request.peer
-        if peer.principal == ANONYMOUS and not self._authorizer.allows_anonymous():
+        if peer.principal == ANONYMOUS and not self._image().security.allows_anonymous:
             raise NotAuthorized(
                 "authentication required; provide credentials (CLI: pass --config client.toml, "
                 "or set FLYQ_CLIENT__USER and FLYQ_CLIENT__PASSWORD)"

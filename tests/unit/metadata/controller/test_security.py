@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 from flyq.metadata.commands.commands import BrokerEndpoint, Command, RegisterBroker, SetFeatureLevel, encode_command
 from flyq.metadata.commands.reply import Reply
@@ -248,12 +250,39 @@ def test_quotas() -> None:
     assert not metadata.view.quotas
 
 
+acl_entries = st.lists(
+    st.builds(
+        AclEntry,
+        st.sampled_from(["User:a", "anonymous"]),
+        st.just(Operation.READ),
+        st.just(ResourceKind.TOPIC),
+        st.sampled_from(["a", "b"]),
+        st.just(False),
+        st.booleans(),
+    ),
+    max_size=5,
+)
+
+
+@settings(max_examples=25)
+@given(st.lists(st.builds(AlterAcls, acl_entries, acl_entries), min_size=2, max_size=5))
+def test_acls_stay_sorted_and_unique(commands: list[AlterAcls]) -> None:
+    metadata, expected = guarded(), {msgspec.structs.astuple(SUPER)}
+    for command in commands:
+        kept = expected - set(map(msgspec.structs.astuple, command.remove))
+        after = kept | set(map(msgspec.structs.astuple, command.add))
+        counts = {"added": len(after - kept), "removed": len(expected - kept)}
+        assert metadata.apply_command(command).unwrap() == counts
+        assert list(map(msgspec.structs.astuple, metadata.view.acls)) == sorted(after)
+        expected = after
+
+
 def test_a_changed_view_drops_its_cached_results() -> None:
     """The look-up by principal is kept in the view: it must not travel into its successor."""
     metadata = guarded()
-    assert not metadata.view.rules("User:ann", ResourceKind.TOPIC)
+    assert not metadata.view.matching_rules("User:ann", ResourceKind.TOPIC, "orders")
     metadata.do(AlterAcls([READ_ORDERS]))
-    assert len(metadata.view.rules("User:ann", ResourceKind.TOPIC)) == 1
+    assert len(metadata.view.matching_rules("User:ann", ResourceKind.TOPIC, "orders")) == 1
 
 
 def test_other_commands_leave_the_view_as_it_is() -> None:
