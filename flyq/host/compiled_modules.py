@@ -55,6 +55,7 @@ MODULES: Final = (
     "flyq.storage.log.log",
     "flyq.storage.log.offset_range",
     "flyq.storage.log.replica_log",
+    "flyq.storage.producers.packed",
     "flyq.storage.producers.sequence_check",
     "flyq.storage.producers.state",
     "flyq.storage.producers.window",

@@ -119,7 +119,7 @@ MIN_COMPACTION_KEY_BYTES = 32 * MIB
 
 # -- producers --------------------------------------------------------------------------------------------
 MAX_PRODUCERS_PER_PARTITION = 10_000
-"""Producer ids that a partition's leader remembers at once: about 400 bytes each (P2)."""
+"""Producer ids that a partition's leader remembers at once: about 130 bytes each once idle (P2)."""
 MAX_EVICTED_PAGES = 20_000
 """Bitmap pages, of 512 consecutive ids each, in which a partition records evicted producers. This covers ten million
 ids a day, and still fits in one message between brokers together with the producer state."""

@@ -43,6 +43,8 @@ T = TypeVar("T")
 
 REINDEX_SECONDS = 1.0
 """Reindexing time per partition and housekeeping round. Limited because partitions are processed one at a time."""
+MANY_PRODUCERS = 100
+"""Housekeeping yields to the event loop before a partition with more producers, because it may have to visit each."""
 
 
 class Partition:
@@ -366,6 +368,8 @@ class Partition:
 
         Each of these is a short job in a worker thread. Return True if retention has more to delete right away.
         """
+        if len(self.log.producers) > MANY_PRODUCERS:
+            await asyncio.sleep(0)
         context, log, now = self._context, self.log, self._driver.now()
         if self.replica.damage is not None:
             return False

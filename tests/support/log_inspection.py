@@ -25,7 +25,7 @@ class AbortedRange(NamedTuple):
 
 def replicated_state(table: ProducerTable) -> dict[int, tuple[int, tuple[SeenBatch, ...]]]:
     """Return the epoch and window of each producer, which must be the same on every replica (I13)."""
-    return {producer_id: (state.epoch, tuple(state.batches)) for producer_id, state in table._states.items()}
+    return {n: (state.epoch, tuple(state.batches)) for n in table if (state := table.get(n)) is not None}
 
 
 def overlapping(ranges: AbortedRanges, start: int, end: int) -> list[AbortedRange]:

@@ -130,6 +130,7 @@ _MIN_INDEX_ENTRIES_PER_WRITE: Final = 512
 """`sync` writes new index entries to the index files only once there are this many (about one memory page)."""
 _MAX_OFFSETS_PER_SEGMENT: Final = MAX_RELATIVE // 2
 """A segment is rolled before its relative offsets can exceed 32 bits."""
+_BLOCKS_PER_SEGMENT: Final = 11
 SNAPSHOT_BATCHES = 2_000
 """A snapshot is due after this many batches, and one more for each producer. Replaying fewer is as quick as saving."""
 SNAPSHOT_BATCHES_WITHOUT_FLUSHES = 100_000
@@ -414,6 +415,11 @@ class Log(ReplicaLog):
         return segment_infos(self._segments.all, self._clock.wall_ms(), self._now_ms(), tolerance_ms)
 
     @property
+    def heap_blocks(self) -> int:
+        """An estimate of the segments' and producers' share of `sys.getallocatedblocks`."""
+        return len(self._segments.all) * _BLOCKS_PER_SEGMENT + self.producers.heap_blocks
+
+    @property
     def saved_state(self) -> LogState:
         """The state as of recovery or the last write of the state file."""
         return self._state
@@ -498,11 +504,14 @@ class Log(ReplicaLog):
         return self.producers.active(self._now_ms(), self._clock.wall_ms())
 
     def expire_producers(self) -> int:
-        """Expire idle producers (P4) and return their number.
+        """Expire idle producers (P4) and return their number. Also pack those that have stopped writing.
 
         Call this on the thread that appends, and not while a worker changes the log.
         """
-        return self.producers.expire(self._now_ms())
+        now_ms = self._now_ms()
+        expired = self.producers.expire(now_ms)
+        self.producers.pack_idle(now_ms)
+        return expired
 
     def mark_flushed(self, end: int) -> None:
         """Record that everything below `end` is on disk. Must not be called during a truncation or reset."""

@@ -16,6 +16,12 @@ _SEQUENCE_RANGE: Final = struct.Struct(">II")
 ENTRY_SIZE: Final = ENTRY.size
 
 
+def last_sequence_of(window: bytes) -> int:
+    """Return the last sequence of the newest batch in a window."""
+    last: int = ENTRY.unpack_from(window, len(window) - ENTRY_SIZE)[1]
+    return last
+
+
 class SeenBatch(NamedTuple):
     """The first sequence, last sequence and base offset of a batch in a producer's window."""
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
-
 from flyq.metadata.commands.commands import AllocateProducerIds, BumpProducerEpoch
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller import cluster, controller
@@ -222,7 +220,7 @@ def p4_producers_expire_early() -> Patches:
 def p4_producers_never_expire() -> Patches:
     """P4: idle producers never expire."""
     yield ProducerTable, "expire", lambda self, now_ms: 0
-    yield ProducerTable, "live", lambda self, number, now_ms: self._states.get(number)
+    yield ProducerTable, "live", lambda self, number, now_ms: self.get(number)
 
 
 @mutant
@@ -247,12 +245,11 @@ def p2_new_epoch_keeps_the_window() -> Patches:
     appended = ProducerTable.appended
 
     def keep(self: ProducerTable, number: int, epoch: int, first: int, delta: int, base: int, now_ms: int) -> None:
-        before = self._states.get(number)
+        before = self.get(number)
         appended(self, number, epoch, first, delta, base, now_ms)
-        state = self._states[number]
-        if before is not None and before is not state:
-            window = (before.window + state.window)[-5 * ENTRY_SIZE :]
-            self._states[number] = msgspec.structs.replace(state, window=window)
+        state = self._recent[number]
+        if before is not None and before.epoch != epoch:
+            state.window = (before.window + state.window)[-5 * ENTRY_SIZE :]
 
     yield ProducerTable, "appended", keep
 

@@ -33,8 +33,9 @@ from flyq.records.reader import read_records
 from flyq.replica.core.leader import DISK_FULL_BACKOFF_SECONDS
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.core.state import Limits
-from flyq.replica.partition import Partition
+from flyq.replica.partition import MANY_PRODUCERS, Partition
 from flyq.storage.producers.snapshot import snapshot_offsets
+from flyq.storage.producers.state import PACK_AFTER_MS
 from tests.unit.replica.conftest import Bench
 
 ALL = -1
@@ -267,6 +268,19 @@ async def test_housekeeping_checkpoints_a_log_with_many_batches(bench: Bench, mo
         await outcome(produce(partition, [b"a"]))
         await partition.housekeeping()
     assert snapshot_offsets(os.listdir(partition.log.directory)) == [6]
+
+
+async def test_housekeeping_yields_before_it_packs_many_producers(bench: Bench) -> None:
+    partition = await bench.partition()
+    table = partition.log.producers
+    for sequence in range(2):
+        for producer_id in range(MANY_PRODUCERS + 1):
+            table.appended(producer_id, 0, sequence, 0, 0, int(bench.clock.monotonic() * 1000))
+    unpacked, seen_by_others = partition.log.heap_blocks, []
+    bench.clock.advance(PACK_AFTER_MS / 1000 + 1)
+    asyncio.get_running_loop().call_soon(lambda: seen_by_others.append(partition.log.heap_blocks))
+    await partition.housekeeping()
+    assert seen_by_others == [unpacked] and partition.log.heap_blocks < unpacked
 
 
 async def test_retention_does_not_wait_for_segment_ms(bench: Bench) -> None:

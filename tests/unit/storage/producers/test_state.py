@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import gc
+import random
+import sys
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.model.limits import MAX_IDEMPOTENT_DELIVERY_MS, PRODUCER_EXPIRY_MS
-from flyq.storage.producers.state import SEQUENCES, ProducerTable
-from flyq.storage.producers.window import WINDOW
+from flyq.storage.producers.evictions import FIRST_PAGE_ROW
+from flyq.storage.producers.state import PACK_AFTER_MS, RECENT_PRODUCERS, SEQUENCES, ProducerTable
+from flyq.storage.producers.window import WINDOW, ProducerState
 from tests.support.log_inspection import replicated_state
 
 
@@ -102,13 +107,79 @@ def test_producer_state_for_a_later_log_start() -> None:
     assert replicated_state(copy) == {1: (0, ((0, 0, 0),)), 2: (3, ((0, 0, 5),))}
 
 
+def tracked_objects(table: ProducerTable) -> int:
+    """Count the producers that a garbage collection visits."""
+    return sum(isinstance(value, ProducerState) for value in gc.get_referents(table._recent))
+
+
+def test_short_lived_producers_are_packed() -> None:
+    table = filled(*((pid, 0, first, 1, 2 * pid + first) for pid in range(100) for first in range(2)))
+    assert len(table) == 100 and tracked_objects(table) == RECENT_PRODUCERS
+    table.pack_idle(PACK_AFTER_MS - 1)
+    assert tracked_objects(table) == RECENT_PRODUCERS
+    table.pack_idle(PACK_AFTER_MS)
+    assert tracked_objects(table) == 0
+    assert replicated_state(table) == {pid: (0, ((0, 0, 2 * pid), (1, 1, 2 * pid + 1))) for pid in range(100)}
+
+
+def test_producers_that_take_turns_are_not_packed() -> None:
+    table = filled(*((pid, 0, first, 1, 0) for first in range(2) for pid in range(100)))
+    assert tracked_objects(table) == 100
+
+
+def test_expired_producers_leave_no_memory() -> None:
+    table, empty = filled(*((pid, 0, first, 1, 0) for first in range(2) for pid in range(500))), ProducerTable()
+    table.pack_idle(PACK_AFTER_MS)
+    assert table.expire(PRODUCER_EXPIRY_MS) == 500 and table.heap_blocks == 0
+    assert sys.getsizeof(table._recent) == sys.getsizeof(empty._recent)
+    assert sys.getsizeof(table._packed._entries) == sys.getsizeof(empty._packed._entries)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_packing_changes_no_state_and_no_order(seed: int) -> None:
+    """The model holds the epoch, time and window of each producer, longest idle first."""
+    rng, table, model, evicted, now = random.Random(seed), ProducerTable(limit=20), {}, set(), 0
+    table.in_transaction = (3, 4)
+
+    def expire() -> None:
+        for pid in [pid for pid, (_, seen, _) in model.items() if now - seen >= PRODUCER_EXPIRY_MS]:
+            if pid not in table.in_transaction:
+                del model[pid]
+
+    for offset in range(300):
+        now += rng.choice((0, 1, PACK_AFTER_MS, PRODUCER_EXPIRY_MS // 12))
+        pid = rng.randrange(30)
+        epoch, _, window = model.pop(pid, (0, 0, ()))
+        if rng.random() < 0.1:
+            epoch, window = epoch + 1, ()
+        first = window[-1][1] + 1 if window else 0
+        table.appended(pid, epoch, first, 1, offset, now)
+        model[pid] = epoch, now, (*window, (first, first + 1, offset))[-WINDOW:]
+        if len(model) > table.limit:
+            expire()
+        if len(model) > table.limit:
+            oldest = next(pid for pid in model if pid not in table.in_transaction)
+            del model[oldest]
+            evicted.add(oldest)
+            assert oldest in table.evicted
+        if rng.random() < 0.1:
+            table.expire(now)
+            table.pack_idle(now)
+            expire()
+        assert replicated_state(table) == {pid: (epoch, window) for pid, (epoch, _, window) in model.items()}
+        assert [row[:3] for row in table.rows(now) if row[0] < FIRST_PAGE_ROW] == [
+            (pid, epoch, now - seen) for pid, (epoch, seen, _) in model.items()
+        ]
+    assert evicted
+
+
 GOOD = b"\0\0\0\0\0\0\0\1" + bytes(8)
 
 
 @pytest.mark.parametrize(
     "row",
     [(1, 0, 0, b""), (1, 0, 0, GOOD[:-1]), (1, 0, 0, GOOD * 6), (-1, 0, 0, GOOD), (1, -1, 0, GOOD), (1, 40000, 0, GOOD),
-     (1, 0, -1, GOOD), (1, 0, 0, b"\xff" * 16)],
+     (1, 0, -1, GOOD), (1, 0, 2**64 - 1, GOOD), (1, 0, 0, b"\xff" * 16)],
 )  # fmt: skip
 def test_invalid_rows_are_refused(row: tuple[int, int, int, bytes]) -> None:
     ProducerTable().load([(1, 0, 0, GOOD)], 0)
