@@ -2,7 +2,7 @@
 
 The survivors of a slow collection are frozen (`gc.freeze`), so that no later one scans them. Reference counting still
 frees frozen objects, but not their cycles. Everything is therefore collected again when the heap has outgrown what the
-metadata explains. Sizes are in the blocks of `sys.getallocatedblocks`, because counting objects would scan them.
+state explains. Sizes are in the blocks of `sys.getallocatedblocks`, because counting objects would scan them.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _GROUP_BYTES_PER_BLOCK = 64
 
 
 def state_blocks(image: MetadataImage) -> int:
-    """Estimate the blocks that one broker needs for the metadata and its replicas."""
+    """Estimate the blocks that one broker needs for the metadata and its replicas, without their logs' contents."""
     share = DEFAULT_REPLICATION_FACTOR / max(len(image.brokers), DEFAULT_REPLICATION_FACTOR)
     group_bytes = image.groups.size if image.groups else 0
     return (
@@ -43,18 +43,22 @@ class HeapFreezer:
     """Affects the whole process, so a broker that is embedded in an application must not use it."""
 
     def __init__(self) -> None:
-        self._has_frozen, self._frozen_state = False, 0
+        self._has_frozen, self._frozen_state, self._last_state = False, 0, 0
         self._startup_blocks = self._other_blocks = sys.getallocatedblocks()
 
-    async def run(self, image: Callable[[], MetadataImage | None]) -> None:
-        """Call `collect` periodically. `image` returns None while the broker is not open."""
+    async def run(self, state: Callable[[], int | None]) -> None:
+        """Call `collect` periodically, with the result of `state` unless that is None."""
         while self._startup_blocks:  # PYTHONMALLOC=malloc counts no blocks, so frozen garbage would go unnoticed
             await asyncio.sleep(_INTERVAL_SECONDS)
-            if (current := image()) is not None:
-                self.collect(state_blocks(current))
+            if (current := state()) is not None:
+                self.collect(current)
 
     def collect(self, state: int) -> None:
-        """Collect garbage if the broker is large, or has been. `state` is the result of `state_blocks`."""
+        """Collect garbage if the broker is large, or has been. `state` estimates the blocks that the broker needs."""
+        growth, self._last_state = state - self._last_state, state
+        if growth >= LARGE_STATE_BLOCKS:
+            self._freeze_new_state(state)
+            return
         thaws = self._has_frozen and sys.getallocatedblocks() > 2 * (state + self._other_blocks)
         if thaws:
             gc.unfreeze()
@@ -68,3 +72,10 @@ class HeapFreezer:
             self._has_frozen, self._frozen_state = True, state
         if thaws:  # what remains is in use, for example by connections
             self._other_blocks = max(sys.getallocatedblocks() - state, self._startup_blocks)
+
+    def _freeze_new_state(self, state: int) -> None:
+        """Freeze without a collection, which would take long after a sudden growth such as the start of the broker."""
+        if not self._has_frozen:
+            self._other_blocks = max(sys.getallocatedblocks() - state, self._startup_blocks)
+        gc.freeze()
+        self._has_frozen, self._frozen_state = True, state

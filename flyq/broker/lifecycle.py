@@ -27,6 +27,7 @@ from flyq.broker.cluster.first_user import create_first_user
 from flyq.broker.cluster.rollback_check import rollback_check
 from flyq.broker.directory_lock import lock_data_directory
 from flyq.broker.groups.manager import Groups
+from flyq.broker.heap import state_blocks
 from flyq.broker.initial_topics import create_initial_topics
 from flyq.broker.monitoring.describe_broker import BrokerDescriber
 from flyq.broker.monitoring.health import HealthFacts, not_healthy, warnings
@@ -562,6 +563,12 @@ class BrokerCore:
         if found is None:
             return None
         return found.log.leader_epochs.epoch_at(found.log_end_offset - 1), found.log_end_offset
+
+    def heap_blocks(self) -> int | None:
+        """Estimate the state's share of `sys.getallocatedblocks`. Return None until the broker has loaded all of it."""
+        if not self.started or self._partitions is None:
+            return None
+        return state_blocks(self.image) + sum(partition.log.heap_blocks for partition in self._partitions.partitions)
 
     @property
     def image(self) -> MetadataImage:

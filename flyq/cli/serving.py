@@ -68,7 +68,7 @@ async def serve_until_stopped(broker: Broker, on_started: Work, before_stop: Wor
 
     for number in SIGNALS:
         loop.add_signal_handler(number, on_signal)
-    freezing = start_loop("flyq-heap", HeapFreezer().run, lambda: broker.core.image if broker.is_open else None)
+    freezing = start_loop("flyq-heap", HeapFreezer().run, lambda: broker.core.heap_blocks() if broker.is_open else None)
     try:
         if not await _start(broker, stop):
             return

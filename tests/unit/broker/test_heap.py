@@ -67,6 +67,14 @@ def test_collections_do_not_grow_with_the_state(python):
     assert max(python.scans) == LARGE_STATE_BLOCKS
 
 
+def test_a_large_state_that_was_loaded_at_once_is_never_scanned(python):
+    freezer = HeapFreezer()
+    python.live += 50 * STEP  # the estimate is too low
+    for _ in range(3):
+        freezer.collect(10 * STEP)
+    assert python.scans == [0, 0]
+
+
 def test_frozen_garbage_is_bounded(python):
     freezer = grown(python, 10)
     for _ in range(100):
