@@ -240,15 +240,18 @@ class DirectoryChangeQueue:
     async def run(self) -> None:
         """Apply deltas until cancelled."""
         while True:
-            deltas = [await self._queue.get()]
-            while not self._queue.empty():
-                deltas.append(self._queue.get_nowait())
-            for delta in merge_deltas(deltas, CREATE_BATCH_SIZE):
-                await self._try_apply(delta)
-                self._on_done()
-            for _ in deltas:
-                self._queue.task_done()
+            await self._apply_queued()
+
+    async def _apply_queued(self) -> None:
+        deltas = [await self._queue.get()]
+        while not self._queue.empty():
+            deltas.append(self._queue.get_nowait())
+        for delta in merge_deltas(deltas, CREATE_BATCH_SIZE):
+            await self._try_apply(delta)
             self._on_done()
+        for _ in deltas:
+            self._queue.task_done()
+        self._on_done()
 
     async def _try_apply(self, delta: Delta) -> None:
         try:

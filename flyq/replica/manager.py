@@ -246,6 +246,7 @@ class PartitionManager:
             await self._replace_damaged(partition_id)
         await self._create([p for p in assigned if p not in self.directory.online and p not in self.offline])
         self._drop_quarantined()
+        self.report, self._found_on_disk = OpenReport(), []  # they would keep deleted logs in memory
         self.indexer.start(lambda: self.partitions)
         self._tasks = [
             # A restart would skip the deltas that the task had taken from its queue.

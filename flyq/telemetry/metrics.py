@@ -138,7 +138,12 @@ class Metrics:
         """Return all metrics in the Prometheus text format. Concurrent callers share one scrape."""
         if self._scrape_task is None or self._scrape_task.done():
             self._scrape_task = asyncio.get_running_loop().create_task(self._scrape())
+            self._scrape_task.add_done_callback(self._forget_scrape)
         return await asyncio.shield(self._scrape_task)
+
+    def _forget_scrape(self, task: asyncio.Task[bytes]) -> None:
+        if self._scrape_task is task:  # its result can take megabytes
+            self._scrape_task = None
 
     async def _scrape(self) -> bytes:
         await self.prepare()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
+from functools import partial
 
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.groups.driver import GroupDriver
@@ -15,7 +16,10 @@ from flyq.broker.monitoring.partition_collectors import PartitionCollector
 from flyq.broker.monitoring.process_monitor import ProcessMonitor
 from flyq.broker.monitoring.transactions import transaction_snapshots
 from flyq.broker.services.context import LogContext
+from flyq.broker.telemetry import BrokerMetrics
 from flyq.broker.transactions.activity import TransactionActivity
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.records import Record
 from flyq.model.messages.broker import CertificateInfo
 from flyq.net.registry import ConnectionRegistry
 from flyq.replica.manager import PartitionManager
@@ -38,6 +42,7 @@ def start_monitoring(
 ) -> tuple[ProcessMonitor, GroupLag, DeadLetterMonitor]:
     """Start monitoring, and register all sources with `context.metrics`. The caller must stop the two monitors."""
     metrics = context.metrics.metrics
+    control_plane.add_listener(partial(_forget_deleted_topics, context.metrics))
     monitor = ProcessMonitor(context.metrics, threads, registry, disk_reserve)
     monitor.start()
     logs = PartitionCollector(partitions, context.secondary, context.wall_ms, by_topic=by_topic)
@@ -55,3 +60,11 @@ def start_monitoring(
         )
     )
     return monitor, lag, dead_letters
+
+
+def _forget_deleted_topics(
+    metrics: BrokerMetrics, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None
+) -> None:
+    """A scrape does this too, but a broker may never be scraped."""
+    if records is None or len(after.topics_by_name) < len(before.topics_by_name):
+        metrics.forget_topics_except(after.topics_by_name)

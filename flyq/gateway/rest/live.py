@@ -60,7 +60,7 @@ class LiveStreams:
         self._registry = registry
         self._authenticate = authenticate
         self.streams: set[_Stream] = set()
-        self._shared_responses: dict[Hashable, tuple[float, asyncio.Task[bytes]]] = {}
+        self._shared_responses: dict[Hashable, asyncio.Task[bytes]] = {}
 
     async def serve(self, request: web.Request) -> web.StreamResponse:
         """Stream up to 8 `?path=/v1/...` resources, polling at an interval of `?every=` seconds (default 1)."""
@@ -89,16 +89,11 @@ class LiveStreams:
             session = self._authenticate(request)
         except FlyqError as error:
             return cast(bytes, error_response(error).body)
-        now = asyncio.get_running_loop().time()
-        for key in [key for key, (until, _) in self._shared_responses.items() if until <= now]:
-            del self._shared_responses[key]
         key = (session, request.headers.get("Host", ""), path)  # broker addresses in a response can depend on Host
         if key not in self._shared_responses:
-            self._shared_responses[key] = (
-                now + RESPONSE_REUSE_SECONDS,
-                asyncio.ensure_future(_get(self._registry, request, path)),
-            )
-        return await asyncio.shield(self._shared_responses[key][1])
+            self._shared_responses[key] = asyncio.ensure_future(_get(self._registry, request, path))
+            asyncio.get_running_loop().call_later(RESPONSE_REUSE_SECONDS, self._shared_responses.pop, key)
+        return await asyncio.shield(self._shared_responses[key])
 
     def stop(self) -> None:
         for stream in self.streams:

@@ -97,12 +97,16 @@ class Indexer:
                 served = list(partitions())
                 chosen = self._select_partitions(served)
                 next_scan_at = self._loop.time() + SCAN_SECONDS * _scan_intervals(served)
-            worked = False
-            for partition in chosen:
-                if self._is_due(partition):
-                    worked |= await self._index_partition(partition)
-            if not worked:
+            if not await self._index_due(chosen):
                 await asyncio.sleep(IDLE_SECONDS)
+
+    async def _index_due(self, partitions: Iterable[Partition]) -> bool:
+        """Index each partition that is due for one time slice, and return whether work remains."""
+        more = False
+        for partition in partitions:
+            if self._is_due(partition):
+                more |= await self._index_partition(partition)
+        return more
 
     def _select_partitions(self, served: Sequence[Partition]) -> list[Partition]:
         """Return the partitions that have indexed fields or may have leftover index files."""
@@ -110,6 +114,8 @@ class Indexer:
         self.lookups.keep_only(served_ids)
         for removed in self._indexed_state.keys() - served_ids:
             del self._indexed_state[removed]
+        for removed in self._retry_at.keys() - served_ids:
+            del self._retry_at[removed]
         indexed = [partition for partition in served if partition.config.index_secondary]
         unindexed = (p for p in served if not p.config.index_secondary and self._is_due(p))
         return [*indexed, *islice(unindexed, MAX_CLEANUPS_PER_SCAN * _scan_intervals(served))]

@@ -119,6 +119,8 @@ class FetchSession(SlotSet):
             if slot.error is not None:
                 slot.release()
                 slot.error, slot.checked = None, False
+            elif slot.partition is not None and slot not in slot.partition.watchers:
+                slot.partition = None  # the slot would not learn that the partition was deleted
 
     def close(self) -> None:
         """End the waiting fetch, whose response says that there is no session, and release the partitions."""

@@ -69,7 +69,7 @@ class Slot:
         owner = self.owner
         owner.changed[self] = None
         if owner.fetch is None:
-            self.idle = False
+            self.idle, self.partition = False, None  # see `changed`, which is no longer called
         elif (stable if owner.reader.committed else watermark) > self.next_offset:
             self.idle = False
             owner.fetch.wake()
