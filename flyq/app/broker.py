@@ -27,12 +27,11 @@ from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import BrokerEndpoint
-from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import ConfigError, FlyqError
 from flyq.model.listeners import CLIENT, KAFKA, endpoint_name
 from flyq.model.messages.broker import CertificateInfo
 from flyq.model.messages.core import NewTopic
-from flyq.model.topic_config import parse_topic_config
+from flyq.model.topic_config import TopicConfig
 from flyq.net.tls_acceptor import HandshakeLimits
 from flyq.replica.core.state import Limits
 from flyq.replica.maintenance.compactor import CompactionSettings
@@ -263,7 +262,8 @@ class Broker:
             clock=self._clock,
             logins=core.logins,
             tls=None if self._tls is None else self._tls.get_current,
-            expiry_ms=lambda topic: _expiry_ms(core.image, dict(core.topic_defaults), topic),
+            expiry_ms=lambda topic: _expiry_ms(core.topic_config(topic)),
+            partitioners=core.partitioner_statuses,
         )
 
     async def _open_other_ports(self, core: BrokerCore, gateway: Gateway, host: str) -> dict[str, BrokerEndpoint]:
@@ -364,11 +364,9 @@ def parse_advertised(text: str, port: int, key: str = "listen.advertise") -> tup
     return parsed[0], parsed[1] or port
 
 
-def _expiry_ms(image: MetadataImage, defaults: dict[str, str], name: str) -> int | None:
+def _expiry_ms(config: TopicConfig | None) -> int | None:
     """Return the age at which retention deletes a topic's records, measured by the producer's timestamp.
 
     Return None if the topic is unknown, uses log append time, or has no time-based retention.
     """
-    topic = image.topic(name)
-    config = None if topic is None else parse_topic_config({**defaults, **image.effective_configs(topic)})
     return None if config is None or config.uses_append_time else config.expiry_ms

@@ -34,6 +34,7 @@ from flyq.broker.monitoring.health import HealthFacts, not_healthy, warnings
 from flyq.broker.monitoring.history import History
 from flyq.broker.monitoring.lag import job_outcome_snapshots
 from flyq.broker.monitoring.monitoring import start_monitoring
+from flyq.broker.monitoring.plugins import PluginMonitor
 from flyq.broker.monitoring.process_monitor import ProcessMonitor
 from flyq.broker.monitoring.recent_events import ADMIN, DELETIONS, REPLICAS, SLOW_SECONDS, TRANSACTIONS, RecentEvents
 from flyq.broker.native.dead_letters import DeadLetterProducer
@@ -57,7 +58,9 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import BrokerShuttingDown, FlyqError, NotReady, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.messages.backup import Lineage
+from flyq.model.plugin_status import PluginStatus
 from flyq.model.request import ServiceRequest, ServiceResult
+from flyq.model.topic_config import TopicConfig, parse_topic_config
 from flyq.net.registry import ConnectionRegistry, NamedApi
 from flyq.protocol.request import Request, Stages
 from flyq.raft.store.store import check_mode
@@ -138,6 +141,9 @@ class BrokerCore:
         self._events = RecentEvents(clock.wall_ms)
         self._rewinder: OffsetRewinder | None = None
         self._history: History | None = None
+        self._plugins: PluginMonitor | None = None
+        self.partitioner_statuses: dict[str, PluginStatus] = {}
+        """By topic, the status of the partitioner plugins that HTTP requests use."""
         self._defaults = RetentionDefaults(self._fs, settings)
         self._lineage: Lineage | None = None
         self.cluster_id = ""
@@ -270,11 +276,23 @@ class BrokerCore:
         self._groups = Groups(control_plane, self._partitions, self._clock, settings.broker_id, self.cluster_id, lease)
         await self._groups.start()
         self._start_services(self._groups, self._transactions)
+        self._start_plugin_monitor(self._partitions, self._groups)
         await create_initial_topics(settings.initial_topics, self.image, self.execute)
         self.started = True
         count, ms = len(self._partitions.partitions), (loop.time() - started_at) * 1000
         _log.info(
             "broker %d of cluster %s serves %d partitions after %.0f ms", settings.broker_id, self.cluster_id, count, ms
+        )
+
+    def _start_plugin_monitor(self, partitions: PartitionManager, groups: Groups) -> None:
+        self._plugins = PluginMonitor(
+            partitions,
+            groups.driver.coordinator,
+            self._security.isolation,
+            self.partitioner_statuses,
+            self.topic_config,
+            self._clock.monotonic,
+            self._settings.housekeeping_seconds,
         )
 
     def _on_flush(self, seconds: float) -> None:
@@ -469,6 +487,8 @@ class BrokerCore:
                 stack.push_async_callback(services.queues.stop)
             if self._rewinder is not None:
                 stack.push_async_callback(self._rewinder.stop)
+            if self._plugins is not None:
+                stack.push_async_callback(self._plugins.stop)
 
     async def _close_logs(self, clean: bool) -> None:
         if self._groups is not None:
@@ -539,6 +559,7 @@ class BrokerCore:
             disk_refusal=self._disk_reserve.refusal,
             disk_stalled=self._control_plane is not None and self._control_plane.disk_stalled(),
             slow_reads=self._control_plane is not None and self._control_plane.slow_reads(),
+            failing_plugins=self._plugins.problems if self._plugins is not None else (),
             failing_tasks=self._task_failures.repeated(self._loop_time()),
             # `reachable`: clients on other machines can connect. `exposed`: they can do so without TLS.
             # `peers_exposed`: brokers on other machines can connect without TLS.
@@ -550,6 +571,13 @@ class BrokerCore:
             ),
             brokers=sorted(self.image.brokers.keys() - self.image.fenced),
         )
+
+    def topic_config(self, name: str) -> TopicConfig | None:
+        """Return a topic's configuration with this broker's defaults, or None if the topic does not exist."""
+        topic = self.image.topic(name)
+        if topic is None:
+            return None
+        return parse_topic_config({**dict(self.topic_defaults), **self.image.effective_configs(topic)})
 
     def log_start_offset(self, topic_id: int, partition: int) -> int:
         """Return the log start offset of a local replica, or -1 if there is none."""

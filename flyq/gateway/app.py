@@ -38,6 +38,7 @@ from flyq.model.errors import (
     UnknownApi,
 )
 from flyq.model.limits import KIB
+from flyq.model.plugin_status import PluginStatus
 from flyq.net.listen import BACKLOG, close_port, open_port
 from flyq.net.registry import ConnectionRegistry
 from flyq.net.tls_acceptor import HandshakeLimits, HandshakeOptions, TlsAcceptor, start_tls_acceptor
@@ -84,11 +85,13 @@ class Gateway:
         logins: Logins | None = None,
         tls: Callable[[], PortTls] | None = None,
         expiry_ms: Callable[[str], int | None] = lambda topic: None,
+        partitioners: dict[str, PluginStatus] | None = None,
     ) -> None:
         """`logins=None` disables authentication. `tls` returns the current TLS settings; None disables TLS.
 
         `facts` returns the broker state that the health checks evaluate. `expiry_ms` returns the age at which retention
-        deletes a topic's records, so that a REST produce request can warn about old timestamps.
+        deletes a topic's records, so that a REST produce request can warn about old timestamps. Such requests record
+        the status of each topic's partitioner in `partitioners`.
         """
         self._registry = registry
         self._clock = clock or SystemClock()
@@ -100,6 +103,7 @@ class Gateway:
         self._logins = logins
         self._authenticator = HttpAuthenticator(logins) if logins is not None else None
         self._topic_expiry_ms = expiry_ms
+        self._partitioners = {} if partitioners is None else partitioners
         self.live = (
             LiveStreams(registry, self._authenticator.require_session)
             if self._authenticator is not None
@@ -189,7 +193,7 @@ class Gateway:
 
     def _application(self) -> web.Application:
         application = web.Application(client_max_size=MAX_HTTP_BODY, middlewares=[self._middleware])
-        produce = RestProduce(self._registry, self._clock.wall_ms, self._topic_expiry_ms)
+        produce = RestProduce(self._registry, self._clock.wall_ms, self._topic_expiry_ms, self._partitioners)
         application.on_cleanup.append(produce.close)
         application.add_routes(
             [

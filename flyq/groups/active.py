@@ -16,6 +16,7 @@ from flyq.metadata.image.group_image import GroupState, MemberState, PartitionKe
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.limits import MAX_ASSIGNED_PARTITIONS
 from flyq.model.messages.group import ASSIGNED, ASSIGNING, AWAITING_RELEASE
+from flyq.model.plugin_status import PluginStatus
 
 REBALANCE_DELAY_SECONDS = 0.05
 """Delay before the target is recomputed, so that several membership changes share one rebalance."""
@@ -35,6 +36,7 @@ class ActiveGroup:
         self.state = state
         self.live: dict[bytes, ActiveMember] = {}
         self.target: Assignment | None = None
+        self.plugin_status = PluginStatus()
         self.rebalance_at: float | None = None
         self.to_reconcile: set[bytes] = set()
         """Ids of the members that may need a `SetMember` command to change their stored assignment or subscription."""
@@ -70,7 +72,8 @@ class ActiveGroup:
             live = self.live.get(member.member_id)
             if live is None or live.left_temporarily or not live.is_departing:
                 subscribers.append((member, member.topics if live is None or live.topics is None else live.topics))
-        self.target = {} if self.state.share else compute_target(image, self.state.configs, subscribers)
+        configs = self.state.configs
+        self.target = {} if self.state.share else compute_target(image, configs, subscribers, self.plugin_status)
         self.mark_for_reconcile(self.state.members)
         return any(self.target_of(member) != before[member.member_id] for member in self.state.members.values())
 

@@ -67,6 +67,7 @@ from flyq.model.messages.group import (
     Subscription,
 )
 from flyq.model.names import check_topic_name
+from flyq.model.plugin_status import PluginFailure
 from flyq.model.token_bucket import TokenBucket
 
 MAX_PENDING_JOINS = 10_000
@@ -610,6 +611,16 @@ class GroupCoordinator:
                 self.rebalances[group_id] += group.recompute_target(self._image)
             if group.to_reconcile:
                 self._reconcile(group, group.to_reconcile, moment)
+
+    def retry_failed_assignors(self) -> dict[bytes, PluginFailure]:
+        """Run each assignor that has failed again, and return the remaining failures by group id."""
+        failures = {}
+        for group_id, group in self._groups.items():
+            if group.plugin_status.failures and group.rebalance_at is None:
+                self.rebalances[group_id] += group.recompute_target(self._image)
+            if failure := group.plugin_status.failures.get(ASSIGNORS.kind):
+                failures[group_id] = failure
+        return failures
 
     def _expire(self, moment: Moment) -> None:
         """Handle expired sessions, members that release partitions too late, and removals to be proposed again."""

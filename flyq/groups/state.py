@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from flyq.groups.assignors import Assignment
 from flyq.groups.target import assignor_of, partition_counts, target_from_metadata
 from flyq.metadata.image.group_image import GroupState
 from flyq.metadata.image.image import MetadataImage
@@ -20,21 +19,11 @@ def group_state(image: MetadataImage, group: GroupState) -> str:
         return "empty"
     if group.classic is not None:  # the members use Kafka's classic rebalance protocol
         return "stable" if group.classic.phase == "stable" else "rebalancing"
-    if (
-        any(member.left_temporarily for member in group.members.values())
-        or (target := reported_target(image, group)) is None
-    ):
+    if any(member.left_temporarily for member in group.members.values()):
         return "rebalancing"
+    target = target_from_metadata(image, group)
     reached = all(member.assigned.keys() == target.get(key, set()) for key, member in group.members.items())
     return "stable" if reached else "rebalancing"
-
-
-def reported_target(image: MetadataImage, group: GroupState) -> Assignment | None:
-    """Return the target assignment, or None if the group's assignor fails."""
-    try:
-        return target_from_metadata(image, group)
-    except Exception:  # a faulty assignor plugin must not break the group listing; the coordinator logs the error
-        return None
 
 
 class GroupStateCache:

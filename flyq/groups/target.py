@@ -2,20 +2,30 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Iterable, Mapping, Sequence
+from copy import copy
 
-from flyq.groups.assignors import ASSIGNORS, Assignment, Candidate
+from flyq.groups.assignors import ASSIGNORS, Assignment, Assignor, Candidate
 from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR
 from flyq.metadata.image.group_image import GroupState, MemberState, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidConfig
 from flyq.model.limits import MAX_ASSIGNED_PARTITIONS
+from flyq.model.plugin_status import PluginStatus
+from flyq.model.registry import WrongResult
 
 
 def compute_target(
-    image: MetadataImage, configs: Mapping[str, str], subscribers: Sequence[tuple[MemberState, tuple[str, ...]]]
+    image: MetadataImage,
+    configs: Mapping[str, str],
+    subscribers: Sequence[tuple[MemberState, tuple[str, ...]]],
+    status: PluginStatus | None = None,
 ) -> Assignment:
-    """Run the group's assignor on (member, topic names) pairs. Topics that do not exist are ignored."""
+    """Run the group's assignor on (member, topic names) pairs. Topics that do not exist are ignored.
+
+    If a plugin is missing or fails, the default assignor replaces it, and `status` records the failure.
+    """
     topics = {names: partition_counts(image, names) for names in dict.fromkeys(names for _, names in subscribers)}
     topic_ids = {names: frozenset(counts) for names, counts in topics.items()}
     candidates = [
@@ -23,7 +33,14 @@ def compute_target(
         for member, names in subscribers
     ]
     counts = {topic_id: count for topic_counts in topics.values() for topic_id, count in topic_counts.items()}
-    target = ASSIGNORS.get(assignor_of(configs))(candidates, counts)
+    name = configs.get(ASSIGNOR, DEFAULT_ASSIGNOR)
+    if ASSIGNORS.is_built_in(name):
+        target = ASSIGNORS.call(name, lambda assignor: assignor(candidates, counts), status)
+    else:
+        try:
+            target = ASSIGNORS.call(name, lambda assignor: _run_plugin(assignor, candidates, counts), status)
+        except InvalidConfig:
+            target = ASSIGNORS.get(DEFAULT_ASSIGNOR)(candidates, counts)
     return {member: _limit_assignment(keys) for member, keys in target.items()}
 
 
@@ -47,13 +64,33 @@ def partition_counts(image: MetadataImage, names: Iterable[str]) -> dict[int, in
 
 
 def assignor_of(configs: Mapping[str, str]) -> str:
-    """Return the name of the group's assignor, or of the default assignor if this broker lacks the configured one."""
+    """Return the name of the group's assignor, or of the default assignor if the configured one cannot be loaded."""
     name = configs.get(ASSIGNOR, DEFAULT_ASSIGNOR)
     try:
         ASSIGNORS.get(name)
     except InvalidConfig:
         return DEFAULT_ASSIGNOR
     return name
+
+
+def _run_plugin(assignor: Assignor, candidates: Sequence[Candidate], counts: Mapping[int, int]) -> Assignment:
+    """Call a plugin with copies of the metadata, and return a checked copy of its result. Raises `WrongResult`."""
+    copies = [candidate._replace(assigned=copy(candidate.assigned)) for candidate in candidates]
+    result = assignor(copies, dict(counts))
+    if not isinstance(result, Mapping):
+        raise WrongResult(f"it returned {type(result).__name__} instead of a mapping")
+    target: Assignment = {}
+    assigned: set[PartitionKey] = set()
+    for candidate in candidates:
+        keys = {(operator.index(topic), operator.index(number)) for topic, number in result.get(candidate.member, ())}
+        for topic_id, number in keys:
+            if topic_id not in candidate.topics or not 0 <= number < counts[topic_id]:
+                raise WrongResult(f"it assigned {topic_id, number}, which is no partition of the member's topics")
+        if shared := keys & assigned:
+            raise WrongResult(f"it assigned {min(shared)} to two members")
+        assigned |= keys
+        target[candidate.member] = keys
+    return target
 
 
 def _limit_assignment(keys: set[PartitionKey]) -> set[PartitionKey]:

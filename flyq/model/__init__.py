@@ -2,6 +2,7 @@
 
 `limits.py` gives the main limits with their reasons; the others are constants in the modules that enforce them.
 `listeners.py` has the endpoints that a broker registers for its named listeners.
+`registry.py` loads and calls plugins, and `plugin_status.py` records their failures.
 """
 
 from flyq._aliases import forward_released_names

@@ -50,6 +50,7 @@ SLOW_FSYNC = "slow-fsync"
 SLOW_READS = "slow-reads"
 OPEN_FILES = "open-files"
 TASK_FAILING = "task-failing"  # a background task fails repeatedly
+PLUGIN_FAILING = "plugin-failing"  # a plugin or custom validator is missing or fails
 LOOP_LAG = "event-loop-lag"
 COORDINATOR = "coordinator"
 CONSUMER_LAG = "consumer-lag"

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Any, ClassVar, Final
 
 import msgspec
@@ -227,7 +227,8 @@ def _validators(text: str) -> str:
     return ",".join(validators)
 
 
-def strategies_of_partitions(text: str) -> dict[int, str]:
+@lru_cache(maxsize=128)  # housekeeping asks for each partition
+def strategies_of_partitions(text: str) -> Mapping[int, str]:
     """Convert a canonical value such as `3=per-batch,7=sparse-time` to a mapping."""
     return {int(number): name for number, _, name in (part.partition("=") for part in text.split(",") if part)}
 

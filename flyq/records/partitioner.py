@@ -55,7 +55,7 @@ class Partitioner(Protocol):
 
 
 PartitionerFactory: TypeAlias = Callable[[Random], Partitioner]
-PARTITIONERS: Registry[PartitionerFactory] = Registry("partitioner")
+PARTITIONERS: Registry[PartitionerFactory] = Registry("partitioner", read_records=True)
 
 
 class StickyKeyHash:

@@ -17,6 +17,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import (
     CorruptLog,
     FencedLeaderEpoch,
+    InvalidConfig,
     LogClosed,
     NotReady,
     PartitionOffline,
@@ -37,7 +38,7 @@ from flyq.storage.compaction.cleaner import PreparedSwap
 from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription, ReadResult
 from flyq.storage.log.log import Log
 from flyq.storage.segment.details import SegmentDetails
-from flyq.storage.segment.retention import limits_within_segment, segments_to_delete
+from flyq.storage.segment.retention import RETENTION_STRATEGIES, limits_within_segment, segments_to_delete
 
 T = TypeVar("T")
 
@@ -387,6 +388,10 @@ class Partition:
         await self._checkpoint()
         if log.has_deleted_segments and not log.closed:
             await context.run_maintenance(log.purge_deleted, now.wall_ms, immediately=context.disk_low)
+        if self._close_reason is None and log.can_restore_index_strategy():
+            self.replica.reapply_config()
+            self._driver.execute_outputs()
+            await self._driver.runner.idle(self.id)
         until = context.clock.monotonic() + REINDEX_SECONDS
         while log.stale_segments() and not log.closed:
             await context.run_maintenance(log.reindex_step)
@@ -411,15 +416,16 @@ class Partition:
         Deleting pauses appends, so first check whether there is anything to delete.
         """
         log = self.log
-        if (
-            self._close_reason is not None
-            or not self.leads
-            or self.replica.store.busy is not None
-            or len(log.segments) < 2
-        ):
+        if not self.leads or len(log.segments) < 2:
+            log.plugin_status.clear(RETENTION_STRATEGIES.kind)
+            return False
+        if self._close_reason is not None or self.replica.store.busy is not None:
             return False
         role, config, notify = self.replica.role, log.config, self._context.before_retention
-        retention = segments_to_delete(log, wall_ms)
+        try:
+            retention = segments_to_delete(log, wall_ms, log.plugin_status)
+        except InvalidConfig:  # the log's other maintenance continues
+            return False
         start = retention.next_offset if retention.segments else await self._start_within_segment(wall_ms)
         if start <= log.log_start_offset and not retention.segments:
             return False

@@ -100,8 +100,8 @@ def test_documents_have_no_todo_markers(document: Path) -> None:
 def test_every_strategy_and_every_group_of_plug_ins_is_documented() -> None:
     text = "".join(document.read_text() for document in (ROOT / "docs").rglob("*.md"))
     source = "".join(module.read_text() for module in (ROOT / "flyq").rglob("*.py"))
-    kinds = set(re.findall(r'= Registry\("([a-z-]+)"\)', source))
-    assert kinds >= {"retention", "compaction", "index-strategy", "partitioner", "assignor"}
+    kinds = set(re.findall(r'= Registry\("([a-z-]+)"', source))
+    assert kinds >= {"retention", "compaction", "index-strategy", "partitioner", "assignor", "validator"}
     for kind in kinds:
         assert f"`flyq.{kind}`" in text, kind
     for registry in (RETENTION_STRATEGIES, COMPACTION_STRATEGIES, INDEX_STRATEGIES, ASSIGNORS):

@@ -67,6 +67,8 @@ class HealthFacts(msgspec.Struct, frozen=True):
     slow_reads: bool = False
     failing_tasks: Mapping[str, str] = {}
     """The background tasks that fail repeatedly, each with the type of its last error."""
+    failing_plugins: Sequence[str] = ()
+    """For each plugin that is missing or fails: its name, the cause and the effect."""
 
 
 def warnings(*, reachable: bool, exposed: bool, peers_exposed: bool, enforced: bool) -> list[str]:
@@ -143,6 +145,9 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
     found += [Reason(reasons.PRODUCER_LIMIT, reason) for reason in facts.producer_limit_warnings[:_MAX_LISTED]]
     for task, error in facts.failing_tasks.items():
         found.append(Reason(reasons.TASK_FAILING, f"the background task {task} fails repeatedly with {error}"))
+    found += [Reason(reasons.PLUGIN_FAILING, text) for text in facts.failing_plugins[:_MAX_LISTED]]
+    if (unlisted := len(facts.failing_plugins) - _MAX_LISTED) > 0:
+        found.append(Reason(reasons.PLUGIN_FAILING, f"{unlisted} more plugins fail"))
     if facts.slow_reads:
         found.append(Reason(reasons.SLOW_READS, "reads of records that are not in the page cache hang or are slow"))
     if facts.disk_refusal:

@@ -19,10 +19,12 @@ from flyq.host.clock import stopwatch
 from flyq.model import limits
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, KeyRequired, error_from_code, may_be_written
 from flyq.model.messages import core as m
+from flyq.model.plugin_status import PluginStatus
 from flyq.model.request import ServiceResult
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol import apis
 from flyq.protocol.request import Peer, Reply, Request
+from flyq.records.partitioner import PARTITIONERS
 
 _CONTENT_TYPES = ("application/json", "application/x-ndjson", "application/jsonl")
 """A web page from another origin cannot send these without a CORS preflight, which the broker refuses."""
@@ -35,9 +37,17 @@ class RestProduce:
     """Produces records on behalf of HTTP clients."""
 
     def __init__(
-        self, registry: ConnectionRegistry, wall_ms: Callable[[], int], expiry_ms: Callable[[str], int | None]
+        self,
+        registry: ConnectionRegistry,
+        wall_ms: Callable[[], int],
+        expiry_ms: Callable[[str], int | None],
+        partitioners: dict[str, PluginStatus],
     ) -> None:
-        """`expiry_ms` returns the age at which retention deletes a topic's records, or None if it never does."""
+        """`expiry_ms` returns the age at which retention deletes a topic's records, or None if it never does.
+
+        The status of each topic's partitioner is added to `partitioners`, if it is a plugin.
+        """
+        self._partitioners = partitioners
         self._expiry_ms = expiry_ms
         self._registry = registry
         self._wall_ms = wall_ms
@@ -89,7 +99,9 @@ class RestProduce:
         body.data = bytearray()
         backdated = any(record.timestamp < now_ms for record in records)
         warning = expiry_warning(records, now_ms, self._expiry_ms(topic.name)) if backdated else None
-        return plan_writes(records, topic), warning
+        is_plugin = topic.partitioner and not PARTITIONERS.is_built_in(topic.partitioner)
+        status = self._partitioners.setdefault(topic.name, PluginStatus()) if is_plugin else None
+        return plan_writes(records, topic, status), warning
 
     async def _write(
         self, peer: Peer, topic: m.TopicInfo, writes: list[PartitionWrite], body: Body

@@ -191,6 +191,11 @@ class Replica:
         if self.store.busy is None and self.damage is None:
             self.store.exclusive(Roll())
 
+    def reapply_config(self) -> None:
+        """Apply the log's configuration again, unless the log is busy or damaged."""
+        if self.store.busy is None and self.damage is None:
+            self.store.exclusive(ApplyConfig(self.store.log.config))
+
     def swap(self, prepared: PreparedSwap) -> bool:
         """Request that a compacted segment be swapped in (S8). Returns False if the log is busy or damaged.
 

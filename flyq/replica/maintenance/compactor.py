@@ -31,7 +31,12 @@ from flyq.replica.partition import Partition
 from flyq.storage.compaction.backlog import CompactionBacklog
 from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PassReport
 from flyq.storage.compaction.key_map import SALT_SIZE
-from flyq.storage.compaction.strategy import CompactionView, segments_on_demand, segments_to_compact
+from flyq.storage.compaction.strategy import (
+    COMPACTION_STRATEGIES,
+    CompactionView,
+    segments_on_demand,
+    segments_to_compact,
+)
 from flyq.storage.log.log import Log
 
 P = ParamSpec("P")
@@ -168,7 +173,7 @@ class Compactor:
             partition
             async for partition in Paced(partitions)
             if partition.config.compacts
-            and len(partition.log.segments) > 1
+            and (len(partition.log.segments) > 1 or _strategy_fails(partition.log))
             and partition.id not in self._retry_at
             and not partition.is_replicating_to_new_replica
         ]
@@ -289,7 +294,7 @@ class Compactor:
         """Return a log's dirty ratio and the number of segments to compact now."""
         log, now_ms = partition.log, self._context.clock.wall_ms()
         view = await self._view(partition, now_ms)
-        return view.dirty_ratio, segments_to_compact(view, log.config, now_ms)
+        return view.dirty_ratio, segments_to_compact(view, log.config, now_ms, log.plugin_status)
 
     async def _compact(self, partition: Partition, segments: int) -> None:
         log, clock = partition.log, self._context.clock
@@ -334,6 +339,11 @@ class Compactor:
                 last_slept_at = clock.monotonic()
 
         return pace
+
+
+def _strategy_fails(log: Log) -> bool:
+    """Return whether the strategy's latest call failed. Only another call can show that it works again."""
+    return COMPACTION_STRATEGIES.kind in log.plugin_status.failures
 
 
 def _backlog_or_error(log: Log, now_ms: int) -> CompactionBacklog | FlyqError:

@@ -8,7 +8,8 @@ point group `flyq.validator`) run in a worker process; see the `isolation` modul
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import lru_cache
 from importlib.util import find_spec
 from types import MappingProxyType
@@ -17,7 +18,8 @@ from typing import TypeAlias, cast
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import ConfigError, CorruptBatch, FlyqError, InvalidConfig, RejectedByValidator, UnsupportedCodec
 from flyq.model.nearest import did_you_mean
-from flyq.model.registry import entry_points
+from flyq.model.plugin_status import FAILURE
+from flyq.model.registry import Registry
 from flyq.model.units import parse_stored_size
 from flyq.records.decoding.slices import LazyHeaders, full_bytes, open_slices
 from flyq.records.formats.layout import is_utf8
@@ -55,6 +57,13 @@ def rejected(rule: str, topic: str, record: int, problem: str) -> RejectedByVali
     """Build the error that rejects a batch because of one of its records."""
     return RejectedByValidator(
         f"{rule}: record {record} of the batch for topic {topic} {problem}", {"validator": rule, "record": record}
+    )
+
+
+def failed(rule: str, message: str, description: str = "") -> RejectedByValidator:
+    """Build the error that rejects a batch because its validator failed. `description` is for health reports."""
+    return RejectedByValidator(
+        message, {"validator": rule[:200], FAILURE: description or f"validator {message}"[:1000]}
     )
 
 
@@ -138,7 +147,13 @@ JSON_SCHEMA, PYTHON = "json-schema", "python"
 FILE_RULE_EXTENSIONS: Mapping[str, str] = MappingProxyType({JSON_SCHEMA: ".json", PYTHON: ".py"})
 """File extensions of the rules whose argument names a file in each broker's `validation.folder` directory."""
 _FILE_NAME = re.compile(r"[A-Za-z0-9_-]+\Z")
-PLUGIN_GROUP = "flyq.validator"
+VALIDATORS: Registry[Validator] = Registry("validator", read_records=True)
+"""The plugins. Only worker processes may load them."""
+
+
+def is_built_in(rule: str) -> bool:
+    """Return whether a rule runs in the broker's own process."""
+    return rule.partition(":")[0] in RULES
 
 
 @lru_cache(maxsize=1024)
@@ -164,7 +179,8 @@ def check_validator_names(validators: str) -> None:
         elif name in RULES:
             built_in(rule)
         else:
-            plugin_names = {point.name for point in entry_points(group=PLUGIN_GROUP)}
+            VALIDATORS.scan()  # workers can load a plugin that was installed after the broker started
+            plugin_names = VALIDATORS.names()
             if rule not in plugin_names:
                 suggestion = did_you_mean(name, [*RULES, *FILE_RULE_EXTENSIONS, *plugin_names])
                 raise InvalidConfig(f"there is no validator {name[:100]!r}{suggestion}")
@@ -178,7 +194,7 @@ class ValidatorChain:
 
     def __init__(self, rules: Sequence[str], find: ValidatorFactory = built_in) -> None:
         self.rules = tuple(rules)
-        self.isolated = any(rule.partition(":")[0] not in RULES for rule in rules)
+        self.isolated = not all(map(is_built_in, rules))
         self._find = find
 
     def check(self, topic: str, data: Buffer, batches: Iterable[tuple[int, BatchHeader]]) -> None:
@@ -195,6 +211,12 @@ class ValidatorChain:
             else:
                 self._check_slices(topic, batch)
 
+    def load(self) -> None:
+        """Load each rule. Raises `RejectedByValidator`."""
+        for rule in self.rules:
+            with _rejecting_errors(rule):
+                self._find(rule)
+
     def _check_slices(self, topic: str, batch: ProducedBatch) -> None:
         """Decode and validate a slice of the records at a time. Built-in rules check each record independently."""
         try:
@@ -208,16 +230,24 @@ class ValidatorChain:
             raise RejectedByValidator(f"{self.rules[0]}: {error.message}", {"validator": self.rules[0]}) from None
 
     def _run(self, rule: str, topic: str, batch: ProducedBatch) -> None:
-        try:
+        with _rejecting_errors(rule):
             self._find(rule)(topic, batch)
-        except RejectedByValidator as error:
-            error.details.setdefault("validator", rule)
-            raise
-        except FlyqError as error:
-            raise RejectedByValidator(f"{rule}: {error.message}", {"validator": rule}) from None
-        except Exception as error:
-            # A bug in a plugin must neither let the batch through nor leave the request without a response.
-            raise RejectedByValidator(f"{rule} failed: {type(error).__name__}: {error}", {"validator": rule}) from error
+
+
+@contextmanager
+def _rejecting_errors(rule: str) -> Iterator[None]:
+    """Turn every error into a rejection: a faulty validator must neither pass a batch nor prevent the response."""
+    try:
+        yield
+    except RejectedByValidator as error:
+        error.details.setdefault("validator", rule)
+        raise
+    except InvalidConfig as error:
+        raise failed(rule, f"{rule}: {error.message}", error.details.get(FAILURE, "")) from None
+    except FlyqError as error:
+        raise RejectedByValidator(f"{rule}: {error.message}", {"validator": rule}) from None
+    except Exception as error:
+        raise failed(rule, f"{rule} failed: {type(error).__name__}: {error}") from error
 
 
 @lru_cache(maxsize=1024)

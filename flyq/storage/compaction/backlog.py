@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from flyq.model.plugin_status import PluginStatus
 from flyq.model.topic_config import TopicConfig
 from flyq.records.isolation.transactions import NONE_OPEN
 from flyq.storage.compaction.strategy import CompactionView, segments_to_compact
@@ -72,10 +73,11 @@ def backlog_of(
     now_ms: int,
     high_watermark: int,
     first_open: int = NONE_OPEN,
+    status: PluginStatus | None = None,
 ) -> CompactionBacklog:
     """Compute a log's backlog from all its `segments` and its compactable section, `view`.
 
-    `first_open` is the first offset of the oldest open transaction. Raises `InvalidConfig` for an unknown strategy.
+    `first_open` is the first offset of the oldest open transaction. Raises like `segments_to_compact`.
     """
     size = sum(segment.size for segment in segments)
     if not config.compacts:
@@ -103,7 +105,7 @@ def backlog_of(
             for reason, segment_sizes in sizes.items()
             if sum(segment_sizes)
         ),
-        due=segments_to_compact(view, config, now_ms) > 0,
+        due=segments_to_compact(view, config, now_ms, status) > 0,
         next_eligible_in_ms=max(1, min(too_recent) + config.min_compaction_lag_ms - now_ms) if too_recent else -1,
     )
 

@@ -13,10 +13,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
+from flyq.model.plugin_status import PluginStatus
 from flyq.model.registry import Registry
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.storage.files.log_types import NO_TIMESTAMP, SegmentInfo
-from flyq.storage.segment.retention import deletable
+from flyq.storage.segment.retention import deletable, segment_count
 
 Marks = tuple[tuple[int, int], ...]
 """Increasing (offset, wall-clock ms) pairs. Each says when the range from the previous pair's offset to its own offset
@@ -109,13 +110,18 @@ def compactable(
     return tuple(found)
 
 
-def segments_to_compact(view: CompactionView, config: TopicConfig, now_ms: int) -> int:
+def segments_to_compact(
+    view: CompactionView, config: TopicConfig, now_ms: int, status: PluginStatus | None = None
+) -> int:
     """Return the number of segments that the topic's strategy selects, capped at those in `view`.
 
-    Raises `InvalidConfig` if the strategy is unknown.
+    Raises `InvalidConfig` if the strategy is missing or fails, and records that in `status`.
     """
-    chosen = COMPACTION_STRATEGIES.get(config.compaction_strategy).choose(view, config, now_ms)
-    return max(0, min(chosen, len(view.segments)))
+    return COMPACTION_STRATEGIES.call(
+        config.compaction_strategy,
+        lambda strategy: segment_count(strategy.choose(view, config, now_ms), len(view.segments)),
+        status,
+    )
 
 
 def segments_on_demand(view: CompactionView) -> int:

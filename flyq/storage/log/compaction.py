@@ -15,6 +15,7 @@ from flyq.model.errors import (
     CorruptLog,
 )
 from flyq.model.limits import MIB, RAFT_DISK_MARGIN
+from flyq.model.plugin_status import PluginStatus
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.records.isolation.transactions import OpenTransaction
@@ -57,6 +58,7 @@ class CompactableLog(Protocol):
     config: TopicConfig
     leader_epochs: LeaderEpochCache
     producers: ProducerTable
+    plugin_status: PluginStatus
 
     @property
     def saved_state(self) -> LogState: ...
@@ -136,10 +138,11 @@ class LogCompaction:
 
         Runs in a worker. Raises `InvalidConfig` or like `view`.
         """
-        segments = self._log.segments
+        log = self._log
+        segments = log.segments
         view = self.view(now_ms)
         return backlog_of(
-            segments, view, self._log.config, now_ms, self._log.high_watermark, self._log.first_open_offset
+            segments, view, log.config, now_ms, log.high_watermark, log.first_open_offset, log.plugin_status
         )
 
     def _first_timestamp(self, dirty: list[Segment], now_ms: int) -> int:

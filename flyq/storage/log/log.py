@@ -105,7 +105,7 @@ from flyq.storage.producers.state import ProducerTable
 from flyq.storage.segment.active_index import ActiveIndex
 from flyq.storage.segment.details import SegmentDetails, details_of
 from flyq.storage.segment.index_format import MAX_RELATIVE
-from flyq.storage.segment.index_strategy import index_strategy_or_default
+from flyq.storage.segment.index_strategy import can_end_fallback, index_strategy_or_default
 from flyq.storage.segment.restore import restore_from_file
 from flyq.storage.segment.retention import (
     RetentionLimits,
@@ -165,6 +165,8 @@ class Log(ReplicaLog):
         self.config = config
         self.leader_epochs = recovered.epochs
         self.report = recovered.report
+        self.plugin_status = recovered.plugin_status
+        """The failures of the log's index, retention and compaction strategies."""
         self.producers = recovered.producers
         """The idempotent producers' state, derived from the log (P2). It follows the log's threading rules."""
         self.has_transactions = recovered.transactions_from != NO_TRANSACTIONS
@@ -198,7 +200,7 @@ class Log(ReplicaLog):
         self._status = LogStatus(directory, identity)
         self._segments = LogSegments(fs, recovered.segments)
         self._reader = LogReader(self._segments, self._range, self.leader_epochs, self._status)
-        strategy = index_strategy_or_default(config, identity.partition)
+        strategy = index_strategy_or_default(config, identity.partition, self.plugin_status)
         self._indexes = IndexManager(self._segments, self._status, self._lock, clock, strategy)
 
     # -- Lifecycle ------------------------------------------------------------------------------------------------
@@ -1427,10 +1429,14 @@ class Log(ReplicaLog):
         Limits take effect immediately. A new index strategy applies to new segments immediately, to sealed ones after
         `reindex_step`, and to the active one after `apply_index_strategy_to_active_segment`.
         """
-        strategy = index_strategy_or_default(config, self.identity.partition)
+        strategy = index_strategy_or_default(config, self.identity.partition, self.plugin_status)
         with self._lock:
             self._indexes.set_strategy(strategy)
             self.config = config
+
+    def can_restore_index_strategy(self) -> bool:
+        """Return whether `apply_config` would now replace the fallback with the configured index strategy."""
+        return can_end_fallback(self.config, self.identity.partition, self._indexes.strategy[1], self.plugin_status)
 
     def apply_index_strategy_to_active_segment(self) -> None:
         """Switch the active segment to the configured index strategy, rolling it unless it is empty.

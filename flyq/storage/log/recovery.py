@@ -16,6 +16,7 @@ import msgspec
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptLog, CorruptState
+from flyq.model.plugin_status import PluginStatus
 from flyq.model.topic_config import TopicConfig
 from flyq.storage.compaction.swap import SWAP_SUFFIX, compacted_end, complete_swap
 from flyq.storage.files.file_cache import FileCache
@@ -70,6 +71,7 @@ class Recovered(msgspec.Struct):
     report: RecoveryReport
     producers: ProducerTable
     transactions: LogTransactions
+    plugin_status: PluginStatus
     transactions_from: int = NO_TRANSACTIONS
     """The offset from which the transaction state was rebuilt. `state.transactions_from` may hold an older value."""
 
@@ -99,7 +101,8 @@ class Recovery:
         self._clock = clock
         self._cache = cache
         self._checkpointed_point = point
-        self._index_strategy = index_strategy_or_default(config, partition)
+        self._plugin_status = PluginStatus()
+        self._index_strategy = index_strategy_or_default(config, partition, self._plugin_status)
         self._report = RecoveryReport()
         self._state_lost = False
         self._file_names: list[str] = []
@@ -149,7 +152,7 @@ class Recovery:
             producers = self._restore_producers(segments, end, transactions.open)
         state = self._recovered_state(state, active, start)
         self._report.recovery_offset = recovery_offset
-        return Recovered(state, epochs, segments, self._report, producers, transactions, start)
+        return Recovered(state, epochs, segments, self._report, producers, transactions, self._plugin_status, start)
 
     # -- State and segment files ------------------------------------------------------------------------------
 
@@ -216,7 +219,8 @@ class Recovery:
         write_state(self._fs, self._directory, state)
         self._report.recovery_offset = state.recovery_offset
         self._report.removed.append(f"all records, to complete an interrupted reset to offset {state.pending_offset}")
-        return Recovered(state, epochs, (segment,), self._report, producers, LogTransactions(state.pending_offset))
+        transactions = LogTransactions(state.pending_offset)
+        return Recovered(state, epochs, (segment,), self._report, producers, transactions, self._plugin_status)
 
     # -- Segments ---------------------------------------------------------------------------------------------
 

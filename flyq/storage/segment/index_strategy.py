@@ -5,17 +5,15 @@ Plugins can add strategies. If a plugin is missing or fails, the log falls back 
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from typing import NamedTuple, Protocol, TypeAlias
 
 import msgspec
 
 from flyq.model.errors import InvalidConfig
-from flyq.model.registry import Registry
+from flyq.model.plugin_status import PluginStatus
+from flyq.model.registry import Registry, WrongResult
 from flyq.model.topic_config import TopicConfig
-
-_log = logging.getLogger("flyq.storage")
 
 Wants: TypeAlias = Callable[["Candidate"], bool]
 """Returns whether a batch gets an index entry. Must be deterministic, so that a rebuild selects the same entries."""
@@ -152,43 +150,51 @@ INDEX_STRATEGIES.register("per-batch", PerBatch())
 MAX_TAG = 64
 
 
-def resolve_index_strategy(config: TopicConfig, partition: int) -> tuple[str, Wants]:
+def resolve_index_strategy(
+    config: TopicConfig, partition: int, status: PluginStatus | None = None
+) -> tuple[str, Wants]:
     """Return the tag and predicate of the partition's configured index strategy.
 
-    Raises `InvalidConfig` for an unknown name or a failing plugin.
+    Raises `InvalidConfig` if the strategy is missing or fails. `status` records that, and the predicate's failures.
     """
     name = config.index_strategy_of(partition)
-    strategy = INDEX_STRATEGIES.get(name)
-    try:
-        tag, wants = strategy.tag(config), strategy.wants(config)
-    except Exception as error:
-        raise InvalidConfig(f"index strategy {name!r} failed: {error!r}") from error
-    return tag.encode("ascii", "replace").decode()[:MAX_TAG], _guarded(name, wants)
+    tag, wants = INDEX_STRATEGIES.call(name, lambda strategy: _tag_and_predicate(strategy, config), status)
+    return tag, wants if INDEX_STRATEGIES.is_built_in(name) else _guarded(name, wants, status)
 
 
-def index_strategy_or_default(config: TopicConfig, partition: int) -> tuple[str, Wants]:
+def index_strategy_or_default(
+    config: TopicConfig, partition: int, status: PluginStatus | None = None
+) -> tuple[str, Wants]:
     """Like `resolve_index_strategy`, but fall back to sparse-bytes, so that a broken plugin leaves the log online."""
     try:
-        return resolve_index_strategy(config, partition)
-    except InvalidConfig as error:
-        _log.warning("%s; falling back to %s", error.message, _SPARSE.tag(config), extra={"event": "index_strategy"})
+        return resolve_index_strategy(config, partition, status)
+    except InvalidConfig:
         return _SPARSE.tag(config), _SPARSE.wants(config)
 
 
-def _guarded(name: str, wants: Wants) -> Wants:
-    """Wrap a predicate so that it cannot fail an append. When it raises, sparse-bytes decides for that batch."""
-    if isinstance(wants, ByteInterval):
-        return wants
-    warned = False
+def can_end_fallback(config: TopicConfig, partition: int, in_use: Wants, status: PluginStatus) -> bool:
+    """Return whether the predicate `in_use` replaces a plugin that works again."""
+    if not isinstance(in_use, ByteInterval) or INDEX_STRATEGIES.is_built_in(config.index_strategy_of(partition)):
+        return False
+    return not isinstance(index_strategy_or_default(config, partition, status)[1], ByteInterval)
+
+
+def _tag_and_predicate(strategy: IndexStrategy, config: TopicConfig) -> tuple[str, Wants]:
+    tag, wants = strategy.tag(config), strategy.wants(config)
+    if not isinstance(tag, str):
+        raise WrongResult(f"`tag` returned {type(tag).__name__} instead of a string")
+    if not callable(wants):
+        raise WrongResult(f"`wants` returned {type(wants).__name__} instead of a function")
+    return tag.encode("ascii", "replace").decode()[:MAX_TAG], wants
+
+
+def _guarded(name: str, wants: Wants, status: PluginStatus | None) -> Wants:
+    """Wrap a plugin's predicate so that it cannot fail an append. If it fails, sparse-bytes decides for that batch."""
 
     def choose(candidate: Candidate) -> bool:
-        nonlocal warned
         try:
-            return wants(candidate)
-        except Exception as error:
-            if not warned:
-                warned = True
-                _log.warning("index strategy %r failed: %r", name, error, extra={"event": "index_strategy"})
+            return INDEX_STRATEGIES.call(name, lambda _: bool(wants(candidate)), status)
+        except InvalidConfig:
             return candidate.position - candidate.last_position >= _FALLBACK_BYTES
 
     return choose

@@ -7,10 +7,11 @@ followers replicate the change (L10).
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from flyq.model.limits import MIB
-from flyq.model.registry import Registry
+from flyq.model.plugin_status import PluginStatus
+from flyq.model.registry import Registry, integer_result
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.storage.files.log_types import SegmentInfo
 
@@ -112,6 +113,13 @@ def deletable(segments: Sequence[SegmentInfo], high_watermark: int) -> list[Segm
     return found
 
 
+def segment_count(chosen: Any, limit: int) -> int:
+    """Convert a strategy's result to a number of segments from 0 to `limit`. Raises `WrongResult`."""
+    if isinstance(chosen, float) and chosen > limit:  # such as math.inf for all segments
+        return limit
+    return max(0, min(integer_result(chosen), limit))
+
+
 class RetainedLog(Protocol):
     """The part of `Log` that retention uses."""
 
@@ -169,16 +177,19 @@ def limits_within_segment(log: RetainedLog, now_ms: int, *, disk_low: bool) -> R
     return RetentionLimits(oldest[0].base_offset, size, position, timestamp)
 
 
-def segments_to_delete(log: RetainedLog, now_ms: int) -> ExpiredSegments:
+def segments_to_delete(log: RetainedLog, now_ms: int, status: PluginStatus | None = None) -> ExpiredSegments:
     """Select the segments for one retention step, limiting the strategy's choice to deletable ones.
 
-    Raises `InvalidConfig` for an unknown strategy.
+    Raises `InvalidConfig` if the strategy is missing or fails, and records that in `status`.
     """
     if not log.config.deletes:
         return ExpiredSegments(0, 0, False)
-    segments = tuple(log.segments)
-    strategy = RETENTION_STRATEGIES.get(log.config.retention_strategy)
-    selected = strategy.choose(segments, log.config, now_ms, log.high_watermark)
-    allowed = min(selected, len(deletable(segments, log.high_watermark)))
+    segments, config, high_watermark = tuple(log.segments), log.config, log.high_watermark
+    limit = len(deletable(segments, high_watermark))
+    allowed = RETENTION_STRATEGIES.call(
+        config.retention_strategy,
+        lambda strategy: segment_count(strategy.choose(segments, config, now_ms, high_watermark), limit),
+        status,
+    )
     count = min(allowed, MAX_SEGMENTS_PER_STEP)
     return ExpiredSegments(count, segments[count - 1].next_offset if count > 0 else 0, allowed > count)

@@ -31,7 +31,12 @@ from flyq.storage.segment.index_format import (
     IndexKind,
     decode_sealed,
 )
-from flyq.storage.segment.index_strategy import INDEX_STRATEGIES, Wants, resolve_index_strategy
+from flyq.storage.segment.index_strategy import (
+    INDEX_STRATEGIES,
+    Wants,
+    index_strategy_or_default,
+    resolve_index_strategy,
+)
 from flyq.storage.segment.scan import Damage, scan
 from flyq.storage.segment.sealed_index import write_sealed
 from flyq.storage.segment.segment import LOG_SUFFIX, Segment, stem_of
@@ -307,6 +312,5 @@ def load_state(fs: FileSystem, directory: str) -> LogState | None:
 
 def _default_tags() -> list[str]:
     """Return the tags to try on an active segment's index journal, which does not store its tag."""
-    return [
-        resolve_index_strategy(TopicConfig(index_strategy=name), NO_PARTITION)[0] for name in INDEX_STRATEGIES.names()
-    ]
+    configs = [TopicConfig(index_strategy=name) for name in INDEX_STRATEGIES.names()]
+    return [index_strategy_or_default(config, NO_PARTITION)[0] for config in configs]

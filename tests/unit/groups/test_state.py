@@ -7,9 +7,11 @@ import pytest
 from flyq.groups import state
 from flyq.groups.assignors import ASSIGNORS
 from flyq.groups.state import GroupStateCache, group_state
+from flyq.groups.target import compute_target
 from flyq.metadata.commands.commands import AddPartitions, CreateTopic, DeleteTopic
 from flyq.metadata.commands.group_commands import Commit, CommitOffsets, CommittedOffset, SetGroup
 from flyq.model.messages.group import LEAVE, LEAVE_STATIC
+from flyq.model.plugin_status import PluginStatus
 from tests.unit.groups.test_coordinator import Bench, G
 
 
@@ -93,9 +95,29 @@ def test_commits_do_not_run_the_assignor_again(monkeypatch):
 
 
 def test_failing_assignor_does_not_break_the_report(monkeypatch):
+    """The report compares the members with the default assignor's target, as the coordinator does."""
     bench = Observed()
     bench.joined(b"a")
-    assert bench.reported == "stable"
+    monkeypatch.setitem(ASSIGNORS._known, "faulty", lambda candidates, topics: 1 / 0)
     bench.apply(SetGroup(1, G, {"assignor": "faulty"})).unwrap()
-    monkeypatch.setattr(type(ASSIGNORS), "get", lambda self, name: lambda candidates, topics: 1 / 0)
-    assert bench.reported == "rebalancing"
+    assert bench.reported == "stable"
+
+
+@pytest.mark.parametrize(
+    ("assign", "cause"),
+    [
+        (lambda topic: {b"a": [(topic, 0)], b"b": [(topic, 0)]}, "to two members"),
+        (lambda topic: {b"a": [(topic, 10_000)]}, "no partition of the member's topics"),
+        (lambda topic: {b"a": [(topic + 1, 0)]}, "no partition of the member's topics"),
+        (lambda topic: {b"a": [0]}, "TypeError"),
+    ],
+)
+def test_an_impossible_assignment_is_not_used(monkeypatch, assign, cause):
+    bench, status = Observed(), PluginStatus()
+    bench.joined(b"a")
+    bench.joined(b"b")
+    monkeypatch.setitem(ASSIGNORS._known, "faulty", lambda candidates, topics: assign(bench.topic))
+    image = bench.machine.image
+    members = [(member, member.topics) for member in image.groups.group(G).members.values()]
+    assert compute_target(image, {"assignor": "faulty"}, members, status) == compute_target(image, {}, members)
+    assert cause in status.failures["assignor"].description

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from importlib.metadata import EntryPoint
+from unittest.mock import Mock
 
 import pytest
 
 from flyq.model import registry as registry_module
-from flyq.model.errors import InvalidConfig
+from flyq.model.errors import InvalidConfig, StorageFailed
+from flyq.model.plugin_status import PluginStatus
 from flyq.model.registry import Registry
 
 
@@ -62,6 +65,56 @@ def test_an_unknown_name_suggests_the_nearest(installed: Points) -> None:
     registry.register("time-and-size", object())
     with pytest.raises(InvalidConfig, match="no retention 'time-or-size'; did you mean 'time-and-size'"):
         registry.get("time-or-size")
+
+
+def test_a_failed_import_is_repeated_only_on_request(installed: Points, monkeypatch: pytest.MonkeyPatch) -> None:
+    installed.points += (EntryPoint("late", "flyq.model.units:LATE", "flyq.retention"),)
+    registry: Registry[object] = Registry("retention")
+    with pytest.raises(InvalidConfig, match="'late' cannot be loaded: AttributeError"):
+        registry.get("late")
+    assert registry.get("plugged")
+    monkeypatch.setattr("flyq.model.units.LATE", "strategy", raising=False)
+    with pytest.raises(InvalidConfig, match="'late' cannot be loaded: AttributeError"):
+        registry.get("late")
+    assert registry.retry("late") == registry.get("late") == "strategy"
+
+
+def test_an_entry_point_that_is_listed_twice_is_no_conflict(installed: Points) -> None:
+    installed.points *= 2
+    assert Registry("retention").get("plugged")
+
+
+def test_unreadable_entry_points_affect_only_plug_ins(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(registry_module, "entry_points", lambda group: 1 / 0)
+    registry: Registry[object] = Registry("retention")
+    registry.register("built-in", object())
+    assert registry.names() == ["built-in"]
+    with pytest.raises(InvalidConfig, match="entry points are unreadable: ZeroDivisionError"):
+        registry.get("plugged")
+
+
+class Unprintable(BaseException):
+    def __repr__(self) -> str:
+        raise ValueError
+
+
+@pytest.mark.parametrize("error", [asyncio.CancelledError, GeneratorExit, StorageFailed, Unprintable])
+def test_any_error_of_a_plug_in_is_its_own_failure(installed: Points, error: type[BaseException]) -> None:
+    """A `StorageFailed` that passed the guard would stop the broker."""
+    registry: Registry[object] = Registry("retention")
+    status = PluginStatus()
+    with pytest.raises(InvalidConfig, match=f"retention 'plugged' failed: {error.__name__}"):
+        registry.call("plugged", Mock(side_effect=error), status)
+    assert status.failures["retention"].name == "plugged"
+    assert registry.call("plugged", lambda _: 7, status) == 7
+    assert not status.failures
+
+
+def test_an_error_of_a_built_in_strategy_is_not_hidden() -> None:
+    registry: Registry[int] = Registry("retention")
+    registry.register("built-in", 0)
+    with pytest.raises(ZeroDivisionError):
+        registry.call("built-in", lambda strategy: 1 / strategy)
 
 
 def test_a_name_is_taken_once() -> None:

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from flyq.model.errors import InvalidConfig
 from flyq.model.limits import MIB
+from flyq.model.registry import WrongResult
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.storage.files.log_types import NO_TIMESTAMP, SegmentInfo
 from flyq.storage.segment.retention import (
@@ -21,6 +22,7 @@ from flyq.storage.segment.retention import (
     deletable,
     limits_within_segment,
     roll_for_space,
+    segment_count,
     segment_limit,
     segments_to_delete,
 )
@@ -215,3 +217,14 @@ def test_nothing_goes_from_within_a_segment_that_retention_may_not_delete() -> N
     assert within(log_of(0, size=8 * MIB), **limits) is None
     assert within(segments, cleanup_policy="compact", **limits) is None
     assert within(segments, retention_strategy="none", **limits) is None
+
+
+@pytest.mark.parametrize(("chosen", "count"), [(-1, 0), (True, 1), (9, 3), (float("inf"), 3)])
+def test_a_choice_is_capped(chosen: object, count: int) -> None:
+    assert segment_count(chosen, 3) == count
+
+
+@pytest.mark.parametrize("chosen", [None, "1", [1], 1.5, float("nan")])
+def test_a_choice_must_be_a_count(chosen: object) -> None:
+    with pytest.raises(WrongResult):
+        segment_count(chosen, 3)
