@@ -7,6 +7,7 @@ own, on first use. However it fails, the caller gets an `InvalidConfig` with the
 from __future__ import annotations
 
 import importlib
+import logging
 import operator
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
@@ -17,6 +18,8 @@ from flyq.model.plugin_status import FAILURE, PluginFailure, PluginStatus
 
 T = TypeVar("T")
 R = TypeVar("R")
+
+_log = logging.getLogger("flyq.plugins")
 
 _MAX_CAUSE_CHARACTERS = 500
 
@@ -44,10 +47,12 @@ class Registry(Generic[T]):
     """The strategies of one kind, by name. Any thread may use it.
 
     If the strategies `read_records`, the messages of their exceptions are kept out of logs and health reports.
+    If several packages register a name, the first on `sys.path` is used, or the last with `prefer_last`.
     """
 
-    def __init__(self, kind: str, *, read_records: bool = False) -> None:
+    def __init__(self, kind: str, *, read_records: bool = False, prefer_last: bool = False) -> None:
         self.kind = kind
+        self._prefer_last = prefer_last
         self._read_records = read_records
         self._built_in: set[str] = set()
         self._known: dict[str, T] = {}
@@ -110,10 +115,13 @@ class Registry(Generic[T]):
         if not points:
             message = f"there is no {self.kind} {name!r}"
             raise InvalidConfig(message + did_you_mean(name, self.names()), {FAILURE: f"{message} on this broker"})
+        chosen = list(points)[-1 if self._prefer_last else 0]
         if len(points) > 1:
-            raise self._error(name, f"is registered more than once: {', '.join(sorted(points))}")
+            _log.warning(
+                "%s %r is registered more than once (%s); using %s", self.kind, name, ", ".join(points), chosen
+            )
         try:
-            self._known[name] = points.popitem()[1].load()
+            self._known[name] = points[chosen].load()
         except KeyboardInterrupt:
             raise
         except BaseException as cause:

@@ -57,7 +57,7 @@ def assign(candidates, topics):
 
 def validate(topic, batch):
     check("call")
-    return False if fails_by("wrong result") else None
+    return (record for record in ()) if fails_by("wrong result") else None
 
 
 check("import")

@@ -147,7 +147,7 @@ JSON_SCHEMA, PYTHON = "json-schema", "python"
 FILE_RULE_EXTENSIONS: Mapping[str, str] = MappingProxyType({JSON_SCHEMA: ".json", PYTHON: ".py"})
 """File extensions of the rules whose argument names a file in each broker's `validation.folder` directory."""
 _FILE_NAME = re.compile(r"[A-Za-z0-9_-]+\Z")
-VALIDATORS: Registry[Validator] = Registry("validator", read_records=True)
+VALIDATORS: Registry[Validator] = Registry("validator", read_records=True, prefer_last=True)
 """The plugins. Only worker processes may load them."""
 
 

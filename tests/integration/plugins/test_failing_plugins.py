@@ -51,9 +51,8 @@ class Package:
         self._replace("failure", failure)
         own = f"unreliable = unreliable:{KINDS[self._kind].attribute}\n"
         self._replace("first-1.dist-info/entry_points.txt", group + ("" if failure == "missing" else own))
-        other = "unreliable = os:getcwd\n" if failure == "duplicate" else ""
         # The broken plugin that no topic uses must never matter.
-        self._replace("second-1.dist-info/entry_points.txt", f"{group}unused = no_such_module:X\n{other}")
+        self._replace("second-1.dist-info/entry_points.txt", f"{group}unused = no_such_module:X\n")
 
     def _replace(self, name: str, text: str) -> None:
         (self._directory / "new").write_text(text)
@@ -184,7 +183,6 @@ KINDS = {
 }
 CAUSES = {
     "missing": "there is no",
-    "duplicate": "is registered more than once: os:getcwd, unreliable:",
     "error in import": "cannot be loaded: ZeroDivisionError('a mistake')",
     "exit in import": "cannot be loaded: SystemExit(3)",
     "error in construction": "failed: ZeroDivisionError",

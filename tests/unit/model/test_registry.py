@@ -84,6 +84,13 @@ def test_an_entry_point_that_is_listed_twice_is_no_conflict(installed: Points) -
     assert Registry("retention").get("plugged")
 
 
+@pytest.mark.parametrize(("prefer_last", "used"), [(False, "format_size"), (True, "parse_size")])
+def test_a_name_of_two_packages_selects_the_same_plug_in_as_in_releases(installed: Points, caplog, prefer_last, used):
+    installed.points += (EntryPoint("plugged", "flyq.model.units:parse_size", "flyq.retention"),)
+    assert Registry("retention", prefer_last=prefer_last).get("plugged").__name__ == used
+    assert "registered more than once" in caplog.text and f"using flyq.model.units:{used}" in caplog.text
+
+
 def test_unreadable_entry_points_affect_only_plug_ins(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(registry_module, "entry_points", lambda group: 1 / 0)
     registry: Registry[object] = Registry("retention")
