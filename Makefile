@@ -24,11 +24,12 @@
 #   make bench            compare FlyQ with Kafka and update docs/benchmarks     ARGS=--help
 #   make bench-compare    compare two commits, interleaved                       BASE= HEAD= RUNS=10 ARGS="-k fetch"
 #   make bench-transactions  measure transactions                                ARGS=--list
+#   make bench-aged       measure a cluster with a long history                  MINUTES=20 ARGS=--help
 #   make failover         measure failover time                                  RUNS=200
 #   make soak             check for leaks and lost records under sustained load  MINUTES=60
 #   make clean            remove .venv, caches, the manual and other build output
-# With COMPILED=1, sim, fuzz, chaos, powercut, corrupt, kafka-compat, bench-transactions, failover and soak run on the
-# compiled wheel. It takes minutes to build, and is reused until the source changes.
+# With COMPILED=1, sim, fuzz, chaos, powercut, corrupt, kafka-compat, bench-transactions, bench-aged, failover and soak
+# run on the compiled wheel. It takes minutes to build, and is reused until the source changes.
 
 SHELL := /bin/sh
 VENV := .venv
@@ -64,7 +65,7 @@ unexport PYTHONDONTWRITEBYTECODE
 FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 python3.15 python3 python; do \
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
-.PHONY: demo test test-slow test-pure lint docs release kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions failover soak clean
+.PHONY: demo test test-slow test-pure lint docs release kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions bench-aged failover soak clean
 .PHONY: test-compiled compiled-wheel test-newest newest-wheel test-debian test-before-release test-released kafka-environments install-accelerator install-packages
 .DELETE_ON_ERROR:
 
@@ -178,6 +179,10 @@ bench-compare: $(VENV)/.installed-test
 
 bench-transactions: $(VENV)/.installed-test
 	$(RUN) -m bench.transactions $(ARGS)
+
+bench-aged: MINUTES = 20
+bench-aged: $(VENV)/.installed-test
+	$(RUN) -m bench.aged --minutes $(MINUTES) $(ARGS)
 
 failover: $(VENV)/.installed-test
 	$(RUN) -m bench.failover $(if $(RUNS),--runs $(RUNS)) $(ARGS)
