@@ -32,7 +32,6 @@ from flyq.broker.initial_topics import create_initial_topics
 from flyq.broker.monitoring.describe_broker import BrokerDescriber
 from flyq.broker.monitoring.health import HealthFacts, not_healthy, warnings
 from flyq.broker.monitoring.history import History
-from flyq.broker.monitoring.lag import job_outcome_snapshots
 from flyq.broker.monitoring.monitoring import start_monitoring
 from flyq.broker.monitoring.plugins import PluginMonitor
 from flyq.broker.monitoring.process_monitor import ProcessMonitor
@@ -391,7 +390,7 @@ class BrokerCore:
             cluster, logs, self._security.quotas, auditor, groups.driver, describer.describe, self._history.describe,
             transactions=manager.transactions,
         )  # fmt: skip
-        self.metrics.source(partial(job_outcome_snapshots, self._services.queues.counts))
+        self.metrics.source(partial(lag.outcome_snapshots, self._services.queues.counts))
         control_plane.add_listener(self._services.queues.changed)
         self._services.queues.upkeep.report = lambda text, topic: self._events.add(DELETIONS, text, topic=topic)
         if partitions.driver is not None:

@@ -26,6 +26,7 @@ from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, InvalidRequest, NotAuthorized, UnknownUser
 from flyq.model.feature_levels import SCRAM_SHA_512_LEVEL
 from flyq.model.limits import KIB, MIB
+from flyq.model.report_limits import abbreviate
 from flyq.security.audit.log import CHANGE, DENIED, Event
 from flyq.security.authn.verifier import read_sha512_verifier, read_verifier
 
@@ -164,4 +165,4 @@ class PasswordResets:
     def _check_user(self, name: str) -> None:
         view = self._control_plane.machine.image.security
         if view.user(name) is None:
-            raise UnknownUser(f"user {name} does not exist; superusers: {', '.join(sorted(super_users(view))[:10])}")
+            raise UnknownUser(f"user {name} does not exist; superusers: {abbreviate(sorted(super_users(view)), 10)}")

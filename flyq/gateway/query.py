@@ -16,7 +16,7 @@ PARAMETERS = {
     "/v1/cluster/health": "lag",
     "/v1/compaction": "after broker topic compacted",
     "/v1/dead-letters/{name}": "limit error_type name",
-    "/v1/groups": "after lag",
+    "/v1/groups": "after lag active_first",
     "/v1/groups/{group}/jobs": "limit state scheduled names",
     "/v1/history": "last",
     "/v1/live": "path every",

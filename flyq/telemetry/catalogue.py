@@ -195,7 +195,11 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                "Age of a group's first uncommitted record; reported by the partition leader", _GROUP_PARTITION,
                "above 300"),
         Metric("flyq_consumer_group_lag_left_out", GAUGE,
-               "Committed offsets omitted from the lag metrics, which cover at most 10,000", (), "above 0"),
+               "Committed offsets omitted from the lag metrics, which cover at most 10,000; groups in use come first",
+               (), "above 0: delete abandoned groups"),
+        Metric("flyq_group_metrics_left_out", GAUGE,
+               "Series omitted from other group metrics: `groups` and `outcomes` beyond 10,000, and `lag_seconds` "
+               "whose record was not read", ("what",), "above 0 for minutes"),
         Metric("flyq_consumer_group_members", GAUGE, "Group members; reported by the coordinator", _GROUP,
                "0 while there is lag"),
         Metric("flyq_consumer_group_state", GAUGE,

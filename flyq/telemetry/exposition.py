@@ -54,6 +54,21 @@ def render(snapshots: Iterable[Snapshot]) -> tuple[bytes, str]:
     return "".join(render_chunks(snapshots)).encode(), CONTENT_TYPE
 
 
+def within_size(text: bytes, limit: int) -> bytes:
+    """Shorten rendered metrics to `limit` bytes by replacing the largest ones with a comment that names them."""
+    if len(text) <= limit:
+        return text
+    families = re.split(rb"\n(?=# HELP )", text.removesuffix(b"\n"))
+    size = len(text)
+    for position in sorted(range(len(families)), key=lambda position: -len(families[position])):
+        if size <= limit:
+            break
+        comment = b"# %s is left out because of the size limit" % families[position].split(b" ", 3)[2]
+        size += len(comment) - len(families[position])
+        families[position] = comment
+    return b"\n".join(families) + b"\n"
+
+
 def _render_samples(
     part: Snapshot, samples: Iterable[tuple[tuple[str, ...], Any]], label_cache: dict[tuple[str, ...], str]
 ) -> str:

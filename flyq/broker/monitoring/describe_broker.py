@@ -17,10 +17,11 @@ from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResp
 from flyq.model.request import Reply, ServiceRequest
 from flyq.net.registry import ConnectionRegistry
 from flyq.telemetry.cells import HistogramCell
+from flyq.telemetry.exposition import within_size
 from flyq.version import __version__
 
 MAX_METRICS_BYTES = 2 * MIB
-"""The metrics text in a response is truncated to this size. `/metrics` has no such limit."""
+"""The size limit of the metrics text in a response. `/metrics` has no such limit."""
 
 
 class _ProcessStats(NamedTuple):
@@ -56,7 +57,7 @@ class BrokerDescriber:
     async def describe(self, request: ServiceRequest[DescribeBrokerRequest]) -> Reply[DescribeBrokerResponse]:
         context, settings = self._context, self._settings
         include_metrics = request.message.metrics
-        metrics = (await self._render_metrics())[:MAX_METRICS_BYTES] if include_metrics else b""
+        metrics = within_size(await self._render_metrics(), MAX_METRICS_BYTES) if include_metrics else b""
         loop = asyncio.get_running_loop()
         stats = await loop.run_in_executor(self._threads, self._read_process_stats)
         certificates = await loop.run_in_executor(self._threads, settings.certificates)

@@ -14,6 +14,7 @@ import msgspec
 from flyq.model import reasons
 from flyq.model.disk_health import disk_reasons
 from flyq.model.ids import PartitionId
+from flyq.model.report_limits import abbreviate
 from flyq.model.units import format_size
 
 _MAX_LISTED = 20
@@ -121,33 +122,28 @@ def not_ready(facts: HealthFacts) -> list[Reason]:
 def not_healthy(facts: HealthFacts) -> list[Reason]:
     """Return the problems that need an operator's attention; none if the broker is healthy."""
     found = not_ready(facts)
-    found += map(Reason._make, facts.link_problems[:_MAX_LISTED])
+    for code in dict.fromkeys(code for code, _ in facts.link_problems):
+        texts = [text for other, text in facts.link_problems if other == code]
+        found += _listed(code, texts, "connections have this problem")
     for broker, index in facts.differing_brokers.items():
         found.append(Reason(reasons.METADATA_DIFFERS, f"broker {broker} has different metadata at index {index}"))
     if awaited := list(facts.awaited_voters):
         found.append(
             Reason(reasons.VOTER_MISSING, f"brokers {awaited} become voters only once all brokers have started")
         )
-    for partition_id, reason in sorted(facts.offline.items())[:_MAX_LISTED]:
-        found.append(Reason(reasons.OFFLINE, f"partition {partition_id} is offline: {reason}"))
-    if len(facts.offline) > _MAX_LISTED:
-        found.append(Reason(reasons.OFFLINE, f"{len(facts.offline) - _MAX_LISTED} more partitions are offline"))
-    found += [Reason(reasons.DAMAGED_DATA, f"damaged data in {reason}") for reason in facts.damaged[:_MAX_LISTED]]
-    if paths := facts.quarantined:
-        shown = ", ".join(paths[:_MAX_LISTED_PATHS])
-        more = f" and {len(paths) - _MAX_LISTED_PATHS} more" if len(paths) > _MAX_LISTED_PATHS else ""
-        found.append(Reason(reasons.QUARANTINED, f"data that does not match the metadata is kept in {shown}{more}"))
-    found += [Reason(reasons.RECORDS_SET_ASIDE, text) for text in facts.set_aside[:_MAX_LISTED]]
-    if (unlisted := len(facts.set_aside) - _MAX_LISTED) > 0:
-        found.append(Reason(reasons.RECORDS_SET_ASIDE, f"{unlisted} more log tails were set aside"))
-    for error in facts.removal_errors[:_MAX_LISTED]:
-        found.append(Reason(reasons.REMOVAL_FAILED, f"cannot remove the data of a deleted or moved partition: {error}"))
-    found += [Reason(reasons.PRODUCER_LIMIT, reason) for reason in facts.producer_limit_warnings[:_MAX_LISTED]]
+    offline = [f"partition {partition} is offline: {reason}" for partition, reason in sorted(facts.offline.items())]
+    found += _listed(reasons.OFFLINE, offline, "partitions are offline")
+    damaged = [f"damaged data in {reason}" for reason in facts.damaged]
+    found += _listed(reasons.DAMAGED_DATA, damaged, "partitions have damaged data")
+    if paths := abbreviate(facts.quarantined, _MAX_LISTED_PATHS):
+        found.append(Reason(reasons.QUARANTINED, f"data that does not match the metadata is kept in {paths}"))
+    found += _listed(reasons.RECORDS_SET_ASIDE, facts.set_aside, "log tails were set aside")
+    removals = [f"cannot remove the data of a deleted or moved partition: {error}" for error in facts.removal_errors]
+    found += _listed(reasons.REMOVAL_FAILED, removals, "removals failed")
+    found += _listed(reasons.PRODUCER_LIMIT, facts.producer_limit_warnings, "partitions have too many producers")
     for task, error in facts.failing_tasks.items():
         found.append(Reason(reasons.TASK_FAILING, f"the background task {task} fails repeatedly with {error}"))
-    found += [Reason(reasons.PLUGIN_FAILING, text) for text in facts.failing_plugins[:_MAX_LISTED]]
-    if (unlisted := len(facts.failing_plugins) - _MAX_LISTED) > 0:
-        found.append(Reason(reasons.PLUGIN_FAILING, f"{unlisted} more plugins fail"))
+    found += _listed(reasons.PLUGIN_FAILING, facts.failing_plugins, "plugins fail")
     if facts.slow_reads:
         found.append(Reason(reasons.SLOW_READS, "reads of records that are not in the page cache hang or are slow"))
     if facts.disk_refusal:
@@ -157,3 +153,11 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
         state = "full, so the broker refuses records" if facts.disk_full else "nearly full"
         found.append(Reason(reasons.DISK_FULL, f"the disk is {state}: {free} of {total} are free"))
     return [*found, *map(Reason._make, disk_reasons(facts, dict(found)))]
+
+
+def _listed(code: str, texts: Sequence[str], rest: str) -> list[Reason]:
+    """Return a reason for each of the first texts, and one that counts the others, as in `7 more {rest}`."""
+    found = [Reason(code, text) for text in texts[:_MAX_LISTED]]
+    if len(texts) > _MAX_LISTED:
+        found.append(Reason(code, f"{len(texts) - _MAX_LISTED} more {rest}"))
+    return found

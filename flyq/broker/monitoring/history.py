@@ -79,6 +79,7 @@ class History:
         if message.groups:
             await self._lag.refresh()
             response.groups = await self.group_trends()
+            response.offsets_left_out = self._lag.left_out
         if message.dead_letters and self._dead_letters is not None:
             await self._dead_letters.refresh()
             response.dead_letters = self._dead_letters.topics()

@@ -10,6 +10,7 @@ from flyq.metadata.image.delta import Delta, PartitionChange, TopicAndPartition,
 from flyq.metadata.image.image import BrokerState, MetadataImage
 from flyq.metadata.image.records import Record
 from flyq.model.messages.history import EventInfo
+from flyq.model.report_limits import MAX_LISTED_NAMES, abbreviate
 from flyq.net.registry import NamedApi
 from flyq.protocol import apis
 
@@ -19,7 +20,6 @@ MAX_EVENTS_PER_KIND = 200
 """Events kept per kind, so that a burst of one kind does not evict the others."""
 SLOW_SECONDS = 1.0
 SLOW_MERGE_WINDOW_MS = 10_000
-_MAX_LISTED_NAMES = 5
 _LONG_POLL_APIS = frozenset(
     (
         apis.FETCH.name, apis.GROUP_HEARTBEAT.name, apis.CREATE_TOPICS.name, apis.DELETE_TOPICS.name,
@@ -87,7 +87,7 @@ class RecentEvents:
                 DELETIONS, f"old records of {topic}-{partition} were deleted: the log starts at {start:,}", topic=topic
             )
         elif advanced:
-            names = _list_names([f"{topic}-{partition}" for topic, partition, _ in advanced])
+            names = abbreviate([f"{topic}-{partition}" for topic, partition, _ in advanced])
             self.add(
                 DELETIONS, f"old records were deleted: {names}", topic=_single_name({topic for topic, *_ in advanced})
             )
@@ -113,13 +113,13 @@ def describe_changes(before: MetadataImage, after: MetadataImage, delta: Delta) 
             yield BROKERS, f"broker {broker} {text}", ""
     names = {topic for topic in (entry.topic.name for entry in delta.created) if before.topic(topic) is None}
     if names:
-        yield TOPICS, f"created: {_list_names(sorted(names))}", _single_name(names)
+        yield TOPICS, f"created: {abbreviate(sorted(names))}", _single_name(names)
     grown = {entry.topic.name for entry in delta.created} - names
     if grown:
-        yield TOPICS, f"partitions added: {_list_names(sorted(grown))}", _single_name(grown)
+        yield TOPICS, f"partitions added: {abbreviate(sorted(grown))}", _single_name(grown)
     deleted_topics = {entry.topic.name for entry in delta.deleted}
     if deleted_topics:
-        yield TOPICS, f"deleted: {_list_names(sorted(deleted_topics))}", ""
+        yield TOPICS, f"deleted: {abbreviate(sorted(deleted_topics))}", ""
     yield from _leader_events([move for move in delta.changed if move.before.leader != move.after.leader])
     yield from _replica_events(delta.changed)
 
@@ -137,7 +137,7 @@ def _broker_event(before: BrokerState | None, after: BrokerState | None) -> str:
 
 
 def _leader_events(moves: Sequence[PartitionChange]) -> Iterator[tuple[str, str, str]]:
-    if len(moves) <= _MAX_LISTED_NAMES:
+    if len(moves) <= MAX_LISTED_NAMES:
         for topic, old, new in moves:
             new_state = f"is now led by broker {new.leader}" if new.leader is not None else "has no leader"
             previous = f", previously by broker {old.leader}" if old.leader is not None else ""
@@ -165,17 +165,12 @@ def _replica_events(moves: Iterable[PartitionChange]) -> Iterator[tuple[str, str
                 change = "is not in sync" if broker in new.replicas else "no longer has a replica"
             changes.setdefault((broker, change), []).append(TopicAndPartition(topic, new))
     for (broker, change), affected in sorted(changes.items(), key=lambda item: item[0]):
-        names = _list_names([f"{topic.name}-{partition.partition}" for topic, partition in affected])
+        names = abbreviate([f"{topic.name}-{partition.partition}" for topic, partition in affected])
         yield REPLICAS, f"broker {broker} {change}: {names}", _single_name({entry.topic.name for entry in affected})
 
 
 def _broker(number: int | None) -> str:
     return "none" if number is None else f"broker {number}"
-
-
-def _list_names(names: Sequence[str]) -> str:
-    more = f" and {len(names) - _MAX_LISTED_NAMES} more" if len(names) > _MAX_LISTED_NAMES else ""
-    return ", ".join(names[:_MAX_LISTED_NAMES]) + more
 
 
 def _single_name(names: Iterable[str]) -> str:

@@ -13,6 +13,7 @@ from itertools import islice, zip_longest
 from flyq.cli.common.output import note
 from flyq.cli.common.terminal import escaped
 from flyq.model.errors import UsageError
+from flyq.model.report_limits import abbreviate
 
 _DELIMITERS = ",;\t|"
 _MAX_TITLE_ROWS = 20
@@ -46,7 +47,7 @@ def read_table(text: str, columns: Sequence[str], required: Sequence[str]) -> It
     """
     delimiter, header_line, names = _detect_layout(text, columns, required)
     if ignored := [name[:100] for name in names if name and name not in columns]:
-        note(f"flyq: warning: ignoring the column{'s' * (len(ignored) > 1)} {', '.join(map(repr, ignored[:10]))}")
+        note(f"flyq: warning: ignoring the column{'s' * (len(ignored) > 1)} {abbreviate([*map(repr, ignored)], 10)}")
     for line, cells in _rows(text, delimiter):
         if line <= header_line or _column_names(cells) == names:
             continue

@@ -10,12 +10,13 @@ from collections.abc import Iterator
 from flyq.broker.monitoring.health import LOW_DISK_FRACTION
 from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import BrokerFacts, Facts, Probe
-from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviate, unknown
+from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, unknown
 from flyq.model import reasons as codes
 from flyq.model.disk_health import disk_reasons
 from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.listeners import KAFKA, listener_protocols
 from flyq.model.messages.broker import DescribeBrokerResponse
+from flyq.model.report_limits import abbreviate
 from flyq.model.units import format_size
 
 DISK_FREE_WARNING_FRACTION = 0.15

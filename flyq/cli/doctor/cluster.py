@@ -7,12 +7,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviate, unknown
+from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, unknown
 from flyq.cli.state.voters import current_voters, even_voters_warning
 from flyq.model import reasons as codes
 from flyq.model.dead_letters import describe_waiting
 from flyq.model.group_lag import QUEUE_LIMIT_TEXT, is_lagging
 from flyq.model.messages.core import TopicDescription
+from flyq.model.report_limits import Priority, abbreviate, group_priority
 from flyq.model.retention_notice import retention_notice
 
 MAX_RAFT_LAG = 10_000
@@ -153,11 +154,29 @@ def group_lag(facts: Facts) -> Iterator[Finding]:
             observation = f"{_text(position.group)} is {short_seconds(position.seconds)} behind in {location}"
             lagging[position.group] = max(lagging.get(position.group, (0.0, "")), (position.seconds, observation))
     if lagging:
-        observation = abbreviate([observation for _, observation in sorted(lagging.values(), reverse=True)])
+        running = {listing.group for listing in facts.groups if listing.members}
+
+        def priority(group: bytes) -> Priority:
+            seconds = lagging[group][0]  # a group that stopped long ago is far behind
+            return group_priority(has_members=group in running, is_queue=False, lag=seconds, idle=seconds)
+
+        observation = abbreviate([lagging[group][1] for group in sorted(lagging, key=priority)])
         advice = "check members with flyq admin groups describe; start consumers, or delete the group if it is unused"
         yield Finding(
             WARNING, codes.CONSUMER_LAG, f"{len(lagging)} group{'s' if len(lagging) > 1 else ''}", observation, advice
         )
+
+
+def unmeasured_groups(facts: Facts) -> Iterator[Finding]:
+    """Report the groups that `group_lag` could not check. That is a problem only if one of them has members."""
+    unmeasured = set(facts.unmeasured_groups)
+    running = [listing.group for listing in facts.groups if listing.members and listing.group in unmeasured]
+    if unmeasured:
+        names = [*map(_text, running), *map(_text, sorted(unmeasured.difference(running)))]
+        subject = f"{len(names)} group{'s' if len(names) > 1 else ''}"
+        observation = f"lag was not checked, because there are too many groups or offsets: {abbreviate(names)}"
+        advice = "see flyq admin groups describe, and delete unused groups"
+        yield Finding(WARNING if running else INFO, codes.CONSUMER_LAG, subject, observation, advice)
 
 
 def queues(facts: Facts) -> Iterator[Finding]:

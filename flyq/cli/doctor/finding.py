@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from flyq.model.reasons import runbook
@@ -10,7 +10,6 @@ from flyq.model.reasons import runbook
 OK, INFO, WARNING, ERROR = "ok", "info", "warning", "error"
 SEVERITIES = (ERROR, WARNING, INFO, OK)
 """Most severe first. Only errors and warnings count as problems."""
-_MAX_LISTED_NAMES = 5
 
 
 class Finding(NamedTuple):
@@ -38,9 +37,3 @@ def unknown(code: str, what: str, seen: str, advice: str) -> Finding:
 
 def by_severity(findings: Iterable[Finding]) -> list[Finding]:
     return sorted(findings, key=lambda finding: SEVERITIES.index(finding.severity))
-
-
-def abbreviate(names: Sequence[str]) -> str:
-    """List the first few names, such as `a, b and 7 more`."""
-    shown = ", ".join(names[:_MAX_LISTED_NAMES])
-    return shown if len(names) <= _MAX_LISTED_NAMES else f"{shown} and {len(names) - _MAX_LISTED_NAMES} more"

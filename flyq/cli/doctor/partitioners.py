@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import INFO, WARNING, Finding, abbreviate
+from flyq.cli.doctor.finding import INFO, WARNING, Finding
 from flyq.model import reasons as codes
+from flyq.model.report_limits import abbreviate
 from flyq.records.partitioner import DEFAULT_PARTITIONER, KAFKA_CRC32, KAFKA_MURMUR2
 
 _PRODUCERS = {KAFKA_MURMUR2: "Java's", KAFKA_CRC32: "librdkafka's", DEFAULT_PARTITIONER: "FlyQ's default"}

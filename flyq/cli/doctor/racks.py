@@ -6,10 +6,11 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
 from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import INFO, OK, WARNING, Finding, abbreviate
+from flyq.cli.doctor.finding import INFO, OK, WARNING, Finding
 from flyq.model.messages.cluster import BrokerDescription
 from flyq.model.messages.core import TopicDescription
 from flyq.model.reasons import RACK_PLACEMENT
+from flyq.model.report_limits import abbreviate
 
 _USUAL_REPLICATION_FACTOR = 3
 _SET_RACK = "set broker.rack (rackNodeLabel in the Helm chart), then run flyq admin cluster rebalance"

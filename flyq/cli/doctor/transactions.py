@@ -8,10 +8,11 @@ from collections.abc import Iterable, Iterator
 from flyq.cli.common.group_names import id_text
 from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import ERROR, OK, WARNING, Finding, abbreviate
+from flyq.cli.doctor.finding import ERROR, OK, WARNING, Finding
 from flyq.model import reasons as codes
 from flyq.model.limits import MAX_TRANSACTIONAL_IDS
 from flyq.model.messages.transaction import TransactionInfo
+from flyq.model.report_limits import abbreviate
 from flyq.model.transaction_health import has_late_markers, is_open_too_long
 
 MAX_LISTED = 5

@@ -15,6 +15,7 @@ from flyq.cli.common.topic_names import select_topics
 from flyq.host.clock import SystemClock
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import FlyqError, RequestTimedOut
+from flyq.model.report_limits import Priority, group_priority
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from flyq.model.messages.offset import GroupInfo, GroupListing
 
 MAX_GROUPS = 1_000
-"""Maximum number of groups described per sample. Groups with members take priority."""
+"""Maximum number of groups described per sample. They are chosen by `group_priority`."""
 _GROUPS_TIMEOUT_SECONDS = 3.0
 """Timeout for reading group offsets. The read needs a Raft quorum, and would otherwise hang without one."""
 _SAMPLE_STEPS = 5
@@ -106,7 +107,7 @@ async def _groups(
                 else await asyncio.to_thread(group_filter, [entry.group for entry in all_groups])
             )
             listings = [entry for entry in all_groups if selected is None or entry.group in selected]
-            wanted = sorted(listings, key=lambda listing: not listing.members)[:MAX_GROUPS]
+            wanted = listings if len(listings) <= MAX_GROUPS else await _most_active(client, listings)
             # `listing.partitions` counts a group's committed offsets. `describe` uses it to size its requests.
             offset_counts = {listing.group: listing.partitions for listing in wanted}
             return listings, await client.admin._groups.describe(offset_counts)
@@ -115,3 +116,14 @@ async def _groups(
     except FlyqError as error:
         errors.append(f"groups: {error.message}")
     return listings, {}
+
+
+async def _most_active(client: Client, listings: list[GroupListing]) -> list[GroupListing]:
+    # A listing does not say when its group was last active, but the broker can order the groups by that time.
+    ranks = {group: rank for rank, group in enumerate(await client.admin._groups.most_active())}
+
+    def priority(listing: GroupListing) -> Priority:
+        idle = ranks.get(listing.group, len(ranks))
+        return group_priority(has_members=listing.members > 0, is_queue=listing.share, lag=0, idle=idle)
+
+    return sorted(listings, key=priority)[:MAX_GROUPS]

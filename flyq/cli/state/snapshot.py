@@ -17,16 +17,17 @@ from flyq.model.errors import FlyqError, UsageError
 from flyq.model.group_lag import backlog, lag_seconds, offsets_behind, queue_state
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.history import JobCounts
-from flyq.model.messages.offset import ShareState
+from flyq.model.messages.offset import GroupInfo, ShareState
+from flyq.model.report_limits import Priority, group_priority
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
     from flyq.model.messages.cluster import PartitionDescription
 
 MAX_PARTITIONS = 20_000
-"""Maximum number of exported partitions, each with about 15 series. Further partitions are only counted."""
+"""Maximum number of exported partitions, each with about 15 series. Those with problems take priority."""
 MAX_POSITIONS = 20_000
-"""Maximum number of exported committed offsets."""
+"""Maximum number of exported committed offsets. They are chosen by `group_priority`."""
 MAX_TIMESTAMP_READS = 2_000
 """Maximum number of record timestamps read per poll. Later polls read the rest."""
 _READ_TIMEOUT_SECONDS = 5.0
@@ -101,6 +102,8 @@ class ClusterPoller:
         """By topic ID, partition and offset: the end of the range from that offset that holds no committed records."""
         self.unread: dict[TopicPartition, str] = {}
         """Why the latest poll could not read a partition's timestamps."""
+        self.unmeasured: set[bytes] = set()
+        """The groups for which the latest poll lacks an offset or a timestamp because of the `MAX_` limits."""
 
     async def poll(self, client: Client) -> ClusterSnapshot:
         """Take a snapshot. Raises `FlyqError` if no broker responds in time."""
@@ -110,7 +113,7 @@ class ClusterPoller:
         positions, left_out = await self._positions(client, sample, states)
         return ClusterSnapshot(
             sample,
-            states[:MAX_PARTITIONS],
+            sorted(states, key=lambda state: not state.problems)[:MAX_PARTITIONS],
             positions,
             {
                 "partitions": max(0, len(states) - MAX_PARTITIONS),
@@ -124,8 +127,8 @@ class ClusterPoller:
     ) -> tuple[list[Position], int]:
         topics = {(state.topic_id, state.partition): state.topic for state in states}
         entries = [
-            (group, entry)
-            for group, info in sample.groups.items()
+            (info.group, entry)
+            for info in sorted(sample.groups.values(), key=lambda info: _priority(info, sample))
             for entry in info.offsets
             if entry.offset >= 0 and (entry.topic_id, entry.partition) in topics
         ]
@@ -147,7 +150,10 @@ class ClusterPoller:
                 lagging[*key, offset] = TopicPartition(topics[key], entry.partition)
             position = Position(group, topics[key], entry.partition, entry.offset, lag, None)
             rows.append((position, (*key, offset), queue_state(sample.groups[group].share, entry.share)))
-        await self._read_timestamps(client, lagging, skipped)
+        postponed = await self._read_timestamps(client, lagging, skipped)
+        self.unmeasured = {it.group for it in sample.listings if it.partitions and it.group not in sample.groups}
+        self.unmeasured.update(group for group, _ in entries[MAX_POSITIONS:])
+        self.unmeasured.update(position.group for position, record_key, _ in rows if record_key in postponed)
         return [self._measured(*row, sample.wall_ms) for row in rows], len(entries) - len(exported)
 
     def _measured(
@@ -165,15 +171,16 @@ class ClusterPoller:
         client: Client,
         lagging: dict[tuple[int, int, int], TopicPartition],
         skipped: Container[tuple[int, int, int]],
-    ) -> None:
-        """Drop the cached timestamps that are no longer needed, and read the missing ones.
+    ) -> set[tuple[int, int, int]]:
+        """Drop the cached timestamps that are no longer needed, read the missing ones, and return those over the limit.
 
         The positions in `skipped` are measured again, because their next record may belong to an open transaction.
         """
         self._timestamps = {
             key: self._timestamps[key] for key in lagging if key in self._timestamps and key not in skipped
         }
-        missing = [record_key for record_key in lagging if record_key not in self._timestamps][:MAX_TIMESTAMP_READS]
+        missing = [record_key for record_key in lagging if record_key not in self._timestamps]
+        missing, postponed = missing[:MAX_TIMESTAMP_READS], set(missing[MAX_TIMESTAMP_READS:])
         ids = {lagging[record_key]: record_key[:2] for record_key in missing}
         group_admin, loop = client.admin._groups, asyncio.get_running_loop()
         seconds = client._require_open_cluster().short_wait(_READ_TIMEOUT_SECONDS)
@@ -191,6 +198,14 @@ class ClusterPoller:
                     self._timestamps[*ids[tp], request[tp]] = found.next_timestamp_ms
                 if found.undecided or found.end - found.lag > request[tp]:
                     self._skipped[*ids[tp], request[tp]] = found.end - found.lag
+        return postponed
+
+
+def _priority(info: GroupInfo, sample: Sample) -> Priority:
+    logs = ((sample.logs.get((entry.topic_id, entry.partition)), entry.offset) for entry in info.offsets)
+    lag = sum(offsets_behind(offset, log.log_start_offset, log.high_watermark) for log, offset in logs if log)
+    last_commit_ms = max((entry.time_ms for entry in info.offsets), default=0)
+    return group_priority(has_members=bool(info.members), is_queue=info.share, lag=lag, idle=-last_commit_ms)
 
 
 def _offsets(

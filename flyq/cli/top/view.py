@@ -10,6 +10,7 @@ from flyq.cli.state.sample import Sample
 from flyq.model.group_lag import Backlog, backlog, jobs_field, offsets_behind, queue_state, total_jobs
 from flyq.model.messages.cluster import PartitionDescription
 from flyq.model.messages.core import LogInfo
+from flyq.model.report_limits import fair_share
 
 THROUGHPUT, TROUBLE, NAME = "throughput", "trouble", "name"
 SORTS = (THROUGHPUT, TROUBLE, NAME)
@@ -242,10 +243,13 @@ def _partition(row: Row) -> Any:
     return row["topic"], row["partition"]
 
 
-def truncate_tables(document: Row, rows: Mapping[str, int]) -> Row:
-    """Truncate each table to its limit in `rows`, and record the number of omitted rows."""
+def truncate_tables(document: Row, rows: Mapping[str, int], sort: str = THROUGHPUT) -> Row:
+    """Truncate each table to its limit in `rows`, and record the number of omitted rows.
+
+    Unless they are sorted by name, groups with and without members share their table: abandoned ones have the most lag.
+    """
     found = dict(document)
     for table, limit in rows.items():
-        found[table] = document[table][:limit]
+        found[table] = fair_share(document[table], lambda row: sort != NAME and bool(row.get("members")), limit)
         found[f"{table}_left_out"] = len(document[table]) - len(found[table])
     return found

@@ -84,6 +84,11 @@ class GroupAdmin:
             if not page.more or not page.groups:
                 return listings
 
+    async def most_active(self) -> list[bytes]:
+        """Return the ids of one page of groups, those in use first."""
+        page = await self._executor.read(apis.LIST_GROUPS, o.ListGroupsRequest(active_first=True))
+        return [listing.group for listing in page.groups]
+
     async def describe_groups(
         self, groups: Iterable[GroupName], *, raise_errors: bool
     ) -> dict[bytes, GroupDescription]:

@@ -23,11 +23,12 @@ from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import history as h
 from flyq.model.reasons import runbook
+from flyq.model.report_limits import Priority, fair_share, group_priority
 from flyq.model.retention_notice import retention_notice
 from flyq.protocol import apis
 
 MAX_REASONS = 200
-"""The limit on problems that are listed individually. The counts include all of them."""
+"""The limit on listed problems, which their codes share evenly. The counts include all problems."""
 MAX_LAGGING_GROUPS = 5
 MAX_EVENTS = 1_000
 _DAY_SECONDS = 86_400
@@ -72,7 +73,7 @@ class RestCluster:
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
         with_lag = flag(request.query, "lag")
-        responses, unhealthy, groups, overdue, letters = await asyncio.gather(
+        responses, unhealthy, (groups, offsets_left_out), overdue, letters = await asyncio.gather(
             self._dispatch.broadcast(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), ids),
             asyncio.gather(*(self._unhealthy_partitions(request, broker) for broker in (None, *ids))),
             self._lagging_groups(request, with_lag),
@@ -89,22 +90,21 @@ class RestCluster:
             problems += [
                 (f"{topic}-{partition}", p.kind, p.reason) for p in state.problems if p.kind != codes.IMPORTING
             ]
-        explanation = f"more than {GROUP_LATE_SECONDS // 60} minutes behind"
-        problems += [(f"group {row['group']}", codes.CONSUMER_LAG, explanation) for row in groups if row["late"]]
-        full = [row["group"] for row in groups if "jobs" in row and row["jobs"]["at_limit"]]
-        problems += [(f"group {group}", codes.QUEUE_LIMIT, QUEUE_LIMIT_TEXT) for group in full]
+        problems += _group_problems(groups)
         problems += [(f"topic {it.topic}", codes.DEAD_LETTERS, describe_waiting(it)) for it in letters if it.waiting]
         problems += _retention_problems(groups, letters) + overdue
-        extra = {"lagging": groups[:MAX_LAGGING_GROUPS]} if with_lag else {}
         reasons = [
             {"what": subject, "code": code, "reason": reason, "runbook": runbook(code)}
-            for subject, code, reason in problems[:MAX_REASONS]
+            for subject, code, reason in fair_share(problems, lambda problem: problem[1], MAX_REASONS)
         ]
         counts = Counter(code for _, code, _ in problems)
-        return json_response({"healthy": not problems, "reasons": reasons, "counts": dict(counts), **extra})
+        document = {"healthy": not problems, "reasons": reasons, "counts": dict(counts)}
+        if with_lag:
+            document["lagging"] = _most_lagging(groups)
+        return json_response(document | _left_out(reasons=len(problems) - len(reasons), offsets=offsets_left_out))
 
-    async def _lagging_groups(self, request: web.Request, enabled: bool) -> list[dict[str, Any]]:
-        return await self._groups.lagging(request) if enabled else []
+    async def _lagging_groups(self, request: web.Request, enabled: bool) -> tuple[list[dict[str, Any]], int]:
+        return await self._groups.lagging(request) if enabled else ([], 0)
 
     async def dead_letters(self, request: web.Request) -> web.Response:
         """List the dead-letter topics, with the number of waiting letters and the age of the oldest."""
@@ -193,7 +193,32 @@ class RestCluster:
                 row = rows.setdefault(key, {**message_to_dict(event), "broker_id": None if event.index else broker})
                 row["at_ms"] = min(row["at_ms"], event.at_ms)  # a broker that lagged saw the change later
         events = sorted(rows.values(), key=lambda row: -row["at_ms"])
-        return json_response({"events": events[:limit]})
+        return json_response({"events": events[:limit]} | _left_out(events=len(events) - limit))
+
+
+def _left_out(**counts: int) -> dict[str, Any]:
+    """Return the fields that say how much a limit has removed from a document."""
+    return {f"{name}_left_out": count for name, count in counts.items() if count > 0}
+
+
+def _group_problems(groups: list[dict[str, Any]]) -> list[tuple[str, str, str]]:
+    def priority(row: dict[str, Any]) -> Priority:
+        # Whole minutes keep the order stable. A group that stopped long ago is far behind.
+        minutes = (row["lag_seconds"] or 0) // 60
+        return group_priority(has_members=row["members"] > 0, is_queue="queue" in row, lag=minutes, idle=minutes)
+
+    ranked = sorted(groups, key=priority)
+    explanation = f"more than {GROUP_LATE_SECONDS // 60} minutes behind"
+    problems = [(f"group {row['group']}", codes.CONSUMER_LAG, explanation) for row in ranked if row["late"]]
+    full = [row["group"] for row in ranked if "jobs" in row and row["jobs"]["at_limit"]]
+    return problems + [(f"group {group}", codes.QUEUE_LIMIT, QUEUE_LIMIT_TEXT) for group in full]
+
+
+def _most_lagging(groups: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the first few groups. Late ones that are in use take precedence: abandoned ones are further behind."""
+    urgent_first = sorted(groups, key=lambda row: not (row["late"] and (row["members"] or "queue" in row)))
+    chosen = {row["path"] for row in urgent_first[:MAX_LAGGING_GROUPS]}
+    return [row for row in groups if row["path"] in chosen]
 
 
 def _retention_problems(

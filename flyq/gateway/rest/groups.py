@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 from aiohttp import web
@@ -19,6 +19,7 @@ from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.query import flag
 from flyq.gateway.responses import json_response
 from flyq.host.filesystem import Buffer
+from flyq.host.pacing import Paced
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
 from flyq.model.group_lag import (
@@ -51,6 +52,12 @@ _LABEL_SECONDS = 2.0
 _MAX_CONCURRENT_LABEL_READS = 4
 
 
+class _GroupLags(NamedTuple):
+    groups: dict[bytes, GroupTrend]
+    trend_ms: int
+    offsets_left_out: int
+
+
 class RestGroups:
     """The handlers of `/v1/groups...`."""
 
@@ -68,19 +75,30 @@ class RestGroups:
         ]
 
     async def groups(self, request: web.Request) -> web.Response:
-        """List a page of groups, ordered by id. `?lag=1` adds their lag and its recent values (`trend`)."""
-        message = o.ListGroupsRequest(_after(request))
+        """List a page of groups, ordered by id. `?lag=1` adds their lag and its recent values (`trend`).
+
+        `?active_first=1` returns a single page instead, with the groups that are in use first.
+        """
+        message = o.ListGroupsRequest(_after(request), flag(request.query, "active_first"))
+        if message.after and message.active_first:
+            raise InvalidRequest("`active_first` returns a single page, so it cannot be combined with `after`")
         found, _ = await self._dispatch(request, apis.LIST_GROUPS, message)
         groups = [_summary(listing) for listing in found.groups]
         if flag(request.query, "lag"):
-            lags, _ = await self._group_lags(request)
+            lags = (await self._group_lags(request)).groups
             for row, listing in zip(groups, found.groups, strict=True):
                 row.update(_total_lag(listing, lags.get(listing.group, GroupTrend(listing.group))))
+        if message.active_first:
+            return json_response({"groups": groups, "next_page": "", "more": found.more})
         return json_response({"groups": groups, "next_page": quote(found.groups[-1].group, "") if found.more else ""})
 
-    async def lagging(self, request: web.Request) -> list[dict[str, Any]]:
-        """Return the groups that have lag and that the caller may see, the furthest behind in time first."""
-        lags = {group: trend for group, trend in (await self._group_lags(request))[0].items() if trend.lag}
+    async def lagging(self, request: web.Request) -> tuple[list[dict[str, Any]], int]:
+        """Return the groups that have lag and that the caller may see, the furthest behind in time first.
+
+        Also return the number of committed offsets that the brokers did not measure.
+        """
+        measured = await self._group_lags(request)
+        lags = {group: trend for group, trend in measured.groups.items() if trend.lag}
         listings: list[o.GroupListing] = []
         message = o.ListGroupsRequest()
         while lags:
@@ -92,7 +110,8 @@ class RestGroups:
             await asyncio.sleep(0)
         # Sort by whole minutes: brokers measure at different moments, so an exact order would keep changing.
         listings.sort(key=lambda listing: (-lags[listing.group].lag_ms // 60_000, -lags[listing.group].lag))
-        return [_summary(listing) | _total_lag(listing, lags[listing.group]) for listing in listings]
+        rows = [_summary(listing) | _total_lag(listing, lags[listing.group]) async for listing in Paced(listings)]
+        return rows, measured.offsets_left_out
 
     async def topic_groups(self, request: web.Request) -> web.Response:
         """List the groups that subscribe to a topic or have offsets in it, with their lag in that topic."""
@@ -105,7 +124,7 @@ class RestGroups:
             return json_response({"groups": [], "next_page": ""})
         message = o.DescribeGroupsRequest([listing.group for listing in page.groups])
         found, _ = await self._dispatch(request, apis.DESCRIBE_GROUPS, message)
-        trends = (await self._group_lags(request))[0] if any(info.share for info in found.groups) else {}
+        trends = (await self._group_lags(request)).groups if any(info.share for info in found.groups) else {}
         rows = []
         # `found.groups` may be the shorter list, because a response that would be too large omits the last groups.
         for listing, info in zip(page.groups, found.groups, strict=False):
@@ -131,7 +150,7 @@ class RestGroups:
         names = await self._topic_names(request)
         offsets = await self._offsets(request, info.offsets, names, info.share)
         lag_is_known = all(row["lag"] is not None for row in offsets)
-        lags, trend_ms = await self._group_lags(request)
+        lags, trend_ms, _ = await self._group_lags(request)
         group_lag = lags.get(group_id, GroupTrend(group_id))
         return json_response(
             {
@@ -177,7 +196,7 @@ class RestGroups:
                 await add_labels(document["jobs"], fetch, _LABEL_SECONDS)
         return json_response(document)
 
-    async def _group_lags(self, request: web.Request) -> tuple[dict[bytes, GroupTrend], int]:
+    async def _group_lags(self, request: web.Request) -> _GroupLags:
         """Return each group's lag, summed over the leaders that respond, and the sampling interval of the trends.
 
         A trend is the list of a group's earlier lag values. The interval is in milliseconds.
@@ -201,7 +220,8 @@ class RestGroups:
             total.wait_ms = max(total.wait_ms, group_lag.wait_ms)
             total.retention_ratio = max(total.retention_ratio, group_lag.retention_ratio)
             total.trend = sum_trends(total.trend, group_lag.trend)
-        return found, max((response.trend_ms for response in successes), default=0)
+        trend_ms = max((response.trend_ms for response in successes), default=0)
+        return _GroupLags(found, trend_ms, sum(response.offsets_left_out for response in successes))
 
     async def _topic_names(self, request: web.Request) -> dict[int, str]:
         names: dict[int, str] = {}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import heapq
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
@@ -111,9 +111,11 @@ def _grouped(letters: Iterable[ListedLetter], fields: Sequence[str]) -> list[tup
 
 
 def _counts(letters: Sequence[ListedLetter], now_ms: int) -> dict[str, Any]:
+    groups = Counter(letter.group for letter in letters if letter.group)
     return {
         "waiting": len(letters),
-        "groups": sorted({letter.group for letter in letters if letter.group})[:_MAX_GROUPS],
+        "groups": sorted(group for group, _ in groups.most_common(_MAX_GROUPS)),
+        **({"groups_left_out": len(groups) - _MAX_GROUPS} if len(groups) > _MAX_GROUPS else {}),
         "latest_error": max(letters).error,
         "newest_seconds": age_seconds(max(letters).timestamp, now_ms),
         "oldest_seconds": age_seconds(min(letters).timestamp, now_ms),

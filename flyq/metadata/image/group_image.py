@@ -6,6 +6,7 @@ Each group belongs to a `__consumer_offsets` partition, whose coordinator and lo
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cached_property
 from types import MappingProxyType
 from typing import TypeAlias
 from zlib import crc32
@@ -112,7 +113,7 @@ NO_DELETED_TOPICS: PersistentMap[str, tuple[int, int]] = PersistentMap()
 NO_CONFIGS: Mapping[str, str] = MappingProxyType({})
 
 
-class GroupState(msgspec.Struct, frozen=True):
+class GroupState(msgspec.Struct, frozen=True, dict=True):
     """A consumer group.
 
     Attributes:
@@ -144,6 +145,11 @@ class GroupState(msgspec.Struct, frozen=True):
         For such a group, `emptied_ms` is the time of the group's last change.
         """
         return not (len(self.offsets) or len(self.members) or len(self.deleted_topics))
+
+    @cached_property
+    def last_active_ms(self) -> int:
+        """The time of the latest commit, or when the last member left if that is later."""
+        return max([self.emptied_ms, *[entry.time_ms for entry in self.offsets.values()]])
 
     def differs_only_in_offsets(self, other: GroupState | None) -> bool:
         """Whether both states share everything except the committed offsets."""

@@ -125,6 +125,7 @@ class DescribeHistoryResponse(Message):
     """Samples and events, oldest first.
 
     `sample_ms` is the time between two samples, and `trend_ms` the time between two values of `GroupTrend.trend`.
+    `offsets_left_out` counts the committed offsets that `groups` does not cover because of its size limit.
     """
 
     broker_id: int
@@ -134,3 +135,4 @@ class DescribeHistoryResponse(Message):
     events: list[EventInfo] = field(default_factory=list)
     groups: list[GroupTrend] = field(default_factory=list)
     dead_letters: list[WaitingDeadLetters] = field(default_factory=list)
+    offsets_left_out: int = 0

@@ -14,3 +14,12 @@ async def test_an_event_has_the_time_at_which_it_was_first_seen():
 
     response = await cluster.RestCluster.activity(SimpleNamespace(_history=history), SimpleNamespace(query={}))
     assert [event["at_ms"] for event in json.loads(response.body)["events"]] == [1_000]
+
+
+async def test_events_over_the_limit_are_counted():
+    async def history(request, samples):
+        return {1: SimpleNamespace(events=[EventInfo(at, "slow", "fetch") for at in range(5)])}
+
+    request = SimpleNamespace(query={"limit": "2"})
+    body = json.loads((await cluster.RestCluster.activity(SimpleNamespace(_history=history), request)).body)
+    assert ([event["at_ms"] for event in body["events"]], body["events_left_out"]) == ([4, 3], 3)

@@ -8,9 +8,11 @@ from typing import Any
 import pytest
 
 from flyq.model.errors import BrokerUnreachable
+from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
 from flyq.model.messages import offset as o
-from flyq.model.messages.history import DescribeHistoryResponse, GroupTrend
+from flyq.model.messages.broker import DescribeBrokerResponse
+from flyq.model.messages.history import DescribeHistoryResponse, GroupTrend, WaitingDeadLetters
 from flyq.protocol import apis
 from flyq.protocol.request import Reply, Request
 from flyq.records.builder import hole_batch
@@ -62,3 +64,28 @@ async def test_lag_is_zero_only_if_the_whole_tail_is_compacted(server: Any, end:
     server.respond = respond
     status, body = await server.get("/v1/groups/g")
     assert (status, json.loads(body)["lag"]) == (200, lag)
+
+
+async def test_abandoned_groups_hide_no_other_problem(server: Any) -> None:
+    minutes = {b"abandoned-%03d" % n: 1_000 + n for n in range(300)} | {b"failed": 6, b"running": 10}
+    listings = [o.GroupListing(group, "", int(group == b"running"), 1) for group in minutes]
+    history = DescribeHistoryResponse(
+        1,
+        groups=[GroupTrend(group, 1, 1, behind * 60_000) for group, behind in minutes.items()],
+        dead_letters=[WaitingDeadLetters("orders.dlq", 3)],
+        offsets_left_out=7,
+    )
+    responses = {
+        "describe_cluster": c.DescribeClusterResponse("c", 1, 1, [c.BrokerDescription(1, "localhost", 7171)]),
+        "describe_broker": DescribeBrokerResponse(1, "c", "test"),
+        "describe_partitions": c.DescribePartitionsResponse(index=1, partitions=[]),
+        "describe_history": history,
+        "list_groups": o.ListGroupsResponse(listings),
+        "metadata": m.MetadataResponse("c", 1, 1, [m.BrokerInfo(1, "localhost", 7171)], []),
+    }
+    server.respond = lambda request: Reply(responses[request.api.name])
+    health = json.loads((await server.get("/v1/cluster/health?lag=1"))[1])
+    subjects = [reason["what"] for reason in health["reasons"]]
+    assert (subjects[:2], subjects[-1]) == (["group running", "group failed"], "topic orders.dlq")
+    assert (len(subjects), health["reasons_left_out"], health["offsets_left_out"]) == (200, 103, 7)
+    assert [row["group"] for row in health["lagging"]] == [*(f"abandoned-{n}" for n in range(299, 295, -1)), "running"]

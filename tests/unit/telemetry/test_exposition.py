@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from flyq.telemetry.exposition import CHUNK_SAMPLES, Snapshot, render, render_chunks
+from flyq.telemetry.exposition import CHUNK_SAMPLES, Snapshot, render, render_chunks, within_size
 
 
 def read_back(*snapshots: Snapshot) -> dict[str, Any]:
@@ -85,3 +85,16 @@ def test_pieces_are_small() -> None:
         max(piece.count("\n") for piece in render_chunks([Snapshot("a", "A", "gauge", ("x",), samples)]))
         <= CHUNK_SAMPLES
     )
+
+
+def test_a_size_limit_removes_the_largest_metrics_and_names_them() -> None:
+    large, small, last = (
+        Snapshot(name, "text", "gauge", ("n",), [((str(n),), n) for n in range(count)])
+        for name, count in (("large", 100), ("small", 10), ("last", 1))
+    )
+    text, rest = render([large, small, last])[0], render([small, last])[0]
+    assert within_size(text, len(text)) == text
+    assert within_size(text, len(text) - 1) == b"# large is left out because of the size limit\n" + rest
+    shortest = within_size(text, len(rest))
+    assert shortest.endswith(b"# small is left out because of the size limit\n" + render([last])[0])
+    assert len(shortest) <= len(rest)

@@ -13,11 +13,10 @@ from flyq.model.errors import FlyqError, NotAuthorized, error_from_code
 from flyq.model.messages.core import TopicAlteration
 from flyq.model.messages.security import AlterAclsRequest
 from flyq.model.names import group_text
+from flyq.model.report_limits import abbreviate
 from flyq.model.request import Peer, Reply, ServiceHandler, ServiceRequest, ServiceResult
 from flyq.model.security import ANONYMOUS, Acl
 from flyq.security.audit.log import CHANGE, DENIED, Event
-
-_MAX_LISTED_NAMES = 5
 
 
 class AuditPolicy(NamedTuple):
@@ -129,7 +128,7 @@ class Auditor:
         # The client id is chosen by the client, so it is shown only for anonymous connections.
         name = peer.principal if peer.principal != ANONYMOUS else peer.client_id or peer.principal
         client = f"{name} at {peer.remote}" if peer.remote else name
-        self._publish(f"{action} {_abbreviate(subjects)}".rstrip() + (f": {outcome}" if outcome else ""), client)
+        self._publish(f"{action} {abbreviate(subjects)}".rstrip() + (f": {outcome}" if outcome else ""), client)
 
 
 async def _record_when_done(result: Awaitable[Reply | None], record: Callable[[str], None]) -> Reply | None:
@@ -164,12 +163,6 @@ def _acl_changes(message: AlterAclsRequest) -> list[str]:
 def _partition(ref: Any, image: MetadataImage) -> str:
     topic = image.topic_by_id(ref.topic_id)
     return f"{topic.name if topic is not None else ref.topic_id}-{ref.partition}"
-
-
-def _abbreviate(names: Sequence[str]) -> str:
-    return ", ".join(names[:_MAX_LISTED_NAMES]) + (
-        f" and {len(names) - _MAX_LISTED_NAMES} more" if len(names) > _MAX_LISTED_NAMES else ""
-    )
 
 
 def _outcome(reply: Reply | None) -> str:

@@ -17,12 +17,13 @@ export default function activity(page) {
   } } }, title));
   const list = h("ul", { class: "events" });
   let events = [];
+  let leftOut = 0;
   function show() {
     const word = search.value.trim().toLowerCase();
     const rows = events.filter((event) => (!selectedKinds.size || selectedKinds.has(event.kind)) && `${event.text} ${event.who}`.toLowerCase().includes(word));
-    setChildren(countLabel, plural(rows.length, "event"));
+    setChildren(countLabel, plural(rows.length, "event"), leftOut ? ` (${plural(leftOut, "older event")} omitted)` : "");
     setChildren(list, rows.map(eventLine));
   }
   page.node.append(h("div", { class: "tools" }, search, chips, countLabel), list);
-  page.follow({ "/v1/activity?limit=500": (response) => { ({ events } = response); show(); } });
+  page.follow({ "/v1/activity?limit=500": (response) => { ({ events, events_left_out: leftOut } = response); show(); } });
 }

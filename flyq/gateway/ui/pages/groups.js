@@ -22,12 +22,12 @@ export default function groups(page) {
   function show() {
     const word = search.value.trim().toLowerCase();
     const rows = all.filter((row) => row.group.toLowerCase().includes(word));
-    setChildren(countLabel, `${rows.length === all.length ? "" : `${count(rows.length)} of `}${plural(all.length, "group")}${more ? " (list truncated)" : ""}`);
+    setChildren(countLabel, `${rows.length === all.length ? "" : `${count(rows.length)} of `}${plural(all.length, "group")}${more ? " (list truncated to the most active)" : ""}`);
     queueSection.hidden = !rows.some((row) => row.queue);
     queues.set(rows.filter((row) => row.queue));
     table.set(rows.filter((row) => !row.queue));
   }
   page.cleanups.push(() => { table.close(); queues.close(); });
   page.node.append(h("div", { class: "tools" }, search, countLabel), queueSection, table.node);
-  page.follow({ "/v1/groups?lag=1": (response) => { all = response.groups.filter((row) => row.group !== DEAD_LETTER_GROUP); more = Boolean(response.next_page); show(); } }, 2);
+  page.follow({ "/v1/groups?lag=1&active_first=1": (response) => { all = response.groups.filter((row) => row.group !== DEAD_LETTER_GROUP); ({ more } = response); show(); } }, 2);
 }

@@ -28,7 +28,7 @@ export default function letters(page) {
       { title: "Error", of: (row) => row.error_type, draw: (text, row) => h("a", { href: url + search({ name: row.name, error_type: text }), "aria-current": isSelected(row) && "true" }, typeLabel(text)) },
       { title: "Waiting", numeric: true, of: (row) => count(row.waiting) },
       { title: "Latest message", kind: "fill", hideIfNarrow: true, of: (row) => row.latest_error?.slice(row.error_type.length).replace(/^: /, "") },
-      { title: "Groups", kind: "short", hideIfNarrow: true, of: (row) => row.groups.join(", ") },
+      { title: "Groups", kind: "short", hideIfNarrow: true, of: (row) => row.groups.join(", ") + (row.groups_left_out ? ` and ${row.groups_left_out} more` : "") },
       { ...ageColumn("Newest", "newest_seconds"), kind: "spare" }, ageColumn("Oldest", "oldest_seconds", true),
     ],
   });

@@ -27,7 +27,8 @@ export default async function overview(page) {
   const metricsTitle = h("h2", {}, "Recent metrics");
   const events = h("ul", { class: "events" });
   const groups = new Table({ label: "Groups with the most lag", key: (row) => row.path, columns: [...GROUP_COLUMNS, TREND_COLUMN], empty: "No group has lag." });
-  const lagging = h("div", { class: "lagging", hidden: true }, h("h2", {}, "Groups with the most lag"), groups.node);
+  const unmeasured = h("p", { class: "quiet" });
+  const lagging = h("div", { class: "lagging", hidden: true }, h("h2", {}, "Groups with the most lag"), groups.node, unmeasured);
   page.cleanups.push(() => groups.close());
   page.node.append(
     h("div", { class: "head" }, h("div", { class: "words", "aria-live": "polite" }, healthTitle, size)), page.errors, reasons.node,
@@ -47,6 +48,7 @@ export default async function overview(page) {
       reasons.set(problems === null ? { reasons: [], counts: {} } : response);
       lagging.hidden = !response.lagging;
       groups.set(response.lagging ?? []);
+      setChildren(unmeasured, response.offsets_left_out ? `The lag of ${plural(response.offsets_left_out, "committed offset")} is not measured; groups in use come first.` : "");
     },
     "/v1/cluster": (cluster) => setChildren(size, [
       plural(cluster.brokers.length, "broker"), plural(cluster.topics, "topic"), plural(cluster.partitions, "partition"),

@@ -15,6 +15,7 @@ const PARTITIONS_PER_RESPONSE = 450;
 
 const GROUPS_REFRESH_MS = 5000;
 
+const MAX_SEGMENTS = 100;
 const SEGMENTS = [
   { title: "Segment", of: (row) => count(row.base_offset) },
   { title: "Offsets", numeric: true, of: (row) => count(row.next_offset - row.base_offset) },
@@ -46,9 +47,10 @@ async function details(node, entry) {
     const log = logs.partitions.find((row) => row.partition === entry.partition);
     const segments = new Table({ label: "Segments", columns: SEGMENTS, key: (row) => row.base_offset });
     const indexTable = new Table({ label: "Indexes", columns: INDEXES, key: (row) => row.kind });
-    segments.set([...(log?.segments ?? [])].reverse().slice(0, 100));
+    segments.set([...(log?.segments ?? [])].reverse().slice(0, MAX_SEGMENTS));
+    const older = (log?.segments?.length ?? 0) - MAX_SEGMENTS;
     indexTable.set(indexes.indexes.filter((row) => row.partition === entry.partition));
-    setChildren(node, h("h2", {}, `Partition ${entry.partition}`), segments.node, h("br"), indexTable.node);
+    setChildren(node, h("h2", {}, `Partition ${entry.partition}`), segments.node, older > 0 ? notice(`${plural(older, "older segment")} omitted`) : h("br"), indexTable.node);
     for (const table of [segments, indexTable]) table.close();
   } catch (error) {
     setChildren(node, errorNotice(error));

@@ -83,3 +83,17 @@ def test_a_broker_isolated_from_its_cluster_is_not_ready() -> None:
     starting = changed(started=False, membership_problems=["it is not registered: there is no leader"])
     assert not_ready(starting) == ["the broker is starting", "it is not registered: there is no leader"]
     assert not_ready(changed(stopping=True, membership_problems=["x"])) == ["the broker is shutting down"]
+
+
+def test_every_shortened_list_of_problems_counts_the_rest() -> None:
+    texts = [f"t-{number}" for number in range(23)]
+    links = [*((codes.BROKER_UNREACHABLE, text) for text in texts), (codes.BROKER_APART, "the only one")]
+    facts = msgspec.structs.replace(
+        GOOD, link_problems=links, damaged=texts, set_aside=texts, removal_errors=texts, producer_limit_warnings=texts
+    )
+    found = health.not_healthy(facts)
+    assert [reason.code for reason in found if reason.text.startswith("3 more ")] == [
+        codes.BROKER_UNREACHABLE, codes.DAMAGED_DATA, codes.RECORDS_SET_ASIDE, codes.REMOVAL_FAILED,
+        codes.PRODUCER_LIMIT,
+    ]  # fmt: skip
+    assert (codes.BROKER_APART, "the only one") in found

@@ -216,7 +216,7 @@ async def test_history_is_stored_and_served(monkeypatch: pytest.MonkeyPatch) -> 
         return {(b"g", "t", 0): 5, (b"g", "t", 1): 2}
 
     rows = [Lag(b"g", "t", 0, 5, 1.5), Lag(b"g", "t", 1, 2, None)]
-    lag: Any = SimpleNamespace(rows=rows, refresh=refresh, lags_of_in_sync_replicas=in_sync)
+    lag: Any = SimpleNamespace(rows=rows, left_out=0, refresh=refresh, lags_of_in_sync_replicas=in_sync)
     history = History(3, metrics, RecentEvents(wall_ms), lag, wall_ms)
     history.start()
     wanted = request(apis.DESCRIBE_HISTORY, DescribeHistoryRequest(groups=True))

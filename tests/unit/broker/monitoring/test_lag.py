@@ -10,7 +10,7 @@ import pytest
 
 from flyq.broker.monitoring import lag as group_lag
 from flyq.broker.monitoring.lag import GroupLag, Lag
-from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry, OffsetsPartition
+from flyq.metadata.image.group_image import GroupsImage, GroupState, MemberState, OffsetEntry, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.model.errors import NotAvailable
@@ -18,6 +18,7 @@ from flyq.model.names import group_text
 from flyq.records.builder import encode_batch, hole_batch
 
 NOW = 1_000_000
+MEMBERS = PersistentMap([(b"m", MemberState(b"m", 1, {}, ("orders",), 1_000, 1_000))])
 
 
 @pytest.fixture
@@ -28,13 +29,16 @@ def lag(world: Any) -> GroupLag:
 
 def committed(world: Any, **offsets: dict[tuple[int, int], int]) -> None:
     """Groups by their names, each with (topic id, partition) -> offset."""
-    groups = PersistentMap(
-        (
-            name.encode(),
-            GroupState(offsets=PersistentMap((k, OffsetEntry(v, 1, b"", 1, b"", 0, 1, 0)) for k, v in o.items())),
-        )
-        for name, o in offsets.items()
-    )
+    store_groups(world, {name: group_with(its_offsets) for name, its_offsets in offsets.items()})
+
+
+def group_with(offsets: dict[tuple[int, int], int], commit_ms: int = 1, **fields: Any) -> GroupState:
+    entries = ((key, OffsetEntry(offset, 1, b"", commit_ms, b"", 0, 1, 0)) for key, offset in offsets.items())
+    return GroupState(offsets=PersistentMap(entries), **fields)
+
+
+def store_groups(world: Any, states: dict[str, GroupState]) -> None:
+    groups = PersistentMap((name.encode(), state) for name, state in states.items())
     made = GroupsImage(99, (OffsetsPartition(0, 1, 1, groups=groups),))
     by_id = {topic.topic_id: topic for topic in world.topics.values()}
     image = MetadataImage("c", index=9, topics_by_name=world.topics, topics_by_id=by_id, groups=made)
@@ -171,7 +175,45 @@ async def test_bounds(world: Any, lag: GroupLag, make_partition: Any, monkeypatc
         "flyq_queue_jobs": 0, "flyq_queue_at_limit": 0, "flyq_queue_wait_seconds": 0, "flyq_queue_retention_ratio": 0,
         "flyq_consumer_group_lag": 5, "flyq_consumer_group_lag_seconds": 2, "flyq_consumer_group_lag_left_out": 1,
         "flyq_consumer_group_members": 5, "flyq_consumer_group_state": 5, "flyq_consumer_group_rebalances_total": 5,
+        "flyq_group_metrics_left_out": 1,
     }  # fmt: skip
+    assert samples(lag.snapshots(), "flyq_group_metrics_left_out") == {("lag_seconds",): 3, ("groups",): 3}
+
+
+def samples(snapshots: Any, name: str) -> dict[tuple[str, ...], float]:
+    return dict(sample for it in snapshots if it is not None and it.name == name for sample in it.samples)
+
+
+@pytest.mark.parametrize("limit", range(1, 6))
+async def test_abandoned_groups_are_left_out_first(
+    world: Any, lag: GroupLag, make_partition: Any, monkeypatch: pytest.MonkeyPatch, limit: int
+) -> None:
+    monkeypatch.setattr(group_lag, "MAX_ROWS", limit)
+    monkeypatch.setattr(group_lag, "MAX_READS", 1)
+    world.add_topic("orders", 1, 1)
+    records(make_partition(1, 0), *[NOW - 1_000] * 10)
+    in_use = {
+        "x-stuck": group_with({(1, 0): 5}, members=MEMBERS),
+        "y-running": group_with({(1, 0): 9}, NOW, members=MEMBERS),
+        "v-queue": group_with({(1, 0): 8}, share=True),
+        "w-just-failed": group_with({(1, 0): 7}, emptied_ms=NOW),
+        "u-manually-assigned": group_with({(1, 0): 6}, NOW - 1),
+    }
+    store_groups(world, {f"abandoned-{n}": group_with({(1, 0): 0}, NOW - 2) for n in range(300)} | in_use)
+    expected = list(in_use)[:limit]
+    await lag.refresh()
+    assert ({row.group.decode() for row in lag.rows}, lag.left_out) == (set(expected), 305 - limit)
+    assert samples(lag.snapshots(), "flyq_consumer_group_lag_seconds") == {("x-stuck", "orders", "0"): 1.0}
+    assert [name for (name,) in samples(lag.snapshots(), "flyq_consumer_group_members")] == expected
+    assert [group.decode() for group, _, _ in await lag.lags_of_in_sync_replicas()] == expected
+
+
+def test_outcomes_of_queues_with_workers_come_first(world: Any, lag: GroupLag, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(group_lag, "MAX_ROWS", 1)
+    store_groups(world, {"old": group_with({}, share=True), "used": group_with({}, share=True, members=MEMBERS)})
+    snapshots = lag.outcome_snapshots({(b"old", "dropped"): 0, (b"deleted", "dropped"): 0, (b"used", "dropped"): 4})
+    assert samples(snapshots, "flyq_queue_outcomes_total") == {("used", "dropped"): 4}
+    assert samples(snapshots, "flyq_group_metrics_left_out") == {("outcomes",): 2}
 
 
 async def test_one_series_for_all_partitions_of_a_topic(world: Any, make_partition: Any) -> None:

@@ -15,7 +15,7 @@ from flyq.cli.doctor import bundle
 from flyq.cli.doctor import cluster as doctor_cluster
 from flyq.cli.doctor.command import findings
 from flyq.cli.doctor.facts import BrokerFacts, Facts, Probe
-from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviate, by_severity
+from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, by_severity
 from flyq.cli.state.snapshot import Position
 from flyq.model import reasons as codes
 from flyq.model.messages import broker as b
@@ -25,6 +25,7 @@ from flyq.model.messages.compaction import CompactionInfo
 from flyq.model.messages.index import IndexGap, IndexInfo
 from flyq.model.messages.offset import GroupListing
 from flyq.model.reasons import CODES
+from flyq.model.report_limits import abbreviate
 from flyq.version import __version__
 
 NOW = 1_800_000_000_000
@@ -303,6 +304,22 @@ def test_groups_that_are_far_behind() -> None:
     assert (finding.severity, finding.code, finding.what) == (WARNING, codes.CONSUMER_LAG, "1 group")
     assert finding.seen == "slow is 2 h 0 m behind in t-1 (2,000 records)" and finding.advice
     assert list(doctor_cluster.group_lag(Facts(lagging=lagging[2:]))) == []
+
+
+def test_abandoned_groups_do_not_hide_late_ones() -> None:
+    seconds = {b"abandoned-%d" % n: 90_000.0 for n in range(9)} | {b"failed": 400.0, b"running": 600.0}
+    lagging = [Position(group, "t", 0, 5, 1, behind) for group, behind in seconds.items()]
+    [finding] = doctor_cluster.group_lag(Facts(lagging=lagging, groups=[GroupListing(b"running", members=1)]))
+    assert [part.split()[0] for part in finding.seen.split(", ")[:2]] == ["running", "failed"]
+    assert finding.seen.endswith(" and 6 more")
+
+
+@pytest.mark.parametrize(("members", "severity", "names"), [(0, INFO, "a, b"), (1, WARNING, "b, a")])
+def test_groups_that_were_not_checked_are_reported(members: int, severity: str, names: str) -> None:
+    facts = Facts(groups=[GroupListing(b"a"), GroupListing(b"b", members=members)], unmeasured_groups=[b"a", b"b"])
+    [finding] = doctor_cluster.unmeasured_groups(facts)
+    assert (finding.severity, finding.what, finding.seen.rpartition(": ")[2]) == (severity, "2 groups", names)
+    assert list(doctor_cluster.unmeasured_groups(Facts())) == []
 
 
 def test_indexes_that_are_not_complete() -> None:

@@ -146,6 +146,13 @@ def test_a_silent_broker_says_why() -> None:
     assert second["reasons"] == ["broker 2 took no connection"]
 
 
+@pytest.mark.parametrize(("sort", "shown"), [(THROUGHPUT, "abz"), (TROUBLE, "abz"), (NAME, "abc")])
+def test_abandoned_groups_do_not_fill_the_table(sort: str, shown: str) -> None:
+    groups = [{"group": name, "members": int(name == "z")} for name in "abcdz"]
+    document = truncate_tables({"groups": groups}, {"groups": 3}, sort)
+    assert ([row["group"] for row in document["groups"]], document["groups_left_out"]) == (list(shown), 2)
+
+
 def test_rows_that_are_left_out_are_counted() -> None:
     document = truncate_tables(whole(every=True), {"topics": 1, "partitions": 2, "groups": 9})
     assert [row["topic"] for row in document["topics"]] == ["busy"]
