@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
+from pathlib import Path
+
 import pytest
 from msgspec.structs import replace
 
 from bench.aged import http_reads, kafka_reads, native_reads
 from bench.aged.coverage import find_mismatches
 from bench.aged.meter import Measurement
-from bench.aged.pause_probe import Pause
+from bench.aged.pause_probe import SHORTEST_SECONDS, Pause, PauseProbe, read_pauses
 from bench.aged.report import format_report, judge
 from bench.aged.run import Restart, Results
 from bench.aged.sizes import Sizes, sizes_at
@@ -38,6 +42,16 @@ def test_an_operation_without_a_case_is_named(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.delitem(kafka_reads.CASES, "ListGroups")
     monkeypatch.delitem(http_reads.CASES, "/v1/groups")
     assert [problem.split()[1] for problem in find_mismatches()] == ["list_groups", "ListGroups", "/v1/groups"]
+
+
+async def test_the_probe_records_a_pause(tmp_path: Path) -> None:
+    with PauseProbe(tmp_path / "pauses"):
+        end = time.thread_time() + 3 * SHORTEST_SECONDS
+        while time.thread_time() < end:
+            pass
+        await asyncio.sleep(0)
+    [pause] = read_pauses(tmp_path / "pauses")
+    assert pause.seconds >= pause.in_loop_thread >= 3 * SHORTEST_SECONDS
 
 
 def test_sizes_stop_at_their_limits() -> None:
