@@ -116,6 +116,19 @@ async def test_idle_partitions_are_not_touched(world: Any, client: Client, parti
     assert [offset for offset, _ in partitions[2].reads[-3:]] == [0, 1, 2], "a caught-up partition is not read either"
 
 
+async def test_an_idle_session_keeps_only_partitions_that_it_watches(
+    client: Client, partitions: list[Partition]
+) -> None:
+    """It would not learn that another one was deleted, and would keep its log in memory."""
+    waiting = client.send(max_wait_ms=LONG_MS)
+    partitions[0].append(b"during a fetch")
+    waiting.cancel()
+    partitions[1].append(b"between fetches")
+    slots = client.handler._sessions._sessions[client.id].slots.values()
+    assert [slot.partition for slot in slots] == [None, None, partitions[2]]
+    assert sizes(client.send()) == [(0, 14), (1, 15)]
+
+
 async def test_a_timeout_reports_offsets_that_moved(client: Client, partitions: list[Partition]) -> None:
     partitions[1].open_from = 0
     waiting = client.send(max_wait_ms=1)
