@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterable, Iterator
 _NOT_STATE = (types.ModuleType, type, types.CodeType, types.BuiltinFunctionType, logging.Logger)
 _CLIENTS = ("flyq.client.", "tests.", "test_", "pytest_asyncio", "_pytest.", "aiohttp.client")
 """A broker's event loop also leads to the test and its clients."""
+_DESCRIPTOR_TABLES = ("selectors", "weakref")
+"""The event loop's tables are keyed by file descriptors, which could be mistaken for ids."""
 
 
 def _referents(holder: object) -> Iterable[tuple[str, object]]:
@@ -52,7 +54,7 @@ def paths_to(roots: Iterable[object], matches: Callable[[object], bool], skipped
             if id(value) in seen or id(value) in ignored or value is getattr(holder, "__dict__", None):
                 continue
             seen[id(value)] = value
-            if isinstance(value, _NOT_STATE) or type(value).__module__.startswith(_CLIENTS):
+            if isinstance(value, _NOT_STATE) or type(value).__module__.startswith(_CLIENTS + _DESCRIPTOR_TABLES):
                 continue
             longer = (*path, name) if name else path
             if matches(value):
