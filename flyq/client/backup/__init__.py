@@ -5,6 +5,7 @@ A backup runs in the client. It copies whole batches, and restores them at their
 
 - `storage.py` is the interface to a local directory or object storage.
 - `history.py` commits a backup and removes expired ones.
+- `merge_plan.py` and `merge.py` keep frequent backups from accumulating small files.
 - `checkpoint.py` lets the next run continue an interrupted upload.
 - `takeover.py` and `copies.py` decide which backups are a cluster's own.
 """

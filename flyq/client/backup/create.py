@@ -12,6 +12,7 @@ import secrets
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from functools import partial
+from itertools import chain
 
 from msgspec.structs import replace
 
@@ -20,6 +21,7 @@ from flyq.client.backup.copies import Relation, find_match
 from flyq.client.backup.directory import BackupDirectory, manifest_name
 from flyq.client.backup.history import History
 from flyq.client.backup.manifest import KeptBackup, Manifest, PartitionBackup, StoredRetention
+from flyq.client.backup.merge import FileMerge
 from flyq.client.backup.partition_copy import PartitionCopy
 from flyq.client.backup.remote import CONCURRENCY, Remote, for_each
 from flyq.client.backup.retention import KEEP_ALL, Retention, as_options, choose_retention
@@ -38,6 +40,7 @@ from flyq.model.errors import (
     UsageError,
 )
 from flyq.model.feature_levels import BACKUP_LEVEL
+from flyq.model.ids import PartitionId
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic, Lineage, RecordBackupRequest
 from flyq.protocol import apis
 
@@ -198,6 +201,7 @@ class BackupRun:
             async with self._worker_threads() as workers:
                 await asyncio.wrap_future(workers.submit(self._prepare, metadata.cluster_id))
                 metadata = await self._copy_all(metadata, workers)
+                metadata = await self._merge_files(metadata, workers)
                 retention = self._retention_for(metadata)
                 manifest = self._manifest(metadata, now_ms)
                 if (retention.keep, retention.keep_for_ms) == (1, None):  # otherwise earlier backups have the records
@@ -304,8 +308,10 @@ class BackupRun:
     def _manifest(self, metadata: ClusterMetadata, now_ms: int) -> Manifest:
         metadata.topics = [topic for topic in metadata.topics if topic.name not in self._skipped]
         copied = {t.name: [self._copied[_identity(t), n] for n in range(t.partitions)] for t in metadata.topics}
-        transactional = any(partition.transactional for partitions in copied.values() for partition in partitions)
-        cut = self._cut if transactional else 0
+        partitions = list(chain.from_iterable(copied.values()))
+        for partition in partitions:
+            partition.count_listing()
+        cut = self._cut if any(partition.transactional for partition in partitions) else 0
         return Manifest(
             secrets.token_hex(8),
             now_ms,
@@ -357,6 +363,29 @@ class BackupRun:
         if copy.truncated:
             self._losses.append(f"partition {topic.name}-{number} was truncated")
 
+    async def _merge_files(self, metadata: ClusterMetadata, workers: Executor) -> ClusterMetadata:
+        """Merge small files, and copy a partition again if one of them is damaged. Returns the same as `_copy_all`."""
+        keys = {
+            PartitionId(topic.topic_id, number): (_identity(topic), number)
+            for topic in metadata.topics
+            if topic.name not in self._skipped
+            for number in range(topic.partitions)
+        }
+        merge = FileMerge(self._directory, workers)
+        await merge.run({partition_id: self._copied[key] for partition_id, key in keys.items()})
+        if merge.failure:
+            self.warnings.append(f"small files were not merged: {merge.failure}")
+        if not merge.damaged:
+            return metadata
+        await asyncio.to_thread(self._history.require_unchanged)  # another run may have removed the files
+        for partition_id, problem in merge.damaged.items():
+            self._copied[keys[partition_id]] = PartitionBackup(0, [])
+            self._warn_of_new_copy(problem)
+        return await self._copy_all(await self.validate(), workers)
+
+    def _warn_of_new_copy(self, problem: str) -> None:
+        self.warnings.append(f"{problem}; the partition was copied again")
+
     def _count(self, size: int) -> None:
         self.copied_bytes += size
         self._on_progress(size)
@@ -376,7 +405,7 @@ class BackupRun:
         if resumed is None and not self._full:
             if not (problem := await self._size_problem(partitions[number])):
                 return partitions[number]
-            self.warnings.append(f"{problem}; the partition was copied again")
+            self._warn_of_new_copy(problem)
         await copy.check_truncation(partitions[number])
         return resumed
 

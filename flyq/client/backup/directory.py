@@ -196,6 +196,15 @@ class BackupDirectory:
             position, offset = position + len(chunk.data), chunk.next_offset
             yield chunk
 
+    def verified_chunks(self, file: DataFile) -> Iterator[Chunk]:
+        """Like `chunks`, but also raise `CorruptState` after the last chunk if the file's checksum is wrong."""
+        crc = 0
+        for chunk in self.chunks(file):
+            crc = crc32c(chunk.data, crc)
+            yield chunk
+        if crc != file.crc32c:
+            raise CorruptState(f"{self.path_of(file.name)} is damaged: checksum mismatch")
+
     def problems(self, files: Iterable[DataFile], on_progress: Callable[[int], None]) -> dict[str, str]:
         """Verify the size, offsets and checksum of each file. Return the error messages, keyed by file name."""
         found, files = {}, list(files)
@@ -214,14 +223,12 @@ class BackupDirectory:
 
     def _problem(self, file: DataFile) -> str:
         try:
-            return self.size_problem(file) or self._checksum_problem(file)
+            if problem := self.size_problem(file):
+                return problem
+            for _ in self.verified_chunks(file):
+                pass
         except CorruptState as error:
             return error.message
         except OSError as error:
             return f"{self.path_of(file.name)}: {error.strerror}"
-
-    def _checksum_problem(self, file: DataFile) -> str:
-        crc = 0
-        for chunk in self.chunks(file):
-            crc = crc32c(chunk.data, crc)
-        return "" if crc == file.crc32c else f"{self.path_of(file.name)} is damaged: checksum mismatch"
+        return ""

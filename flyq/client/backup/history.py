@@ -50,7 +50,7 @@ class History:
         """The backups that `select` kept only because they are protected."""
         self._may_have_committed = False
         if self.latest is None and any(map(earlier_id, self.sizes)):
-            self._require_unchanged()
+            self.require_unchanged()
             raise CorruptState(
                 f"{self._storage.path_of(MANIFEST)} is missing, but earlier backups exist; use a new location"
             )
@@ -115,7 +115,7 @@ class History:
     def commit(self, manifest: Manifest, retention: Retention, *, previous_is_sole_copy: bool) -> dict[str, int]:
         """Make `manifest` the latest backup, and set its history. Return the listing to pass to `prune`."""
         previous, now_ms = self.latest, manifest.created_ms
-        self._require_unchanged()
+        self.require_unchanged()
         earlier, kept = self.select(retention, now_ms, previous_is_sole_copy=previous_is_sole_copy)
         manifest.guest = self.guest
         manifest.history = list(self._with_files(manifest, earlier, kept))
@@ -127,7 +127,7 @@ class History:
         listing = self._storage.listing()
         for file in manifest.files():
             if problem := self._directory.size_problem(file, listing):
-                self._require_unchanged()
+                self.require_unchanged()
                 raise StorageFailed(f"{problem}; no backup was added")
         self._may_have_committed = True
         self._storage.replace_if_unchanged(MANIFEST, data, self._version)
@@ -215,7 +215,8 @@ class History:
         except FileNotFoundError:
             return False
 
-    def _require_unchanged(self) -> None:
+    def require_unchanged(self) -> None:
+        """Raise `DataFolderLocked` if another run has added a backup."""
         if self._directory.read_latest()[1] != self._version:
             raise self._conflict()
 

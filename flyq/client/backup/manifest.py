@@ -5,11 +5,14 @@ from __future__ import annotations
 import hashlib
 import re
 import secrets
+from bisect import bisect_left
 from collections.abc import Iterator
 from itertools import pairwise
+from operator import attrgetter
 from typing import Annotated
 
 import msgspec
+from msgspec.structs import replace
 
 from flyq.model.errors import CorruptState, InvalidConfig, UnsupportedVersion
 from flyq.model.kafka_topic_config import split_kafka_only
@@ -29,10 +32,13 @@ def data_file_name(topic_id: int, partition: int, base_offset: int) -> str:
     return f"{topic_id}-{partition}-{base_offset}-{secrets.token_hex(8)}.batches"
 
 
-class DataFile(msgspec.Struct):
+class DataFile(msgspec.Struct, omit_defaults=True):
     """A file of consecutive batches.
 
     `timestamp` is the maximum timestamp of the first batch. `last_epoch` is the leader epoch of the last batch.
+
+    `listings` counts the backups that have listed the file, which decides when it is merged. FlyQ 0.6 and earlier
+    ignore it, and their runs drop it.
     """
 
     name: Annotated[str, msgspec.Meta(pattern=DATA_FILE)]
@@ -42,6 +48,7 @@ class DataFile(msgspec.Struct):
     last_epoch: Epoch = NO_EPOCH
     size: Id = 0
     crc32c: int = 0
+    listings: int = 0
 
 
 class PartitionBackup(msgspec.Struct, omit_defaults=True):
@@ -62,6 +69,16 @@ class PartitionBackup(msgspec.Struct, omit_defaults=True):
     @property
     def size(self) -> int:
         return sum(file.size for file in self.files)
+
+    def replace_files(self, merged: DataFile) -> None:
+        """Put `merged` in the place of the files whose offsets it covers."""
+        base_offset = attrgetter("base_offset")
+        start = bisect_left(self.files, merged.base_offset, key=base_offset)
+        self.files[start : bisect_left(self.files, merged.next_offset, key=base_offset)] = [merged]
+
+    def count_listing(self) -> None:
+        """Count a new backup in each file's `listings`. The previous manifest shares the entries, so copy them."""
+        self.files = [replace(file, listings=file.listings + 1) for file in self.files]
 
 
 class KeptBackup(msgspec.Struct, omit_defaults=True):

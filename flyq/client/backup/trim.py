@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.manifest import DataFile, data_file_name
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import CorruptState
 from flyq.records.builder import hole_batch
 from flyq.records.decoding.slices import offsets_and_timestamps, open_slices
 from flyq.records.header import HEADER_SIZE, check_batch, iter_headers, parse_header
@@ -26,11 +25,10 @@ def trimmed(directory: BackupDirectory, file: DataFile, topic_id: int, partition
     first_batch = next(directory.chunks(file, HEADER_SIZE)).data
     if _from_offset(first_batch, start) == first_batch:
         return file
-    entry, crc = replace(file, size=0, crc32c=0), 0
+    entry = replace(file, size=0, crc32c=0)
     with contextlib.ExitStack() as stack:
         new = None
-        for chunk in directory.chunks(file):
-            crc = crc32c(chunk.data, crc)
+        for chunk in directory.verified_chunks(file):  # the new checksum must not hide damage
             if chunk.next_offset <= start:
                 continue
             data: Buffer = chunk.data
@@ -42,8 +40,7 @@ def trimmed(directory: BackupDirectory, file: DataFile, topic_id: int, partition
                 new = stack.enter_context(contextlib.closing(directory.open_new(entry.name)))
             new.append(data)
             entry.size, entry.crc32c = entry.size + len(data), crc32c(data, entry.crc32c)
-        if new is None or crc != file.crc32c:  # the new checksum must not hide damage
-            raise CorruptState(f"{directory.path_of(file.name)} is damaged: checksum mismatch")
+        assert new is not None  # the file ends after `start`
         new.finish()
     return entry
 

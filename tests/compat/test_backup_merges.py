@@ -1,0 +1,51 @@
+"""The working tree merges the small files of a release's backups, and the release restores and continues the result."""
+
+from pathlib import Path
+
+import pytest
+
+from flyq.client.backup.directory import BackupDirectory
+from tests.compat.versions import KAFKA_RELEASES, TRANSACTION_RELEASES, Version
+from tests.support.backups import broker, contents, produce
+
+pytestmark = pytest.mark.slow
+
+*OLDER, NEWEST = KAFKA_RELEASES
+
+
+@pytest.mark.parametrize(
+    "release", [*(pytest.param(name, marks=pytest.mark.before_release) for name in OLDER), NEWEST], indirect=True
+)
+async def test_backups_stay_whole_when_versions_alternate(release: Version, tmp_path: Path) -> None:
+    directory, expected = BackupDirectory(str(tmp_path / "backups")), {}
+
+    async def run_release(client, command: str, *options: str) -> None:
+        await release.run("flyq", "admin", "backup", command, directory.path, *options, "-b", client.address)
+
+    async def back_up(create) -> int:
+        """Add a record, await `create`, and return the number of files in the new backup."""
+        await produce(source, [len(expected)], b"small")
+        await create
+        manifest = directory.read_manifest()
+        expected[manifest.backup_id] = await contents(source)
+        return len(list(manifest.files()))
+
+    async def assert_the_last_three_restore() -> None:
+        backups = await source.admin.list_backups(directory.path)
+        assert [backup.backup_id for backup in reversed(backups)] == list(expected)[-3:]
+        for backup in backups:
+            await target.admin.delete_topics(["orders"])
+            await target.admin.restore_backup(directory.path, backup_id=backup.backup_id)
+            assert await contents(target) == expected[backup.backup_id]
+
+    async with broker(tmp_path / "source") as source, broker(tmp_path / "target") as target:
+        await source.admin.create_topics(["orders"])
+        assert [await back_up(run_release(source, "create")) for _ in range(2)] == [1, 2]
+        await back_up(source.admin.create_backup(directory.path))
+        assert await back_up(source.admin.create_backup(directory.path, keep=3, take_over=True)) == 1
+        await run_release(target, "restore", "--yes")
+        assert await contents(target) == await contents(source)
+        await assert_the_last_three_restore()
+        if release.name in TRANSACTION_RELEASES:  # 0.2.0 has no history
+            assert await back_up(run_release(source, "create", "--keep", "3")) == 2
+            await assert_the_last_three_restore()
