@@ -90,6 +90,8 @@ class BackupRun:
             {_identity(topic) for topic in self.previous.metadata.topics} if self.previous else set()
         )
         self._copied: dict[tuple[tuple[str, int, int], int], PartitionBackup] = {}
+        self._damaged: dict[tuple[tuple[str, int, int], int], PartitionBackup] = {}
+        """The copies that have a damaged file, until their partitions are copied again."""
         self._cut = self._lowest_cut = 0
         self._overtaken_by = self._replaced_cluster = ""
         self._skipped: dict[str, str] = {}
@@ -353,8 +355,12 @@ class BackupRun:
         on_file = partial(checkpoints.record, label) if checkpoints else None
         copy = PartitionCopy(self._remote, self._directory, workers, topic, number, self._cut, on_file)
         try:
-            interrupted = checkpoints.get(label) if checkpoints else None
-            previous = self._copied.get(key) or await self._reusable(topic, number, copy, interrupted)
+            if key in self._damaged:
+                await copy.check_truncation(self._damaged.pop(key))
+                previous = None
+            else:
+                interrupted = checkpoints.get(label) if checkpoints else None
+                previous = self._copied.get(key) or await self._reusable(topic, number, copy, interrupted)
             self._copied[key] = await copy.run(previous, self._count)
         except (UnknownTopic, UnknownPartition):
             self._skipped[topic.name] = "it was deleted during the backup"
@@ -379,7 +385,7 @@ class BackupRun:
             return metadata
         await asyncio.to_thread(self._history.require_unchanged)  # another run may have removed the files
         for partition_id, problem in merge.damaged.items():
-            self._copied[keys[partition_id]] = PartitionBackup(0, [])
+            self._damaged[keys[partition_id]] = self._copied.pop(keys[partition_id])
             self._warn_of_new_copy(problem)
         return await self._copy_all(await self.validate(), workers)
 

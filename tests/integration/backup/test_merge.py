@@ -18,6 +18,8 @@ from flyq.client.backup.catalog import list_backups
 from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.merge import FileMerge
 from flyq.client.backup.object_storage import ObjectStorage
+from flyq.client.backup.partition_copy import PartitionCopy
+from flyq.client.backup.restore import RestoreRun
 from flyq.host import private_directory
 from tests.support.backups import COMPACTED, ORDERS, back_up, broker, compact, contents, produce, restore
 
@@ -191,6 +193,18 @@ async def test_a_damaged_file_is_replaced_instead_of_merged(client, location, po
     await assert_restores(client, location, await contents(client))
 
 
+async def test_a_truncation_before_the_new_copy_keeps_the_previous_backup(client, monkeypatch):
+    async def truncated(copy, previous):
+        copy.truncated = previous.end_offset > 0
+
+    await prepare_merge(client, URL)
+    name = latest_files(URL)[0]
+    BackupDirectory(URL).storage.replace(name, bytes(len(snapshot(URL)[name])))
+    monkeypatch.setattr(PartitionCopy, "check_truncation", truncated)
+    warnings = (await client.admin.create_backup(URL)).warnings
+    assert "partition orders-0 was truncated; the previous backup is kept" in "\n".join(warnings)
+
+
 async def test_a_full_disk_prevents_only_the_merge(client, tmp_path, monkeypatch):
     def append_all(file, data, append_all=storage.append_all):
         append_all(file, data[:500])
@@ -226,10 +240,15 @@ async def test_a_run_whose_files_another_run_has_removed_copies_nothing_again(cl
     await assert_restores(client, URL, await contents(client))
 
 
-async def test_a_restore_continues_while_a_backup_merges_its_files(client, tmp_path):
+async def test_a_restore_continues_while_a_backup_merges_its_files(client, tmp_path, monkeypatch):
+    async def after_a_backup(*arguments, restore_partition=RestoreRun._restore_partition):
+        await client.admin.create_backup(URL, keep=2)
+        await restore_partition(*arguments)
+
     await prepare_merge(client, URL)
+    monkeypatch.setattr(RestoreRun, "_restore_partition", after_a_backup)
     async with broker(tmp_path / "target") as target:
-        await restore(target, URL, lambda: client.admin.create_backup(URL, keep=2))
+        await restore(target, URL)
         assert len(latest_files(URL)) == 1
         assert (await contents(target))[2] == (await contents(client))[2][:2]
 
