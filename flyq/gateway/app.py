@@ -58,7 +58,8 @@ HOME = "/ui/"
 _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-_HANDSHAKE_LABELS = (("done",), ("failed",), ("cut",))  # "cut": evicted to free a slot for a newer connection
+_HANDSHAKE_COUNTERS = {"done": "done", "failed": "failed", "cut": "evicted", "refused": "refused"}
+"""The attribute of `TlsAcceptor` for each outcome of `flyq_tls_handshakes_total`."""
 
 
 class _Listener(NamedTuple):
@@ -292,9 +293,12 @@ class Gateway:
         counts = self.counts
         http = max(0, counts.open - len(self._registry.connections))
         acceptors = [server for server in (self._server, *self._additional_servers) if isinstance(server, TlsAcceptor)]
-        handshakes = [sum(getattr(one, count) for one in acceptors) for count in ("done", "failed", "evicted")]
+        handshakes = [
+            ((outcome,), sum(getattr(one, counter) for one in acceptors))
+            for outcome, counter in _HANDSHAKE_COUNTERS.items()
+        ]
         return [
-            metric_snapshot("flyq_tls_handshakes_total", list(zip(_HANDSHAKE_LABELS, handshakes, strict=True))),
+            metric_snapshot("flyq_tls_handshakes_total", handshakes),
             metric_snapshot("flyq_connections", [(("http",), http)]),
             metric_snapshot("flyq_limit_refusals_total", [(("connections",), counts.refused)]),
             metric_snapshot("flyq_auth_failures_total", [(("http",), counts.origin_rejections)]),

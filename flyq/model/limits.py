@@ -42,13 +42,21 @@ HELLO_TIMEOUT_MS = 10_000
 DEAD_CLIENT_SECONDS = 120
 """How long a client's host may be unreachable before its connections close and stop counting towards limits."""
 MAX_HANDSHAKES = 256
-"""Concurrent TLS handshakes per port, about 40 KiB each. The oldest is evicted, so idle ones cannot block clients."""
+"""Concurrent TLS handshakes per port, about 40 KiB each. Old ones are evicted, so idle ones cannot block clients."""
 HANDSHAKES_PER_SECOND = 200
 """Each handshake takes nearly 1 ms of event loop time. Further connections wait in the kernel's backlog."""
-MAX_HANDSHAKE_LOOP_FRACTION = 0.2
-"""Maximum fraction of event loop time for TLS handshakes. Their cost varies: P-384 takes six times as long as P-256."""
+BUSY_HANDSHAKE_SHARE = 0.2
+"""The share of a busy event loop's time for TLS handshakes. Their cost varies: P-384 takes six times P-256's time."""
+IDLE_HANDSHAKE_SHARE = 0.5
+"""The same on a broker with time to spare. It admits 5,000 clients in a minute at up to 6 ms per handshake."""
 HANDSHAKE_TIMEOUT_MS = 10_000
 """Deadline for a TLS handshake."""
+MAX_BACKLOG_WAIT_MS = 7_000
+"""Longest wait in a TLS port's backlog. It leaves time for a login within the 10 s that clients allow by default."""
+MAX_PASSWORD_WAIT_MS = 8_000
+"""Longest wait for the check of a plaintext password, below `HELLO_TIMEOUT_MS`."""
+MAX_QUEUE_WAIT_MS = 20_000
+"""Longest wait of a read for a thread or a turn, below the 30 s after which a client repeats its request."""
 SHUTDOWN_CLOSE_TIMEOUT_MS = 3_000
 """How long a stopping broker waits for a client to read its last response and close TLS."""
 LINGER_TIMEOUT_MS = 1_000

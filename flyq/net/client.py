@@ -155,7 +155,7 @@ class ClientConnection(FrameConnection):
         except OSError as error:
             reason = error.strerror or str(error) or "closed by the broker during the TLS handshake"
             if ssl and isinstance(error, ConnectionResetError):
-                reason += "; check that this port uses TLS and is not a Kafka port"
+                reason += "; unless the broker is overloaded, check that this port uses TLS and is not a Kafka port"
         except ConnectionLost as error:
             reason = error.message
         raise BrokerUnreachable(f"{_format_address(host, port)}: {reason}", details)

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import select
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -39,6 +38,7 @@ from flyq.net.eager_future import EagerFuture, outcome
 from flyq.net.native_throttle import NativeThrottle
 from flyq.net.registry import ConnectionRegistry
 from flyq.net.scheduler import Outbox
+from flyq.net.tcp_state import has_closed
 from flyq.net.throttle import ConnectionThrottle
 from flyq.protocol.apis import API_VERSIONS, AUTHENTICATE, PRODUCE, Api, find_api
 from flyq.protocol.assembler import Frame, FrameAssembler
@@ -56,7 +56,6 @@ _KEEPALIVE_SECONDS: Final = 20.0
 """How often a client with a backlog of unread requests is sent a heartbeat. Clients may close after 22.5 s without
 receiving data, and their heartbeats are not echoed while they are queued behind the backlog."""
 _NO_DATA: Final = memoryview(b"")
-_POLLRDHUP: Final = getattr(select, "POLLRDHUP", 0)
 
 T = TypeVar("T", bound=ConnectionThrottle)
 _HandlerResult: TypeAlias = "Reply | Exception | None"
@@ -278,11 +277,7 @@ class BaseServerConnection(FrameConnection, Generic[T]):
         if self._state is State.STOPPING_AT_EOF:
             return True
         sock = None if self._transport is None else self._transport.get_extra_info("socket")
-        if not _POLLRDHUP or sock is None or sock.fileno() < 0:
-            return False
-        poller = select.poll()
-        poller.register(sock.fileno(), _POLLRDHUP)
-        return bool(poller.poll(0))
+        return sock is not None and has_closed(sock.fileno())
 
     def _release(self, cost: int, payload_released: asyncio.Future[Any] | None) -> None:
         """Release the `cost` bytes of a finished request's memory, and serve the next request.

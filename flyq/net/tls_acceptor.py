@@ -1,8 +1,9 @@
 """Accept TLS connections, limiting the number and rate of handshakes to protect established clients.
 
-A connection occupies a handshake slot from the moment it is accepted; when all slots are taken, the connection that
-has held its slot longest is closed (evicted). Once a connection has sent a ClientHello, it waits in a queue for its
-handshake. While that queue is long, new connections stay in the kernel's backlog.
+A connection occupies a handshake slot from the moment it is accepted. Once it has sent a ClientHello, it waits in a
+queue for its handshake. When all slots are taken, the oldest connection whose grace period has ended is closed
+(evicted). While there is none, or the queue is long, new connections stay in the kernel's backlog. A client that has
+left gets no handshake, and `net/backlog.py` decides when to refuse clients.
 """
 
 from __future__ import annotations
@@ -14,10 +15,14 @@ from collections.abc import Callable, Sequence
 from ssl import SSLContext
 from typing import NamedTuple
 
+from flyq.host.clock import thread_time
 from flyq.host.descriptors import descriptor_budget
 from flyq.host.tasks import start_loop
-from flyq.model.limits import HANDSHAKE_TIMEOUT_MS, HANDSHAKES_PER_SECOND, KIB, MAX_HANDSHAKE_LOOP_FRACTION
+from flyq.model.limits import HANDSHAKE_TIMEOUT_MS, HANDSHAKES_PER_SECOND, KIB
+from flyq.net.backlog import BacklogPolicy
+from flyq.net.handshake_share import HandshakeShare
 from flyq.net.listen import listen_addresses
+from flyq.net.tcp_state import has_closed, silent_seconds
 
 _log = logging.getLogger("flyq.net")
 
@@ -25,6 +30,13 @@ BURST_SECONDS = 0.5
 """After an idle period, the rate limiter allows a burst of as many events as it normally allows in this time."""
 MAX_QUEUED_HANDSHAKES = 32
 """No connections are accepted while this many are queued for their handshake."""
+HELLO_GRACE_SECONDS = 1.0
+"""How long a new connection is safe from eviction."""
+HANDSHAKE_GRACE_SECONDS = 5.0
+"""The same, from its ClientHello. If slow clients were evicted sooner, a storm of them would complete no handshake."""
+_SLOT_POLL_SECONDS = 0.02
+_DROPS_PER_TURN = 32
+"""Connections that are closed without a handshake in one event loop iteration."""
 _ACCEPT_RETRY_SECONDS = 0.1
 """The wait after a failed accept, which usually means that file descriptors have run out."""
 _HANDSHAKE_RECORD = b"\x16\x03"
@@ -62,10 +74,14 @@ class HandshakeLimits:
     def __init__(self, ports: int = 1) -> None:
         self.slots_per_port = max(1, descriptor_budget().handshakes // max(1, ports))
         self.rate_limiter = HandshakeRateLimiter()
+        self.share = HandshakeShare()
 
 
 class TlsAcceptor:
-    """Created by `start_tls_acceptor`. `done`, `failed` and `evicted` count handshakes by outcome."""
+    """Created by `start_tls_acceptor`. `done`, `failed`, `evicted` and `refused` count handshakes by outcome.
+
+    A handshake whose client has left counts as failed.
+    """
 
     def __init__(
         self, listening: Sequence[socket.socket], get_options: OptionsFactory, limits: HandshakeLimits | None = None
@@ -74,15 +90,18 @@ class TlsAcceptor:
         self.done = 0
         self.failed = 0
         self.evicted = 0
+        self.refused = 0
         self._loop = asyncio.get_running_loop()
         self._get_options = get_options
         self.port = int(listening[0].getsockname()[1])
-        self._handshakes: dict[asyncio.Task[None], None] = {}
+        self._handshakes: dict[asyncio.Task[None], float] = {}
+        """The handshakes that hold a slot, oldest first, each with the end of its grace period."""
         self._max_handshakes = limits.slots_per_port
         self._queue_lock = asyncio.Lock()
         """Admits handshakes one at a time, in order."""
         self._queued = 0
         self._rate_limiter = limits.rate_limiter
+        self._share = limits.share
         self._queue_advanced = asyncio.Event()
         self._accepting = [self._start_accepting(sock) for sock in listening]
 
@@ -98,28 +117,63 @@ class TlsAcceptor:
         return task
 
     async def _accept(self, listening: socket.socket) -> None:
-        rate_limiter = HandshakeRateLimiter()
+        rate_limiter, policy = HandshakeRateLimiter(), BacklogPolicy()
         while True:
             while self._queued >= MAX_QUEUED_HANDSHAKES:
                 self._queue_advanced.clear()
                 await self._queue_advanced.wait()
+            if self._is_full() and self._evictable() is None:
+                await asyncio.sleep(_SLOT_POLL_SECONDS)
+                continue
             try:
-                accepted, _ = await self._loop.sock_accept(listening)
+                accepted = self._next_to_serve(listening, policy)
+            except BlockingIOError:
+                policy.on_empty()
+                await self._wait_readable(listening)
+                continue
             except OSError as error:
                 _log.warning("cannot accept a connection: %s", error.strerror or error)
                 await asyncio.sleep(_ACCEPT_RETRY_SECONDS)
                 continue
+            if accepted is None:
+                await asyncio.sleep(0)
+                continue
             self._start_handshake(accepted)
             await asyncio.sleep(rate_limiter.take(self._loop.time(), 1 / HANDSHAKES_PER_SECOND))
 
+    def _next_to_serve(self, listening: socket.socket, policy: BacklogPolicy) -> socket.socket | None:
+        """Accept connections until one is to be served, and close the others. Return None after `_DROPS_PER_TURN`.
+
+        Raises `BlockingIOError` if the backlog is empty.
+        """
+        for _ in range(_DROPS_PER_TURN):
+            accepted = listening.accept()[0]
+            has_left = has_closed(accepted.fileno())
+            must_refuse = policy.must_refuse(self._loop.time(), silent_seconds(accepted), has_left)
+            if has_left:
+                self.failed += 1
+            elif must_refuse:
+                self.refused += 1
+            else:
+                accepted.setblocking(False)
+                return accepted
+            accepted.close()  # without a TLS alert, which Kafka's Java client would treat as fatal
+        return None
+
+    def _is_full(self) -> bool:
+        return len(self._handshakes) >= self._max_handshakes
+
+    def _evictable(self) -> asyncio.Task[None] | None:
+        now = self._loop.time()
+        return next((task for task, grace_ends in self._handshakes.items() if grace_ends <= now), None)
+
     def _start_handshake(self, accepted: socket.socket) -> None:
-        if len(self._handshakes) >= self._max_handshakes:
-            oldest = next(iter(self._handshakes))
+        if self._is_full() and (oldest := self._evictable()) is not None:
             del self._handshakes[oldest]
             oldest.cancel()
             self.evicted += 1
         task = self._loop.create_task(self._handshake(accepted), name="flyq-handshake")
-        self._handshakes[task] = None
+        self._handshakes[task] = self._loop.time() + HELLO_GRACE_SECONDS
         task.add_done_callback(lambda done: self._handshakes.pop(done, None))
 
     async def _handshake(self, accepted: socket.socket) -> None:
@@ -141,19 +195,24 @@ class TlsAcceptor:
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_MS / 1000):
                 await self._wait_for_client_hello(accepted)
+            if (task := asyncio.current_task()) in self._handshakes:
+                self._handshakes[task] = self._loop.time() + HANDSHAKE_GRACE_SECONDS
             options = self._get_options()
-            await self._wait_in_queue(options.cost)
+            await self._wait_in_queue(accepted, options.cost)
         except BaseException:
             accepted.close()
             raise
         return options.context, options.protocol
 
-    async def _wait_in_queue(self, cost: float) -> None:
+    async def _wait_in_queue(self, accepted: socket.socket, cost: float) -> None:
         """Wait in the handshake queue. Handshakes start one at a time, so that other events run between them."""
         self._queued += 1
         try:
             async with self._queue_lock:
-                await asyncio.sleep(self._rate_limiter.take(self._loop.time(), cost / MAX_HANDSHAKE_LOOP_FRACTION))
+                if has_closed(accepted.fileno()):
+                    raise ConnectionAbortedError("the client has left")
+                now = self._loop.time()
+                await asyncio.sleep(self._rate_limiter.take(now, self._share.gap(now, thread_time(), cost)))
         finally:
             self._queued -= 1
             self._queue_advanced.set()
@@ -163,22 +222,25 @@ class TlsAcceptor:
 
         Until then, the connection occupies a handshake slot but has no TLS state and is not in the handshake queue.
         """
-        await self._wait_readable(accepted, _RECORD_HEADER)
+        await self._wait_for_bytes(accepted, _RECORD_HEADER)
         start = accepted.recv(_RECORD_HEADER, socket.MSG_PEEK)
         if start.startswith(_HANDSHAKE_RECORD):
             size = int.from_bytes(start[3:], "big")
-            await self._wait_readable(accepted, _RECORD_HEADER + min(size, _MAX_RECORD))
+            await self._wait_for_bytes(accepted, _RECORD_HEADER + min(size, _MAX_RECORD))
         accepted.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
 
-    async def _wait_readable(self, accepted: socket.socket, size: int) -> None:
+    async def _wait_for_bytes(self, accepted: socket.socket, size: int) -> None:
         """Wait until `size` bytes can be read or the stream has ended."""
         accepted.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size)
+        await self._wait_readable(accepted)
+
+    async def _wait_readable(self, sock: socket.socket) -> None:
         readable = asyncio.Event()
-        self._loop.add_reader(accepted, readable.set)
+        self._loop.add_reader(sock, readable.set)
         try:
             await readable.wait()
         finally:
-            self._loop.remove_reader(accepted)
+            self._loop.remove_reader(sock)
 
 
 async def start_tls_acceptor(

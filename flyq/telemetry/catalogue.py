@@ -73,8 +73,9 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
         Metric("flyq_unsent_answer_bytes", GAUGE, "Bytes of buffered responses not yet sent", (),
                "clients that do not read their responses"),
         Metric("flyq_tls_handshakes_total", COUNTER,
-               "Client TLS handshakes: `done`, `failed`, or `cut` (idle and evicted for a new connection)",
-               ("outcome",), "`failed`: clients do not trust the CA; `cut`: a connection flood"),
+               "Client TLS handshakes: `done`, `failed`, `cut` (idle and evicted for a new connection), or `refused` "
+               "(the wait was too long)",
+               ("outcome",), "`failed`: clients distrust the CA or time out; `cut`, `refused`: a connection flood"),
         Metric("flyq_http_bad_requests_total", COUNTER, "Malformed requests on the client port"),
         Metric("flyq_auth_failures_total", COUNTER,
                "Access denials: `http` (disallowed Host or origin), `peer` (no valid broker certificate), `login` "

@@ -20,6 +20,12 @@ pytestmark = pytest.mark.slow
 MANY = 2 * MAX_HANDSHAKES
 
 
+@pytest.fixture(autouse=True)
+def ignore_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a slow machine, the wait in the backlog would get clients refused."""
+    monkeypatch.setattr("flyq.net.tls_acceptor.silent_seconds", lambda _: 0)
+
+
 @contextlib.asynccontextmanager
 async def working(secure: Any) -> AsyncIterator[None]:
     """A client produces throughout, and keeps making progress."""
