@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import html
+from functools import partial
 
 from aiohttp import web
 
 from flyq.gateway.authenticator import COOKIE
-from flyq.gateway.upgrade import address_of
+from flyq.gateway.upgrade import address_of, is_lost
 from flyq.model.errors import AuthenticationFailed, BrokerBusy, InvalidRequest
 from flyq.model.limits import KIB
 from flyq.model.request import Peer
@@ -69,7 +70,7 @@ class LoginPage:
             raise InvalidRequest("the form is incomplete or malformed") from None
         user, password = (str(fields.get(name, ""))[: 4 * KIB] for name in ("user", "password"))
         try:
-            cookie = await self._cookie(address_of(request), user.strip(), password)
+            cookie = await self._cookie(request, user.strip(), password)
         except (AuthenticationFailed, BrokerBusy) as error:
             return _page(error.message, 401)
         response = web.Response(status=303, headers={**_HEADERS, "Location": self._home})
@@ -77,11 +78,11 @@ class LoginPage:
         response.set_cookie(COOKIE, cookie, max_age=COOKIE_SECONDS, httponly=True, samesite="Strict", secure=secure)
         return response
 
-    async def _cookie(self, remote: str, user: str, password: str) -> str:
-        logins = self._logins
+    async def _cookie(self, request: web.Request, user: str, password: str) -> str:
+        logins, remote = self._logins, address_of(request)
         if not user:
             return logins.cookie(logins.by_token(remote, password.strip()))
-        peer = Peer(remote=remote)
+        peer = Peer(remote=remote, is_lost=partial(is_lost, request))
         try:
             return logins.cookie(await logins.by_plain_password(peer, user, password))
         except AuthenticationFailed:

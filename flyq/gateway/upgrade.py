@@ -8,6 +8,7 @@ and then calls `connection_lost` on aiohttp's protocol.
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Any, cast
 
 from aiohttp import web
@@ -90,10 +91,16 @@ def peer_of(request: web.Request) -> Peer:
     peer = Peer(remote=address_of(request), host=dialed[0], port=dialed[1] or int(local[1]))
     peer.binding = getattr(request.protocol, "binding", None)  # the TLS channel binding, if any
     peer.listener = getattr(request.protocol, "listener", "")
+    peer.is_lost = partial(is_lost, request)
     session = session_of(request)
     if session is not None:
         peer.set_session(session)
     return peer
+
+
+def is_lost(request: web.Request) -> bool:
+    """Return whether the request's connection is closed."""
+    return request.transport is None
 
 
 def session_of(request: web.Request) -> Session | None:

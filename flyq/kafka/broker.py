@@ -5,7 +5,6 @@ Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import random
 from collections.abc import Iterable
@@ -13,6 +12,7 @@ from typing import NamedTuple
 
 from flyq.broker.groups.offsets_topic import name_of_id, topic_named
 from flyq.broker.lifecycle import BrokerCore
+from flyq.host.client_queue import ClientQueue
 from flyq.kafka.lost_brokers import LostBrokers
 from flyq.kafka.served_ids import ServedIds
 from flyq.kafka.share_sessions import ShareSessions
@@ -59,7 +59,7 @@ class KafkaBroker:
         self.served_ids = ServedIds()
         self.share_sessions = ShareSessions()
         self.silent_producers = SilentProducers(broker_id)
-        self.pattern_matching = asyncio.Lock()
+        self.pattern_matching = ClientQueue("pattern searches")
         """Serializes the ListTransactions requests that have a regular expression, because each starts a process."""
         digest = hashlib.sha256(core.cluster_id.encode()).digest()
         # With the top bit clear, a topic UUID in base64 cannot start with "-", which tools take for an option.

@@ -47,6 +47,7 @@ class Peer(msgspec.Struct):
         listener: The name of the listener through which the client connected; empty for the default listener. It
             selects the broker addresses that the client is given.
         closed: The client has closed its connection, or the connection was lost.
+        is_lost: For an HTTP request, whose `closed` is never set, returns whether its connection is closed.
         login_delay: The seconds by which the listener must delay its response to a failed login.
     """
 
@@ -67,6 +68,11 @@ class Peer(msgspec.Struct):
     announced_index: int | None = None
     closed: bool = False
     login_delay: float = 0.0
+    is_lost: Callable[[], bool] | None = None
+
+    def has_left(self) -> bool:
+        """Return whether the client is known to have closed its connection."""
+        return self.closed or (self.is_lost is not None and self.is_lost())
 
     def set_session(self, session: Session) -> None:
         """Record a successful authentication."""

@@ -25,6 +25,7 @@ from flyq.model.errors import (
     StorageFull,
 )
 from flyq.model.ids import PartitionId
+from flyq.model.request import Peer
 from flyq.model.topic_config import IMPORT_TEXT, RESTORED_FROM, TopicConfig, is_import_marker
 from flyq.records.header import BatchHeader
 from flyq.replica.context import ReplicaContext
@@ -134,19 +135,19 @@ class Partition:
         """Return the log's offsets and sizes, without I/O."""
         return self.log.describe()
 
-    async def segment_details(self, seconds: float) -> dict[int, SegmentDetails]:
+    async def segment_details(self, seconds: float, peer: Peer | None = None) -> dict[int, SegmentDetails]:
         """See `Log.segment_details`."""
-        return await self._context.reads.scan(self.topic, self.log.segment_details, seconds)
+        return await self._context.reads.scan(self.topic, self.log.segment_details, seconds, peer=peer)
 
     def index_state(self) -> IndexState:
         """Return the extent to which the segment indexes match the configuration, without I/O."""
         return self.log.index_state()
 
-    async def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]:
+    async def verify_indexes(self, offset: int, max_bytes: int, peer: Peer | None = None) -> tuple[list[IndexGap], int]:
         """See `Log.verify_indexes`. Log corruption is handled as in a read."""
         self._check_open()
         try:
-            return await self._context.reads.scan(self.topic, self.log.verify_indexes, offset, max_bytes)
+            return await self._context.reads.scan(self.topic, self.log.verify_indexes, offset, max_bytes, peer=peer)
         except CorruptLog as error:
             self.report_corruption(error)
             raise
@@ -305,9 +306,11 @@ class Partition:
         assert result is not None
         return result
 
-    async def _from_disk(self, read: Callable[[int, int, int], T], offset: int, max_bytes: int, watermark: int) -> T:
+    async def _from_disk(
+        self, read: Callable[[int, int, int], T], offset: int, max_bytes: int, watermark: int, peer: Peer | None = None
+    ) -> T:
         try:
-            return await self._context.reads.read(self.topic, read, offset, max_bytes, watermark)
+            return await self._context.reads.read(self.topic, read, offset, max_bytes, watermark, peer=peer)
         except CorruptLog as error:
             self.report_corruption(error)
             raise
@@ -316,12 +319,12 @@ class Partition:
             raise
 
     async def read_backwards(
-        self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True
+        self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True, peer: Peer | None = None
     ) -> list[Buffer]:
         """Read the whole batches just before offset `before`, oldest first. Raises the same errors as `read`."""
         self._check_epoch(leader_epoch)
         watermark = self.replica.leader.check_fetch(before, -1, -1, committed)
-        return await self._from_disk(self.log.read_backwards, min(before, watermark), max_bytes, watermark)
+        return await self._from_disk(self.log.read_backwards, min(before, watermark), max_bytes, watermark, peer)
 
     def _readable_end(self, committed: bool) -> int:
         return self.last_stable_offset if committed else self.high_watermark
@@ -332,12 +335,16 @@ class Partition:
             log = self.replica.store.log
             self.watchers.advanced(log.last_stable_offset, log.high_watermark)
 
-    async def offset_for_timestamp(self, timestamp_ms: int, committed: bool = True) -> tuple[int, int] | None:
+    async def offset_for_timestamp(
+        self, timestamp_ms: int, committed: bool = True, peer: Peer | None = None
+    ) -> tuple[int, int] | None:
         """Return (offset, timestamp) of the first readable record at or after `timestamp_ms`, or None."""
         self._check_open()
         self.check_restored()
         end = self._readable_end(committed)
-        return await self._context.reads.scan(self.topic, self.log.offset_for_timestamp, timestamp_ms, end, committed)
+        return await self._context.reads.scan(
+            self.topic, self.log.offset_for_timestamp, timestamp_ms, end, committed, peer=peer
+        )
 
     def latest_offset(self, committed: bool = True) -> int:
         """Return the LSO if `committed`, and otherwise the high watermark, for ListOffsets.

@@ -11,6 +11,7 @@ from flyq.broker.groups.kafka_offsets_reader import KafkaOffsetsReader
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptLog, FencedLeaderEpoch, InternalTopic, LogClosed, NotReady, OffsetOutOfRange
 from flyq.model.ids import PartitionId
+from flyq.model.request import Peer
 from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.replica.context import ReplicaContext
@@ -92,18 +93,18 @@ class OffsetsPartition:
         """Return the log's statistics, without I/O."""
         return self.log.describe()
 
-    async def segment_details(self, seconds: float) -> dict[int, SegmentDetails]:
-        return await self._context.reads.scan(self.topic, self.log.segment_details, seconds)
+    async def segment_details(self, seconds: float, peer: Peer | None = None) -> dict[int, SegmentDetails]:
+        return await self._context.reads.scan(self.topic, self.log.segment_details, seconds, peer=peer)
 
     def index_state(self) -> IndexState:
         """Return which indexes still have to be rebuilt to match the index settings. Does no I/O."""
         return self.log.index_state()
 
-    async def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]:
+    async def verify_indexes(self, offset: int, max_bytes: int, peer: Peer | None = None) -> tuple[list[IndexGap], int]:
         """See `Log.verify_indexes`. Raises `LogClosed`, or `NotReady` during a rebuild or on finding corruption."""
         self._check_available()
         try:
-            return await self._context.reads.scan(self.topic, self.log.verify_indexes, offset, max_bytes)
+            return await self._context.reads.scan(self.topic, self.log.verify_indexes, offset, max_bytes, peer=peer)
         except CorruptLog as error:
             raise self._on_corruption(error) from error
 
@@ -174,12 +175,14 @@ class OffsetsPartition:
         return found
 
     async def read_backwards(
-        self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True
+        self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True, peer: Peer | None = None
     ) -> list[Buffer]:
         """See `ServedPartition`. Raises the same errors as `read`."""
         watermark = self._check_fetch(before, leader_epoch)
         try:
-            return await self._context.reads.read(self.topic, self.log.read_backwards, before, max_bytes, watermark)
+            return await self._context.reads.read(
+                self.topic, self.log.read_backwards, before, max_bytes, watermark, peer=peer
+            )
         except CorruptLog as error:
             raise self._on_corruption(error) from error
 
@@ -209,11 +212,13 @@ class OffsetsPartition:
     def _not_ready(self) -> NotReady:
         return NotReady(f"partition {self.id.partition} of {self.topic} is being rebuilt; retry shortly")
 
-    async def offset_for_timestamp(self, timestamp_ms: int, committed: bool = True) -> tuple[int, int] | None:
+    async def offset_for_timestamp(
+        self, timestamp_ms: int, committed: bool = True, peer: Peer | None = None
+    ) -> tuple[int, int] | None:
         self._check_available()
         try:
             return await self._context.reads.scan(
-                self.topic, self.log.offset_for_timestamp, timestamp_ms, self.high_watermark
+                self.topic, self.log.offset_for_timestamp, timestamp_ms, self.high_watermark, peer=peer
             )
         except CorruptLog as error:
             raise self._on_corruption(error) from error

@@ -22,6 +22,7 @@ from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_FETCH_BYTES, MAX_TRANSACTION_TIMEOUT_MS
 from flyq.model.messages.backup import Lineage
+from flyq.model.request import Peer
 from flyq.model.topic_config import TopicConfig
 from flyq.raft.interfaces import Consensus
 from flyq.records.header import BatchHeader
@@ -118,25 +119,29 @@ class ServedPartition(Protocol):
     ) -> Read | asyncio.Future[Any]: ...
 
     async def read_backwards(
-        self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True
+        self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True, peer: Peer | None = None
     ) -> list[Buffer]: ...
 
     @property
     def watchers(self) -> Watchers:
         """The fetches to notify of the partition's next change. Add one before reading, so that it misses nothing."""
 
-    async def offset_for_timestamp(self, timestamp_ms: int, committed: bool = True) -> tuple[int, int] | None: ...
+    async def offset_for_timestamp(
+        self, timestamp_ms: int, committed: bool = True, peer: Peer | None = None
+    ) -> tuple[int, int] | None: ...
 
     async def delete_records(self, before_offset: int) -> int: ...
 
     def describe(self) -> LogDescription: ...
 
-    async def segment_details(self, seconds: float) -> Mapping[int, SegmentDetails]:
+    async def segment_details(self, seconds: float, peer: Peer | None = None) -> Mapping[int, SegmentDetails]:
         """Return each segment's details by base offset, counting records for at most `seconds`."""
 
     def index_state(self) -> IndexState: ...
 
-    async def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]: ...
+    async def verify_indexes(
+        self, offset: int, max_bytes: int, peer: Peer | None = None
+    ) -> tuple[list[IndexGap], int]: ...
 
     def rebuild_indexes(self) -> int: ...
 

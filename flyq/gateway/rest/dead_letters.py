@@ -12,6 +12,8 @@ from aiohttp import web
 from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.responses import json_response
 from flyq.gateway.rest.letter_list import ListedLetter, newest_waiting, summarize
+from flyq.gateway.upgrade import peer_of
+from flyq.host.client_queue import ClientQueue
 from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, decode_settled
 from flyq.model.errors import NotAuthorized, error_from_code
 from flyq.model.limits import KIB, MIB
@@ -50,7 +52,7 @@ class RestDeadLetters:
     def __init__(self, dispatch: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
         self._dispatch = dispatch
         self._wall_ms = wall_ms
-        self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
+        self._queue = ClientQueue("listings of dead letters", _MAX_CONCURRENT)
 
     def routes(self) -> list[web.RouteDef]:
         return [web.get("/v1/dead-letters/{name}", self.letters)]
@@ -66,7 +68,7 @@ class RestDeadLetters:
             self._dispatch, request, topic.topic_id, await settled_letters(self._dispatch, request, topic.topic_id)
         )
         await scan.find_ranges(len(topic.partitions))
-        async with self._slots:
+        async with self._queue.turn(peer_of(request)):
             await scan.read()
         name, error_type = request.query.get("name"), request.query.get("error_type")
         return json_response(

@@ -18,6 +18,8 @@ from flyq.broker.monitoring.lag import MAX_EMPTY_BATCHES
 from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.query import flag
 from flyq.gateway.responses import json_response
+from flyq.gateway.upgrade import peer_of
+from flyq.host.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer
 from flyq.host.pacing import Paced
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
@@ -64,7 +66,7 @@ class RestGroups:
     def __init__(self, dispatch: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
         self._dispatch = dispatch
         self._wall_ms = wall_ms
-        self._label_slots = asyncio.Semaphore(_MAX_CONCURRENT_LABEL_READS)
+        self._label_queue = ClientQueue("listings of jobs", _MAX_CONCURRENT_LABEL_READS)
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -192,7 +194,7 @@ class RestGroups:
             return (await self._dispatch(request, apis.FETCH, query))[1]
 
         if flag(request.query, "names") and document["jobs"]:
-            async with self._label_slots:
+            async with self._label_queue.turn(peer_of(request)):
                 await add_labels(document["jobs"], fetch, _LABEL_SECONDS)
         return json_response(document)
 

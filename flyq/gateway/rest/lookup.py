@@ -13,6 +13,8 @@ from flyq.gateway.dispatcher import RequestDispatcher, partition_of, reads_uncom
 from flyq.gateway.query import flag
 from flyq.gateway.responses import json_response
 from flyq.gateway.rest.browsing import format_record, json_size
+from flyq.gateway.upgrade import peer_of
+from flyq.host.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, InvalidRequest, error_from_code
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE, MIB
@@ -39,7 +41,7 @@ class RestLookup:
 
     def __init__(self, dispatch: RequestDispatcher) -> None:
         self._dispatch = dispatch
-        self._slots = asyncio.Semaphore(_MAX_CONCURRENT_LOOKUPS)
+        self._queue = ClientQueue("lookups over HTTP", _MAX_CONCURRENT_LOOKUPS)
 
     def routes(self) -> list[web.RouteDef]:
         return [web.get("/v1/topics/{name}/lookup", self.find)]
@@ -61,7 +63,7 @@ class RestLookup:
         while position < len(partition_ids):
             template.partitions = [LookupPartition(topic.topic_id, partition_ids[position], start)]
             template.limit = limit - len(records)
-            async with self._slots:
+            async with self._queue.turn(peer_of(request)):
                 found, payload = await self._dispatch(request, apis.LOOKUP, template)
                 result = found.partitions[0]
                 if result.error:

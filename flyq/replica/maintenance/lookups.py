@@ -9,12 +9,14 @@ from concurrent.futures import Executor, ThreadPoolExecutor
 from functools import partial
 from typing import TypeVar
 
+from flyq.host.client_queue import ClientQueue
 from flyq.host.clock import Clock
 from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import BrokerBusy, BrokerShuttingDown, LogClosed, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField
+from flyq.model.request import Peer
 from flyq.model.token_bucket import Throttle
 from flyq.secondary.partition_index import PartitionIndex
 from flyq.secondary.search import Query, SearchResult, search
@@ -91,6 +93,8 @@ class Lookups:
         self._loop = asyncio.get_running_loop()
         self._pool = ThreadPoolExecutor(max_workers=LOOKUP_THREADS, thread_name_prefix="flyq-lookup")
         self._verify_pool = ThreadPoolExecutor(max_workers=1, thread_name_prefix="flyq-index-check")
+        self._lookup_queue = ClientQueue("lookups", LOOKUP_THREADS)
+        self._verify_queue = ClientQueue("index checks")
         self._in_flight = 0
 
     def index_of(self, log: Log) -> PartitionIndex:
@@ -111,24 +115,26 @@ class Lookups:
         """Bytes that all indexes hold in memory."""
         return sum(index.memory for index in list(self.indexes.values()))
 
-    async def look_up(self, log: Log, query: Query) -> SearchResult:
+    async def look_up(self, log: Log, query: Query, peer: Peer) -> SearchResult:
         """Run `search`. Raises `BrokerBusy`, `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`."""
         if self._in_flight >= MAX_QUEUED_LOOKUPS + LOOKUP_THREADS:
             raise BrokerBusy(f"too many lookups are in flight ({self._in_flight}); retry with backoff")
         index = self.index_of(log)
         self._in_flight += 1
         try:
-            return await self._run(self._pool, LOOKUP_SECONDS, log, partial(search, index, query))
+            async with self._lookup_queue.turn(peer):
+                return await self._run(self._pool, LOOKUP_SECONDS, log, partial(search, index, query))
         finally:
             self._in_flight -= 1
 
-    async def verify(self, log: Log, field: IndexField, offset: int) -> tuple[list[IndexGap], int]:
+    async def verify(self, log: Log, field: IndexField, offset: int, peer: Peer) -> tuple[list[IndexGap], int]:
         """Compare the index of `field` with the log, starting at `offset`. See `check_field` for the result.
 
-        Raises `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`.
+        Raises `BrokerBusy`, `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`.
         """
         index = self.index_of(log)
-        return await self._run(self._verify_pool, VERIFY_SECONDS, log, partial(check_field, index, field, offset))
+        async with self._verify_queue.turn(peer):
+            return await self._run(self._verify_pool, VERIFY_SECONDS, log, partial(check_field, index, field, offset))
 
     async def _run(
         self, pool: Executor, seconds: float, log: Log, work: Callable[[IoThrottle, Callable[[], bool]], T]

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterator
 from flyq.model.errors import CorruptLog
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField, index_fields
+from flyq.model.request import Peer
 from flyq.replica.directory import PartitionDirectory
 from flyq.replica.maintenance.lookups import Lookups
 from flyq.replica.partition import Partition
@@ -39,16 +40,18 @@ class SecondaryIndexes:
     def _describe(self, partition: Partition) -> list[FieldDescription]:
         return self._lookups.index_of(partition.log).describe(index_fields(partition.config.index_secondary))
 
-    async def look_up(self, partition_id: PartitionId, query: Query) -> SearchResult:
+    async def look_up(self, partition_id: PartitionId, query: Query, peer: Peer) -> SearchResult:
         """Search a partition that this broker leads. Raises the errors of `Lookups.look_up`."""
         partition = self._partitions.get(partition_id)
         try:
-            return await self._lookups.look_up(partition.log, query)
+            return await self._lookups.look_up(partition.log, query, peer)
         except CorruptLog as error:
             partition.report_corruption(error)
             raise
 
-    async def verify(self, partition_id: PartitionId, field: IndexField, offset: int) -> tuple[list[IndexGap], int]:
+    async def verify(
+        self, partition_id: PartitionId, field: IndexField, offset: int, peer: Peer
+    ) -> tuple[list[IndexGap], int]:
         """Compare a field's index with the log for a few seconds, starting at `offset`.
 
         Returns the mismatches and the offset to resume at. That offset is -1 once the comparison is complete. Raises
@@ -56,7 +59,7 @@ class SecondaryIndexes:
         """
         partition = self._partitions.local(partition_id)
         try:
-            return await self._lookups.verify(partition.log, field, offset)
+            return await self._lookups.verify(partition.log, field, offset, peer)
         except CorruptLog as error:
             partition.report_corruption(error)
             raise

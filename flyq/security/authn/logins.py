@@ -18,8 +18,9 @@ from typing import Any
 
 import msgspec
 
+from flyq.host.client_queue import ClientQueue
 from flyq.model.errors import AuthenticationFailed, BrokerBusy, NotReady
-from flyq.model.limits import MAX_USER_NAME
+from flyq.model.limits import MAX_PASSWORD_WAIT_MS, MAX_USER_NAME
 from flyq.model.request import Peer
 from flyq.model.security import (
     ANONYMOUS,
@@ -86,7 +87,7 @@ class Logins:
         self._hide_metrics_while_starting = hide_metrics_while_starting
         self._attempts = LoginBackoff()
         self._fingerprint_key = secrets.token_bytes(32)
-        self._password_check = asyncio.Lock()
+        self._password_checks = ClientQueue("logins", max_wait_ms=MAX_PASSWORD_WAIT_MS)
         self.session_ms = session_ms
 
     # -- anonymous access ---------------------------------------------------------------------------------
@@ -166,9 +167,12 @@ class Logins:
             raise
 
     async def by_plain_password(self, peer: Peer, name: str, password: str) -> Session:
-        """Create a session for a password from the login form or SASL/PLAIN. See `attempt` for the errors."""
+        """Create a session for a password from the login form or SASL/PLAIN.
+
+        Raises the errors of `attempt`, and `BrokerBusy` if too many logins are waiting.
+        """
         # One check at a time limits CPU use, and keeps concurrent guesses from evading a lockout.
-        async with self._password_check:
+        async with self._password_checks.turn(peer):
             # It changes with the valid credentials, so a repetition is still wrong and need not be hashed again.
             keys = [user.scram.stored_key for user in self._passwords(name) if user.scram]
             fingerprint = hmac.digest(self._fingerprint_key, repr((keys, password)).encode(), "sha256")

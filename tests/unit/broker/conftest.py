@@ -103,7 +103,9 @@ class FakePartition:
             at += 1
         return Found(data, at)
 
-    async def read_backwards(self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True) -> Any:
+    async def read_backwards(
+        self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True, peer: Any = None
+    ) -> Any:
         self.reads.append((before, max_bytes))
         if not self.log_start_offset <= before <= len(self.records):
             raise OffsetOutOfRange(f"{before}")

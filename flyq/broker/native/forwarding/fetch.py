@@ -27,6 +27,7 @@ from flyq.broker.native.forwarding.split import (
 from flyq.broker.services.fetch.handler import MAX_MIN_BYTES, MAX_WAIT_MS, SKIP_SLOW_WAIT_MS
 from flyq.broker.services.fetch.limits import partition_limit
 from flyq.broker.services.fetch.source import EXHAUSTED_THRESHOLD_BYTES
+from flyq.host.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy
 from flyq.model.limits import MAX_FETCH_BYTES, MIB
@@ -64,11 +65,11 @@ class ForwardedFetches:
         self.stopped: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.abandoned_polls: set[asyncio.Task[PartialResponse]] = set()
         """Long polls on other brokers that no fetch awaits any more, kept here so they are not garbage-collected."""
-        self._read_semaphores: dict[int, asyncio.Semaphore] = {}
+        self._read_queues: dict[int, ClientQueue] = {}
 
-    def read_semaphore(self, broker: int) -> asyncio.Semaphore:
-        """Return the semaphore that a read from `broker` must hold while in flight."""
-        return self._read_semaphores.setdefault(broker, asyncio.Semaphore(READS_PER_LEADER))
+    def read_queue(self, broker: int) -> ClientQueue:
+        """Return the queue in which a read from `broker` must hold a slot while in flight."""
+        return self._read_queues.setdefault(broker, ClientQueue("forwarded fetches", READS_PER_LEADER))
 
     def stop(self) -> None:
         """End all waits, because the broker is stopping."""
@@ -130,8 +131,11 @@ class ForwardedFetch:
             return error_response(request.api, self._message, positions, busy)
         message = select_partitions(replace(read, max_bytes=min(bytes_per_broker, READ_BYTES)), positions)
         body = encode_forwarded(request, message, cancel_fetch_id=self._poll_ids.pop(broker, 0))
-        async with shared.read_semaphore(broker):
-            return await shared.run_remote(request, broker, positions, body, (), READ_TIMEOUT_SECONDS)
+        try:
+            async with shared.read_queue(broker).turn(request.peer):
+                return await shared.run_remote(request, broker, positions, body, (), READ_TIMEOUT_SECONDS)
+        except BrokerBusy as error:
+            return error_response(request.api, self._message, positions, error)
 
     # -- waiting ------------------------------------------------------------------------------------------
 

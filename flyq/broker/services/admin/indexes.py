@@ -120,10 +120,10 @@ async def verify_indexes(
     message = request.message
     partition = context.partitions.local(PartitionId(message.topic_id, message.partition))
     if message.kind == i.OFFSETS_AND_TIMES:
-        faults, next_offset = await partition.verify_indexes(message.offset, message.max_bytes)
+        faults, next_offset = await partition.verify_indexes(message.offset, message.max_bytes, request.peer)
     else:
         field, secondary = indexed_field(partition, message.kind), require_secondary_indexes(context)
-        faults, next_offset = await secondary.verify(partition.id, field, message.offset)
+        faults, next_offset = await secondary.verify(partition.id, field, message.offset, request.peer)
     return Reply(i.VerifyIndexesResponse(_gaps(faults[: i.MAX_GAPS]), next_offset))
 
 

@@ -23,7 +23,7 @@ from flyq.model.messages.log import (
     DeleteRecordsResult,
 )
 from flyq.model.names import is_internal
-from flyq.model.request import Reply, ServiceRequest
+from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.storage.segment.details import SegmentDetails
 
 PAGE_PARTITIONS_AND_SEGMENTS = 500
@@ -45,10 +45,10 @@ def describe_logs(
     """
     message = request.message
     response = _describe_from_memory(context, message)
-    return _with_details(context, response) if message.details and message.segments else Reply(response)
+    return _with_details(context, response, request.peer) if message.details and message.segments else Reply(response)
 
 
-async def _with_details(context: LogContext, response: DescribeLogsResponse) -> Reply[DescribeLogsResponse]:
+async def _with_details(context: LogContext, response: DescribeLogsResponse, peer: Peer) -> Reply[DescribeLogsResponse]:
     """Add segment details, skipping partitions that have become unavailable."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + _DETAILS_SECONDS
@@ -57,7 +57,7 @@ async def _with_details(context: LogContext, response: DescribeLogsResponse) -> 
             continue
         with contextlib.suppress(FlyqError):
             partition = context.partitions.local(PartitionId(info.topic_id, info.partition))
-            details = await partition.segment_details(deadline - loop.time())
+            details = await partition.segment_details(deadline - loop.time(), peer)
             for segment in info.segments:
                 for name, value in details.get(segment.base_offset, SegmentDetails())._asdict().items():
                     setattr(segment, name, value)

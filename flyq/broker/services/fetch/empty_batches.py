@@ -18,6 +18,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, FlyqError
 from flyq.model.limits import KIB
 from flyq.model.messages.core import NO_EPOCH
+from flyq.model.request import Peer
 from flyq.records.header import HEADER_SIZE, NO_PRODUCER, BatchHeader, iter_headers
 from flyq.records.isolation.visibility import MAX_SPAN, control_batch
 from flyq.records.rewriting.rewrite import emptied_batch
@@ -40,14 +41,14 @@ def has_no_records(data: Buffer) -> bool:
 
 
 async def read_to_records(
-    first: Read, source: FetchSource, partition: ServedPartition, reader: Reader, max_bytes: int
+    first: Read, source: FetchSource, partition: ServedPartition, reader: Reader, max_bytes: int, peer: Peer
 ) -> Read:
     """Extend `first`, a read that found only empty batches, up to and including the next batch that has records.
 
     That batch is included even if it exceeds `max_bytes`; later batches are included if they fit.
     If a read fails or is slow, only empty batches are returned, and the next fetch gets its error or its records.
     """
-    read = partial(_read, source, partition, reader)
+    read = partial(_read, source, partition, reader, peer)
     empty: list[BatchHeader] = []
     result, scans = first, 0
     try:
@@ -68,15 +69,19 @@ async def read_to_records(
     return ConvertedRead(_encoded(empty), empty[-1].next_offset, 0)
 
 
-async def _read(source: FetchSource, partition: ServedPartition, reader: Reader, offset: int, size: int) -> Read:
+async def _read(
+    source: FetchSource, partition: ServedPartition, reader: Reader, peer: Peer, offset: int, size: int
+) -> Read:
     converter = source.converter
-    result = await converter.pacer.run(partial(converter.read, partition, reader, offset, size, NO_EPOCH, NO_EPOCH))
+    result = await converter.pacer.run(
+        partial(converter.read, partition, reader, offset, size, NO_EPOCH, NO_EPOCH, peer)
+    )
     if isinstance(result, DiskRead):
         if (shared := source.disk_reads.share(result, may_start=True)) is not None:
             await asyncio.shield(shared.done_or_slow)
         if shared is None or not shared.future.done():
             raise BrokerBusy("the disk is slow")
-        result = await converter.pacer.run(partial(converter.finish, shared, partition, reader, offset, size))
+        result = await converter.pacer.run(partial(converter.finish, shared, partition, reader, offset, size, peer))
     return await await_read(result)
 
 

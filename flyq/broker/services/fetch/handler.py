@@ -97,7 +97,7 @@ class FetchHandler:
         if message.backwards:
             if message.session_epoch > NEW_SESSION:
                 raise InvalidRequest("a backwards fetch cannot be incremental")
-            return asyncio.ensure_future(_fetch_backwards(self._source, message, reader, max_bytes))
+            return asyncio.ensure_future(_fetch_backwards(self._source, message, reader, max_bytes, request.peer))
         return self._start(request, SlotSet(reader, message.partitions), max_bytes)
 
     def _start(self, request: ServiceRequest[FetchRequest], slots: SlotSet, max_bytes: int) -> _Outcome:
@@ -113,7 +113,7 @@ class FetchHandler:
         if slots.changed:
             source.find_partitions(slots)
         lacks_memory = max_bytes <= EXHAUSTED_THRESHOLD_BYTES and source.response_memory_exhausted()
-        return WaitingFetch(source, self._scheduler, slots, limits).start(wait_ms, lacks_memory)
+        return WaitingFetch(source, self._scheduler, slots, limits, request.peer).start(wait_ms, lacks_memory)
 
     def _fetch_in_session(self, request: ServiceRequest[FetchRequest], reader: Reader, max_bytes: int) -> _Outcome:
         message, acls, now = request.message, self._context.image().security, self._loop.time()
@@ -147,7 +147,7 @@ class FetchHandler:
 
 
 async def _fetch_backwards(
-    source: FetchSource, message: FetchRequest, reader: Reader, max_bytes: int
+    source: FetchSource, message: FetchRequest, reader: Reader, max_bytes: int, peer: Peer
 ) -> Reply[FetchResponse]:
     """Read backwards from each partition in turn, without waiting for new records.
 
@@ -166,10 +166,10 @@ async def _fetch_backwards(
             if remaining_bytes > 0:
                 size_limit = min(remaining_bytes, fetch_partition.max_bytes)
                 batches = await read_visible_backwards(
-                    pacer, partition, reader, fetch_partition.offset, size_limit, fetch_partition.leader_epoch
+                    pacer, partition, reader, fetch_partition.offset, size_limit, fetch_partition.leader_epoch, peer
                 )
                 batches = await source.converter.backwards(
-                    partition.id, batches, fetch_partition.offset, size_limit, message.formats
+                    partition.id, batches, fetch_partition.offset, size_limit, message.formats, peer
                 )
             size = sum(map(len, batches))
             if payload and size > min(remaining_bytes, partition_limit(fetch_partition, size)):

@@ -16,6 +16,7 @@ from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.model.errors import BrokerShuttingDown, FlyqError
 from flyq.model.limits import MAX_READ_BATCHES, MIB
 from flyq.model.messages.core import NO_EPOCH
+from flyq.model.request import Peer
 from flyq.records.header import count_batches, iter_headers
 from flyq.records.isolation.visibility import ABORTED_ENTRY_BYTES
 
@@ -44,15 +45,18 @@ class ReadPass:
     """
 
     __slots__ = (
-        "_converted", "_discarded", "_first", "_further_reads", "_limits", "_pending", "_set", "_slow_topics",
-        "_slow_waits", "_source", "_unread", "_urgent", "overdue", "total",
+        "_converted", "_discarded", "_first", "_further_reads", "_limits", "_peer", "_pending", "_set",
+        "_slow_topics", "_slow_waits", "_source", "_unread", "_urgent", "overdue", "total",
     )  # fmt: skip
 
-    def __init__(self, source: FetchSource, slots: SlotSet, limits: FetchLimits, counted: int, rotate: bool) -> None:
+    def __init__(
+        self, source: FetchSource, slots: SlotSet, limits: FetchLimits, peer: Peer, counted: int, rotate: bool
+    ) -> None:
         """`rotate` starts at the partition that has been left out longest."""
         self._source = source
         self._set = slots
         self._limits = limits
+        self._peer = peer
         self.total = counted
         self._slow_waits = self._converted = self._discarded = 0
         self._slow_topics: tuple[int, ...] = ()  # the topic id of each slow read
@@ -118,7 +122,7 @@ class ReadPass:
             slot.read_in_epoch = partition.leader_epoch
             result = converter.read(
                 partition, self._set.reader, slot.next_offset, self._room(slot), wanted.leader_epoch,
-                NO_EPOCH if slot.size else wanted.last_epoch,
+                NO_EPOCH if slot.size else wanted.last_epoch, self._peer,
             )  # fmt: skip
             if not isinstance(result, DiskRead):
                 slot.watch()
@@ -173,7 +177,7 @@ class ReadPass:
             if read.future.cancelled():
                 raise BrokerShuttingDown
             result = self._source.converter.finish(
-                read, partition, self._set.reader, slot.next_offset, self._room(slot)
+                read, partition, self._set.reader, slot.next_offset, self._room(slot), self._peer
             )
         except FlyqError:
             self._source.disk_reads.forget(read)
@@ -201,7 +205,7 @@ class ReadPass:
             reader = self._set.reader
             at_end = read.next_offset >= reader.end(partition)
             if not at_end and not scanned:
-                scan = read_to_records(read, self._source, partition, reader, self._room(slot))
+                scan = read_to_records(read, self._source, partition, reader, self._room(slot), self._peer)
                 return self._take(slot, partition, asyncio.create_task(scan), scanned=True)
             if at_end and reader.kafka:
                 read = as_control_batch(read)

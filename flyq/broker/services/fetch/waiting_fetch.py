@@ -16,7 +16,7 @@ from flyq.broker.services.fetch.slots import SlotSet
 from flyq.broker.services.fetch.source import FetchSource
 from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.model.messages.core import FetchResponse
-from flyq.model.request import Reply
+from flyq.model.request import Peer, Reply
 from flyq.net.eager_future import EagerFuture
 
 _MEMORY_WAIT_MS = 200
@@ -29,17 +29,20 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
     """The future of a fetch's reply. The fetch is sleeping, waiting to continue `_pass`, or done."""
 
     __slots__ = (
-        "_counted", "_deadlines", "_expired", "_limits", "_listener", "_pass", "_scheduler", "_slots", "_source",
-        "_woken",
+        "_counted", "_deadlines", "_expired", "_limits", "_listener", "_pass", "_peer", "_scheduler", "_slots",
+        "_source", "_woken",
     )  # fmt: skip
 
-    def __init__(self, source: FetchSource, scheduler: FetchScheduler, slots: SlotSet, limits: FetchLimits) -> None:
+    def __init__(
+        self, source: FetchSource, scheduler: FetchScheduler, slots: SlotSet, limits: FetchLimits, peer: Peer
+    ) -> None:
         super().__init__(loop=scheduler.loop)
         self._listener = None
         self._source = source
         self._scheduler = scheduler
         self._slots = slots
         self._limits = limits
+        self._peer = peer
         self._pass: ReadPass | None = None
         self._counted = 0  # the bytes that were read and dropped
         self._woken = self._expired = False
@@ -97,7 +100,9 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
     def _read(self, rotate: bool = False) -> int:
         """Start or continue a pass, and return the number of bytes read."""
         try:
-            read = self._pass = self._pass or ReadPass(self._source, self._slots, self._limits, self._counted, rotate)
+            read = self._pass = self._pass or ReadPass(
+                self._source, self._slots, self._limits, self._peer, self._counted, rotate
+            )
             before = read.total
             blocker = read.run()
             if blocker is None:

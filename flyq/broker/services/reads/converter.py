@@ -28,10 +28,12 @@ from flyq.broker.services.reads.disk_reads import DiskRead
 from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.broker.services.reads.visible_reads import Reader, check_not_truncated, read_visible, visible_part
 from flyq.host import accelerator
+from flyq.host.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, CorruptLog, InvalidRequest
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
+from flyq.model.request import Peer
 from flyq.records.decoding import budget
 from flyq.records.header import ALL_FORMATS, BatchHeader, iter_headers
 from flyq.records.rewriting.conversion import Part, convert, is_mislabeled, needs_conversion
@@ -113,6 +115,7 @@ class Converter:
     """Converts the results of reads and lookups.
 
     A result stops before the first records that cannot be converted. If it would be empty, `CorruptLog` is raised.
+    For `peer`, see `ClientQueue`.
     """
 
     def __init__(self, response_size_limit: Callable[[], int]) -> None:
@@ -120,8 +123,8 @@ class Converter:
         self.pacer = ReadPacer()
         self._cache = ConversionCache()
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="flyq-convert")
-        self._jobs = asyncio.Semaphore(_MAX_JOBS)
-        self._large_job_lock = asyncio.Lock()
+        self._jobs = ClientQueue("format conversions", _MAX_JOBS)
+        self._large_jobs = ClientQueue("large format conversions")
         self._waiting_bytes = 0
         self._inline_cost = 0
         self._shared_reads: dict[tuple[object, ...], Read] | None = None
@@ -146,7 +149,7 @@ class Converter:
     @property
     def is_busy(self) -> bool:
         """Whether another job would have to wait."""
-        return self._jobs.locked()
+        return self._jobs.is_busy
 
     def read(
         self,
@@ -156,6 +159,7 @@ class Converter:
         max_bytes: int,
         leader_epoch: int,
         last_epoch: int,
+        peer: Peer | None = None,
     ) -> Read | asyncio.Future[Any] | DiskRead:
         """Like `ServedPartition.read`, but filtered and converted for `reader`. The caller must obey `pacer`.
 
@@ -170,7 +174,7 @@ class Converter:
         if not len(stored.data):  # if this were shared, a fetch could sleep although there are records
             return stored
         visible = visible_part(self.pacer, stored, partition.log, reader, max_bytes)
-        result = self._convert(visible, partition, reader, offset, max_bytes)
+        result = self._convert(visible, partition, reader, offset, max_bytes, peer)
         # An oversized read is not shared, because it may be discarded.
         if shared is not None and not isinstance(result, asyncio.Future) and 0 < len(result.data) <= max_bytes:
             self._shared_bytes += len(result.data)
@@ -179,16 +183,22 @@ class Converter:
         return result
 
     def finish(
-        self, read: DiskRead, partition: ServedPartition, reader: Reader, offset: int, max_bytes: int
+        self,
+        read: DiskRead,
+        partition: ServedPartition,
+        reader: Reader,
+        offset: int,
+        max_bytes: int,
+        peer: Peer | None = None,
     ) -> Read | asyncio.Future[Any]:
         """Filter and convert a disk read that has ended, or raise its error."""
         stored = read.result(max_bytes)
         check_not_truncated(partition, read.leader_epoch)
         visible = visible_part(self.pacer, stored, read.log, reader, max_bytes)
-        return self._convert(visible, partition, reader, offset, max_bytes)
+        return self._convert(visible, partition, reader, offset, max_bytes, peer)
 
     def _convert(
-        self, read: Read, partition: ServedPartition, reader: Reader, offset: int, max_bytes: int
+        self, read: Read, partition: ServedPartition, reader: Reader, offset: int, max_bytes: int, peer: Peer | None
     ) -> Read | asyncio.Future[Any]:
         if not needs_conversion(read.data, reader.formats):
             return read
@@ -199,10 +209,16 @@ class Converter:
                 return converted
         size = min(max_bytes, RESPONSE_BYTES)
         reread = partial(read_visible, self.pacer, partition, reader, offset, size, partition.leader_epoch)
-        return asyncio.create_task(self._convert_in_thread(read, reread, work, max_bytes))
+        return asyncio.create_task(self._convert_in_thread(read, reread, work, max_bytes, peer))
 
     async def backwards(
-        self, partition: PartitionId, buffers: list[Buffer], before: int, max_bytes: int, formats: tuple[int, ...]
+        self,
+        partition: PartitionId,
+        buffers: list[Buffer],
+        before: int,
+        max_bytes: int,
+        formats: tuple[int, ...],
+        peer: Peer,
     ) -> list[Buffer]:
         """Convert the result of `read_visible_backwards`, keeping its newest batches."""
         if not any(needs_conversion(data, formats) for data in buffers):
@@ -213,10 +229,10 @@ class Converter:
             selected = _leading_parts((part for part in parts if part.base_offset < before), max_bytes)
             return [part.data for part in reversed(selected)]
 
-        return await self._run_keeping_input(buffers, work)
+        return await self._run_keeping_input(buffers, work, peer)
 
     async def lookup(
-        self, partition: PartitionId, result: SearchResult, query: Query, formats: tuple[int, ...]
+        self, partition: PartitionId, result: SearchResult, query: Query, formats: tuple[int, ...], peer: Peer
     ) -> SearchResult:
         """Convert the batches of a lookup. Matches that no longer fit are left for the next page."""
         if not any(needs_conversion(data, formats) for data in result.batches):
@@ -235,7 +251,7 @@ class Converter:
             next_start = rest[0] + int(query.newest_first) if rest else result.next
             return replace(result, offsets=offsets, batches=[part.data for part in selected], next=next_start)
 
-        return await self._run_keeping_input(result.batches, work)
+        return await self._run_keeping_input(result.batches, work, peer)
 
     def _fits_inline(self, data: Buffer) -> bool:
         cost = self._inline_cost + len(data) * _BYTE_COST
@@ -257,11 +273,12 @@ class Converter:
         reread: Callable[[], Awaitable[Read]],
         work: Callable[[Buffer, int], Read],
         max_bytes: int,
+        peer: Peer | None,
     ) -> Read:
         # Free the data while waiting for a job slot. It is read again afterwards.
         if self.is_busy:
             read = None
-        async with self._jobs:
+        async with self._jobs.turn(peer):
             if read is None:
                 read = await reread()
             if not len(read.data):
@@ -271,20 +288,20 @@ class Converter:
             return converted
         read = None
         # A large job takes no slot of `_jobs`, so that other conversions can continue.
-        async with self._large_job_lock:
+        async with self._large_jobs.turn(peer):
             read = await reread()
             if not len(read.data):
                 return read
             return await _run_large(partial(work, read.data, min(max_bytes, self._response_size_limit())))
 
-    async def _run_keeping_input(self, input_buffers: Sequence[Buffer], work: Callable[[], _T]) -> _T:
+    async def _run_keeping_input(self, input_buffers: Sequence[Buffer], work: Callable[[], _T], peer: Peer) -> _T:
         """Run `work` in a thread. Its input buffers count towards `_MAX_WAITING_BYTES` until it ends."""
         if self._waiting_bytes >= _MAX_WAITING_BYTES:
             raise BrokerBusy("too many responses are waiting for format conversion; retry with backoff")
         size = sum(map(len, input_buffers))
         self._waiting_bytes += size
         try:
-            async with self._jobs:
+            async with self._jobs.turn(peer):
                 converted = await self._run(work)
             return await _run_large(work) if isinstance(converted, budget.BudgetLock) else converted
         finally:

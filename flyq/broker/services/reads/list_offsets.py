@@ -23,7 +23,7 @@ from flyq.model.messages.core import (
     OffsetQuery,
     OffsetResult,
 )
-from flyq.model.request import Reply, ServiceRequest
+from flyq.model.request import Peer, Reply, ServiceRequest
 
 _MAX_CONCURRENT_LOOKUPS = 16
 """Concurrent lookups per request. Each timestamp lookup may wait for the disk and hold a batch in memory."""
@@ -32,26 +32,26 @@ _MAX_CONCURRENT_LOOKUPS = 16
 async def list_offsets(context: LogContext, request: ServiceRequest[ListOffsetsRequest]) -> Reply[ListOffsetsResponse]:
     """Return one result per query, in request order. An error affects only its own partition."""
     message = request.message
-    committed = not message.read_uncommitted
+    committed, peer = not message.read_uncommitted, request.peer
     semaphore = asyncio.Semaphore(_MAX_CONCURRENT_LOOKUPS)
 
     async def find_limited(query: OffsetQuery) -> OffsetResult:
         async with semaphore:
-            return await _find(context, query, committed)
+            return await _find(context, query, committed, peer)
 
     if len(message.partitions) == 1:
-        return Reply(ListOffsetsResponse([await _find(context, message.partitions[0], committed)]))
+        return Reply(ListOffsetsResponse([await _find(context, message.partitions[0], committed, peer)]))
     return Reply(ListOffsetsResponse(await asyncio.gather(*map(find_limited, message.partitions))))
 
 
-async def _find(context: LogContext, query: OffsetQuery, committed: bool) -> OffsetResult:
+async def _find(context: LogContext, query: OffsetQuery, committed: bool, peer: Peer) -> OffsetResult:
     try:
         partition: ServedPartition = context.partitions.get(PartitionId(query.topic_id, query.partition))
         check_epoch(partition, query.leader_epoch)
         if query.at == AT_EPOCH_END:
             (epoch, offset), timestamp = _epoch_end(partition, query.record_epoch), -1
         else:
-            offset, timestamp = await _look_up(partition, query.at, committed)
+            offset, timestamp = await _look_up(partition, query.at, committed, peer)
             written = offset < partition.log_end_offset
             epoch = partition.log.leader_epochs.epoch_at(offset) if written else partition.leader_epoch
     except FlyqError as error:
@@ -68,7 +68,7 @@ async def _find(context: LogContext, query: OffsetQuery, committed: bool) -> Off
     )
 
 
-async def _look_up(partition: ServedPartition, target: int, committed: bool) -> tuple[int, int]:
+async def _look_up(partition: ServedPartition, target: int, committed: bool, peer: Peer) -> tuple[int, int]:
     """Return (offset, timestamp), with -1 for a value that does not exist."""
     if target == AT_EARLIEST:
         partition.check_restored()  # the start still moves, so a consumer that sought it would fall out of range
@@ -77,17 +77,17 @@ async def _look_up(partition: ServedPartition, target: int, committed: bool) -> 
         return partition.latest_offset(committed), -1
     if target == AT_LOG_END:
         return partition.log_end_offset, -1
-    if target != AT_MAX_TIMESTAMP and (match := await partition.offset_for_timestamp(target, committed)):
+    if target != AT_MAX_TIMESTAMP and (match := await partition.offset_for_timestamp(target, committed, peer)):
         return match
     # Report no match only once a new leader's high watermark has caught up: until then, committed records may lie
     # above the high watermark, and a client that finds no match would skip them by seeking to the end.
     partition.latest_offset()  # raises until the high watermark has caught up (C2)
     if target == AT_MAX_TIMESTAMP:
-        return await _max_timestamp(partition, committed)
-    return await partition.offset_for_timestamp(target, committed) or (-1, -1)
+        return await _max_timestamp(partition, committed, peer)
+    return await partition.offset_for_timestamp(target, committed, peer) or (-1, -1)
 
 
-async def _max_timestamp(partition: ServedPartition, committed: bool) -> tuple[int, int]:
+async def _max_timestamp(partition: ServedPartition, committed: bool, peer: Peer) -> tuple[int, int]:
     """Find the record with the largest timestamp.
 
     The largest timestamp in any segment is tried first. If it belongs to a transaction marker, or to a record that is
@@ -96,7 +96,7 @@ async def _max_timestamp(partition: ServedPartition, committed: bool) -> tuple[i
     best = -1, -1
     probe = high = max(segment.max_timestamp for segment in partition.describe().segments)
     while best[1] < high:
-        if match := await partition.offset_for_timestamp(probe, committed):
+        if match := await partition.offset_for_timestamp(probe, committed, peer):
             best = match
         else:
             high = probe - 1

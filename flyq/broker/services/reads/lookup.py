@@ -12,7 +12,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField, index_fields, parse_index_field
 from flyq.model.limits import KIB, MAX_LOOKUP_SCAN_BYTES
 from flyq.model.messages.lookup import LookupPartition, LookupRequest, LookupResponse, LookupResult
-from flyq.model.request import Reply, ServiceRequest
+from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.secondary.search import Query, SearchResult
 
@@ -27,7 +27,7 @@ async def lookup(
     message = request.message
     lookup_partition = message.partitions[0]
     try:
-        matches = await _find(context, converter, message, lookup_partition)
+        matches = await _find(context, converter, message, lookup_partition, request.peer)
     except FlyqError as error:
         context.metrics.item_error("lookup", error.code)
         if isinstance(error, CorruptLog | CorruptBatch):
@@ -55,7 +55,7 @@ async def lookup(
 
 
 async def _find(
-    context: LogContext, converter: Converter, message: LookupRequest, lookup_partition: LookupPartition
+    context: LogContext, converter: Converter, message: LookupRequest, lookup_partition: LookupPartition, peer: Peer
 ) -> SearchResult:
     partition_id = PartitionId(lookup_partition.topic_id, lookup_partition.partition)
     partition: ServedPartition = context.partitions.get(partition_id)
@@ -80,10 +80,10 @@ async def _find(
         message.read_uncommitted,
     )
     epoch, log = partition.leader_epoch, partition.log
-    matches = await secondary.look_up(partition_id, query)
+    matches = await secondary.look_up(partition_id, query, peer)
     if log.has_transactions:
         check_not_truncated(partition, epoch)
-    matches = await converter.lookup(partition_id, matches, query, message.formats)
+    matches = await converter.lookup(partition_id, matches, query, message.formats, peer)
     context.metrics.topic(partition.topic).sent_bytes.value += sum(map(len, matches.batches))
     return matches
 

@@ -18,6 +18,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import NotReady
 from flyq.model.limits import MAX_READ_BATCHES
 from flyq.model.messages.core import NO_EPOCH
+from flyq.model.request import Peer
 from flyq.records.header import ALL_FORMATS, MAGIC, MAGIC_KAFKA, count_batches
 from flyq.records.isolation.visibility import Visible, aborted_transactions, with_control_batches, with_holes
 from flyq.storage.log.log import Log
@@ -57,11 +58,17 @@ async def read_visible(
 
 
 async def read_visible_backwards(
-    pacer: ReadPacer, partition: ServedPartition, reader: Reader, before: int, max_bytes: int, leader_epoch: int
+    pacer: ReadPacer,
+    partition: ServedPartition,
+    reader: Reader,
+    before: int,
+    max_bytes: int,
+    leader_epoch: int,
+    peer: Peer,
 ) -> list[Buffer]:
     """Like `ServedPartition.read_backwards`, but filtered for `reader`."""
     log, epoch, end = partition.log, partition.leader_epoch, reader.end(partition)
-    batches = await partition.read_backwards(before, max_bytes, leader_epoch, reader.committed)
+    batches = await partition.read_backwards(before, max_bytes, leader_epoch, reader.committed, peer)
 
     def filter_batches() -> list[Buffer]:
         pacer.charge(len(batches))

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from flyq.broker.services.fetch.handler import FetchHandler
 from flyq.broker.services.reads import converter
-from flyq.model.errors import CorruptLog
+from flyq.model.errors import BrokerBusy, CorruptLog
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
 from flyq.model.messages.core import FetchPartition, FetchRequest
@@ -81,6 +81,15 @@ async def test_busy_threads_delay_no_other_reader(
     release.set()
     assert [offsets(reply) for reply in await asyncio.gather(*waiting)] == [[0]] * 10
     assert len(partition.reads) == 6, "fetches that had to wait read their data again"
+
+
+async def test_a_waiting_conversion_is_dropped_if_its_client_has_left(handler: FetchHandler, partition: Any) -> None:
+    partition.append(batch(0, codec="zstd"))
+    request = FetchRequest([FetchPartition(1, 0, 0, MIB)], 60_000)
+    running = [fetch(handler) for _ in range(converter._MAX_JOBS)]
+    abandoned = handler.fetch(ServiceRequest(Peer(closed=True), request))
+    assert [offsets(reply) for reply in await asyncio.gather(*running, fetch(handler))] == [[0]] * (len(running) + 1)
+    assert [(result.error, result.size) for result in (await abandoned).message.partitions] == [(BrokerBusy.code, 0)]
 
 
 @pytest.mark.parametrize(("codec", "partitions", "batches"), [("zstd", 1, 9), ("zstd", 9, 1), ("none", 9, 1)])

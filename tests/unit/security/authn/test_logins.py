@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import msgspec
 import pytest
 
 from flyq.model.errors import AuthenticationFailed, BrokerBusy, NotReady
 from flyq.model.limits import MAX_USER_NAME
 from flyq.model.messages.authenticate import AuthenticateRequest
+from flyq.model.request import Peer
 from flyq.model.security import (
     ANONYMOUS,
     NO_SECURITY,
@@ -305,3 +308,12 @@ def test_impossible_names_are_not_stored_in_full(cluster: Cluster) -> None:
 )
 def test_source_networks(remote: str, place: str) -> None:
     assert source_network(remote) == place
+
+
+async def test_the_password_of_a_client_that_has_left_is_not_hashed() -> None:
+    cluster, peers = Cluster(), [Peer(HERE) for _ in range(3)]
+    logins = [asyncio.create_task(cluster.logins.by_plain_password(peer, "anna", "pencil")) for peer in peers]
+    peers[1].closed = True
+    outcomes = await asyncio.gather(*logins, return_exceptions=True)
+    assert [type(outcome) for outcome in outcomes] == [Session, BrokerBusy, Session]
+    assert cluster.reported == [("ok", "anna")] * 2

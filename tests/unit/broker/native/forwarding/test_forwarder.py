@@ -429,6 +429,20 @@ async def test_reads_of_one_leader_take_turns(cluster: Cluster) -> None:
     assert calls.most == READS_PER_LEADER
 
 
+async def test_a_waiting_read_is_dropped_if_its_client_has_left(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.partitions[1].append(b"abc")
+    calls = cluster.calls[1]
+    calls.hold = asyncio.Event()
+    tasks = [cluster.fetch(1) for _ in range(READS_PER_LEADER + 1)]
+    await turns()
+    monkeypatch.setattr(Peer, "has_left", lambda _: True)
+    calls.hold.set()
+    errors = [reply.message.partitions[0].error for reply in await asyncio.gather(*tasks)]
+    assert errors == [0] * READS_PER_LEADER + [BrokerBusy.code] and len(calls.made) == READS_PER_LEADER
+
+
 async def test_nothing_is_fetched_while_responses_pile_up(cluster: Cluster) -> None:
     cluster.partitions[1].append(b"abc")
     cluster.pipelines[1].forwarding._fetches.response_size_limit = lambda: 64 * 1024  # type: ignore[union-attr]
