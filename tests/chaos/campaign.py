@@ -27,6 +27,7 @@ from tests.chaos import (
     scaling,
     slow_disks,
     slowed,
+    storm,
     voters,
 )
 from tests.chaos.context import LIMITS, RECOVERY_SECONDS, FaultContext, Limits, NoEffect, log_tail
@@ -42,7 +43,7 @@ Fault = Callable[[FaultContext, Step], Awaitable[None]]
 UNPRIVILEGED: dict[str, Fault] = {
     **processes.FAULTS, **disks.FAULTS, **damage.FAULTS, **scaling.FAULTS, **outages.FAULTS, **outages.QUIET,
     **quiet.FAULTS, **recovery.FAULTS, **sole_tail.FAULTS, **voters.FAULTS, **reverts.FAULTS, **reverts.QUIET,
-    **slow_disks.QUIET,
+    **slow_disks.QUIET, **storm.FAULTS,
 }  # fmt: skip
 PRIVILEGED: dict[str, Fault] = (
     disks.PRIVILEGED
@@ -53,7 +54,7 @@ PRIVILEGED: dict[str, Fault] = (
     | narrow.PRIVILEGED
 )
 ALL = UNPRIVILEGED | PRIVILEGED
-LONG_OUTAGES = frozenset({*outages.FAULTS, *outages.PRIVILEGED, *narrow.PRIVILEGED, *reverts.FAULTS})
+LONG_OUTAGES = frozenset({*outages.FAULTS, *outages.PRIVILEGED, *narrow.PRIVILEGED, *reverts.FAULTS, *storm.FAULTS})
 QUIET = frozenset(
     {*outages.QUIET, *outages.QUIET_PRIVILEGED, *quiet.FAULTS, *recovery.FAULTS, *reverts.QUIET, *slow_disks.QUIET}
 )

@@ -98,3 +98,11 @@ async def test_damage_to_a_sole_replica_is_reported_and_successors_read_every_co
     outcome = await campaign(tmp_path / "cluster", plan_rounds("corrupt", plan, 2), privileged=False)
     assert not outcome.violations
     assert outcome.faults["damaged-sole-tail"] == 2
+
+
+@pytest.mark.before_release
+async def test_a_reconnect_storm_ends_and_loses_nothing(tmp_path: Path) -> None:
+    plan = Plan(SEED, ["reconnect-storm"], steps=1, workloads=["exact"])
+    outcome = await campaign(tmp_path / "cluster", plan, privileged=False)
+    assert not outcome.violations
+    assert outcome.faults == {"reconnect-storm": 1}
