@@ -82,7 +82,7 @@ async def native_login(address: Address, tls: SSLContext, login: Login, timeout:
 
 
 async def plain_login(address: Address, tls: SSLContext, login: Login) -> Disconnect:
-    """Log in to the Kafka port with SASL/PLAIN, for which the broker hashes the password."""
+    """Log in to the Kafka port with SASL/PLAIN."""
     async with asyncio.timeout(TIMEOUT_SECONDS):
         reader, writer = await asyncio.open_connection(*address, ssl=tls)
 
@@ -160,7 +160,7 @@ def main(arguments: list[str] | None = None) -> int:
         "--login",
         choices=("token", "password", "plain"),
         default="token",
-        help="with `password` the clients hash it, and with `plain` (Kafka's SASL/PLAIN) the broker does",
+        help="`password` is SCRAM, for which each client hashes the password; `plain` is Kafka's SASL/PLAIN",
     )
     parser.add_argument("--curve", help="the clients' key exchange, such as prime256v1, instead of OpenSSL's choice")
     parser.add_argument("--processes", type=int, default=2, help="processes that run the clients")

@@ -20,7 +20,7 @@ import msgspec
 
 from flyq.host.client_queue import ClientQueue
 from flyq.model.errors import AuthenticationFailed, BrokerBusy, NotReady
-from flyq.model.limits import MAX_PASSWORD_WAIT_MS, MAX_USER_NAME
+from flyq.model.limits import MAX_PASSWORD_WAIT_MS, MAX_USER_NAME, MAX_USERS
 from flyq.model.request import Peer
 from flyq.model.security import (
     ANONYMOUS,
@@ -88,6 +88,8 @@ class Logins:
         self._attempts = LoginBackoff()
         self._fingerprint_key = secrets.token_bytes(32)
         self._password_checks = ClientQueue("logins", max_wait_ms=MAX_PASSWORD_WAIT_MS)
+        self._verified: dict[bytes, ScramCredential] = {}
+        """The credentials that plaintext passwords have matched, by fingerprint, oldest first."""
         self.session_ms = session_ms
 
     # -- anonymous access ---------------------------------------------------------------------------------
@@ -173,15 +175,24 @@ class Logins:
         """
         # One check at a time limits CPU use, and keeps concurrent guesses from evading a lockout.
         async with self._password_checks.turn(peer):
-            # It changes with the valid credentials, so a repetition is still wrong and need not be hashed again.
+            # It changes with the valid credentials, so a repetition has the same result and need not be hashed again.
             keys = [user.scram.stored_key for user in self._passwords(name) if user.scram]
             fingerprint = hmac.digest(self._fingerprint_key, repr((keys, password)).encode(), "sha256")
             with self.attempt(peer, name, lambda: fingerprint):
                 is_repeated = self._attempts.is_repeated(peer.remote, _truncate_name(name), fingerprint)
-                credential = None if is_repeated else await asyncio.to_thread(self.check_password, name, password)
+                credential = None if is_repeated else await self._verify(name, password, fingerprint)
                 if credential is None:
                     raise AuthenticationFailed("the user name or the password is wrong")
                 return self.by_password(peer.remote, name, credential)
+
+    async def _verify(self, name: str, password: str, fingerprint: bytes) -> ScramCredential | None:
+        """Like `check_password`, but hash a right password only once, because thousands of clients may share it."""
+        credential = self._verified.get(fingerprint) or await asyncio.to_thread(self.check_password, name, password)
+        if credential is not None:
+            self._verified[fingerprint] = credential
+            if len(self._verified) > MAX_USERS:
+                del self._verified[next(iter(self._verified))]
+        return credential
 
     def by_password(self, remote: str, name: str, matched_credential: ScramCredential | None) -> Session:
         """Create a session for a client that has proved its password against the stored `matched_credential`.

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections import deque
+import heapq
+from random import Random
 
 import pytest
 
@@ -43,19 +44,23 @@ def test_a_pause_of_an_idle_broker_causes_no_refusal() -> None:
 
 @pytest.mark.parametrize("timeout", [2, 5, 10, 30])
 def test_a_storm_ends_and_most_handshakes_are_useful(timeout: float) -> None:
-    """A login takes 0.3 s after its handshake begins. A client retries a second after a refusal or a timeout."""
-    clients, handshakes_per_second = 1000, 30
+    """A login takes 0.3 s after its handshake begins. A client retries within a second of a refusal or a timeout."""
+    clients, handshakes_per_second, random = 1000, 30, Random(1)
     policy, now, logins = BacklogPolicy(), 0.0, 0
-    attempts = deque(number / clients for number in range(clients))
+    attempts = sorted(random.uniform(0, 3) for _ in range(clients))
     while attempts and now < 2 * clients / handshakes_per_second:
-        if attempts[0] > now:
+        arrived = heapq.heappop(attempts)
+        if arrived > now:
             policy.on_empty()
-            now = attempts[0]
-        waited = now - attempts.popleft()
-        if not policy.must_refuse(now, waited, waited > timeout) and waited <= timeout:
+            now = arrived
+        waited = now - arrived
+        failed_at = arrived + timeout
+        if policy.must_refuse(now, waited, waited > timeout):
+            failed_at = min(now, failed_at)
+        elif waited <= timeout:
             now += 1 / handshakes_per_second
             if waited + 0.3 <= timeout:
                 logins += 1
                 continue
-        attempts.append(now + 1)
+        heapq.heappush(attempts, failed_at + random.uniform(0.5, 1))
     assert logins == clients

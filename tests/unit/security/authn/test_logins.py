@@ -317,3 +317,18 @@ async def test_the_password_of_a_client_that_has_left_is_not_hashed() -> None:
     outcomes = await asyncio.gather(*logins, return_exceptions=True)
     assert [type(outcome) for outcome in outcomes] == [Session, BrokerBusy, Session]
     assert cluster.reported == [("ok", "anna")] * 2
+
+
+async def test_a_right_password_is_hashed_once_and_only_while_it_is_valid(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, hashed = Cluster(), []
+    logins, check = cluster.logins, cluster.logins.check_password
+    monkeypatch.setattr(logins, "check_password", lambda *given: hashed.append(given) or check(*given))
+    for _ in range(3):
+        assert (await logins.by_plain_password(Peer(HERE), "anna", "pencil")).principal == "User:anna"
+    assert len(hashed) == 1
+    for name, password in (("anna", "pen"), ("bob", "pencil")):
+        with pytest.raises(AuthenticationFailed):
+            await logins.by_plain_password(Peer(HERE), name, password)
+    cluster.change(users={"anna": User("anna", make_credential("crayon", b"salt" * 4, 4096), changed_index=8)})
+    with pytest.raises(AuthenticationFailed):
+        await logins.by_plain_password(Peer(HERE), "anna", "pencil")
