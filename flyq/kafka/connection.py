@@ -304,7 +304,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
                 self._admit()
             except QuotaExceeded as error:
                 exchange.call, result = None, error
-        code = 0
+        code = 0 if exchange.call is None else exchange.call.error_code
         if isinstance(result, Exception):
             code = result.code if isinstance(result, FlyqError) else FlyqError.code
             if (body := self._error_response(exchange, result)) is None:

@@ -98,11 +98,12 @@ class Call:
         rate_quotas: The rate quotas that determine the throttle time of this API. Empty if no quotas are configured.
         payload_released: If set, the request's buffer stays in use after the response, until this future completes.
         exceeds_read_quota: The request is a fetch that must get an empty response.
+        error_code: For the metrics, the FlyQ code of an error that the handler reports in its response, or 0.
     """
 
     __slots__ = (
-        "broker", "exceeds_read_quota", "flexible", "payload_released", "peer", "rate_quotas", "session", "stages",
-        "version",
+        "broker", "error_code", "exceeds_read_quota", "flexible", "payload_released", "peer", "rate_quotas", "session",
+        "stages", "version",
     )  # fmt: skip
 
     def __init__(self, session: Session, version: int, flexible: bool, stages: StageTimer | None = None) -> None:
@@ -115,6 +116,7 @@ class Call:
         self.rate_quotas: Sequence[str] = ()
         self.payload_released: asyncio.Future[object] | None = None
         self.exceeds_read_quota = False
+        self.error_code = 0
 
     def execute(self, message: Message, payload: memoryview = _NO_PAYLOAD) -> ServiceResult[Any]:
         """Call the broker service that handles `message`, without checking its fields' sizes and ranges."""

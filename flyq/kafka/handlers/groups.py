@@ -27,6 +27,7 @@ from flyq.model.errors import (
     FlyqError,
     InvalidConfig,
     InvalidRequest,
+    MemberIdRequired,
     NotAuthorized,
     NotAvailable,
     NotReady,
@@ -105,6 +106,8 @@ async def join_group(call: Call, request: t.JoinGroupRequest) -> t.JoinGroupResp
     try:
         joined = await run_service(call, message, k.JoinGroupResponse)
     except FlyqError as error:
+        if not isinstance(error, MemberIdRequired):  # the first step of every join
+            call.error_code = error.code
         member_id = text(error.details.get("member", message.member))
         return t.JoinGroupResponse(error_code=kafka_code(error, _JOIN_ERRORS), member_id=member_id)
     return t.JoinGroupResponse(

@@ -17,7 +17,7 @@ from flyq.kafka.errors import Code
 from flyq.kafka.tables import group_admin as a
 from flyq.kafka.tables import group_offsets as o
 from flyq.kafka.tables import groups as g
-from flyq.model.errors import GroupHasMembers, InvalidConfig, InvalidRequest
+from flyq.model.errors import GroupHasMembers, InvalidConfig, InvalidRequest, InvalidSessionTimeout
 from flyq.model.feature_levels import UNUSED_GROUPS_LEVEL
 from tests.support.cluster import TIMEOUT
 from tests.support.kafka import RawClient, kafka_broker, raw_client
@@ -282,3 +282,10 @@ async def test_a_heartbeat_succeeds_or_fails_in_every_version(raw: RawClient) ->
         assert (await raw.call(g.HeartbeatRequest("", 1, member), version)).error_code == Code.INVALID_GROUP_ID
         unknown_instance = await raw.call(g.HeartbeatRequest("g", 1, member, "i"), version)
         assert unknown_instance.error_code == (Code.UNKNOWN_MEMBER_ID if version >= 3 else 0)
+
+
+async def test_only_a_refused_join_counts_as_an_error(broker: Broker, raw: RawClient) -> None:
+    assert (await raw.call(replace(JOIN, session_timeout_ms=1))).error_code == Code.INVALID_SESSION_TIMEOUT
+    assert (await raw.call(JOIN)).error_code == Code.MEMBER_ID_REQUIRED
+    counts = dict(broker.core.metrics.read("flyq_requests_total").samples)
+    assert (counts["join_group", "0"], counts["join_group", str(InvalidSessionTimeout.code)]) == (1, 1)
