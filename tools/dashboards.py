@@ -8,6 +8,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 NUMBER, SECONDS, BYTES, RATE, BYTES_RATE, SHARE = "short", "s", "bytes", "cps", "Bps", "percentunit"
+BROKER = "cluster, instance"
+"""The labels that identify a broker. Pods of different clusters can have the same name."""
 
 
 class Panel(NamedTuple):
@@ -56,55 +58,96 @@ def rate(name: str, by: str, more: str = "") -> str:
     return f"sum by ({by}) (rate({name}{{@{more}}}[$__rate_interval]))"
 
 
+def of_clusters(name: str) -> str:
+    """The sum over the selected clusters of a value that every broker reports for its whole cluster."""
+    return f"sum({worst('cluster', name)})"
+
+
+def of_brokers(expression: str) -> str:
+    """Leave out other programs, which export the `process_*` metrics too."""
+    return f"{expression} and on (cluster, instance) flyq_build_info{{@}}"
+
+
+def per_partition(name: str) -> str:
+    """One value for each partition, which several replicas or the exporter may report."""
+    return f'max by (cluster, topic, partition) ({name}{{@,partition!=""}})'
+
+
+GROUP_LAG = (
+    'max by (cluster, group, topic, partition) (flyq_consumer_group_lag{@,partition!=""})'
+    ' or sum by (cluster, group, topic) (flyq_consumer_group_lag{@,partition=""})'
+)
+"""Two targets can report one partition. With `metrics_per = "topic"`, each broker reports its share of a topic."""
+RETAINED_OFFSETS = (
+    f"sum by (cluster, topic) ({per_partition('flyq_partition_high_watermark')}"
+    f" - {per_partition('flyq_partition_log_start_offset')})"
+    f" or {total('cluster, topic', 'flyq_topic_retained_offsets')}"
+)
+"""The exporter and brokers before 0.7.0 report only the partitions' offsets."""
+CONFIGURED_BROKERS = (
+    f"({worst('cluster', 'flyq_cluster_brokers_configured')}"
+    " or max by (cluster) (last_over_time(flyq_cluster_brokers_configured{@}[1d])))"
+)
+"""A cluster that has lost every broker is remembered for a day, as in the alert FlyqClusterDown."""
+LIVE_BROKERS = (
+    '(min by (cluster) (flyq_cluster_brokers{@} or max by (cluster) (flyq_connections{@,kind="broker"}) + 1)'
+    f" or 0 * {CONFIGURED_BROKERS})"
+)
+"""Without a quorum, lost brokers stay live in the metadata, so the connections are counted too."""
+
 CLUSTER = Dashboard(
     "cluster",
     "FlyQ: cluster",
     {},
     (
-        stat("Brokers", "min(flyq_cluster_brokers{@})", "Lowest live broker count reported by any broker", None),
+        stat("Brokers", f"sum{LIVE_BROKERS}", "Live brokers", None),
         stat(
             "Brokers missing",
-            "max(flyq_cluster_brokers_configured{@}) - min(flyq_cluster_brokers{@})",
+            f"sum({CONFIGURED_BROKERS} - {LIVE_BROKERS})",
             "Configured brokers that are not live",
         ),
         stat(
             "Leaderless partitions",
-            "sum(max by (cluster) (flyq_partitions_leaderless{@}))",
+            of_clusters("flyq_partitions_leaderless"),
             "Partitions that cannot be read or written",
         ),
         stat(
             "Under min ISR",
-            "sum(max by (cluster) (flyq_partitions_under_min_isr{@}))",
+            of_clusters("flyq_partitions_under_min_isr"),
             "Partitions with fewer replicas in sync than min.insync.replicas",
         ),
         stat(
             "Under-replicated",
-            "sum(max by (cluster) (flyq_partitions_under_replicated{@}))",
+            of_clusters("flyq_partitions_under_replicated"),
             "Partitions with an out-of-sync replica",
         ),
         stat(
             "Data loss",
-            "sum(max by (cluster) (flyq_partitions_data_loss{@}))",
+            of_clusters("flyq_partitions_data_loss"),
             "Partitions that may have lost acknowledged records",
         ),
         stat(
             "Brokers impaired",
-            "sum(max by (cluster) (flyq_cluster_brokers_impaired{@}))",
+            of_clusters("flyq_cluster_brokers_impaired"),
             "Brokers with a full or stalled disk",
         ),
-        stat("Health problems", "count(flyq_health_problems{@} > 0) or vector(0)", "See the table below"),
+        stat(
+            "Health problems",
+            "count(flyq_health_problems{@} > 0) or 0 * count(flyq_raft_voters{@})",
+            "See the table below",
+        ),
         Panel("Records written", {"{{cluster}}": rate("flyq_topic_received_records_total", "cluster")}, RATE),
         Panel(
             "Bytes",
             {
-                "written": rate("flyq_topic_received_bytes_total", "cluster"),
-                "read": rate("flyq_topic_sent_bytes_total", "cluster"),
+                "{{cluster}} written": rate("flyq_topic_received_bytes_total", "cluster"),
+                "{{cluster}} read": rate("flyq_topic_sent_bytes_total", "cluster"),
             },
             BYTES_RATE,
         ),
         Panel(
             "Produce latency",
-            {"{{instance}}": p99("flyq_request_duration_seconds", "instance", ',api="produce",stage="total"')},
+            {"{{instance}}": p99("flyq_request_duration_seconds", BROKER, ',api="produce",stage="total"')},
             SECONDS,
             text="99th percentile",
             bad=0.1,
@@ -117,7 +160,7 @@ CLUSTER = Dashboard(
                 "{{api}} {{error}} (partial)": rate("flyq_request_item_errors_total", "api, error"),
             },
             RATE,
-            text="By error code; see docs/reference/protocol.md",
+            text="By error code; see docs/reference/protocol.md. Rebalances and leader changes cause some",
         ),
         Panel(
             "Consumer time lag",
@@ -128,15 +171,19 @@ CLUSTER = Dashboard(
         ),
         Panel(
             "Reassignments",
-            {"running": "max(flyq_partitions_reassigning{@})", "stuck": "sum(flyq_reassignments_stuck{@})"},
+            {"running": of_clusters("flyq_partitions_reassigning"), "stuck": "sum(flyq_reassignments_stuck{@})"},
         ),
         Panel("Left to copy", {"{{instance}}": "flyq_reassignment_remaining_bytes{@}"}, BYTES, text="By leader"),
         table(
             "Health problems by broker",
-            "max by (instance, code) (flyq_health_problems{@}) > 0",
+            "max by (cluster, instance, code) (flyq_health_problems{@}) > 0",
             "docs/runbook.md has an entry for each code",
         ),
-        table("Unhealthy partitions", worst("topic, partition, kind", "flyq_partition_problem"), "From flyq exporter"),
+        table(
+            "Unhealthy partitions",
+            worst("cluster, topic, partition, kind", "flyq_partition_problem"),
+            "From flyq exporter",
+        ),
         Panel(
             "Replicas",
             {
@@ -147,7 +194,7 @@ CLUSTER = Dashboard(
         Panel(
             "Transactions",
             {
-                "committed": rate("flyq_transaction_commits_total", "cluster"),
+                "{{cluster}} committed": rate("flyq_transaction_commits_total", "cluster"),
                 "aborted: {{cause}}": rate("flyq_transaction_aborts_total", "cause"),
             },
             RATE,
@@ -164,9 +211,9 @@ CLUSTER = Dashboard(
         Panel(
             "Transactional ids",
             {
-                "all": "max(flyq_transactional_ids{@})",
-                "open": "max(flyq_transactions_open{@})",
-                "awaiting markers": "max(flyq_transactions_awaiting_markers{@})",
+                "all": of_clusters("flyq_transactional_ids"),
+                "open": of_clusters("flyq_transactions_open"),
+                "awaiting markers": of_clusters("flyq_transactions_awaiting_markers"),
             },
         ),
     ),
@@ -180,15 +227,7 @@ TOPICS = Dashboard(
         Panel("Records written", {"{{topic}}": rate("flyq_topic_received_records_total", "topic")}, RATE),
         Panel("Bytes written", {"{{topic}}": rate("flyq_topic_received_bytes_total", "topic")}, BYTES_RATE),
         Panel("Bytes read", {"{{topic}}": rate("flyq_topic_sent_bytes_total", "topic")}, BYTES_RATE),
-        Panel(
-            "Offsets in the log",
-            {
-                "{{topic}}": (
-                    "sum by (topic) (max by (topic, partition) (flyq_partition_high_watermark{@})"
-                    " - max by (topic, partition) (flyq_partition_log_start_offset{@}))"
-                )
-            },
-        ),
+        Panel("Offsets in the log", {"{{topic}}": f"sum by (topic) ({RETAINED_OFFSETS})"}),
         Panel(
             "Size",
             {"{{topic}}": total("topic", "flyq_partition_log_size_bytes")},
@@ -198,17 +237,17 @@ TOPICS = Dashboard(
         Panel("Segments", {"{{topic}}": total("topic", "flyq_partition_segments")}, text="Total across all brokers"),
         Panel(
             "Leaders",
-            {"{{instance}}": total("instance", "flyq_partition_is_leader")},
+            {"{{instance}}": total(BROKER, "flyq_partition_is_leader")},
             text="Leaders per broker",
         ),
         Panel(
             "Follower lag",
-            {"{{topic}} on {{follower}}": worst("topic, follower", "flyq_follower_lag_records")},
-            text="Largest partition lag, in records",
+            {"{{topic}} {{follower}}": total("topic, follower", "flyq_follower_lag_records")},
+            text="Records that followers have yet to copy",
         ),
         Panel(
             "Follower time lag",
-            {"{{topic}} on {{follower}}": worst("topic, follower", "flyq_follower_lag_seconds")},
+            {"{{topic}} {{follower}}": worst("topic, follower", "flyq_follower_lag_seconds")},
             SECONDS,
             text="Time since the follower was last caught up",
             bad=10,
@@ -221,8 +260,8 @@ TOPICS = Dashboard(
         ),
         Panel(
             "Index density",
-            {"{{topic}} {{index}}": "avg by (topic, index) (flyq_index_density{@})"},
-            text="Entries per MiB of log",
+            {"{{topic}} {{index}}": worst("topic, index", "flyq_index_density")},
+            text="Entries per MiB of log, in the densest partition",
         ),
         Panel(
             "Compaction backlog",
@@ -239,25 +278,25 @@ BROKERS = Dashboard(
     {"instance": "flyq_build_info"},
     (
         table("Brokers", "flyq_build_info{@}", "Broker versions"),
-        Panel("Uptime", {"{{instance}}": "time() - process_start_time_seconds{@}"}, SECONDS),
+        Panel("Uptime", {"{{instance}}": of_brokers("time() - process_start_time_seconds{@}")}, SECONDS),
         Panel("Connections", {"{{instance}} {{kind}}": "flyq_connections{@}"}),
         Panel(
             "CPU",
-            {"{{instance}}": "rate(process_cpu_seconds_total{@}[$__rate_interval])"},
+            {"{{instance}}": of_brokers("rate(process_cpu_seconds_total{@}[$__rate_interval])")},
             SHARE,
             text="Fraction of one core",
         ),
         Panel(
             "Memory",
             {
-                "{{instance}}": "process_resident_memory_bytes{@}",
+                "{{instance}}": of_brokers("process_resident_memory_bytes{@}"),
                 "{{instance}} requests": "flyq_request_memory_bytes{@}",
             },
             BYTES,
         ),
         Panel(
             "Event loop lag",
-            {"{{instance}}": p99("flyq_event_loop_lag_seconds", "instance")},
+            {"{{instance}}": p99("flyq_event_loop_lag_seconds", BROKER)},
             SECONDS,
             text="99th percentile",
             bad=0.05,
@@ -270,14 +309,14 @@ BROKERS = Dashboard(
         ),
         Panel(
             "Garbage collection",
-            {"{{instance}}": rate("flyq_gc_pause_seconds_sum", "instance")},
+            {"{{instance}}": rate("flyq_gc_pause_seconds_sum", BROKER)},
             SHARE,
             text="Fraction of elapsed time",
             bad=0.01,
         ),
         Panel(
             "Open files",
-            {"{{instance}}": "process_open_fds{@} / process_max_fds{@}"},
+            {"{{instance}}": of_brokers("process_open_fds{@} / process_max_fds{@}")},
             SHARE,
             text="Fraction of the open file limit",
             bad=0.8,
@@ -285,14 +324,14 @@ BROKERS = Dashboard(
         Panel("Disk free", {"{{instance}}": "flyq_disk_free_bytes{@} / flyq_disk_total_bytes{@}"}, SHARE),
         Panel(
             "Log flush latency",
-            {"{{instance}}": p99("flyq_log_fsync_duration_seconds", "instance")},
+            {"{{instance}}": p99("flyq_log_fsync_duration_seconds", BROKER)},
             SECONDS,
             text="99th percentile",
             bad=0.25,
         ),
         Panel(
             "Metadata flush latency",
-            {"{{instance}}": p99("flyq_raft_journal_fsync_duration_seconds", "instance")},
+            {"{{instance}}": p99("flyq_raft_journal_fsync_duration_seconds", BROKER)},
             SECONDS,
             text="99th percentile",
             bad=0.1,
@@ -308,14 +347,14 @@ BROKERS = Dashboard(
         Panel(
             "Metadata lag",
             {
-                "{{peer}}": worst("peer", "flyq_raft_follower_lag_entries"),
+                "{{peer}}": worst("cluster, peer", "flyq_raft_follower_lag_entries"),
                 "{{instance}} to apply": "flyq_raft_commit_index{@} - flyq_raft_applied_index{@}",
             },
         ),
         Panel(
             "Metadata commands",
             {
-                "proposed": rate("flyq_raft_proposals_total", "cluster"),
+                "{{cluster}} proposed": rate("flyq_raft_proposals_total", "cluster"),
                 "{{instance}} waiting": "flyq_raft_proposals_pending{@}",
             },
         ),
@@ -336,31 +375,27 @@ GROUPS = Dashboard(
         ),
         Panel(
             "Lag",
-            {"{{group}}": "sum by (group) (max by (group, topic, partition) (flyq_consumer_group_lag{@}))"},
+            {"{{group}}": f"sum by (group) ({GROUP_LAG})"},
             text="Consumer lag in records",
         ),
         Panel(
             "Committed",
             {
                 "{{group}}": (
-                    "sum by (group) (max by (group, topic, partition) ("
+                    "sum by (group) (max by (cluster, group, topic, partition) ("
                     "rate(flyq_consumer_group_committed_offset{@}[$__rate_interval])))"
                 )
             },
             RATE,
             text="From flyq exporter",
         ),
-        Panel("Members", {"{{group}}": worst("group", "flyq_consumer_group_members")}),
+        Panel("Members", {"{{group}}": f"sum by (group) ({worst('cluster, group', 'flyq_consumer_group_members')})"}),
         Panel(
             "Rebalances",
             {"{{group}}": "sum by (group) (increase(flyq_consumer_group_rebalances_total{@}[$__rate_interval]))"},
         ),
-        table("State", worst("group, state", "flyq_consumer_group_state"), ""),
-        table(
-            "Partitions",
-            "topk(100, max by (group, topic, partition) (flyq_consumer_group_lag{@}))",
-            "Top 100 by lag",
-        ),
+        table("State", worst("cluster, group, state", "flyq_consumer_group_state"), ""),
+        table("Partitions", f"topk(100, {GROUP_LAG})", 'Top 100 by lag; whole topics with metrics_per = "topic"'),
     ),
 )
 

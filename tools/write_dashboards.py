@@ -30,14 +30,16 @@ def panels(dashboard: Dashboard) -> Iterable[dict[str, Any]]:
         if x + width > COLUMNS or (x and height != row):
             x, y = 0, y + row
         row = height
+        # Over a range, a number would keep showing its last value after the brokers have stopped.
+        instant = panel.kind != "timeseries"
         targets = [
             {
                 "refId": chr(ord("A") + at),
                 "datasource": SOURCE,
                 "expr": expression.replace("@", where),
                 "legendFormat": legend or "__auto",
-                "instant": panel.kind == "table",
-                "range": panel.kind != "table",
+                "instant": instant,
+                "range": not instant,
                 "format": "table" if panel.kind == "table" else "time_series",
             }
             for at, (legend, expression) in enumerate(panel.queries.items())

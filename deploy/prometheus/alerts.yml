@@ -2,17 +2,50 @@
 # Detecting lag that grows without commits requires flyq exporter, and the outbox rules need flyq outbox relay --listen.
 # Other conditions need only the brokers.
 # List topics that must always receive records in FlyqTopicSilent.
+# The durations suit a scrape interval of 15 seconds.
 groups:
   - name: flyq-cluster
     rules:
+      # Time since a broker last restarted. Warnings that a rolling restart would keep true start over at each restart.
+      # A broker that keeps restarting is left out, so that it cannot silence them.
+      - record: cluster:flyq_restart_age_seconds:min
+        expr: |
+          min by (cluster) (
+            time() - process_start_time_seconds
+            and changes(process_start_time_seconds[30m]) > 0 <= 2
+            and on (cluster, instance) flyq_build_info
+          )
+
+      - alert: FlyqClusterDown
+        # Service discovery removes the targets of deleted pods, so a cluster is also remembered for a day.
+        expr: |
+          group by (cluster) (up{job="flyq"} == 0 or last_over_time(flyq_raft_voters[1d]))
+          unless on (cluster) flyq_raft_voters
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No broker of {{ $labels.cluster }} responds"
+          description: "All brokers are down or still starting, or Prometheus cannot read their metrics."
+          runbook: docs/runbook.md#cluster-down
+
       - alert: FlyqTargetDown
         expr: up{job=~"flyq.*"} == 0
-        for: 1m
+        for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
-          description: "Prometheus has not been able to read the metrics of {{ $labels.instance }} ({{ $labels.job }}) for a minute."
+          description: "Prometheus has not been able to read the metrics of {{ $labels.instance }} ({{ $labels.job }}) for five minutes."
           runbook: docs/runbook.md#broker-unreachable
+
+      - alert: FlyqBrokerRestarts
+        expr: |
+          changes(process_start_time_seconds[30m]) > 2
+          and on (cluster, instance) last_over_time(flyq_build_info[30m])
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} restarted {{ $value }} times in 30 minutes"
+          description: "The broker keeps failing, or is being killed."
+          runbook: docs/runbook.md#broker-restarts
 
       - alert: FlyqBackupTooOld
         # Suits daily backups. The metric is absent until the first backup.
@@ -44,8 +77,12 @@ groups:
           runbook: docs/runbook.md#bootstrap-unreachable
 
       - alert: FlyqBrokersMissing
-        expr: min by (cluster) (flyq_cluster_brokers) < max by (cluster) (flyq_cluster_brokers_configured)
-        for: 1m
+        # Without a quorum, lost brokers stay live in the metadata, so the connections are counted too.
+        expr: |
+          min by (cluster) (flyq_cluster_brokers or max by (cluster) (flyq_connections{kind="broker"}) + 1)
+          < max by (cluster) (flyq_cluster_brokers_configured)
+          unless on (cluster) cluster:flyq_restart_age_seconds:min < 120
+        for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Only {{ $value }} brokers are live in {{ $labels.cluster }}"
@@ -62,7 +99,9 @@ groups:
           runbook: docs/runbook.md#disk-stalled
 
       - alert: FlyqHealthProblem
-        expr: max by (cluster, instance, code) (flyq_health_problems) > 0
+        expr: |
+          max by (cluster, instance, code) (flyq_health_problems) > 0
+          unless on (cluster) cluster:flyq_restart_age_seconds:min < 120
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -109,8 +148,10 @@ groups:
           runbook: docs/runbook.md#records-set-aside
 
       - alert: FlyqPartitionsUnderReplicated
-        expr: max by (cluster) (flyq_partitions_under_replicated) > 0
-        for: 1m
+        expr: |
+          max by (cluster) (flyq_partitions_under_replicated) > 0
+          unless on (cluster) cluster:flyq_restart_age_seconds:min < 120
+        for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.cluster }} are under-replicated"
@@ -127,7 +168,12 @@ groups:
           runbook: docs/runbook.md#reassignment-stuck
 
       - alert: FlyqCorruptBatches
-        expr: sum by (cluster, instance) (increase(flyq_corrupt_batches_total[10m])) > 0
+        # `increase` misses what a broker counted before its first scrape, so a new process's whole count is used.
+        expr: |
+          sum by (cluster, instance) (
+            increase(flyq_corrupt_batches_total[10m]) > 0
+            or flyq_corrupt_batches_total and on (cluster, instance) time() - process_start_time_seconds < 600
+          ) > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} found corrupt record batches"
@@ -135,7 +181,11 @@ groups:
           runbook: docs/runbook.md#damaged-data
 
       - alert: FlyqDamagedCopies
-        expr: sum by (cluster, instance) (increase(flyq_log_damaged_copies_total[10m])) > 0
+        expr: |
+          sum by (cluster, instance) (
+            increase(flyq_log_damaged_copies_total[10m]) > 0
+            or flyq_log_damaged_copies_total and on (cluster, instance) time() - process_start_time_seconds < 600
+          ) > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} found corrupt replicas"
@@ -152,8 +202,9 @@ groups:
           runbook: docs/runbook.md#index-stale
 
       - alert: FlyqTopicSilent
-        expr: sum by (cluster, topic) (changes(flyq_partition_high_watermark{topic=~"name-topics-here"}[10m])) == 0
-        for: 1m
+        # The two durations add up to ten minutes. A longer range would report a new topic too early.
+        expr: sum by (cluster, topic) (changes(flyq_partition_high_watermark{topic=~"name-topics-here"}[2m])) == 0
+        for: 8m
         labels: {severity: warning}
         annotations:
           summary: "Nothing was written to {{ $labels.topic }} for ten minutes"
@@ -163,7 +214,10 @@ groups:
   - name: flyq-metadata
     rules:
       - alert: FlyqMetadataLeader
-        expr: sum by (cluster) (flyq_raft_is_leader) != 1
+        # The last sample of a deleted pod outlives it, so a second controller counts only after two minutes.
+        expr: |
+          sum by (cluster) (flyq_raft_is_leader) == 0
+          or sum by (cluster) (flyq_raft_is_leader and min_over_time(flyq_raft_is_leader[2m]) == 1) > 1
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -172,7 +226,12 @@ groups:
           runbook: docs/runbook.md#no-controller
 
       - alert: FlyqMetadataLeaderChanges
-        expr: max by (cluster) (increase(flyq_raft_leader_changes_total[10m])) > 3
+        # `increase` extrapolates, and would report more changes than occurred.
+        expr: |
+          max by (cluster) (flyq_raft_leader_changes_total - min_over_time(flyq_raft_leader_changes_total[10m])) > 3
+          unless on (cluster) cluster:flyq_restart_age_seconds:min < 600
+        # A restart is recorded up to two intervals after it.
+        for: 1m
         labels: {severity: warning}
         annotations:
           summary: "The controller of {{ $labels.cluster }} changed {{ $value | humanize }} times in ten minutes"
@@ -182,7 +241,9 @@ groups:
   - name: flyq-requests
     rules:
       - alert: FlyqProduceSlow
-        expr: histogram_quantile(0.99, sum by (cluster, instance, le) (rate(flyq_request_duration_seconds_bucket{api="produce", stage="total"}[5m]))) > 0.1
+        expr: |
+          histogram_quantile(0.99, sum by (cluster, instance, le) (rate(flyq_request_duration_seconds_bucket{api="produce", stage="total"}[5m]))) > 0.1
+          unless on (cluster) cluster:flyq_restart_age_seconds:min < 120
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -191,8 +252,13 @@ groups:
           runbook: docs/runbook.md#slow-requests
 
       - alert: FlyqRequestErrors
-        expr: sum by (cluster, api) (rate(flyq_requests_total{error!="0"}[5m])) / sum by (cluster, api) (rate(flyq_requests_total[5m])) > 0.01
-        for: 5m
+        # The omitted codes are normal steps of the protocols; the runbook names them.
+        # An error stays in the range for five minutes, so errors must continue for another five.
+        expr: |
+          sum by (cluster, api) (rate(flyq_requests_total{error!~"0|18|22|23|83|88|89|110|113|180|181|202|205"}[5m]))
+          / sum by (cluster, api) (rate(flyq_requests_total[5m])) > 0.01
+          unless on (cluster) cluster:flyq_restart_age_seconds:min < 120
+        for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the {{ $labels.api }} requests to {{ $labels.cluster }} fail"
@@ -200,8 +266,11 @@ groups:
           runbook: docs/runbook.md#request-errors
 
       - alert: FlyqPartitionErrors
-        expr: sum by (cluster, api) (rate(flyq_request_item_errors_total[5m])) / sum by (cluster, api) (rate(flyq_requests_total[5m])) > 0.01
-        for: 5m
+        expr: |
+          sum by (cluster, api) (rate(flyq_request_item_errors_total{error!~"0|18|22|23|83|88|89|110|113|180|181|202|205"}[5m]))
+          / sum by (cluster, api) (rate(flyq_requests_total[5m])) > 0.01
+          unless on (cluster) cluster:flyq_restart_age_seconds:min < 120
+        for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.api }} requests to {{ $labels.cluster }} fail for some of their partitions or topics"
@@ -220,7 +289,9 @@ groups:
   - name: flyq-machines
     rules:
       - alert: FlyqFsyncSlow
-        expr: histogram_quantile(0.99, sum by (cluster, instance, le) (rate(flyq_log_fsync_duration_seconds_bucket[5m]))) > 0.25
+        expr: |
+          histogram_quantile(0.99, sum by (cluster, instance, le) (rate(flyq_log_fsync_duration_seconds_bucket[5m]))) > 0.25
+          unless on (cluster) cluster:flyq_restart_age_seconds:min < 120
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -256,7 +327,9 @@ groups:
           runbook: docs/runbook.md#certificate
 
       - alert: FlyqEventLoopLag
-        expr: histogram_quantile(0.99, sum by (cluster, instance, le) (rate(flyq_event_loop_lag_seconds_bucket[5m]))) > 0.05
+        expr: |
+          histogram_quantile(0.99, sum by (cluster, instance, le) (rate(flyq_event_loop_lag_seconds_bucket[5m]))) > 0.05
+          unless on (cluster) cluster:flyq_restart_age_seconds:min < 120
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -276,12 +349,15 @@ groups:
           runbook: docs/runbook.md#outbox
 
       - alert: FlyqOutboxWithoutRelay
-        expr: max by (cluster, outbox) (flyq_outbox_relay_active) == 0
+        # A relay that has stopped reports nothing, so an outbox is remembered for a day.
+        expr: |
+          group by (cluster, outbox) (last_over_time(flyq_outbox_relay_active[1d]))
+          unless on (cluster, outbox) flyq_outbox_relay_active == 1
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "No relay of {{ $labels.outbox }} is active"
-          description: "Nothing is published. The relays log the reason."
+          description: "Nothing is published. Start a relay, or see the running relays' logs for the reason."
           runbook: docs/runbook.md#outbox
 
   - name: flyq-transactions
@@ -333,10 +409,17 @@ groups:
           runbook: docs/runbook.md#consumer-lag
 
       - alert: FlyqGroupWithoutMembers
+        # Two targets can report one partition. With metrics_per = "topic", each broker reports its share of a topic.
         expr: |
           (
-            sum by (cluster, group) (max by (cluster, group, topic, partition) (flyq_queue_due_jobs))
-            or sum by (cluster, group) (max by (cluster, group, topic, partition) (flyq_consumer_group_lag))
+            sum by (cluster, group) (
+              max by (cluster, group, topic, partition) (flyq_queue_due_jobs{partition!=""})
+              or flyq_queue_due_jobs{partition=""}
+            )
+            or sum by (cluster, group) (
+              max by (cluster, group, topic, partition) (flyq_consumer_group_lag{partition!=""})
+              or flyq_consumer_group_lag{partition=""}
+            )
           ) > 0
           and on (cluster, group) max by (cluster, group) (flyq_consumer_group_members) == 0
         for: 10m
@@ -374,7 +457,11 @@ groups:
           runbook: docs/runbook.md#dead-letters-expiring
 
       - alert: FlyqDeadLettersRemoved
-        expr: sum by (cluster, topic) (increase(flyq_dead_letters_removed_total[1h])) > 0
+        expr: |
+          sum by (cluster, topic) (
+            increase(flyq_dead_letters_removed_total[1h]) > 0
+            or flyq_dead_letters_removed_total and on (cluster, instance) time() - process_start_time_seconds < 3600
+          ) > 0
         labels: {severity: critical}
         annotations:
           summary: "Retention removed waiting dead letters from {{ $labels.topic }}"
@@ -391,7 +478,11 @@ groups:
           runbook: docs/runbook.md#jobs-expiring
 
       - alert: FlyqJobsRemoved
-        expr: sum by (cluster, group) (increase(flyq_queue_outcomes_total{outcome="removed"}[1h])) > 0
+        expr: |
+          sum by (cluster, group) (
+            increase(flyq_queue_outcomes_total{outcome="removed"}[1h]) > 0
+            or flyq_queue_outcomes_total{outcome="removed"} and on (cluster, instance) time() - process_start_time_seconds < 3600
+          ) > 0
         labels: {severity: critical}
         annotations:
           summary: "Retention removed unfinished jobs of queue {{ $labels.group }}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import functools
 import os
 import resource
 import sys
@@ -87,9 +88,15 @@ def process_metrics() -> dict[str, float]:
         return found
     found["virtual_memory_bytes"] = int(virtual) * resource.getpagesize()
     found["resident_memory_bytes"] = int(resident) * resource.getpagesize()
-    since_boot = time.clock_gettime(time.CLOCK_BOOTTIME)
-    found["start_time_seconds"] = round(time.time() - since_boot + ticks / os.sysconf("SC_CLK_TCK"), 2)
+    found["start_time_seconds"] = _unix_time(ticks)
     return found
+
+
+@functools.cache
+def _unix_time(ticks: int) -> float:
+    """Convert clock ticks since boot. The result is cached, because alerts take any change for a restart."""
+    since_boot = time.clock_gettime(time.CLOCK_BOOTTIME)
+    return round(time.time() - since_boot + ticks / os.sysconf("SC_CLK_TCK"), 2)
 
 
 def filesystem_of(path: str) -> str:

@@ -42,7 +42,7 @@ _GROUP_PARTITION = ("group", "topic", "partition")
 SECTIONS: dict[str, tuple[Metric, ...]] = {
     "Requests": (
         Metric("flyq_requests_total", COUNTER, "Completed requests; `error` is 0 or a code in `protocol.md`", _REQUEST,
-               "error rate above 1 %"),
+               "error rate above 1 %, without the [normal codes](../runbook.md#request-errors)"),
         Metric("flyq_request_item_errors_total", COUNTER, "Per-partition and per-topic errors in responses", _REQUEST,
                "codes 51 (disk full), 56 (overloaded), 91 (too few replicas in sync)"),
         Metric("flyq_request_duration_seconds", HISTOGRAM, "Request latency, in total and by stage (sampled)",
@@ -101,7 +101,7 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
         Metric("flyq_partitions_leaderless", GAUGE, "Partitions that are unavailable for lack of a leader", (),
                "above 0 for 30 s"),
         Metric("flyq_partitions_under_replicated", GAUGE, "Partitions with fewer in-sync replicas than replicas", (),
-               "above 0 for 1 minute"),
+               "above 0 for 5 minutes"),
         Metric("flyq_partitions_under_min_isr", GAUGE, "Partitions below `min.insync.replicas`, which reject acks=all",
                (), "above 0 for 30 s"),
         Metric("flyq_last_backup_timestamp_seconds", GAUGE,
@@ -146,7 +146,7 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
         Metric("flyq_raft_follower_lag_entries", GAUGE, "Entries that a follower is behind; reported by the controller",
                ("peer",), "growing"),
         Metric("flyq_raft_leader_changes_total", COUNTER, "Controller changes seen by this broker", (),
-               "more than 3 in 10 minutes"),
+               "more than 3 in 10 minutes without restarts"),
         Metric("flyq_raft_proposals_total", COUNTER, "Commands proposed by this broker as the controller"),
         Metric("flyq_raft_proposals_pending", GAUGE, "Uncommitted commands proposed here", (), "stays above 0"),
         Metric("flyq_raft_journal_fsync_duration_seconds", HISTOGRAM, "Latency of Raft journal writes, including fsync",
@@ -170,6 +170,8 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
         Metric("flyq_partition_log_end_offset", GAUGE, "Log end offset", _PARTITION),
         Metric("flyq_partition_log_size_bytes", GAUGE, "Log size", _PARTITION),
         Metric("flyq_partition_segments", GAUGE, "Number of log segments", _PARTITION),
+        Metric("flyq_topic_retained_offsets", GAUGE,
+               "Offsets from the log start to the high watermark, in the partitions that this broker leads", _TOPIC),
     ),
     "Replication": (
         Metric("flyq_partition_is_leader", GAUGE, "1 if this broker leads the partition", _PARTITION),

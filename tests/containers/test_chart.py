@@ -13,6 +13,7 @@ from typing import Any
 
 import click
 import pytest
+import yaml
 
 from flyq.app.kubernetes.api import VOTERS_ANNOTATION
 from flyq.app.kubernetes.pod import Ports, read_pod
@@ -104,8 +105,7 @@ def test_the_pod_reads_what_the_chart_renders() -> None:
     service = objects["Service/flyq-external-3"]
     assert [port["nodePort"] for port in service["spec"]["ports"]] == [31103, 31203]
     assert service["metadata"]["annotations"] == {"a": "b3"}
-    alerts = [rule["alert"] for group in objects["PrometheusRule/flyq"]["spec"]["groups"] for rule in group["rules"]]
-    assert alerts == re.findall(r"- alert: (\w+)", (ROOT / "deploy/prometheus/alerts.yml").read_text())
+    assert objects["PrometheusRule/flyq"]["spec"] == yaml.safe_load((ROOT / "deploy/prometheus/alerts.yml").read_text())
 
 
 def test_the_jobs_run_valid_commands() -> None:

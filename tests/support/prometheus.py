@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import json
 import os
+import re
 import shutil
+import subprocess
 import urllib.error
 import urllib.parse
 import urllib.request
@@ -14,6 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+import yaml
 
 from flyq.host.ports import free_ports
 from tests.support.cluster import ProcessCluster
@@ -21,6 +25,37 @@ from tests.support.debian import fetch, require_packages, unpack
 
 ROOT = Path(__file__).parents[2]
 CONFIGURATION = ROOT / "deploy" / "prometheus"
+RULES = CONFIGURATION / "alerts.yml"
+
+
+@functools.cache
+def rules() -> list[dict[str, Any]]:
+    """Return the shipped alerts and recording rules."""
+    return [rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]]
+
+
+def write_rule_tests(directory: Path, tests: Sequence[dict[str, Any]], step: int) -> Path:
+    """Write a file for `promtool test rules`, which evaluates the shipped rules every `step` seconds.
+
+    That is slow, so rules that read none of the tests' series are left out.
+    """
+    metrics = {one["series"].partition("{")[0] for test in tests for one in test["input_series"]}
+    used = [rule for rule in rules() if metrics.intersection(re.findall(r"\w+", rule["expr"]))]
+    directory.mkdir(exist_ok=True)
+    rule_file, file = directory / "rules.yml", directory / "test.yml"
+    rule_file.write_text(json.dumps({"groups": [{"name": "flyq", "rules": used}]}))
+    file.write_text(json.dumps({"rule_files": [str(rule_file)], "evaluation_interval": f"{step}s", "tests": tests}))
+    return file
+
+
+def panels(rate_interval: str) -> dict[str, list[str]]:
+    """Return each panel's expressions by `dashboard: title`, as Grafana sends them when everything is selected."""
+    found = {}
+    for path in sorted((ROOT / "deploy" / "grafana" / "dashboards").glob("*.json")):
+        for panel in json.loads(path.read_text())["panels"]:
+            expressions = [target["expr"].replace("$__rate_interval", rate_interval) for target in panel["targets"]]
+            found[f"{path.stem}: {panel['title']}"] = [re.sub(r"\$\w+", ".*", one) for one in expressions]
+    return found
 
 
 class Programs(NamedTuple):
@@ -28,6 +63,11 @@ class Programs(NamedTuple):
 
     prometheus: str
     promtool: str
+
+    def check(self, *arguments: str | Path) -> None:
+        """Run promtool, and assert that it succeeds."""
+        done = subprocess.run([self.promtool, *arguments], capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stdout + done.stderr
 
 
 def programs(directory: Path) -> Programs:
@@ -65,14 +105,15 @@ class Prometheus:
     async def query(self, expression: str) -> list[dict[str, Any]]:
         """Run an instant query. Raises `AssertionError` if it is invalid, or `OSError` while Prometheus is starting."""
         assert self.process.returncode is None, self._log.read_text()
-        response = await asyncio.to_thread(self._get, "query?" + urllib.parse.urlencode({"query": expression}))
+        response = await asyncio.to_thread(self._post, expression)
         assert response["status"] == "success", (expression, response)
         found: list[dict[str, Any]] = response["data"]["result"]
         return found
 
-    def _get(self, path: str) -> Any:
+    def _post(self, expression: str) -> Any:
+        form = urllib.parse.urlencode({"query": expression}).encode()
         try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self._port}/api/v1/{path}", timeout=30) as response:
+            with urllib.request.urlopen(f"http://127.0.0.1:{self._port}/api/v1/query", form, timeout=30) as response:
                 return json.load(response)
         except urllib.error.HTTPError as error:
             if error.code not in (400, 422):
@@ -84,10 +125,12 @@ class Prometheus:
         remaining = list(expressions)
 
         async def has_data() -> bool:
+            numbered = (f'label_replace(count({one}), "n", "{n}", "", "")' for n, one in enumerate(remaining))
             try:
-                remaining[:] = [expression for expression in remaining if not await self.query(expression)]
+                found = {int(row["metric"]["n"]) for row in await self.query(" or ".join(numbered))}
             except OSError:
                 return False  # Prometheus is still starting.
+            remaining[:] = [expression for n, expression in enumerate(remaining) if n not in found]
             return not remaining
 
         try:

@@ -98,6 +98,7 @@ class PartitionCollector:
         logs = [Series(name, self._by_topic) for name in _LOG_METRICS]
         indexes = [Series(name, self._by_topic) for name in _INDEX_METRICS]
         unstable = Series("flyq_partition_unstable_records", self._by_topic)
+        retained = Series("flyq_topic_retained_offsets", by_topic=True)
         now_ms = self._wall_ms()
         for partition in served:
             log, labels = partition.log, _labels(partition)
@@ -122,11 +123,13 @@ class PartitionCollector:
                 max(0, state.built_ms) / 1000,
             )
             _add(logs, labels, log_values)
+            if partition.leads:
+                retained.add((partition.topic,), log.high_watermark - log.log_start_offset)
             if partition.leads and (records := log.high_watermark - log.last_stable_offset) > 0:
                 unstable.add(labels, records)
             _add(indexes, (*labels, OFFSET_INDEX), index_values)
             yield None
-        for metric in (*logs, *indexes, unstable):
+        for metric in (*logs, *indexes, unstable, retained):
             yield metric.snapshot()
 
     def _followers(self, served: Collection[Partition]) -> Iterator[Snapshot | None]:

@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
-import json
-import re
-import subprocess
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-import yaml
 
 from flyq.model.retention_notice import NOTICE_RATIO
-from tests.support.prometheus import CONFIGURATION, Programs
+from tests.support.prometheus import RULES, Programs, rules, write_rule_tests
 
 pytestmark = pytest.mark.privileged
 
-RULES = CONFIGURATION / "alerts.yml"
 STEP = 15
 """Seconds."""
 LONG_STEP = 240
@@ -63,13 +58,16 @@ OK, FAILED = 'flyq_requests_total{api="produce",error="0"}', 'flyq_requests_tota
 ITEMS = 'flyq_request_item_errors_total{api="produce",error="91"}'
 EXPIRY = 'flyq_certificate_expiry_timestamp_seconds{use="client"}'
 BACKUP = "flyq_last_backup_timestamp_seconds"
+STARTED = "process_start_time_seconds"
 CASES = [
-    Case("FlyqTargetDown", 1, {'up{job="flyq"}': (0, 0)}, {'up{job="flyq"}': (1, 0)}),
+    Case("FlyqClusterDown", 1, {'up{job="flyq"}': (0, 0)}, {"flyq_raft_voters": (3, 0)}),
+    Case("FlyqTargetDown", 5, {'up{job="flyq"}': (0, 0)}, {'up{job="flyq"}': (1, 0)}),
+    Case("FlyqBrokerRestarts", 0.75, {STARTED: (0, 15), "flyq_build_info": (1, 0)}, {STARTED: (0, 0)}),
     Case("FlyqBackupTooOld", 15, {BACKUP: (-37 * 3600, 0)}, {BACKUP: (-30 * 3600, 0)}),
     Case("FlyqBackupMissing", 36 * 60, {"flyq_cluster_topics": (1, 0)}, {BACKUP: (0, 0)}, LONG_STEP),
     Case("FlyqClusterUnreachable", 1, {"flyq_up": (0, 0)}, {"flyq_up": (1, 0)}),
     Case(
-        "FlyqBrokersMissing", 1,
+        "FlyqBrokersMissing", 5,
         {"flyq_cluster_brokers": (2, 0), "flyq_cluster_brokers_configured": (3, 0)}, {"flyq_cluster_brokers": (3, 0)},
     ),
     above_zero("FlyqBrokersImpaired", 0.5, "flyq_cluster_brokers_impaired"),
@@ -78,7 +76,7 @@ CASES = [
     above_zero("FlyqPartitionsUnderMinIsr", 0.5, "flyq_partitions_under_min_isr"),
     above_zero("FlyqDataLoss", 0.5, "flyq_partitions_data_loss"),
     above_zero("FlyqRecordsSetAside", 0.5, "flyq_log_set_aside_tails"),
-    above_zero("FlyqPartitionsUnderReplicated", 1, "flyq_partitions_under_replicated"),
+    above_zero("FlyqPartitionsUnderReplicated", 5, "flyq_partitions_under_replicated"),
     above_zero("FlyqReassignmentStuck", 10, "flyq_reassignments_stuck"),
     Case("FlyqCorruptBatches", 0.25, {"flyq_corrupt_batches_total": (0, 1)}, {"flyq_corrupt_batches_total": (7, 0)}),
     Case(
@@ -91,7 +89,7 @@ CASES = [
         {'flyq_index_staleness_seconds{index="offset"}': (599, 0)},
     ),
     Case(
-        "FlyqTopicSilent", 1,
+        "FlyqTopicSilent", 8,
         {'flyq_partition_high_watermark{topic="name-topics-here"}': (9, 0)},
         {'flyq_partition_high_watermark{topic="name-topics-here"}': (9, 1)},
     ),
@@ -101,12 +99,12 @@ CASES = [
         {'flyq_raft_is_leader{instance="a"}': (1, 0)},
     ),
     Case(
-        "FlyqMetadataLeaderChanges", 0.25,
+        "FlyqMetadataLeaderChanges", 1.5,
         {"flyq_raft_leader_changes_total": (0, 2)}, {"flyq_raft_leader_changes_total": (0, 0.05)},
     ),
     slow("FlyqProduceSlow", "flyq_request_duration_seconds", 'api="produce",stage="total",'),
-    Case("FlyqRequestErrors", 5, {OK: (0, 95), FAILED: (0, 5)}, {FAILED: (0, 0.5)}),
-    Case("FlyqPartitionErrors", 5, {OK: (0, 100), ITEMS: (0, 5)}, {ITEMS: (0, 0.5)}),
+    Case("FlyqRequestErrors", 10, {OK: (0, 95), FAILED: (0, 5)}, {FAILED: (0, 0.5)}),
+    Case("FlyqPartitionErrors", 10, {OK: (0, 100), ITEMS: (0, 5)}, {ITEMS: (0, 0.5)}),
     Case(
         "FlyqAuthFailures", 5,
         {'flyq_auth_failures_total{reason="peer"}': (0, 300)}, {'flyq_auth_failures_total{reason="peer"}': (0, 10)},
@@ -160,37 +158,20 @@ def unit_test(case: Case, series: dict[str, tuple[float, float]], fires: dict[fl
     }
 
 
-def write_test(case: Case, rules: list[dict[str, Any]], directory: Path) -> Path:
-    """promtool evaluates every rule at every step, so leave out the alerts that read none of the case's series."""
-    metrics = {series.partition("{")[0] for series in case.bad | case.good}
-    rules = [r for r in rules if r.get("alert") in (None, case.alert) or any(name in r["expr"] for name in metrics)]
+def write_test(case: Case, directory: Path) -> Path:
     tests = [
         unit_test(case, case.bad, {case.after - 0.25: False, case.after + 2: True}),
         unit_test(case, case.bad | case.good, {case.after + 10: False}),
     ]
-    directory.mkdir()
-    rule_file, file = directory / "rules.yml", directory / "test.yml"
-    rule_file.write_text(json.dumps({"groups": [{"name": "flyq", "rules": rules}]}))
-    file.write_text(
-        json.dumps({"rule_files": [str(rule_file)], "evaluation_interval": f"{case.step}s", "tests": tests})
-    )
-    return file
+    return write_rule_tests(directory, tests, case.step)
 
 
 @pytest.mark.parametrize("step", sorted({case.step for case in CASES}))
 def test_every_alert_fires_when_it_should(prometheus: Programs, tmp_path: Path, step: int) -> None:
-    assert re.findall(r"- alert: (\w+)", RULES.read_text()) == list(dict.fromkeys(case.alert for case in CASES))
-    rules = [rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]]
-    files = [write_test(case, rules, tmp_path / str(n)) for n, case in enumerate(CASES) if case.step == step]
-    done = subprocess.run([prometheus.promtool, "test", "rules", *files], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert [rule["alert"] for rule in rules() if "alert" in rule] == list(dict.fromkeys(case.alert for case in CASES))
+    files = [write_test(case, tmp_path / str(n)) for n, case in enumerate(CASES) if case.step == step]
+    prometheus.check("test", "rules", *files)
 
 
 def test_the_alert_rules_pass_validation(prometheus: Programs) -> None:
-    done = subprocess.run(
-        [prometheus.promtool, "check", "rules", "--lint=all", "--lint-fatal", str(RULES)],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
+    prometheus.check("check", "rules", "--lint=all", "--lint-fatal", RULES)

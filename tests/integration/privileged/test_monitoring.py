@@ -1,6 +1,6 @@
 """A real Prometheus scrapes three brokers and the exporter, using the configuration in deploy/.
 
-Every dashboard panel and alert has the series that it queries, before and after a broker is killed.
+Every dashboard panel and alert has the series that it queries, and their values follow what happens to the cluster.
 """
 
 from __future__ import annotations
@@ -9,37 +9,50 @@ import asyncio
 import json
 import re
 import subprocess
-import sys
+import time
 from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, closing
 from pathlib import Path
 
 import pytest
 import pytest_asyncio
+from confluent_kafka import Consumer
 
 from flyq.client.api import Client
 from flyq.host.ports import free_ports
-from flyq.model.errors import FlyqError
+from flyq.model.errors import FlyqError, OutcomeUnknown, RebalanceInProgress, UnknownMember, error_table
 from flyq.model.ids import TopicPartition
 from flyq.model.security import CLUSTER, Acl, Operation, ResourceKind
-from tests.compat.versions import CURRENT
 from tests.integration.security.conftest import Secure
 from tests.support.cluster import Node, ProcessCluster
 from tests.support.commands import environment
 from tests.support.outbox import open_outbox
-from tests.support.prometheus import CONFIGURATION, ROOT, Programs, Prometheus
+from tests.support.prometheus import CONFIGURATION, RULES, Programs, Prometheus, panels, rules
+from tests.support.warm_process import WarmProcess
 
 pytestmark = pytest.mark.privileged
 
-ALERTS = (CONFIGURATION / "alerts.yml").read_text().replace("name-topics-here", "orders")
+ALERTS = RULES.read_text()
+CONDITIONS = {
+    rule["alert"].removeprefix("Flyq"): rule["expr"].replace("name-topics-here", "orders")
+    for rule in rules()
+    if "alert" in rule
+}
+PANELS = panels("10s")
+RESTART_AGE = "cluster:flyq_restart_age_seconds:min"
 ONLY_IN_TROUBLE = ("flyq_health_problems", "flyq_partition_problem")
 """Series that are there while something is wrong: the first once there is no majority, the second without a broker."""
+ONLY_AFTER_A_BACKUP = "flyq_last_backup_timestamp_seconds"
 AT_WORK = ("RequestErrors", "PartitionErrors", "GroupWithoutMembers", "DeadLetters")
-"""Alerts whose condition `work` and `prepare` make true; then those that a killed broker adds, and the next one."""
-WITHOUT_A_BROKER = (
-    "TargetDown", "BrokersMissing", "PartitionsUnderReplicated", "PartitionsLeaderless", "PartitionsUnderMinIsr",
-)  # fmt: skip
-WITHOUT_A_MAJORITY = ("MetadataLeader", "HealthProblem")
+"""Alerts whose condition `work` and `prepare` make true."""
+WITH_BROKERS = {
+    2: ("TargetDown", "BrokersMissing", "PartitionsUnderReplicated", "PartitionsLeaderless", "PartitionsUnderMinIsr"),
+    1: ("MetadataLeader", "HealthProblem"),
+    0: ("ClusterDown", "ClusterUnreachable"),
+}
+"""Alerts whose condition becomes true when so many brokers are left."""
+BY_TOPIC = 'partition=""'
+"""Selects the series of `metrics_per = "topic"`."""
 OF_KAFKA = (
     'sum(rate(kafka_topic_partition_current_offset{instance="@", topic=~".+"}[1m])) by (topic)',
     'sum(kafka_consumergroup_lag{instance="@",topic=~".+"}) by (consumergroup, topic) ',
@@ -52,26 +65,9 @@ SUFFIX_COMPLAINT = r'kafka_consumergroup_\w+_sum non-histogram and non-summary m
 """The names are kafka_exporter's."""
 
 
-def panels() -> dict[str, str]:
-    """Expression of every panel, as Grafana sends it, to where it stands."""
-    found = {}
-    for path in sorted((ROOT / "deploy" / "grafana" / "dashboards").glob("*.json")):
-        for panel in json.loads(path.read_text())["panels"]:
-            for target in panel["targets"]:
-                expression = target["expr"].replace("$__rate_interval", "10s")
-                found[re.sub(r"\$\w+", ".*", expression)] = f"{path.name}: {panel['title']}"
-    return found
-
-
-def alerts() -> dict[str, str]:
-    """Name to expression."""
-    blocks = re.findall(r"- alert: (\w+)\n +expr: (?:\|\n)?(.+?)\n +(?:for|labels):", ALERTS, re.DOTALL)
-    return dict(blocks)
-
-
 def selectors(expressions: Iterable[str]) -> list[str]:
     """The series that they read."""
-    series = re.compile(r"\b(?:flyq_\w+|kafka_\w+|up\b)(?:\{[^}]*\})?")
+    series = re.compile(r"(?<!:)\b(?:flyq_\w+|kafka_\w+|up\b)(?:\{[^}]*\})?")
     return sorted({one for text in expressions for one in series.findall(text)})
 
 
@@ -81,30 +77,21 @@ def split(expressions: Iterable[str], names: Iterable[str]) -> tuple[list[str], 
     return reading, [one for one in expressions if one not in reading]
 
 
+SELECTORS_BY_TOPIC, SELECTORS = split(selectors(CONDITIONS.values()), [BY_TOPIC])
+QUERIES = [*(expression for queries in PANELS.values() for expression in queries), *SELECTORS]
+
+
 @asynccontextmanager
-async def exporter(cluster: ProcessCluster) -> AsyncIterator[int]:
-    """Its port."""
-    [port] = free_ports(1)
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "flyq", "exporter", "-b", cluster.bootstrap, "--listen", f"127.0.0.1:{port}",
-        "--interval", "1s", env=environment(), stderr=asyncio.subprocess.PIPE,
-    )  # fmt: skip
+async def running(cluster: ProcessCluster, port: int, *command: str) -> AsyncIterator[None]:
+    """Run a `flyq` command that serves metrics at `port`."""
+    arguments = "flyq", *command, "-b", cluster.bootstrap, "--listen", f"127.0.0.1:{port}"
+    process = WarmProcess(arguments, environment(), cluster.directory / f"{command[0]}.log")
     try:
-        assert process.stderr is not None
-        assert b"ready at" in await asyncio.wait_for(process.stderr.readline(), 60)
-        yield port
+        yield
     finally:
-        process.kill()
-        await process.communicate()
-
-
-@asynccontextmanager
-async def relay(cluster: ProcessCluster, directory: Path) -> AsyncIterator[int]:
-    """Run an outbox relay, and yield its port."""
-    [port], url = free_ports(1), open_outbox(f"sqlite:///{directory}/db").url
-    options = "-b", cluster.bootstrap, "--listen", f"127.0.0.1:{port}", "--database-url", url
-    async with CURRENT.spawn("flyq", "outbox", "relay", *options):
-        yield port
+        if process.returncode is None:
+            process.kill()
+        await process.wait()
 
 
 def configured(cluster: ProcessCluster, exporter_port: int, relay_port: int, directory: Path) -> Path:
@@ -121,7 +108,7 @@ def configured(cluster: ProcessCluster, exporter_port: int, relay_port: int, dir
 
 
 async def prepare(client: Client) -> None:
-    """Topics of all kinds, an empty group, a dead letter and a queue."""
+    """Topics of all kinds, empty groups, a dead letter and a queue."""
     configs = {"index.secondary": "key", "cleanup.policy": "compact"}
     await client.admin.create_topics(
         {
@@ -129,12 +116,19 @@ async def prepare(client: Client) -> None:
             "orders.dlq": {},
             "alone": {"num_partitions": 3, "replication_factor": 1},
             "strict": {"configs": {"min.insync.replicas": 3}},
+            "invoices": {"num_partitions": 6, "replication_factor": 2},
         }
     )
     await client.admin.reset_group_offsets("audit", {TopicPartition("orders", 0): 0})
     async with client.producer() as producer, client.worker("orders.dlq", group_id="triage") as worker:
         await producer.send_and_wait("orders.dlq", b"v", headers={"flyq-topic": b"orders"})
         await anext(aiter(worker))
+        for number in range(600):
+            await producer.send("invoices", b"v", partition=number % 6)
+    # No broker holds or leads all of these partitions.
+    invoices = [TopicPartition("invoices", partition) for partition in range(6)]
+    await client.admin.delete_records(dict.fromkeys(invoices, 5))
+    await client.admin.reset_group_offsets("billing", dict.fromkeys(invoices, 10))
 
 
 async def work(client: Client) -> None:
@@ -147,10 +141,67 @@ async def work(client: Client) -> None:
             try:
                 await producer.send_many("orders", [(b"%d" % key, b'{"user": 1}') for key in range(100)])
                 await consumer.getmany(timeout_ms=100)
-                await client.admin.create_topics({"orders": {}}, raise_errors=False)
+                await client.admin.create_topics({"too-wide": {"replication_factor": 9}}, raise_errors=False)
                 await client.admin.alter_cluster_configs({"no.such.key": 1})
             except FlyqError:
                 await asyncio.sleep(0.05)
+
+
+def replace_kafka_consumers(bootstrap: str, topic: str, protocol: str) -> None:
+    """A second member joins a group, and the first leaves once both have partitions."""
+    settings = {"bootstrap.servers": bootstrap, "group.id": protocol, "group.protocol": protocol, "log_level": 0}
+    if protocol == "classic":
+        settings["heartbeat.interval.ms"] = 100
+    deadline = time.monotonic() + 60
+    with ExitStack() as stack:
+        members = []
+        for _ in range(2):
+            members.append(stack.enter_context(closing(Consumer(settings))))
+            members[-1].subscribe([topic])
+            while not all(member.assignment() for member in members):
+                assert time.monotonic() < deadline, f"the group {protocol} did not settle"
+                for member in members:
+                    member.consume(1000, 0.05)
+
+
+async def replace_consumers(client: Client, topic: str) -> None:
+    async with client.consumer(topic, group_id="native") as old, client.consumer(topic, group_id="native") as new:
+        await asyncio.gather(old.getmany(timeout_ms=100), new.getmany(timeout_ms=100))
+
+
+async def deploy_consumers(cluster: ProcessCluster, topic: str) -> None:
+    """Start and stop overlapping consumers: FlyQ's, and librdkafka's with both of Kafka's group protocols."""
+    await asyncio.gather(
+        replace_consumers(await cluster.client(), topic),
+        *(
+            asyncio.to_thread(replace_kafka_consumers, cluster.kafka_bootstrap, topic, protocol)
+            for protocol in ("classic", "consumer")
+        ),
+    )
+
+
+async def keep_deploying(cluster: ProcessCluster, seconds: float) -> None:
+    """Every ten seconds, write to `orders` and deploy its consumers."""
+    deadline = time.monotonic() + seconds
+    client = await cluster.client()
+
+    async def consume() -> None:
+        async with client.consumer("orders", group_id="native") as consumer:
+            while time.monotonic() < deadline:
+                await consumer.getmany(timeout_ms=1000)
+
+    async with client.producer() as producer, asyncio.TaskGroup() as tasks:
+        tasks.create_task(consume())
+        while time.monotonic() < deadline:
+            await producer.send_many("orders", [(b"%d" % key, b"v") for key in range(20)])
+            await asyncio.gather(deploy_consumers(cluster, "orders"), asyncio.sleep(10))
+
+
+def discover(directory: Path, nodes: Iterable[Node]) -> None:
+    """Make these brokers the only targets, as Kubernetes does with the pods that exist."""
+    new = directory / "targets.new"
+    new.write_text(json.dumps([{"targets": [node.address for node in nodes], "labels": {"cluster": "flyq"}}]))
+    new.replace(directory / "targets.json")
 
 
 async def connect_unauthenticated(node: Node) -> None:
@@ -193,7 +244,8 @@ async def secured(
         text = (CONFIGURATION / "prometheus.yml").read_text().replace("15s", "1s")
         text = re.sub("# (scheme|tls_config|authorization):", r"\1:", text)
         address = f"127.0.0.1:{secure.port}"
-        (directory / "prometheus.yml").write_text(text.replace("localhost:7171", address))
+        text = re.sub(r"targets: .+", "targets: []", text).replace("targets: []", f'targets: ["{address}"]', 1)
+        (directory / "prometheus.yml").write_text(text)
         (directory / "alerts.yml").write_text(ALERTS)
         async with Prometheus(prometheus.prometheus, directory / "prometheus.yml", directory / "data") as server:
             yield server, address
@@ -202,43 +254,127 @@ async def secured(
 
 
 def test_the_configuration_passes_validation(prometheus: Programs) -> None:
-    command = [prometheus.promtool, "check", "config", "--lint=all", "--lint-fatal", CONFIGURATION / "prometheus.yml"]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    prometheus.check("check", "config", "--lint=all", "--lint-fatal", CONFIGURATION / "prometheus.yml")
+
+
+async def check_series(server: Prometheus, cluster: ProcessCluster, exporter_port: int) -> None:
+    """While clients work, every panel and alert has the series that it reads."""
+    working = asyncio.create_task(work(await cluster.client()))
+    try:
+        wanted = [expression.replace("@", f"127.0.0.1:{exporter_port}") for expression in OF_KAFKA]
+        wanted += [CONDITIONS[name] for name in AT_WORK]
+        await server.until(cluster, [*wanted, *split(QUERIES, [*ONLY_IN_TROUBLE, ONLY_AFTER_A_BACKUP])[1]])
+    finally:
+        working.cancel()
+        await asyncio.gather(working, return_exceptions=True)
+
+
+async def check_values(server: Prometheus, cluster: ProcessCluster, rows: int) -> None:
+    """The panels and alerts show what `prepare` left in `invoices`. The table of lag has so many `rows` for it."""
+
+    def of_invoices(title: str) -> str:
+        [expression] = PANELS[title]
+        return expression.replace('topic=~".*"', 'topic="invoices"').replace('group=~".*"', 'group="billing"')
+
+    values = {
+        of_invoices("groups: Lag"): 540,
+        f"count(({of_invoices('groups: Partitions')}) == {540 // rows})": rows,
+        of_invoices("topics: Offsets in the log"): 570,
+        f"sum({of_invoices('topics: Leaders')})": 6,
+        of_invoices("cluster: Brokers"): 3,
+        of_invoices("cluster: Brokers missing"): 0,
+        f"count({of_invoices('brokers: Uptime')})": 3,
+        CONDITIONS["GroupWithoutMembers"].replace("{partition", '{group="billing",partition'): 540,
+    }
+    await server.until(cluster, [f"({expression}) == {value}" for expression, value in values.items()])
+
+
+async def check_deploy(server: Prometheus, cluster: ProcessCluster) -> None:
+    """Consumers replace each other. Their rebalances cause error codes, but none that the alerts count."""
+    await deploy_consumers(cluster, "orders")
+    await server.until(cluster, [f'flyq_requests_total{{error="{RebalanceInProgress.code}"}}'])
+    [counted] = [one for one in selectors([CONDITIONS["RequestErrors"]]) if "error" in one]
+    rows = await server.query(counted)
+    found = {error_table().get(int(row["metric"]["error"])) for row in rows}
+    # On a busy machine, brokers can be fenced and sessions can expire.
+    assert {error for error in found if not error.retriable} <= {OutcomeUnknown, UnknownMember}, rows
+
+
+async def check_outage(server: Prometheus, cluster: ProcessCluster) -> None:
+    """The brokers are killed one by one."""
+    [live], [missing] = PANELS["cluster: Brokers"], PANELS["cluster: Brokers missing"]
+    # On a busy machine, a scrape can exceed its second or a replica can lag, until the next scrape.
+    await server.until_empty(cluster, [CONDITIONS[name] for names in WITH_BROKERS.values() for name in names])
+    first = await cluster.leader("orders")
+    for node, left in zip([first, *cluster.others(first)], (2, 1, 0), strict=True):
+        await node.kill()
+        wanted = [CONDITIONS[name] for name in WITH_BROKERS[left]]
+        wanted += [f"{live} == {left}", f"{missing} == {3 - left}"]
+        if left:
+            wanted += split(QUERIES, [ONLY_IN_TROUBLE[left - 1]])[0]
+        await server.until(cluster, wanted)
 
 
 @pytest.mark.asyncio(loop_scope="module")
-async def test_every_panel_and_alert_has_its_series(prometheus: Programs, tmp_path: Path) -> None:
+async def test_panels_and_alerts_follow_a_cluster(prometheus: Programs, tmp_path: Path) -> None:
+    cluster = ProcessCluster(tmp_path / "cluster", shim=False, kafka=True)
+    exporter_port, relay_port = free_ports(2)
+    config = configured(cluster, exporter_port, relay_port, tmp_path)
+    database = str(open_outbox(f"sqlite:///{tmp_path}/db").url)
+    # Prometheus starts first, because it waits five seconds before it looks for targets.
     async with (
-        ProcessCluster(tmp_path / "cluster") as cluster,
-        exporter(cluster) as port,
-        relay(cluster, tmp_path) as relay_port,
+        Prometheus(prometheus.prometheus, config, tmp_path / "data") as server,
+        cluster,
+        running(cluster, relay_port, "outbox", "relay", "--database-url", database),
+        running(cluster, exporter_port, "exporter", "--interval", "1s"),
     ):
-        client = await cluster.client()
-        await prepare(client)
-        working = asyncio.create_task(work(client))
+        await prepare(await cluster.client())
+        await check_deploy(server, cluster)
         for node in cluster.nodes.values():
             await connect_unauthenticated(node)
-        config = configured(cluster, port, relay_port, tmp_path)
-        async with Prometheus(prometheus.prometheus, config, tmp_path / "data") as server:
-            # Until every target has data, a pass over all expressions would only use up the time limit.
-            await server.until(cluster, ["sum(max_over_time(up[5m])) == 5", "flyq_dead_letters_waiting"])
-            wanted = [*panels(), *selectors(alerts().values())]
-            wanted += [expression.replace("@", f"127.0.0.1:{port}") for expression in OF_KAFKA]
-            expressions = {name.removeprefix("Flyq"): expression for name, expression in alerts().items()}
-            await server.until(cluster, [*(expressions[name] for name in AT_WORK), *split(wanted, ONLY_IN_TROUBLE)[1]])
-            await check_pages(cluster, port, prometheus.promtool)
-            # On a busy machine, a scrape can exceed its second or a replica can lag, until the next scrape.
-            await server.until_empty(cluster, [expressions[name] for name in (*WITHOUT_A_BROKER, *WITHOUT_A_MAJORITY)])
+        await check_series(server, cluster, exporter_port)
+        await check_pages(cluster, exporter_port, prometheus.promtool)
+        await check_values(server, cluster, rows=6)
+        assert not await server.query(RESTART_AGE)
+        await check_outage(server, cluster)
 
-            victim = await cluster.leader("orders")
-            await victim.kill()
-            later, now = split(wanted, ONLY_IN_TROUBLE[:1])
-            await server.until(cluster, [*(expressions[name] for name in WITHOUT_A_BROKER), *now])
-            working.cancel()  # while there is a majority: without one its group cannot be left
-            await asyncio.gather(working, return_exceptions=True)
-            await cluster.others(victim)[0].kill()
-            await server.until(cluster, [*(expressions[name] for name in WITHOUT_A_MAJORITY), *later])
+        cluster.settings["FLYQ_TELEMETRY__METRICS_PER"] = "topic"
+        await cluster.start()
+        await check_values(server, cluster, rows=1)
+        await server.until(cluster, [RESTART_AGE, *SELECTORS_BY_TOPIC])
+
+
+@pytest.mark.before_release
+@pytest.mark.asyncio(loop_scope="module")
+async def test_only_an_outage_fires_an_alert(prometheus: Programs, tmp_path: Path) -> None:
+    """The shipped durations pass in real time: brokers restart and consumers are deployed for over ten minutes."""
+    cluster = ProcessCluster(tmp_path / "cluster", shim=False, kafka=True)
+    job = {"job_name": "flyq", "file_sd_configs": [{"files": [str(tmp_path / "targets.json")]}]}
+    intervals = {"scrape_interval": "15s", "evaluation_interval": "15s"}
+    config = {"global": intervals, "rule_files": [str(RULES)], "scrape_configs": [job]}
+    (tmp_path / "prometheus.yml").write_text(json.dumps(config))
+    discover(tmp_path, cluster.nodes.values())
+    # These describe the machine, which other tests may be using.
+    others = 'alertname!~"Flyq(DiskLow|ProduceSlow|FsyncSlow|EventLoopLag)"'
+    fired = f'last_over_time(ALERTS{{alertstate="firing",{others}}}[1h])'
+    async with Prometheus(prometheus.prometheus, tmp_path / "prometheus.yml", tmp_path / "data") as server, cluster:
+        client = await cluster.client()
+        await client.admin.create_topics({"orders": {"num_partitions": 6}})
+        await server.until(cluster, ["count(flyq_raft_voters) == 3"])
+        for node in cluster.nodes.values():
+            await cluster.make_raft_leader(node)
+            assert await node.stop() == 0
+            discover(tmp_path, cluster.others(node))
+            await keep_deploying(cluster, seconds=120)
+            await node.start()
+            discover(tmp_path, cluster.nodes.values())
+            await cluster.in_sync()
+        await keep_deploying(cluster, seconds=330)
+        assert not await server.query(fired)
+
+        discover(tmp_path, [])
+        critical = 'ALERTS{alertname="FlyqClusterDown",alertstate="firing",severity="critical"}'
+        await cluster.until(lambda: server.query(critical), "the vanished cluster is a critical alert", 300)
 
 
 async def scraped(server: Prometheus, address: str) -> bool:

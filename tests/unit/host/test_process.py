@@ -57,6 +57,13 @@ def test_numbers_as_prometheus_clients_name_them() -> None:
 
 
 @linux
+def test_the_start_time_stays_when_the_clock_is_set(monkeypatch: pytest.MonkeyPatch) -> None:
+    started, later = process.process_metrics()["start_time_seconds"], time.time() + 5
+    monkeypatch.setattr(time, "time", lambda: later)
+    assert process.process_metrics()["start_time_seconds"] == started
+
+
+@linux
 def test_a_low_limit_of_open_files_is_raised() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
