@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from array import array
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Set
 from itertools import islice
 
 from flyq.broker.monitoring.dead_letters import DeadLetterMonitor
@@ -30,7 +30,6 @@ MAX_TREND_POINTS = 45
 """15 minutes of lag values."""
 MAX_TRENDS = 10_000
 """At most this many (group, partition) pairs have a trend, which takes 360 bytes. Others have only a current lag."""
-_ROWS_PER_YIELD = 200
 
 
 class History:
@@ -78,7 +77,7 @@ class History:
             response.events = self._events.since(message.since_ms)
         if message.groups:
             await self._lag.refresh()
-            response.groups = await self.group_trends()
+            response.groups = await self.group_trends(set(message.only_groups))
             response.offsets_left_out = self._lag.left_out
         if message.dead_letters and self._dead_letters is not None:
             await self._dead_letters.refresh()
@@ -115,10 +114,10 @@ class History:
             trend.append(records)
         self._trends = trends
 
-    async def group_trends(self) -> list[GroupTrend]:
-        """Return each group's lag and trend, summed over the partitions that this broker leads."""
+    async def group_trends(self, only: Set[bytes] = frozenset()) -> list[GroupTrend]:
+        """Return the lag and trend of all groups, or those in `only`, in the partitions that this broker leads."""
         totals: dict[bytes, GroupTrend] = {}
-        for number, row in enumerate(self._lag.rows, 1):
+        async for row in Paced([row for row in self._lag.rows if not only or row.group in only]):
             total = totals.setdefault(row.group, GroupTrend(row.group))
             total.partitions += 1
             total.lag += row.records
@@ -131,8 +130,6 @@ class History:
                 total.unscheduled_lag_ms = max(total.unscheduled_lag_ms, round(row.unscheduled_seconds * 1000))
             if row.seconds is not None:
                 total.lag_ms = max(total.lag_ms, round(row.seconds * 1000))
-            if number % _ROWS_PER_YIELD == 0:
-                await asyncio.sleep(0)  # yield to other tasks
         return list(totals.values())
 
 

@@ -6,7 +6,7 @@ Group ids are percent-encoded in paths.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
@@ -86,8 +86,8 @@ class RestGroups:
             raise InvalidRequest("`active_first` returns a single page, so it cannot be combined with `after`")
         found, _ = await self._dispatch(request, apis.LIST_GROUPS, message)
         groups = [_summary(listing) for listing in found.groups]
-        if flag(request.query, "lag"):
-            lags = (await self._group_lags(request)).groups
+        if flag(request.query, "lag") and groups:
+            lags = (await self._group_lags(request, [listing.group for listing in found.groups])).groups
             for row, listing in zip(groups, found.groups, strict=True):
                 row.update(_total_lag(listing, lags.get(listing.group, GroupTrend(listing.group))))
         if message.active_first:
@@ -126,7 +126,8 @@ class RestGroups:
             return json_response({"groups": [], "next_page": ""})
         message = o.DescribeGroupsRequest([listing.group for listing in page.groups])
         found, _ = await self._dispatch(request, apis.DESCRIBE_GROUPS, message)
-        trends = (await self._group_lags(request)).groups if any(info.share for info in found.groups) else {}
+        queues = [info.group for info in found.groups if info.share]
+        trends = (await self._group_lags(request, queues)).groups if queues else {}
         rows = []
         # `found.groups` may be the shorter list, because a response that would be too large omits the last groups.
         for listing, info in zip(page.groups, found.groups, strict=False):
@@ -152,7 +153,7 @@ class RestGroups:
         names = await self._topic_names(request)
         offsets = await self._offsets(request, info.offsets, names, info.share)
         lag_is_known = all(row["lag"] is not None for row in offsets)
-        lags, trend_ms, _ = await self._group_lags(request)
+        lags, trend_ms, _ = await self._group_lags(request, [group_id])
         group_lag = lags.get(group_id, GroupTrend(group_id))
         return json_response(
             {
@@ -198,19 +199,20 @@ class RestGroups:
                 await add_labels(document["jobs"], fetch, _LABEL_SECONDS)
         return json_response(document)
 
-    async def _group_lags(self, request: web.Request) -> _GroupLags:
+    async def _group_lags(self, request: web.Request, only: Sequence[bytes] = ()) -> _GroupLags:
         """Return each group's lag, summed over the leaders that respond, and the sampling interval of the trends.
 
-        A trend is the list of a group's earlier lag values. The interval is in milliseconds.
+        Unless `only` is empty, other groups may be omitted. A trend is the list of a group's earlier lag values. The
+        interval is in milliseconds.
 
         `GroupTrend.partitions` counts the partitions included in the sum. If the group has committed offsets in more
         partitions than that, its total lag is unknown.
         """
-        message = h.DescribeHistoryRequest(samples=False, events=False, groups=True)
+        message = h.DescribeHistoryRequest(samples=False, events=False, groups=True, only_groups=list(only))
         responses = await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message)
         successes = [response for response in responses.values() if not isinstance(response, FlyqError)]
         found: dict[bytes, GroupTrend] = {}
-        for group_lag in (group_lag for response in successes for group_lag in response.groups):
+        async for group_lag in Paced(group_lag for response in successes for group_lag in response.groups):
             total = found.setdefault(group_lag.group, GroupTrend(group_lag.group))
             total.partitions += group_lag.partitions
             total.lag += group_lag.lag

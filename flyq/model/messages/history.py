@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec import field
 
 from flyq.model.messages.core import Id, Message
+from flyq.model.messages.offset import Groups
 
 # -- describe_history (40) --------------------------------------------------------------------------------
 
@@ -13,7 +14,7 @@ class DescribeHistoryRequest(Message):
     """Requests the receiving broker's samples and events since `since_ms`.
 
     With `groups`, the broker also reports consumer lag in the partitions that it leads, which requires some log reads.
-    So does `dead_letters`.
+    So does `dead_letters`. Unless `only_groups` is empty, it selects the groups; brokers before 0.7 ignore it.
     """
 
     since_ms: Id = 0
@@ -21,6 +22,7 @@ class DescribeHistoryRequest(Message):
     events: bool = True
     groups: bool = False
     dead_letters: bool = False
+    only_groups: Groups = field(default_factory=list)
 
 
 class SampleInfo(Message):

@@ -31,6 +31,7 @@ async def test_a_partition_without_a_leader_is_not_one_without_lag(server: Any) 
         if request.api is apis.METADATA:
             return Reply(m.MetadataResponse("c", 1, 1, [m.BrokerInfo(n, "localhost", 7171) for n in (1, 2)], []))
         assert request.api is apis.DESCRIBE_HISTORY and request.broker is not None
+        assert request.message.only_groups == [b"g", b"new"]  # a page must not cost as much as all groups
         if request.broker not in reported:
             raise BrokerUnreachable("it has just died")
         return Reply(DescribeHistoryResponse(request.broker, 2_000, 20_000, groups=reported[request.broker]))

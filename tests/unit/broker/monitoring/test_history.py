@@ -234,6 +234,15 @@ async def test_history_is_stored_and_served(monkeypatch: pytest.MonkeyPatch) -> 
     assert (await history.describe(newest)).message.samples[0] == response.samples[-1]  # type: ignore[attr-defined]
 
 
+async def test_a_request_may_select_groups() -> None:
+    lag: Any = SimpleNamespace(rows=[Lag(group, "t", 0, 1, None) for group in (b"a", b"b", b"c")], left_out=0)
+    lag.refresh = lambda: asyncio.sleep(0)
+    history = History(1, Metrics(), RecentEvents(lambda: 0), lag, lambda: 0)
+    message = DescribeHistoryRequest(groups=True, only_groups=[b"c", b"a", b"unknown"])
+    response: Any = (await history.describe(request(apis.DESCRIBE_HISTORY, message))).message
+    assert [trend.group for trend in response.groups] == [b"a", b"c"]
+
+
 async def test_lag_history_covers_partitions_taken_over_from_another_leader() -> None:
     """The leader that died took that with it, and the group seemed to have had less lag."""
     lag: Any = SimpleNamespace(rows=[Lag(b"g", "t", 0, 30, None)])
