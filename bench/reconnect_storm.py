@@ -10,6 +10,7 @@ import argparse
 import asyncio
 import contextlib
 import multiprocessing
+import os
 import random
 import sys
 import tempfile
@@ -142,12 +143,15 @@ async def measure(options: argparse.Namespace) -> bool:
                 writes.append(time.perf_counter() - began)
                 await asyncio.wait([running], timeout=_WRITE_INTERVAL_SECONDS)
         cpu = cpu_seconds(brokers.pids[0]) - cpu_before
+        times = os.times()  # the only children that have ended are the clients' processes
+        clients_cpu = times.children_user + times.children_system
     logins, failures = running.result()
     last = max(logins, default=0)
     progress = [sum(at <= seconds for at in logins) for seconds in range(10, int(last) + 11, 10)]
     median, p99, longest = (percentile(sorted(writes), fraction) * 1000 for fraction in (0.5, 0.99, 1))
     print(f"{len(logins)} of {options.clients} clients logged in, the last after {last:.1f} s")
-    print(f"after each 10 s: {progress}; {failures} failed attempts; the broker used {cpu:.1f} s of CPU")
+    print(f"after each 10 s: {progress}; {failures} failed attempts")
+    print(f"CPU time: {cpu:.1f} s in the broker, {clients_cpu:.1f} s in the clients")
     print(f"{len(writes)} writes meanwhile: median {median:.0f} ms, p99 {p99:.0f} ms, longest {longest:.0f} ms")
     return len(logins) == options.clients
 
