@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, TypeVar
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from flyq.kafka.codec import Message, decode, encode, fields
 from flyq.kafka.errors import NO_OVERRIDES, Overrides, kafka_code
@@ -21,6 +21,9 @@ from flyq.model.errors import FlyqError
 
 Q = TypeVar("Q", bound=Message)
 R = TypeVar("R", bound=Message)
+
+MAX_INLINE_ITEMS = 2_000
+"""The most array items of a response that is encoded on the event loop. Each takes a few microseconds."""
 
 
 @dataclass(frozen=True)
@@ -78,12 +81,10 @@ def api(
     throttled: bool = True,
     pipelined: bool = False,
     errors: Overrides = NO_OVERRIDES,
-    large: bool = False,
 ) -> Api:
     """Declare an API whose handler takes and returns decoded messages. See `Api` for the arguments.
 
-    With `large`, the response of an asynchronous handler is encoded in a worker thread. Set `large` if the response
-    can be far larger than the request. It has no effect on a handler that returns its response directly.
+    A large response of an asynchronous handler is encoded in a worker thread, so it must not change afterwards.
     """
 
     def serve(call: Call, reader: Reader) -> Result:
@@ -91,12 +92,26 @@ def api(
         return encode_when_ready(call, result) if inspect.isawaitable(result) else _encode(call, result, throttled)
 
     async def encode_when_ready(call: Call, result: Awaitable[R]) -> Body:
-        if large:
-            response = _with_throttle(call, await result, throttled)
+        response = _with_throttle(call, await result, throttled)
+        if _is_large(response):
             return [await asyncio.to_thread(encode, response, call.version, call.flexible)]
-        return _encode(call, await result, throttled)
+        return [encode(response, call.version, call.flexible)]
 
     return Api(key, title, versions, flexible, request, response, serve, throttled, pipelined, errors)
+
+
+def _is_large(response: Message) -> bool:
+    """Return whether the nested arrays have more than `MAX_INLINE_ITEMS` items. Counting stops there."""
+    items, pending = 0, [response]
+    while pending:
+        for value in astuple(pending.pop()):
+            if isinstance(value, (list, tuple)) and value:
+                items += len(value)
+                if items > MAX_INLINE_ITEMS:
+                    return True
+                if isinstance(value[0], Message):
+                    pending += value
+    return False
 
 
 def _encode(call: Call, response: Message, throttled: bool) -> Body:

@@ -124,7 +124,7 @@ def _report_all(results: Sequence[Outcome], error: e.FlyqError) -> None:
 
 
 APIS = (
-    api(29, "DescribeAcls", (1, 3), 2, t.AclFilter, t.DescribeAclsResponse, describe, errors=_ERRORS, large=True),
+    api(29, "DescribeAcls", (1, 3), 2, t.AclFilter, t.DescribeAclsResponse, describe, errors=_ERRORS),
     api(30, "CreateAcls", (1, 3), 2, t.CreateAclsRequest, t.CreateAclsResponse, create),
-    api(31, "DeleteAcls", (1, 3), 2, t.DeleteAclsRequest, t.DeleteAclsResponse, delete, large=True),
+    api(31, "DeleteAcls", (1, 3), 2, t.DeleteAclsRequest, t.DeleteAclsResponse, delete),
 )

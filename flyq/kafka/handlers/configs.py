@@ -292,12 +292,12 @@ async def list_resources(call: Call, request: t.ListConfigResourcesRequest) -> t
 
 
 APIS = (
-    api(32, "DescribeConfigs", (1, 4), 4, t.DescribeConfigsRequest, t.DescribeConfigsResponse, describe, large=True),
+    api(32, "DescribeConfigs", (1, 4), 4, t.DescribeConfigsRequest, t.DescribeConfigsResponse, describe),
     api(33, "AlterConfigs", (0, 2), 2, t.AlterConfigsRequest, t.AlterConfigsResponse, replace_all),
     api(44, "IncrementalAlterConfigs", (0, 1), 1, t.IncrementalAlterConfigsRequest, t.AlterConfigsResponse, alter),
     # Version 0 is not offered: it lists only client metrics subscriptions, which FlyQ does not have.
     api(
         74, "ListConfigResources", (1, 1), 0,
-        t.ListConfigResourcesRequest, t.ListConfigResourcesResponse, list_resources, errors=CLUSTER_ERRORS, large=True,
+        t.ListConfigResourcesRequest, t.ListConfigResourcesResponse, list_resources, errors=CLUSTER_ERRORS,
     ),
 )  # fmt: skip

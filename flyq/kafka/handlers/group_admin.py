@@ -226,6 +226,5 @@ APIS = (
     api(42, "DeleteGroups", (0, 2), 2, t.DeleteGroupsRequest, t.DeleteGroupsResponse, delete_groups),
     api(69, "ConsumerGroupDescribe", (0, 1), 0, t.ConsumerGroupDescribeRequest, t.ConsumerGroupDescribeResponse,
         consumer_describe),
-    api(77, "ShareGroupDescribe", (1, 1), 0, s.ShareGroupDescribeRequest, s.ShareGroupDescribeResponse, share_describe,
-        large=True),
+    api(77, "ShareGroupDescribe", (1, 1), 0, s.ShareGroupDescribeRequest, s.ShareGroupDescribeResponse, share_describe),
 )  # fmt: skip

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Container, Sequence
 
+from flyq.host.pacing import Paced
 from flyq.kafka.api import api
 from flyq.kafka.codec import NO_UUID
 from flyq.kafka.errors import Code, kafka_code
@@ -41,7 +42,7 @@ async def metadata(call: Call, request: t.MetadataRequest) -> t.MetadataResponse
     if request.include_cluster_authorized_operations:
         response.cluster_authorized_operations = call.authorized_operations(ResourceKind.CLUSTER, CLUSTER)
     if request.include_topic_authorized_operations:
-        for topic in topics:
+        async for topic in Paced(topics):
             if topic.name and not topic.error_code:
                 topic.topic_authorized_operations = call.authorized_operations(ResourceKind.TOPIC, topic.name)
     return response

@@ -83,7 +83,7 @@ async def _alter_entity(call: Call, entry: t.EntityChanges, validate_only: bool,
 APIS = (
     api(
         48, "DescribeClientQuotas", (0, 1), 1,
-        t.DescribeClientQuotasRequest, t.DescribeClientQuotasResponse, describe, errors=_ERRORS, large=True,
+        t.DescribeClientQuotasRequest, t.DescribeClientQuotasResponse, describe, errors=_ERRORS,
     ),
     api(49, "AlterClientQuotas", (0, 1), 1, t.AlterClientQuotasRequest, t.AlterClientQuotasResponse, alter),
 )  # fmt: skip

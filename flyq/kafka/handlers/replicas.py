@@ -72,6 +72,5 @@ APIS = (
     api(
         61, "DescribeProducers", (0, 0), 0,
         t.DescribeProducersRequest, t.DescribeProducersResponse, describe_producers,
-        large=True,  # the response can be large, so encode it in a worker thread
     ),
 )  # fmt: skip

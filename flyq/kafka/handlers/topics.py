@@ -190,7 +190,7 @@ def _only_compacts(call: Call, name: str) -> bool:
 
 
 APIS = (
-    api(19, "CreateTopics", (2, 7), 5, t.CreateTopicsRequest, t.CreateTopicsResponse, create_topics, large=True),
+    api(19, "CreateTopics", (2, 7), 5, t.CreateTopicsRequest, t.CreateTopicsResponse, create_topics),
     api(20, "DeleteTopics", (1, 6), 4, t.DeleteTopicsRequest, t.DeleteTopicsResponse, delete_topics),
     api(21, "DeleteRecords", (0, 2), 2, t.DeleteRecordsRequest, t.DeleteRecordsResponse, delete_records),
     api(37, "CreatePartitions", (0, 3), 2, t.CreatePartitionsRequest, t.CreatePartitionsResponse, create_partitions),
