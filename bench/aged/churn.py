@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 import re
 import time
@@ -16,7 +15,6 @@ from bench.aged.state import State
 from bench.aged.writer import Writer, open_connection, open_writer
 from bench.process import memory_mib
 from bench.soak.growth import MIN_SAMPLES, Series, Trend, find_trends
-from flyq.model.errors import TooManyProducers
 from flyq.model.messages.offset import DeleteGroupsRequest
 
 _SAMPLE_SECONDS = 15.0
@@ -38,8 +36,7 @@ class _Churn:
         await self._writer.call(DeleteGroupsRequest([group.encode()]))
 
     async def producers(self, number: int) -> None:
-        with contextlib.suppress(TooManyProducers):  # until those of the history have been idle for two minutes
-            await history.produce_once_each(self._writer, number % names.SPREAD, 10)
+        await history.produce_once_each(self._writer, number % names.SPREAD, 10)
 
     async def transactions(self, number: int) -> None:
         await history.abort_transactions(self._writer, number % self._state.sizes.transactional_ids, 2)

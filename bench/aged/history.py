@@ -14,7 +14,7 @@ from bench.aged.cluster import Failed
 from bench.aged.sizes import LIMITS, PARTITIONS_PER_TOPIC, SPREAD, Sizes
 from bench.aged.writer import Writer, for_each
 from bench.soak import probe
-from flyq.model.errors import FlyqError, InvalidRequest, TooManyProducers, TopicExists, UnknownTopic
+from flyq.model.errors import FencedProducer, FlyqError, InvalidRequest, TopicExists, UnknownTopic
 from flyq.model.limits import MAX_ACLS_PER_COMMAND, MIN_SEGMENT_BYTES
 from flyq.model.messages import core as m
 from flyq.model.messages import offset as o
@@ -69,8 +69,8 @@ async def commit_offsets(writer: Writer, group: str, topic: str) -> None:
     await writer.call(o.OffsetCommitRequest(group.encode(), secrets.token_bytes(16), 0, 1, offsets))
 
 
-async def produce_once_each(writer: Writer, partition: int, producers: int) -> None:
-    """Write one batch from each of several new idempotent producers."""
+async def produce_once_each(writer: Writer, partition: int, producers: int) -> list[bytes]:
+    """Write one batch from each of several new idempotent producers, and return the batches."""
     batches = []
 
     async def add_producer(_: int) -> None:
@@ -80,6 +80,7 @@ async def produce_once_each(writer: Writer, partition: int, producers: int) -> N
     await for_each(range(producers), add_producer, min(producers, _AT_ONCE))
     for chunk in _chunks(batches, _BATCHES_PER_REQUEST):
         await writer.produce(names.PRODUCERS_TOPIC, partition, b"".join(chunk))
+    return batches
 
 
 async def abort_transactions(writer: Writer, number: int, count: int) -> None:
@@ -96,9 +97,9 @@ async def _expect_refusal(what: str, attempt: Awaitable[object], expected: type[
     try:
         await attempt
     except expected as error:
-        print(f"  one more {what} is refused: {error.message}", flush=True)
+        print(f"  {what} is refused: {error.message}", flush=True)
     else:
-        raise Failed(f"one {what} more than the limit was accepted")
+        raise Failed(f"{what} was accepted")
 
 
 async def _write_deleted_topics(writer: Writer, sizes: Sizes) -> None:
@@ -122,9 +123,11 @@ async def _write_transactions(writer: Writer, sizes: Sizes) -> None:
 async def _write_producers(writer: Writer, sizes: Sizes) -> None:
     await create_topics(writer, [names.PRODUCERS_TOPIC], SPREAD, {})
     for partition in range(SPREAD):
-        await produce_once_each(writer, partition, len(range(partition, sizes.producers, SPREAD)))
-    if sizes.producers == LIMITS["producers"]:  # only now: later, a new producer would replace an idle one
-        await _expect_refusal("producer", produce_once_each(writer, SPREAD - 1, 1), TooManyProducers)
+        batches = await produce_once_each(writer, partition, len(range(partition, sizes.producers, SPREAD)))
+    if sizes.producers == LIMITS["producers"]:
+        await produce_once_each(writer, partition, 1)  # evicts the oldest
+        retry = writer.produce(names.PRODUCERS_TOPIC, partition, batches[0])
+        await _expect_refusal("the retry of an evicted producer", retry, FencedProducer)
 
 
 async def _write_segments(writer: Writer, sizes: Sizes) -> None:
@@ -174,7 +177,7 @@ async def _write_acls(writer: Writer, sizes: Sizes) -> None:
     for chunk in _chunks(list(itertools.islice(acls, missing)), MAX_ACLS_PER_COMMAND):
         await writer.admin.alter_acls(chunk)
     if sizes.acls == LIMITS["acls"]:
-        await _expect_refusal("ACL", writer.admin.alter_acls([next(acls)]), InvalidRequest)
+        await _expect_refusal("an ACL above the limit", writer.admin.alter_acls([next(acls)]), InvalidRequest)
 
 
 STEPS = {

@@ -12,7 +12,7 @@ import msgspec
 
 from bench.aged.cluster import BROKERS, HOST, PATIENCE_SECONDS, AgedCluster
 from flyq.client.api import Client
-from flyq.model.errors import FlyqError, OutcomeUnknown, RequestTimedOut, TooManyProducers, error_from_code
+from flyq.model.errors import FlyqError, OutcomeUnknown, RequestTimedOut, error_from_code
 from flyq.model.messages import core as m
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
@@ -98,7 +98,7 @@ class Writer:
                 return await attempt()
             except FlyqError as error:
                 may_retry = error.retriable or isinstance(error, OutcomeUnknown | RequestTimedOut)
-                if not may_retry or isinstance(error, TooManyProducers) or time.monotonic() > deadline:
+                if not may_retry or time.monotonic() > deadline:
                     raise
             await asyncio.sleep(0.25)
 
