@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from flyq.model.errors import BrokerBusy
-from flyq.model.limits import MAX_QUEUE_WAIT_MS
+from flyq.model.limits import MAX_QUEUE_WAIT_MS, MIN_DROP_WAIT_MS
 from flyq.model.request import Peer
 
 
@@ -53,13 +53,13 @@ class ClientQueue:
                 dropped nor refused.
 
         Raises:
-            BrokerBusy: The wait is too long, or the client has left during it.
+            BrokerBusy: The wait is too long, or it has reached `MIN_DROP_WAIT_MS` and the client has left.
         """
         if peer is None or not self.is_busy:
             await self._slots.acquire()
             return
-        await self._wait_for_slot()
-        if peer.has_left():
+        waited = await self._wait_for_slot()
+        if waited >= MIN_DROP_WAIT_MS / 1000 and peer.has_left():
             self.release()
             raise BrokerBusy(self._refusal)  # a client that has only half-closed still reads this
 
@@ -67,8 +67,10 @@ class ClientQueue:
         """Return a slot that `acquire` took."""
         self._slots.release()
 
-    async def _wait_for_slot(self) -> None:
-        now, waiter = asyncio.get_running_loop().time(), object()
+    async def _wait_for_slot(self) -> float:
+        """Take a slot, and return the wait in seconds."""
+        loop = asyncio.get_running_loop()
+        now, waiter = loop.time(), object()
         if now - next(iter(self._waiting_since.values()), now) > self._max_wait / 2:
             raise BrokerBusy(self._refusal)
         self._waiting_since[waiter] = now
@@ -79,3 +81,4 @@ class ClientQueue:
             raise BrokerBusy(self._refusal) from None
         finally:
             del self._waiting_since[waiter]
+        return loop.time() - now

@@ -57,6 +57,8 @@ MAX_PASSWORD_WAIT_MS = 8_000
 """Longest wait for the check of a plaintext password, below `HELLO_TIMEOUT_MS`."""
 MAX_QUEUE_WAIT_MS = 20_000
 """Longest wait of a read for a thread or a turn, below the 30 s after which a client repeats its request."""
+MIN_DROP_WAIT_MS = 1_000
+"""After a shorter wait, work runs even if its client has closed its side, because that client may still be reading."""
 SHUTDOWN_CLOSE_TIMEOUT_MS = 3_000
 """How long a stopping broker waits for a client to read its last response and close TLS."""
 LINGER_TIMEOUT_MS = 1_000

@@ -12,6 +12,7 @@ from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from flyq.storage.log.log import Log
 from tests.support.client_transactions import until
+from tests.support.timeouts import LONG_MS
 
 
 async def search_natively(rig, topic_id):
@@ -31,16 +32,29 @@ async def search_over_http(rig, topic_id):
 async def test_a_timestamp_search_is_dropped(rig, monkeypatch, search):
     topic_id = await rig.create("t")
     await rig.produce("t", b"a")
-    searched = []
+    searched, peers = [], []
+    monkeypatch.setattr("flyq.host.client_queue.MIN_DROP_WAIT_MS", 0)
     monkeypatch.setattr(Log, "offset_for_timestamp", lambda log, at, *_: searched.append(at) or (0, at))
     (partition,) = rig.broker.core._partitions.partitions
-    queue = partition._context.reads._scan_queues["t"] = ClientQueue("searches")
-    counts = rig.broker._gateway.counts
-    connections = counts.open
+    queue = partition._context.reads._scan_queues["t"] = ClientQueue("searches", max_wait_ms=LONG_MS)
+    acquire = queue.acquire
     async with queue.turn(None):
+        monkeypatch.setattr(queue, "acquire", lambda peer: peers.append(peer) or acquire(peer))
         leave = await search(rig, topic_id)
-        await until(lambda: queue._waiting_since)
+        await until(lambda: peers)
+        assert not peers[0].has_left()
         leave()
-        await until(lambda: counts.open == connections)
+        await until(peers[0].has_left)
     assert await partition.offset_for_timestamp(7) == (0, 7)
     assert searched == [7]
+
+
+async def test_a_half_closed_client_gets_the_searches_that_wait_for_each_other(rig, monkeypatch):
+    monkeypatch.setattr("flyq.host.client_queue.MIN_DROP_WAIT_MS", LONG_MS)
+    topic_id = await rig.create("t", 8)
+    for partition in range(8):
+        await rig.produce("t", b"a", partition=partition)
+    request = m.ListOffsetsRequest([m.OffsetQuery(topic_id, partition, 5) for partition in range(8)])
+    reply = rig.connection.start_call(apis.LIST_OFFSETS, request)
+    rig.connection._transport.write_eof()
+    assert [result.error for result in (await reply)[0].partitions] == [0] * 8

@@ -49,11 +49,12 @@ async def advance(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
     return advance
 
 
-async def test_work_runs_in_order_unless_its_client_has_left(held: Held) -> None:
+async def test_work_runs_in_order_unless_its_client_has_left(held: Held, advance: Callable[[float], None]) -> None:
     leaving, http = Peer(), Peer(is_lost=lambda: True)
     peers = {"first": Peer(), "closed": leaving, "lost": http, "own": None, "last": Peer()}
     tasks = [await held.add(name, peer) for name, peer in peers.items()]
     leaving.closed = True
+    advance(2)
     held.queue.release()
     outcomes = await asyncio.gather(*tasks, return_exceptions=True)
     assert held.served == ["first", "own", "last"] and not held.queue.is_busy

@@ -310,10 +310,13 @@ def test_source_networks(remote: str, place: str) -> None:
     assert source_network(remote) == place
 
 
-async def test_the_password_of_a_client_that_has_left_is_not_hashed() -> None:
+async def test_the_password_of_a_client_that_has_left_is_not_hashed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flyq.host.client_queue.MIN_DROP_WAIT_MS", 0)
     cluster, peers = Cluster(), [Peer(HERE) for _ in range(3)]
-    logins = [asyncio.create_task(cluster.logins.by_plain_password(peer, "anna", "pencil")) for peer in peers]
-    peers[1].closed = True
+    async with cluster.logins._password_checks.turn(None):
+        logins = [asyncio.create_task(cluster.logins.by_plain_password(peer, "anna", "pencil")) for peer in peers]
+        await asyncio.sleep(0)
+        peers[1].closed = True
     outcomes = await asyncio.gather(*logins, return_exceptions=True)
     assert [type(outcome) for outcome in outcomes] == [Session, BrokerBusy, Session]
     assert cluster.reported == [("ok", "anna")] * 2
