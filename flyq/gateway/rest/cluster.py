@@ -163,7 +163,7 @@ class RestCluster:
         ]
         return json_response({"cluster_id": cluster.cluster_id, "controller": cluster.controller, "brokers": rows})
 
-    async def _history(self, request: web.Request, **sections: bool) -> dict[int, h.DescribeHistoryResponse]:
+    async def _history(self, request: web.Request, **sections: Any) -> dict[int, h.DescribeHistoryResponse]:
         since = 0
         if "last" in request.query:
             since = max(0, self._wall_ms() - 1000 * number(request.query["last"], "last", 1, _DAY_SECONDS))
