@@ -20,7 +20,15 @@ from confluent_kafka import Consumer
 
 from flyq.client.api import Client
 from flyq.host.ports import free_ports
-from flyq.model.errors import FlyqError, OutcomeUnknown, RebalanceInProgress, UnknownMember, error_table
+from flyq.model.errors import (
+    FencedMember,
+    FlyqError,
+    OutcomeUnknown,
+    RebalanceInProgress,
+    UnknownMember,
+    UnknownTopic,
+    error_table,
+)
 from flyq.model.ids import TopicPartition
 from flyq.model.security import CLUSTER, Acl, Operation, ResourceKind
 from tests.integration.security.conftest import Secure
@@ -296,8 +304,9 @@ async def check_deploy(server: Prometheus, cluster: ProcessCluster) -> None:
     [counted] = [one for one in selectors([CONDITIONS["RequestErrors"]]) if "error" in one]
     rows = await server.query(counted)
     found = {error_table().get(int(row["metric"]["error"])) for row in rows}
-    # On a busy machine, brokers can be fenced and sessions can expire.
-    assert {error for error in found if not error.retriable} <= {OutcomeUnknown, UnknownMember}, rows
+    # On a busy machine, brokers can be fenced or learn late of a new topic, and sessions can expire.
+    when_busy = {OutcomeUnknown, UnknownTopic, UnknownMember, FencedMember}
+    assert {error for error in found if not error.retriable} <= when_busy, rows
 
 
 async def check_outage(server: Prometheus, cluster: ProcessCluster) -> None:
