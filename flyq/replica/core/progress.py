@@ -81,7 +81,7 @@ class Progress:
         """The end offset and size in bytes of each unacknowledged push that has records."""
         self.in_flight_bytes = 0
         self.sent_at = self.not_before = self.recheck_at = float("-inf")
-        """The time of the last push, the earliest time of the next, and when to check again for an overdue ack."""
+        """The time of the last push, the earliest time of the next, and when to check again on an ack or a read."""
         self.last_sent_offsets = (NONE, NONE)
         """The high watermark and log start offset in the last push."""
         self.next_watermark_push_at = float("-inf")

@@ -419,10 +419,12 @@ class Pusher:
         end = self._store.log.log_end_offset
         for peer, progress in self.followers.items():
             progress.note_caught_up(end, now.seconds)
-            if not self.is_fully_acknowledged(progress) and self._is_ack_overdue(peer, progress, now):
+            if progress.reading:
+                progress.recheck_at = now.seconds + RESEND_SECONDS
+            elif not self.is_fully_acknowledged(progress) and self._is_ack_overdue(peer, progress, now):
                 if progress.probing and progress.probe_in_flight:
                     progress.rewind(progress.probe_offset)
-                elif not progress.probing and not progress.reading:
+                elif not progress.probing:
                     start = self._store.log.log_start_offset
                     offset = max(progress.next, start)
                     if offset == start < end:
@@ -450,7 +452,10 @@ class Pusher:
         """Return when `tick` must next be called."""
         due = FOREVER
         for progress in self.followers.values():
-            if not self.is_fully_acknowledged(progress):
+            if progress.reading:
+                # Nothing can be resent. Ticking thousands of such partitions constantly would delay their reads.
+                due = min(due, progress.recheck_at)
+            elif not self.is_fully_acknowledged(progress):
                 resend_at = max(progress.sent_at + RESEND_SECONDS, progress.recheck_at)
                 due = min(due, progress.not_before if progress.not_before > progress.sent_at else resend_at)
                 if progress.last_sent_offsets[0] != self._store.log.high_watermark and progress.may_send(

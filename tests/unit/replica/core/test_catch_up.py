@@ -18,6 +18,7 @@ from flyq.replica.core.links import BACKLOG_RETRY_SECONDS, CATCH_UP_BYTES, RETRY
 from flyq.replica.core.messages import GAP, PartitionPush, PeerFrame
 from flyq.replica.core.outputs import Now
 from flyq.replica.core.progress import RESEND_SECONDS
+from flyq.replica.core.steps import ReadAhead
 from flyq.replica.steps import perform
 from flyq.storage.producers.snapshot import decode_snapshot
 from tests.support.replicas import Bench
@@ -123,6 +124,23 @@ def test_bytes_for_a_follower_count_before_they_are_read() -> None:
     bench.run()
     assert [len(push.data) > 0 for push in bench.pushes(3)] == [True]
     assert not bench.shared.throttle.is_exhausted(bench.now.seconds + 0.01), "only what was sent is counted in the end"
+
+
+def test_a_partition_that_waits_for_a_read_is_not_due_constantly() -> None:
+    """Else thousands of them would occupy the event loop, which must hand out the reads."""
+    bench = Bench(1, "os")
+    for number in range(2):
+        bench.produce(str(number))
+        bench.run()
+        for peer in (2, 3):
+            bench.ack(peer, number + 1)
+    bench.replica.leader.move_start(1, bench.now)
+    bench.run()
+    bench.ack(3, -1, -1, code=GAP, hint=0)
+    for _ in range(3):
+        bench.advance(RESEND_SECONDS)
+        assert [type(step) for _, step in bench.out.steps] == [ReadAhead]
+        assert bench.now.seconds < bench.replica.next_due() <= bench.now.seconds + RESEND_SECONDS
 
 
 def spend(bench: Bench, size: int) -> None:
