@@ -10,10 +10,10 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from itertools import islice
 from typing import NamedTuple
 
 from flyq.host.filesystem import FileSystem
+from flyq.host.pacing import Paced
 from flyq.host.tasks import report_failure, start_loop
 from flyq.model.errors import CorruptLog, FlyqError, LogClosed
 from flyq.model.ids import PartitionId
@@ -95,7 +95,7 @@ class Indexer:
         while True:
             if self._loop.time() >= next_scan_at:
                 served = list(partitions())
-                chosen = self._select_partitions(served)
+                chosen = await self._select_partitions(served)
                 next_scan_at = self._loop.time() + SCAN_SECONDS * _scan_intervals(served)
             if not await self._index_due(chosen):
                 await asyncio.sleep(IDLE_SECONDS)
@@ -108,7 +108,7 @@ class Indexer:
                 more |= await self._index_partition(partition)
         return more
 
-    def _select_partitions(self, served: Sequence[Partition]) -> list[Partition]:
+    async def _select_partitions(self, served: Sequence[Partition]) -> list[Partition]:
         """Return the partitions that have indexed fields or may have leftover index files."""
         served_ids = {partition.id for partition in served}
         self.lookups.keep_only(served_ids)
@@ -116,9 +116,15 @@ class Indexer:
             del self._indexed_state[removed]
         for removed in self._retry_at.keys() - served_ids:
             del self._retry_at[removed]
-        indexed = [partition for partition in served if partition.config.index_secondary]
-        unindexed = (p for p in served if not p.config.index_secondary and self._is_due(p))
-        return [*indexed, *islice(unindexed, MAX_CLEANUPS_PER_SCAN * _scan_intervals(served))]
+        indexed: list[Partition] = []
+        unindexed: list[Partition] = []
+        max_cleanups = MAX_CLEANUPS_PER_SCAN * _scan_intervals(served)
+        async for partition in Paced(served):
+            if partition.config.index_secondary:
+                indexed.append(partition)
+            elif len(unindexed) < max_cleanups and self._is_due(partition):
+                unindexed.append(partition)
+        return indexed + unindexed
 
     def _is_due(self, partition: Partition) -> bool:
         """Return whether the partition has changed since its index last caught up, and may be indexed now."""
