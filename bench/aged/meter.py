@@ -17,6 +17,8 @@ from flyq.model.errors import FlyqError
 _IDLE = "light traffic alone"
 _REPEATS = 7
 _REPEAT_SECONDS = 2.0
+_LONG_SECONDS = 0.25
+"""The other work comes in bursts, and the cheapest run of a shorter step usually misses them."""
 _FAILURES = Failed, FlyqError, aiohttp.ClientError, OSError, EOFError
 
 
@@ -42,31 +44,41 @@ class Meter:
         self._reported_until = 0.0
 
     async def idle(self, seconds: float) -> None:
-        """Measure the brokers' other work, which `once` then subtracts."""
+        """Measure the brokers' other work, which is then subtracted from each long step."""
         async with self.once(_IDLE):
             await asyncio.sleep(seconds)
         self._idle_rate = self.measurements[_IDLE].cost / seconds
 
     @contextlib.asynccontextmanager
     async def once(self, name: str) -> AsyncIterator[None]:
-        """Measure a long step."""
+        """Measure a step that cannot be repeated."""
         with self._recording(name) as measurement:
-            began, used = time.monotonic(), self._cluster.cpu_seconds()
+            stop = self._start()
             yield
-            measurement.other_work = self._idle_rate * (time.monotonic() - began)
-            measurement.cost = max(0.0, self._cluster.cpu_seconds() - used - measurement.other_work)
+            measurement.cost, measurement.other_work = stop()
 
     async def repeat(self, name: str, step: Callable[[], Awaitable[object]]) -> None:
-        """Measure a short step. The cheapest of several runs includes the least of the brokers' other work."""
+        """Take the cheapest of several runs, which includes the least of the brokers' other work."""
         with self._recording(name) as measurement:
-            costs: list[float] = []
+            costs: list[tuple[float, float]] = []
             deadline = time.monotonic() + _REPEAT_SECONDS
             while len(costs) < 2 or (len(costs) < _REPEATS and time.monotonic() < deadline):
-                used = self._cluster.cpu_seconds()
+                stop = self._start()
                 await step()
-                costs.append(self._cluster.cpu_seconds() - used)
-            measurement.cost = min(costs)
+                costs.append(stop())
+            measurement.cost, measurement.other_work = min(costs, key=sum)
             await asyncio.sleep(0.03)  # a pause is recorded at the next tick
+
+    def _start(self) -> Callable[[], tuple[float, float]]:
+        """Return a function that returns the `cost` and `other_work` since now."""
+        began, used = time.monotonic(), self._cluster.cpu_seconds()
+
+        def stop() -> tuple[float, float]:
+            seconds = time.monotonic() - began
+            other_work = self._idle_rate * seconds if seconds > _LONG_SECONDS else 0.0
+            return max(0.0, self._cluster.cpu_seconds() - used - other_work), other_work
+
+        return stop
 
     @contextlib.contextmanager
     def _recording(self, name: str) -> Iterator[Measurement]:

@@ -22,16 +22,15 @@ from bench.options import Options
 from bench.process import Child, cpu_seconds, memory_mib
 from bench.soak import probe
 from bench.soak.growth import Trend
+from flyq.broker.monitoring.history import TREND_MS
 from flyq.client.api import Client
 from flyq.program.exit_codes import OK, UNHEALTHY
 
-_READS = "native", "kafka", "http"
-_LONG_STEPS = "dashboard", "doctor", "backup", "restart", "replace", "churn"
-PHASES = *_READS, *_LONG_STEPS
-_ORDER = *_READS, "idle", *_LONG_STEPS
-"""The cost of the light traffic is measured as late as possible, because brokers are busier after a start."""
+PHASES = "native", "kafka", "http", "dashboard", "doctor", "backup", "restart", "replace", "churn"
 _FAULTS = ("restart", "replace")
-_IDLE_SECONDS = 10.0
+_WARM_UP_SECONDS = 10.0
+_IDLE_SECONDS = TREND_MS / 1000
+"""One period of the most expensive background work."""
 _START = "start and verification"
 
 
@@ -84,7 +83,7 @@ class Run:
             self._subjects = await find_subjects(client.admin, self._state.sizes)
             self._connections = Connections(cluster, self._subjects.broker, self._state)
             async with _light_traffic(cluster):
-                for phase in (phase for phase in _ORDER if phase in phases or phase == "idle"):
+                for phase in ("idle", *(phase for phase in PHASES if phase in phases)):
                     await self._run_phase(phase, client)
 
     async def _run_phase(self, phase: str, client: Client) -> None:
@@ -96,6 +95,7 @@ class Run:
         self._results.peak_memory = self._cluster.peak_memory_mib()
 
     async def _idle(self) -> None:
+        await asyncio.sleep(_WARM_UP_SECONDS)
         await self._meter.idle(_IDLE_SECONDS)
 
     async def _native(self) -> None:
