@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.broker.services.reads.lookup import indexed_field, require_secondary_indexes
+from flyq.host.pacing import Paced
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import index_fields
@@ -21,14 +22,14 @@ SORTED_VALUES = "sorted-values"
 """The `strategy` reported for every secondary index. Unlike the offset index, they have no choice of strategy."""
 
 
-def describe_indexes(
+async def describe_indexes(
     context: LogContext, request: ServiceRequest[i.DescribeIndexesRequest]
 ) -> Reply[i.DescribeIndexesResponse]:
     """Describe indexes from in-memory state, without disk I/O. See `DescribeIndexesResponse`."""
     message = request.message
     now_ms, remaining_gaps = context.wall_ms(), i.MAX_GAPS_PER_RESPONSE
     infos: list[i.IndexInfo] = []
-    for ref in message.partitions:
+    async for ref in Paced(message.partitions):
         for index in _describe(context, ref, now_ms):
             del index.gaps[remaining_gaps:]
             remaining_gaps -= len(index.gaps)

@@ -9,6 +9,7 @@ from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.context import LogContext
 from flyq.broker.services.metadata import known_topic
 from flyq.broker.services.partition_health import FollowerProgress, Lags, partition_problems, reassignment_problems
+from flyq.host.pacing import Paced
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, InvalidRequest
 from flyq.model.messages.cluster import (
@@ -30,11 +31,11 @@ from flyq.model.request import Reply, ServiceRequest
 PAGE_PARTITIONS = 1_000
 """Partitions returned per page, at about 400 bytes each."""
 PAGE_MAX_EXAMINED = 5_000
-"""Partitions examined per page, which limits a request to about 10 ms on the event loop."""
+"""Partitions examined per page, which limits the work of one request."""
 _MAX_REASON_CHARACTERS = 1_000
 
 
-def describe_partitions(
+async def describe_partitions(
     context: LogContext, request: ServiceRequest[DescribePartitionsRequest]
 ) -> Reply[DescribePartitionsResponse]:
     """Describe partitions from the metadata, with follower progress for those that this broker leads.
@@ -45,7 +46,8 @@ def describe_partitions(
     image = context.image()
     descriptions: list[PartitionDescription] = []
     next_page: Position | None = None
-    for examined, (topic, state) in enumerate(select_partitions(image, message.topics, message.after), start=1):
+    selected = select_partitions(image, message.topics, message.after)
+    async for examined, (topic, state) in Paced(enumerate(selected, start=1)):
         if not message.led_only or state.leader == context.broker_id:
             description = _describe(context, image, topic, state, message.unhealthy_only)
             if description is not None:

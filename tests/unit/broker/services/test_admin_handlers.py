@@ -103,7 +103,7 @@ def test_the_counts_follow_the_image(cluster: MetadataCluster, world: Any, make_
     assert sum(b.leads for b in handler(request).message.brokers) == 2
 
 
-def test_partitions_include_the_leaders_state(
+async def test_partitions_include_the_leaders_state(
     cluster: MetadataCluster, world: Any, make_partition: Any, send_request: Any
 ) -> None:
     topic = cluster.create(partitions=3)
@@ -112,7 +112,7 @@ def test_partitions_include_the_leaders_state(
     served.append(b"x", b"y", b"z")
     other = next(b for b in led_partition.replicas if b != 1)
     world.logs.follower_lag = lambda partition: {other: (1, 2, 4.0)} if partition == led_partition.id else {}
-    found = message_of(send_request(describe_partitions, c.DescribePartitionsRequest(["orders"]))).partitions
+    found = message_of(await send_request(describe_partitions, c.DescribePartitionsRequest(["orders"]))).partitions
     assert [p.partition for p in found] == [0, 1, 2]
     led = found[led_partition.partition]
     assert (led.high_watermark, led.log_end_offset, led.min_insync) == (3, 3, 2)
@@ -123,24 +123,26 @@ def test_partitions_include_the_leaders_state(
         if elsewhere is not led:
             assert elsewhere.high_watermark == -1
             assert [f.lag_records for f in elsewhere.followers] == [-1, -1]
-    only = message_of(send_request(describe_partitions, c.DescribePartitionsRequest(led_only=True))).partitions
+    only = message_of(await send_request(describe_partitions, c.DescribePartitionsRequest(led_only=True))).partitions
     assert [p.partition for p in only] == [led_partition.partition]
     unhealthy = message_of(
-        send_request(describe_partitions, c.DescribePartitionsRequest(unhealthy_only=True))
+        await send_request(describe_partitions, c.DescribePartitionsRequest(unhealthy_only=True))
     ).partitions
     assert [p.partition for p in unhealthy] == [led_partition.partition]
 
 
-def test_a_log_that_cannot_be_used_is_reported(cluster: MetadataCluster, world: Any, send_request: Any) -> None:
+async def test_a_log_that_cannot_be_used_is_reported(cluster: MetadataCluster, world: Any, send_request: Any) -> None:
     topic = cluster.create(partitions=3)
     led_partition = next(p for p in topic.partitions if p.leader == 1)
     world.partitions.offline[PartitionId(topic.topic_id, led_partition.partition)] = e.CorruptLog("damaged at 12")
-    [found] = message_of(send_request(describe_partitions, c.DescribePartitionsRequest(unhealthy_only=True))).partitions
+    [found] = message_of(
+        await send_request(describe_partitions, c.DescribePartitionsRequest(unhealthy_only=True))
+    ).partitions
     assert [(p.kind, "damaged at 12" in p.reason) for p in found.problems] == [("offline", True)]
 
 
 @pytest.mark.parametrize("named", [False, True])
-def test_pages_hold_every_partition_once(
+async def test_pages_hold_every_partition_once(
     cluster: MetadataCluster, send_request: Any, monkeypatch: pytest.MonkeyPatch, named: bool
 ) -> None:
     monkeypatch.setattr(handlers, "PAGE_MAX_EXAMINED", 4)
@@ -150,7 +152,7 @@ def test_pages_hold_every_partition_once(
     after, pages = None, 0
     while True:
         request = c.DescribePartitionsRequest(["c", "b", "a"] if named else None, after)
-        page = message_of(send_request(describe_partitions, request))
+        page = message_of(await send_request(describe_partitions, request))
         seen += [(p.topic, p.partition) for p in page.partitions]
         pages, after = pages + 1, page.next_page
         if after is None:
@@ -159,38 +161,38 @@ def test_pages_hold_every_partition_once(
     assert pages == 3
 
 
-def test_a_page_after_a_topic_that_is_gone(cluster: MetadataCluster, send_request: Any) -> None:
+async def test_a_page_after_a_topic_that_is_gone(cluster: MetadataCluster, send_request: Any) -> None:
     for name in ("a", "c"):
         cluster.create(name)
-    page = message_of(send_request(describe_partitions, c.DescribePartitionsRequest(after=["b", 7])))
+    page = message_of(await send_request(describe_partitions, c.DescribePartitionsRequest(after=["b", 7])))
     assert [p.topic for p in page.partitions] == ["c"]
 
 
 @pytest.mark.parametrize("after", [["a", -1], [1, "a"], ["a", "b"]])
-def test_an_invalid_page_cursor(cluster: MetadataCluster, send_request: Any, after: list[Any]) -> None:
+async def test_an_invalid_page_cursor(cluster: MetadataCluster, send_request: Any, after: list[Any]) -> None:
     with pytest.raises(e.InvalidRequest, match="after"):
-        send_request(describe_partitions, c.DescribePartitionsRequest(after=after))
+        await send_request(describe_partitions, c.DescribePartitionsRequest(after=after))
 
 
-def test_an_unknown_topic(cluster: MetadataCluster, send_request: Any) -> None:
+async def test_an_unknown_topic(cluster: MetadataCluster, send_request: Any) -> None:
     with pytest.raises(e.UnknownTopic):
-        send_request(describe_partitions, c.DescribePartitionsRequest(["nosuch"]))
+        await send_request(describe_partitions, c.DescribePartitionsRequest(["nosuch"]))
 
 
 async def test_the_offsets_topic_is_visible_by_name_and_read_only(cluster: MetadataCluster, send_request: Any) -> None:
     cluster.create()
     with pytest.raises(e.UnknownTopic):
-        send_request(describe_partitions, c.DescribePartitionsRequest([OFFSETS_TOPIC]))
+        await send_request(describe_partitions, c.DescribePartitionsRequest([OFFSETS_TOPIC]))
     cluster.do(AlterClusterConfigs({"min.insync.replicas": "3"}, []))
     cluster.do(CreateOffsetsTopic(2))
     cluster.fence(3)
     found = message_of(
-        send_request(describe_partitions, c.DescribePartitionsRequest(["orders", OFFSETS_TOPIC]))
+        await send_request(describe_partitions, c.DescribePartitionsRequest(["orders", OFFSETS_TOPIC]))
     ).partitions
     assert [(p.topic, p.partition) for p in found] == [(OFFSETS_TOPIC, 0), (OFFSETS_TOPIC, 1), ("orders", 0)]
     own = found[0]
     assert (own.replicas, own.isr, [p.kind for p in own.problems]) == ([1, 2, 3], [1, 2], ["under-replicated"])
-    everything = message_of(send_request(describe_partitions, c.DescribePartitionsRequest())).partitions
+    everything = message_of(await send_request(describe_partitions, c.DescribePartitionsRequest())).partitions
     assert [p.topic for p in everything] == ["orders"]
     [refused] = message_of(
         await send_request(elect_leaders, c.ElectLeadersRequest([c.Election(own.topic_id, 0)]))

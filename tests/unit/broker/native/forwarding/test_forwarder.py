@@ -532,8 +532,8 @@ async def test_a_request_for_another_broker_is_forwarded(cluster: Cluster) -> No
     for broker in (2, 3):
         reply = await send_request(broker)
         assert {state.leader for state in reply.message.partitions} == {broker}
-    assert {state.leader for state in send_request(1).message.partitions} == {1}
-    assert send_request(None).message.partitions == send_request(1).message.partitions
+    assert {state.leader for state in (await send_request(1)).message.partitions} == {1}
+    assert (await send_request(None)).message.partitions == (await send_request(1)).message.partitions
     cluster.calls[1].errors[2] = BrokerUnreachable("no link")
     with pytest.raises(BrokerUnreachable, match="broker 2 cannot be reached from broker 1"):
         await send_request(2)
