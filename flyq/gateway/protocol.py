@@ -83,7 +83,7 @@ class GatewayProtocol(RequestHandler):
         "_state",
         "_unread_response",
         "binding", "listener",
-        "session",
+        "session", "successor",
     )  # fmt: skip
 
     def __init__(
@@ -112,6 +112,8 @@ class GatewayProtocol(RequestHandler):
         """The name of the listener that accepted the connection; empty for the default listener."""
         self.session: Session | None = None
         """The session of the current request, or None if it is anonymous."""
+        self.successor: asyncio.BaseProtocol | None = None
+        """The protocol that has taken over the transport after an upgrade."""
         self._counts = counts
         self._registry = registry
         self._paced: PacedTls | None = None
@@ -135,6 +137,10 @@ class GatewayProtocol(RequestHandler):
             self._refuse(BrokerBusy(f"the broker has reached its limit of {self._counts.limit} connections"), 503)
 
     def connection_lost(self, exc: BaseException | None) -> None:
+        # A TLS transport may have scheduled this call before the upgrade, and then never calls the successor.
+        successor, self.successor = self.successor, None
+        if successor is not None:
+            successor.connection_lost(cast("Exception | None", exc))
         if self._is_counted_as_open:
             self._is_counted_as_open = False
             self._counts.release()

@@ -60,9 +60,12 @@ class Upgrade:
         early = protocol.take_early_bytes()
         if early is None:
             return _upgrade_refusal("read all earlier responses, then send `GET /v1/binary` without a query")
-        connection = ServerConnection(self._registry, peer_of(request))
+        peer = peer_of(request)
+        peer.is_lost = None  # the connection sets `closed`, and the peer must not keep the request in memory
+        connection = ServerConnection(self._registry, peer)
         transport.write(_SWITCHING)
         transport.set_protocol(connection)
+        protocol.successor = connection
         connection.connection_made(transport)
         if not transport.is_reading() and not transport.is_closing():
             transport.resume_reading()  # reading was paused if many bytes followed the upgrade request
@@ -73,6 +76,7 @@ class Upgrade:
             connection.abort()
             raise
         finally:
+            protocol.successor = None
             protocol.connection_lost(None)
         return _NoResponse()
 

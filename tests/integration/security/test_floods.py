@@ -12,8 +12,10 @@ from typing import Any
 
 import pytest
 
+from flyq.gateway.protocol import GatewayProtocol
 from flyq.model.limits import MAX_HANDSHAKES
 from flyq.net.tls_acceptor import TlsAcceptor
+from tests.support.client_transactions import until
 
 pytestmark = pytest.mark.slow
 
@@ -130,3 +132,25 @@ async def test_an_unauthenticated_connection_times_out(secure: Any) -> None:
     registry.sweep(served._deadlines.connected_at + 60)
     async with asyncio.timeout(20):
         await connection.closed
+
+
+@pytest.mark.parametrize("iterations", range(4))
+async def test_a_connection_that_ends_during_its_upgrade_is_forgotten(secure: Any, monkeypatch, iterations) -> None:
+    """A TLS transport selects the protocol that learns of its end one iteration before it calls that protocol."""
+    loop, gateway_protocols = asyncio.get_running_loop(), []
+
+    def abort_after(transport, left):
+        loop.call_soon(abort_after, transport, left - 1) if left else transport.abort()
+
+    def data_received(protocol, data, original=GatewayProtocol.data_received):
+        gateway_protocols.append(protocol)
+        original(protocol, data)
+        abort_after(protocol.transport, iterations)
+
+    monkeypatch.setattr(GatewayProtocol, "data_received", data_received)
+    reader, writer = await asyncio.open_connection("127.0.0.1", secure.port, ssl=secure.tls)
+    writer.write(b"GET /v1/binary HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: flyq/1\r\n\r\n")
+    with contextlib.suppress(ConnectionError):
+        await reader.read()
+    writer.close()
+    await until(lambda: gateway_protocols[0].transport is None and not secure.broker.core.registry.connections)
