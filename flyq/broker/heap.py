@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from flyq.host.clock import thread_time
 from flyq.metadata.image.image import MetadataImage
@@ -46,11 +46,11 @@ class HeapFreezer:
         self._has_frozen, self._frozen_state, self._last_state = False, 0, 0
         self._startup_blocks = self._other_blocks = sys.getallocatedblocks()
 
-    async def run(self, state: Callable[[], int | None]) -> None:
+    async def run(self, state: Callable[[], Awaitable[int | None]]) -> None:
         """Call `collect` periodically, with the result of `state` unless that is None."""
         while self._startup_blocks:  # PYTHONMALLOC=malloc counts no blocks, so frozen garbage would go unnoticed
             await asyncio.sleep(_INTERVAL_SECONDS)
-            if (current := state()) is not None:
+            if (current := await state()) is not None:
                 self.collect(current)
 
     def collect(self, state: int) -> None:

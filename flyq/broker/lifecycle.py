@@ -51,6 +51,7 @@ from flyq.broker.telemetry import BrokerMetrics
 from flyq.broker.transactions.manager import TransactionManager
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
+from flyq.host.pacing import Paced
 from flyq.host.tasks import task_failures
 from flyq.metadata.commands.commands import AlterIsr, BrokerEndpoint, Command
 from flyq.metadata.image.image import MetadataImage
@@ -591,11 +592,12 @@ class BrokerCore:
             return None
         return found.log.leader_epochs.epoch_at(found.log_end_offset - 1), found.log_end_offset
 
-    def heap_blocks(self) -> int | None:
+    async def heap_blocks(self) -> int | None:
         """Estimate the state's share of `sys.getallocatedblocks`. Return None until the broker has loaded all of it."""
         if not self.started or self._partitions is None:
             return None
-        return state_blocks(self.image) + sum(partition.log.heap_blocks for partition in self._partitions.partitions)
+        partitions = Paced(list(self._partitions.partitions))
+        return state_blocks(self.image) + sum([partition.log.heap_blocks async for partition in partitions])
 
     @property
     def image(self) -> MetadataImage:

@@ -7,6 +7,7 @@ import gc
 import signal
 import sys
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.output import note
@@ -68,7 +69,7 @@ async def serve_until_stopped(broker: Broker, on_started: Work, before_stop: Wor
 
     for number in SIGNALS:
         loop.add_signal_handler(number, on_signal)
-    freezing = start_loop("flyq-heap", HeapFreezer().run, lambda: broker.core.heap_blocks() if broker.is_open else None)
+    freezing = start_loop("flyq-heap", HeapFreezer().run, partial(_heap_blocks, broker))
     try:
         if not await _start(broker, stop):
             return
@@ -80,6 +81,10 @@ async def serve_until_stopped(broker: Broker, on_started: Work, before_stop: Wor
     finally:
         freezing.cancel()
         _restore_signals(loop)
+
+
+async def _heap_blocks(broker: Broker) -> int | None:
+    return await broker.core.heap_blocks() if broker.is_open else None
 
 
 async def _start(broker: Broker, stop: asyncio.Event) -> bool:
