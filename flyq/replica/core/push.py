@@ -451,10 +451,12 @@ class Pusher:
     def next_due(self) -> float:
         """Return when `tick` must next be called."""
         due = FOREVER
-        for progress in self.followers.values():
+        for peer, progress in self.followers.items():
             if progress.reading:
-                # Nothing can be resent. Ticking thousands of such partitions constantly would delay their reads.
-                due = min(due, progress.recheck_at)
+                # Nothing can be resent, and ticking thousands of such partitions would delay their reads. Only a member
+                # of the quorum is checked, because it may have to leave (L7).
+                if peer in self._members:
+                    due = min(due, progress.recheck_at)
             elif not self.is_fully_acknowledged(progress):
                 resend_at = max(progress.sent_at + RESEND_SECONDS, progress.recheck_at)
                 due = min(due, progress.not_before if progress.not_before > progress.sent_at else resend_at)

@@ -126,13 +126,15 @@ def test_bytes_for_a_follower_count_before_they_are_read() -> None:
     assert not bench.shared.throttle.is_exhausted(bench.now.seconds + 0.01), "only what was sent is counted in the end"
 
 
-def test_a_partition_that_waits_for_a_read_is_not_due_constantly() -> None:
+@pytest.mark.parametrize(("isr", "wait"), [((1, 2, 3), RESEND_SECONDS), ((1, 2), float("inf"))])
+def test_a_partition_that_waits_for_a_read_is_not_due_constantly(isr: tuple[int, ...], wait: float) -> None:
     """Else thousands of them would occupy the event loop, which must hand out the reads."""
     bench = Bench(1, "os")
+    bench.apply_state(isr=isr, partition_epoch=9)
     for number in range(2):
         bench.produce(str(number))
         bench.run()
-        for peer in (2, 3):
+        for peer in isr[1:]:
             bench.ack(peer, number + 1)
     bench.replica.leader.move_start(1, bench.now)
     bench.run()
@@ -140,7 +142,8 @@ def test_a_partition_that_waits_for_a_read_is_not_due_constantly() -> None:
     for _ in range(3):
         bench.advance(RESEND_SECONDS)
         assert [type(step) for _, step in bench.out.steps] == [ReadAhead]
-        assert bench.now.seconds < bench.replica.next_due() <= bench.now.seconds + RESEND_SECONDS
+        bench.ack(2, 2, log_start=1, high_watermark=2)
+        assert bench.replica.next_due() == bench.now.seconds + wait
 
 
 def spend(bench: Bench, size: int) -> None:
