@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -19,6 +20,7 @@ from flyq.security.authn.logins import Logins
 from flyq.security.authn.scram import ScramClient, make_credential
 
 HERE = "10.0.0.1:5000"
+WEB_REQUEST = SimpleNamespace(transport=SimpleNamespace(get_extra_info={"peername": ("10.0.0.1", 5000)}.get))
 NONCE = "a-nonce-that-is-long-enough"
 
 
@@ -79,13 +81,13 @@ def test_concurrent_logins_do_not_bypass_the_failure_delay() -> None:
 async def test_concurrent_web_logins_do_not_bypass_the_failure_delay(monkeypatch) -> None:
     monkeypatch.setattr("flyq.security.authn.attempts.PENALTY", 0.0)
     page = LoginPage(Rig().logins, "/")
-    guesses = (page._cookie(HERE, "anna", f"guess {number}") for number in range(3 * BURST))
+    guesses = (page._cookie(WEB_REQUEST, "anna", f"guess {number}") for number in range(3 * BURST))
     outcomes = [type(outcome) for outcome in await asyncio.gather(*guesses, return_exceptions=True)]
     assert outcomes == [AuthenticationFailed] * BURST + [BrokerBusy] * 2 * BURST
 
 
 async def test_web_login_accepts_the_right_password() -> None:
     rig = Rig()
-    session = rig.logins.by_cookie(await LoginPage(rig.logins, "/")._cookie(HERE, "anna", "pencil"))
+    session = rig.logins.by_cookie(await LoginPage(rig.logins, "/")._cookie(WEB_REQUEST, "anna", "pencil"))
     assert session is not None
     assert session.principal == "User:anna"
