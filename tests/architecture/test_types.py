@@ -66,6 +66,7 @@ def modules() -> Iterator[tuple[str, str]]:
 
 
 @pytest.mark.slow
+@pytest.mark.before_release
 def test_mypy_accepts_the_examples_and_rejects_the_mistakes(tmp_path: Path) -> None:
     names = []
     for name, source in modules():

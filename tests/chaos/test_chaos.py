@@ -51,6 +51,7 @@ async def test_acknowledged_records_survive_chaos(tmp_path: Path, steps: int) ->
 
 
 @pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
+@pytest.mark.before_release
 async def test_an_impaired_cluster_serves_reports_and_converges(tmp_path: Path) -> None:
     privileged = not why_unprivileged()
     kinds = ["emptied-move", "lost-replica", "quiet-hung", "quiet-full" if privileged else "quiet-dead"]

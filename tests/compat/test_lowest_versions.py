@@ -39,6 +39,7 @@ def install_lowest(version: Version, requirements: list[str]) -> None:
     subprocess.run([*pip, "install", "--quiet", "--no-compile", *pins], check=True, timeout=600)
 
 
+@pytest.mark.before_release
 async def test_lowest_versions(tmp_path: Path) -> None:
     venv.create(tmp_path / "venv", symlinks=True)
     lowest = Version(CURRENT.root, str(tmp_path / "venv/bin/python"))

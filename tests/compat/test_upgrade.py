@@ -18,7 +18,7 @@ from tests.compat.deployment import deploy, replace, start
 from tests.compat.versions import (
     CURRENT,
     KAFKA_RELEASES,
-    ON_OLDEST_AND_NEWEST_IN_CI,
+    ON_NEWEST_IN_CI,
     TIMEOUT,
     TRANSACTION_RELEASES,
     Version,
@@ -115,7 +115,7 @@ async def doctor_on_versions(cluster: ProcessCluster) -> tuple[str, str]:
     return finding["severity"], finding["seen"]
 
 
-@ON_OLDEST_AND_NEWEST_IN_CI
+@ON_NEWEST_IN_CI
 async def test_rolling_upgrade_under_load(release: Version, tmp_path: Path) -> None:
     kafka = release.name in KAFKA_RELEASES
     clients = [(release, "application"), (CURRENT, "application"), *[(CURRENT, "kafka_application")] * kafka]

@@ -90,6 +90,7 @@ def write(address: str, topic: str, value: bytes) -> None:
         assert producer.flush(60) == 0
 
 
+@pytest.mark.before_release
 def test_a_compose_file_for_kafka_needs_only_the_image_changed(engine: DockerEngine, tmp_path: Path) -> None:
     text = FOR_KAFKA.replace("confluentinc/cp-kafka:7.9.0", IMAGE).replace("PACKAGES", sysconfig.get_path("purelib"))
     (tmp_path / "compose.yaml").write_text(text)

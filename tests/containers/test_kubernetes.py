@@ -27,7 +27,7 @@ from tests.support.kubernetes.pod import Pod
 from tests.support.kubernetes.workload import Workload
 from tests.support.raft_pki import now
 
-pytestmark = pytest.mark.privileged
+pytestmark = [pytest.mark.privileged, pytest.mark.before_release]
 
 CHART = ROOT / "deploy" / "helm" / "flyq"
 SHOP = {
@@ -165,7 +165,6 @@ def reinstall(release: Release, load: Workload) -> None:
     release.helm("install")
 
 
-@pytest.mark.before_release
 def test_three_brokers_lose_nothing_through_the_life_of_a_release(cluster: Kubernetes) -> None:
     release = Release(cluster.namespace("three"))
     access = release.follow(release.helm("install"))
@@ -356,7 +355,6 @@ def recover_from_total_loss(cluster: Kubernetes, release: Release, load: Workloa
     assert back_up(cluster, namespace) == sizes
 
 
-@pytest.mark.before_release
 def test_six_brokers_survive_a_lost_zone_a_drain_and_a_total_loss(cluster: Kubernetes) -> None:
     release = Release(namespace_for_jobs(cluster, "six"))
     # Volumes are bound in any order here, so only a separate step makes the scheduler place the voters first.

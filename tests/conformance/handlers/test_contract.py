@@ -5,6 +5,7 @@ import pytest
 from tests.conformance.handlers.paths import PATHS, RunPath
 
 IN_QUICK_SUITE = RunPath("command", "queue", "child")
+TIME_LIMITS_IN_CI = [("asyncio", "coroutine"), ("sync", "thread"), ("command", "child")]
 
 
 def ordinary_kinds(path):
@@ -98,7 +99,14 @@ def test_a_misbehaving_handler_fails_only_its_record(start, path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("api_and_mode", sorted({(path.api, path.mode) for path in PATHS}), ids="-".join)
+@pytest.mark.parametrize(
+    "api_and_mode",
+    [
+        pytest.param(pair, marks=[pytest.mark.before_release] * (pair not in TIME_LIMITS_IN_CI))
+        for pair in sorted({(path.api, path.mode) for path in PATHS})
+    ],
+    ids="-".join,
+)
 def test_the_time_limit(start, api_and_mode):
     # These processes mostly wait, so they run at the same time.
     paths = [path for path in PATHS if (path.api, path.mode) == api_and_mode]

@@ -468,6 +468,7 @@ MUTANTS = {
 
 
 @pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.before_release
 def test_a_mutant_is_detected(name):
     edit, check = MUTANTS[name]
     with edit.applied(), pytest.raises(AssertionError) as failure:
