@@ -140,7 +140,10 @@ async def test_a_connection_that_ends_during_its_upgrade_is_forgotten(secure: An
     loop, gateway_protocols = asyncio.get_running_loop(), []
 
     def abort_after(transport, left):
-        loop.call_soon(abort_after, transport, left - 1) if left else transport.abort()
+        if left:
+            loop.call_soon(abort_after, transport, left - 1)
+        else:
+            transport.abort()
 
     def data_received(protocol, data, original=GatewayProtocol.data_received):
         gateway_protocols.append(protocol)
