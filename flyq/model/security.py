@@ -336,6 +336,7 @@ class Credential(StrEnum):
     PASSWORD = "password"
     TOKEN = "token"
     CERTIFICATE = "certificate"
+    OAUTH = "oauth"
 
 
 class Session(msgspec.Struct, frozen=True):
@@ -344,7 +345,8 @@ class Session(msgspec.Struct, frozen=True):
     Attributes:
         name: The user name, or the token id.
         proof: Identifies the credential as it was at login: a token's hash, or the user's `changed_index` (password)
-            or `created_ms` (certificate). The session ends when that value changes or the credential is deleted.
+            or `created_ms` (certificate or OAuth). The session ends when that value changes or the credential is
+            deleted.
         scopes: The token's scopes.
         ends_ms: The wall clock time of expiry, or 0 if the session lasts as long as the credential.
     """
