@@ -349,6 +349,8 @@ class Session(msgspec.Struct, frozen=True):
             deleted.
         scopes: The token's scopes.
         ends_ms: The wall clock time of expiry, or 0 if the session lasts as long as the credential.
+        is_name_from_token: An OAuth token supplied the user's name, so the session ends if that user becomes a
+            superuser.
     """
 
     principal: str
@@ -357,3 +359,4 @@ class Session(msgspec.Struct, frozen=True):
     proof: int | bytes = 0
     scopes: tuple[Operation, ...] = ()
     ends_ms: int = 0
+    is_name_from_token: bool = False
