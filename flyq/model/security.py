@@ -36,6 +36,7 @@ MAX_SCRAM_ITERATIONS = 1_000_000
 """Clients refuse a higher count, because a malicious server could otherwise keep them busy indefinitely."""
 MAX_PASSWORD_OVERLAP_MS = 366 * 24 * 3_600_000
 """How long the previous password may stay valid after a rotation."""
+MAX_REVOCATIONS_PER_COMMAND = 1_000
 
 _USER = re.compile(r"[A-Za-z0-9._@+-]+\Z")
 _ESCAPED = re.compile(r"(?:[!-)+-\[\]-~]|\\x[0-9a-f]{2})+\Z")
@@ -219,6 +220,14 @@ class SecurityView(msgspec.Struct, frozen=True, dict=True):
     quotas: Mapping[str, Quota] = MappingProxyType({})
     index: int = 0
     """0 if security has never been configured."""
+    revocations: Mapping[str, int] = MappingProxyType({})
+    """By user name, the time of its last deletion. Certificates and OAuth tokens issued up to then are refused."""
+    forgotten_ms: int = 0
+    """The latest time that was dropped from `revocations` to limit its size, or 0."""
+
+    def revocation_of_new_user(self, name: str) -> int:
+        """Return the time up to which a name that is not in use may have been deleted, or 0 if it never was."""
+        return self.revocations.get(name, self.forgotten_ms)
 
     def user(self, name: str) -> User | None:
         """Return the user with this name, which has no `User:` prefix."""
