@@ -30,6 +30,7 @@ _LOGIN_METHODS = {
     "ok": "by password",
     "token": "by token",
     "certificate": "by certificate",
+    "oauth": "by OAuth token",
 }
 
 
@@ -100,10 +101,11 @@ class SecurityServices:
 
     # -- event handlers -----------------------------------------------------------------------------------
 
-    def _on_login(self, outcome: str, remote: str, name: str) -> None:
+    def _on_login(self, outcome: str, remote: str, name: str, detail: str = "") -> None:
         """Count and audit an outcome reported by `Logins`.
 
         The keys of `_LOGIN_METHODS` are the successful outcomes. `paused` means that the login was rate-limited.
+        `detail` describes the credential, such as a token's issuer and subject.
         """
         # This outcome is not a login: a client was denied access to the metrics.
         if outcome == "metrics":
@@ -112,7 +114,8 @@ class SecurityServices:
         if outcome in ("ok", "previous_password", "refused", "paused"):
             self._metrics.login(outcome, remote, name)
         failed = outcome not in _LOGIN_METHODS
-        self.audit(Event(LOGIN, name, remote, _LOGIN_METHODS.get(outcome, ""), outcome if failed else ""))
+        about = ": ".join(filter(None, (_LOGIN_METHODS.get(outcome), detail)))
+        self.audit(Event(LOGIN, name, remote, about, outcome if failed else ""))
 
     def audit_first_user(self, name: str) -> None:
         """Audit the creation of the cluster's first user. `name` is empty if there was nothing to create."""

@@ -1,13 +1,14 @@
-"""Map client certificates to users with rules such as `CN=*` or `DNS=shop.example.com -> shop`.
+"""Map certificates and OAuth tokens to users with rules such as `CN=*` or `groups=on-call -> ops`.
 
 The first matching rule applies. The user is the name after `->`, else the text matched by `*`, else the whole value of
-the certificate field.
+the certificate field or claim. In a rule for a claim, a `*` after `->` repeats the matched text.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Any, NamedTuple
 
 from flyq.model.errors import ConfigError, InvalidName
@@ -15,7 +16,7 @@ from flyq.model.security import check_user_name
 
 SUBJECT_FIELDS = {"CN": "commonName", "O": "organizationName", "OU": "organizationalUnitName"}
 ALT_NAME_FIELDS = {"DNS": "DNS", "EMAIL": "email", "URI": "URI"}
-_RULE = re.compile(r"([A-Z]+)=([^*]*)(\*?)([^*]*)")
+_PATTERN = re.compile(r"([^=*\s]+)=([^*]*)(\*?)([^*]*)")
 
 
 class PrincipalRule(NamedTuple):
@@ -31,6 +32,11 @@ class PrincipalRule(NamedTuple):
     after: str
     user: str
 
+    @property
+    def copies_name(self) -> bool:
+        """Whether the credential supplies the user's name or a part of it, instead of the rule."""
+        return self.star and (not self.user or "*" in self.user)
+
     def user_of(self, value: str) -> str | None:
         """Return the user that a field value maps to, or None if the rule does not match."""
         if not self.star:
@@ -39,40 +45,77 @@ class PrincipalRule(NamedTuple):
             return None
         if not (value.startswith(self.before) and value.endswith(self.after)):
             return None
-        return self.user or value[len(self.before) : len(value) - len(self.after)]
+        return (self.user or "*").replace("*", value[len(self.before) : len(value) - len(self.after)])
+
+
+class Match(NamedTuple):
+    """A user, and the rule that named it."""
+
+    user: str
+    rule: PrincipalRule
 
 
 def parse_rule(text: str) -> PrincipalRule:
-    """Parse one rule. Raises `ConfigError`."""
-    pattern, arrow, user = (part.strip() for part in text.partition("->"))
-    found = _RULE.fullmatch(pattern)
-    if found is None or found[1] not in (*SUBJECT_FIELDS, *ALT_NAME_FIELDS) or not (found[2] or found[3]):
+    """Parse one rule for certificates. Raises `ConfigError`."""
+    rule = _split(text)
+    if rule is None or rule.field not in (*SUBJECT_FIELDS, *ALT_NAME_FIELDS):
         raise ConfigError(
             f"{text[:100]!r} is not a certificate rule; write for example CN=* or DNS=shop.example.com -> shop, with "
             f"one of {', '.join((*SUBJECT_FIELDS, *ALT_NAME_FIELDS))} and at most one *"
         )
-    if arrow:
-        try:
-            check_user_name(user)
-        except InvalidName as error:
-            raise ConfigError(error.message) from None
-    return PrincipalRule(found[1], found[2], bool(found[3]), found[4], user)
+    if "->" in text:
+        _check_name(rule.user)
+    return rule
+
+
+def parse_claim_rule(text: str) -> PrincipalRule:
+    """Parse one rule for OAuth tokens. Raises `ConfigError`."""
+    rule = _split(text)
+    if rule is None or rule.user.count("*") > rule.star:
+        raise ConfigError(
+            f"{text[:100]!r} is not a rule for a claim; write for example client_id=*, groups=on-call -> ops or "
+            "sub=team:* -> team.*, with at most one *, which may be repeated once after the arrow"
+        )
+    if "->" in text or not rule.star:
+        _check_name(rule.user.replace("*", "x") if "->" in text else rule.before)
+    return rule
 
 
 def certificate_user(certificate: Mapping[str, Any], rules: Iterable[PrincipalRule]) -> str | None:
     """Return the user that a verified certificate (as from `ssl.SSLObject.getpeercert`) maps to, or None."""
+    match = first_match(rules, partial(_certificate_values, certificate))
+    return None if match is None else match.user
+
+
+def first_match(rules: Iterable[PrincipalRule], values: Callable[[str], Iterable[str]]) -> Match | None:
+    """Return the first rule that maps one of the `values` of its field to a valid user name, or None."""
     for rule in rules:
-        for value in _values(certificate, rule.field):
+        for value in values(rule.field):
             user = rule.user_of(value)
             if user is not None:
                 try:
-                    return check_user_name(user)
+                    return Match(check_user_name(user), rule)
                 except InvalidName:
                     continue
     return None
 
 
-def _values(certificate: Mapping[str, Any], field: str) -> list[str]:
+def _split(text: str) -> PrincipalRule | None:
+    pattern, _, user = (part.strip() for part in text.partition("->"))
+    found = _PATTERN.fullmatch(pattern)
+    if found is None or not (found[2] or found[3]):
+        return None
+    return PrincipalRule(found[1], found[2], bool(found[3]), found[4], user)
+
+
+def _check_name(name: str) -> None:
+    try:
+        check_user_name(name)
+    except InvalidName as error:
+        raise ConfigError(error.message) from None
+
+
+def _certificate_values(certificate: Mapping[str, Any], field: str) -> list[str]:
     if field in ALT_NAME_FIELDS:
         return [value for kind, value in certificate.get("subjectAltName", ()) if kind == ALT_NAME_FIELDS[field]]
     return [value for part in certificate.get("subject", ()) for kind, value in part if kind == SUBJECT_FIELDS[field]]
