@@ -91,16 +91,19 @@ async def _max_timestamp(partition: ServedPartition, committed: bool, peer: Peer
     """Find the record with the largest timestamp.
 
     The largest timestamp in any segment is tried first. If it belongs to a transaction marker, or to a record that is
-    deleted or not readable, a binary search over smaller timestamps follows.
+    deleted or not readable, a binary search over smaller timestamps follows. A lookup without a match scans all later
+    unreadable records, so every second lookup asks whether any later record remains, which ends the search early.
     """
     best = -1, -1
     probe = high = max(segment.max_timestamp for segment in partition.describe().segments)
+    bisects = False
     while best[1] < high:
         if match := await partition.offset_for_timestamp(probe, committed, peer):
             best = match
         else:
             high = probe - 1
-        probe = (best[1] + high + 1) // 2
+        probe = (best[1] + high + 1) // 2 if bisects else best[1] + 1
+        bisects = not bisects
     return best
 
 
