@@ -7,11 +7,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from functools import partial
 
 from flyq.groups.classic.consumer_protocol import CONSUMER, encode_assignment, encode_subscription
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code, kafka_code
-from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, optional_text, text, with_loop_yields
+from flyq.kafka.handlers.group_common import (
+    GROUP_ERRORS,
+    by_topic,
+    group_id,
+    optional_text,
+    read_groups,
+    text,
+    with_loop_yields,
+)
 from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import group_admin as t
@@ -102,7 +111,7 @@ def _add_operations(call: Call, groups: Iterable[t.ClassicGroup | t.ConsumerGrou
 
 async def describe_groups(call: Call, request: t.DescribeGroupsRequest) -> t.DescribeGroupsResponse:
     """Describes classic groups, and also KIP-848 and native groups for tools that lack ConsumerGroupDescribe."""
-    groups = [await _classic_group(call, name) async for name in with_loop_yields(dict.fromkeys(request.groups))]
+    groups = await read_groups(partial(_classic_group, call), dict.fromkeys(request.groups))
     if request.include_authorized_operations:
         _add_operations(call, groups)
     return t.DescribeGroupsResponse(groups=groups)
@@ -138,7 +147,7 @@ async def _classic_group(call: Call, name: str) -> t.ClassicGroup:
 
 
 async def consumer_describe(call: Call, request: t.ConsumerGroupDescribeRequest) -> t.ConsumerGroupDescribeResponse:
-    groups = [await _consumer_group(call, name) async for name in with_loop_yields(dict.fromkeys(request.group_ids))]
+    groups = await read_groups(partial(_consumer_group, call), dict.fromkeys(request.group_ids))
     if request.include_authorized_operations:
         _add_operations(call, groups)
     return t.ConsumerGroupDescribeResponse(groups=groups)
@@ -180,7 +189,7 @@ def _consumer_member(call: Call, group: o.GroupInfo, member: o.MemberInfo) -> t.
 
 
 async def share_describe(call: Call, request: s.ShareGroupDescribeRequest) -> s.ShareGroupDescribeResponse:
-    groups = [await _share_group(call, name) async for name in with_loop_yields(dict.fromkeys(request.group_ids))]
+    groups = await read_groups(partial(_share_group, call), dict.fromkeys(request.group_ids))
     if request.include_authorized_operations:
         _add_operations(call, groups)
     return s.ShareGroupDescribeResponse(groups=groups)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+import itertools
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import TypeVar
 
 from flyq.kafka.errors import Code, Overrides
@@ -12,6 +13,8 @@ from flyq.model.limits import MAX_GROUP_ID
 
 K = TypeVar("K")
 T = TypeVar("T")
+
+_MAX_CONCURRENT_READS = 16
 
 GROUP_ERRORS: Overrides = {
     # Retriable errors become COORDINATOR_NOT_AVAILABLE, because Kafka consumers treat most other codes as fatal.
@@ -73,3 +76,12 @@ async def with_loop_yields(groups: Iterable[T]) -> AsyncIterator[T]:
         if index:
             await asyncio.sleep(0)
         yield group
+
+
+async def read_groups(read: Callable[[K], Awaitable[T]], groups: Iterable[K]) -> list[T]:
+    """Read the groups of one request, several at a time, so that their Raft barriers are committed together."""
+    results: list[T] = []
+    remaining = iter(groups)
+    while batch := list(itertools.islice(remaining, _MAX_CONCURRENT_READS)):
+        results += await asyncio.gather(*map(read, batch))
+    return results

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code, kafka_code
-from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, text, with_loop_yields
+from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, read_groups, text
 from flyq.kafka.handlers.offset_commit import offset_code
 from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
@@ -44,11 +44,8 @@ async def offset_fetch(call: Call, request: t.OffsetFetchRequest) -> t.OffsetFet
     if call.version >= 8:
         # Each group is read once, so that a request cannot inflate the response by repeating a group id.
         queries = {query.group_id: query for query in request.groups}
-        return t.OffsetFetchResponse(
-            groups=[
-                await _fetch(call, query, request.require_stable) async for query in with_loop_yields(queries.values())
-            ]
-        )
+        groups = await read_groups(lambda query: _fetch(call, query, request.require_stable), queries.values())
+        return t.OffsetFetchResponse(groups=groups)
     found = await _fetch(call, t.GroupQuery(request.group_id, topics=request.topics), request.require_stable)
     return t.OffsetFetchResponse(topics=found.topics, error_code=found.error_code)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from flyq.kafka.api import api
 from flyq.kafka.codec import NO_UUID
 from flyq.kafka.errors import kafka_code
-from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, with_loop_yields
+from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, read_groups
 from flyq.kafka.services import offsets_at_leaders, run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import share_groups as t
@@ -18,7 +18,7 @@ from flyq.model.security import Operation, ResourceKind
 
 async def describe(call: Call, request: t.DescribeShareGroupOffsetsRequest) -> t.DescribeShareGroupOffsetsResponse:
     queries = {query.group_id: query for query in request.groups}
-    groups = [await _group_offsets(call, query) async for query in with_loop_yields(queries.values())]
+    groups = await read_groups(lambda query: _group_offsets(call, query), queries.values())
     return t.DescribeShareGroupOffsetsResponse(0, groups)
 
 
