@@ -2,6 +2,7 @@
 
 `limits.py` gives the main limits with their reasons; the others are constants in the modules that enforce them.
 `listeners.py` has the endpoints that a broker registers for its named listeners.
+`masking.py` removes secrets from messages.
 `registry.py` loads and calls plugins, and `plugin_status.py` records their failures.
 """
 

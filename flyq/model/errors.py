@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
+from flyq.model.masking import mask
+
 OK_CODE = 0
 """The code of success on the wire; no class has it."""
 
@@ -19,7 +21,8 @@ class FlyqError(Exception):
     Attributes:
         code: The stable error code.
         retriable: Whether the same request may succeed later.
-        message: The cause. The default is `sentence`, the first paragraph of the class's docstring.
+        message: The cause, with any secret masked. The default is `sentence`, the first paragraph of the class's
+            docstring.
         details: Small CBOR-encodable values that are sent with the error.
     """
 
@@ -28,6 +31,8 @@ class FlyqError(Exception):
     sentence: ClassVar[str] = "The broker encountered an unexpected error; see its log."
 
     def __init__(self, message: str = "", details: dict[str, Any] | None = None) -> None:
+        if isinstance(message, str):  # applications also pass exceptions
+            message = mask(message)
         super().__init__(message or self.sentence)
         self.message = message or self.sentence
         self.details: dict[str, Any] = details or {}

@@ -6,15 +6,23 @@ import logging
 import re
 import sys
 
+from flyq.model.masking import mask
+
 _FORMAT = "%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s"
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
 class _Formatter(logging.Formatter):
-    """Escapes the control characters that a record's data may have put in a message, except newlines and tabs."""
+    """Escapes the control characters that a record's data may have put in a message, except newlines and tabs.
+
+    It masks secrets only in FlyQ's own messages: what the application logs is its decision.
+    """
 
     def format(self, record: logging.LogRecord) -> str:
-        return _CONTROL.sub(lambda match: f"\\x{ord(match[0]):02x}", super().format(record))
+        text = super().format(record)
+        if record.name.partition(".")[0] == "flyq":
+            text = mask(text)
+        return _CONTROL.sub(lambda match: f"\\x{ord(match[0]):02x}", text)
 
 
 def configure_logging(level: str) -> None:

@@ -1,6 +1,6 @@
 """Log to stderr as text or JSON, one line per event.
 
-Messages can contain untrusted text, so control characters are escaped and line length is limited.
+Messages can contain untrusted text, so secrets are masked, control characters are escaped and line length is limited.
 """
 
 from __future__ import annotations
@@ -10,6 +10,8 @@ import logging
 import re
 import sys
 from typing import Any, TextIO
+
+from flyq.model.masking import mask, mask_strings
 
 MAX_LINE = 8_000
 """The length limit of a message, in characters. In JSON, the limit applies separately to the traceback."""
@@ -35,7 +37,7 @@ class TextFormatter(logging.Formatter):
             line += f" {key}={value!r}" if isinstance(value, str) else f" {key}={value}"
         if record.exc_info:
             line += " | " + self.formatException(record.exc_info).replace("\n", " | ")
-        return escape(line)
+        return escape(mask(line))
 
 
 class JsonFormatter(logging.Formatter):
@@ -46,12 +48,12 @@ class JsonFormatter(logging.Formatter):
             "time": int(record.created * 1000),
             "level": record.levelname.lower(),
             "logger": record.name,
-            "message": escape(record.getMessage()),
+            "message": escape(mask(record.getMessage())),
         }
-        event.update(_fields(record))
+        event.update(mask_strings(_fields(record)))
         if record.exc_info:
-            event["exception"] = self.formatException(record.exc_info)[-MAX_LINE:]
-        return json.dumps(event, default=str)
+            event["exception"] = mask(self.formatException(record.exc_info))[-MAX_LINE:]
+        return json.dumps(event, default=lambda value: mask(str(value)))
 
 
 def _fields(record: logging.LogRecord) -> dict[str, Any]:

@@ -63,3 +63,13 @@ def test_levels_and_lengths() -> None:
     for wrong in (("loud", "text"), ("info", "xml")):
         with pytest.raises(ValueError, match="unknown log"):
             setup_logging(*wrong)
+
+
+@pytest.mark.parametrize("form", ["text", "json"])
+def test_secrets_are_masked_in_every_part_of_an_event(form: str) -> None:
+    logger, stream = logged(form)
+    url = "https://ann:sesame@example.test"
+    fields = {"text": url, "list": [url], "object": ValueError(url)}
+    logger.error("at %s", url, extra={"fields": fields}, exc_info=ValueError(url))
+    assert "sesame" not in stream.getvalue()
+    assert stream.getvalue().count("https://ann:***@example.test") == 5

@@ -412,3 +412,16 @@ def test_a_missing_accelerator_is_reported_but_is_no_problem():
 def test_the_build_of_each_broker_is_reported():
     brokers = {number: BrokerFacts(about=about(compiled_core=number != 2)) for number in (1, 2, 3)}
     assert "compiled on broker 1, 3; interpreted on broker 2" in [one.seen for one in findings(Facts(brokers=brokers))]
+
+
+def test_a_bundle_masks_a_secret_that_a_client_used_as_a_name() -> None:
+    token = f"flyq_{'0' * 16}_{'s' * 43}"
+    facts = Facts(
+        groups=[GroupListing(token.encode(), coordinator=1)],
+        failed_checks={"groups": 'not password="sesame"'},
+        metrics={1: f'flyq_group_members{{group="{token}"}} 1\n'},
+    )
+    found = bundle.files(facts, [])
+    assert json.loads(found["groups.json"])[0]["group"] == f"flyq_{'0' * 16}_***"
+    assert json.loads(found["not_told.json"]) == {"groups": 'not password="***"'}
+    assert token not in "".join(found.values())
