@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from flyq.app.config import BrokerConfig, load_config, read_toml
+from flyq.app.config import BrokerConfig, is_path, load_config, read_toml
 from flyq.app.config_cluster import Member
 from flyq.app.config_values import host_names, is_loopback
 from flyq.app.offline.new_cluster import NewBroker, encode_toml
@@ -217,6 +217,11 @@ def derive_config(
         "listen.names": list(host_names(list(names))),
         "listen.client_authority": config.listen.client_authority and "client-authority.pem",
         "validation.folder": config.validation.folder and template.resolve(config.validation.folder),
+    }
+    optional |= {
+        key: template.resolve(str(path))
+        for key, path in values.items()
+        if path and key.startswith("oauth.") and is_path(key)
     }
     values |= {key: value for key, value in optional.items() if value}
     if broker.kafka_port or config.kafka.enabled:

@@ -51,6 +51,13 @@ def test_a_replacement_keeps_the_rack_and_must_rejoin(root: Path) -> None:
     assert not (root / "3/data/raft").exists()
 
 
+def test_a_new_broker_trusts_the_same_identity_providers(root: Path) -> None:
+    template = root / "1" / "flyq.toml"
+    section = '[oauth.sso]\nissuer = "https://sso.test"\naudience = "flyq"\nprincipals = "sub=*"\nauthority = "sso.pem"'
+    template.write_text(f"{template.read_text()}\n{section}")
+    assert join(root, "4@127.0.0.4").oauth == load_config(str(template), {}, {})[0].oauth != {}
+
+
 def test_refusals_write_nothing(root: Path) -> None:
     (root / "authority.pem").write_bytes(create_authority("c", NOW).certificate)
     before = set(root.rglob("*"))
