@@ -9,7 +9,6 @@ Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import logging
 from collections import deque
 from typing import Any, Final
@@ -45,6 +44,7 @@ from flyq.model.request import Peer
 from flyq.model.security import Session as Login
 from flyq.net.admission import ConnectionLimit
 from flyq.net.closing import Event
+from flyq.net.confidential import is_confidential
 from flyq.net.eager_future import EagerFuture, outcome
 from flyq.net.server import TURN_SECONDS, BaseServerConnection
 from flyq.protocol.assembler import RECEIVE_BUFFER, Frame
@@ -152,8 +152,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         peer.host, peer.port = local[:2]
         if (groups := session.broker.image.groups) is not None:
             session.coordinator_epochs = {partition.number: partition.leader_epoch for partition in groups.partitions}
-        encrypted = transport.get_extra_info("sslcontext") is not None
-        session.confidential = encrypted or ipaddress.ip_address(remote[0]).is_loopback
+        peer.is_confidential = is_confidential(transport)
         if login := session.broker.logins.by_certificate(peer.remote, transport.get_extra_info("peercert")):
             peer.set_session(login)
             self._registry.set_limits(self._assembler, peer)

@@ -22,7 +22,6 @@ from flyq.model.listeners import KAFKA, endpoint_name
 from flyq.model.messages.core import Message
 from flyq.model.request import Peer, ServiceRequest, ServiceResult, StageTimer
 from flyq.model.security import Operation, ResourceKind
-from flyq.security.authn.scram import ScramServer
 from flyq.security.authz.authorizer import allowed_operations, covers
 
 OPERATIONS: Final = {
@@ -50,7 +49,6 @@ class Session:
     """The state of one connection.
 
     Attributes:
-        confidential: The connection uses TLS or loopback, so it may carry a password.
         mechanism: The SASL mechanism, while authentication is in progress.
         headerless_tokens: SASL tokens arrive without request headers (SaslHandshake v0).
         closing: Close the connection after the current response.
@@ -64,18 +62,17 @@ class Session:
     """
 
     __slots__ = (
-        "batch_order", "broker", "closing", "confidential", "coordinator_epochs", "disconnect", "disconnected",
-        "headerless_tokens", "is_librdkafka", "mechanism", "offsets_refused", "peer", "scram", "stall_check",
+        "batch_order", "broker", "closing", "coordinator_epochs", "disconnect", "disconnected", "headerless_tokens",
+        "is_librdkafka", "mechanism", "offsets_refused", "peer", "stall_check",
     )  # fmt: skip
 
     def __init__(self, broker: KafkaBroker, peer: Peer, disconnect: Callable[[], None] | None = None) -> None:
         self.broker = broker
         self.peer = peer
         self.disconnect = disconnect
-        self.confidential = self.headerless_tokens = self.closing = self.is_librdkafka = False
+        self.headerless_tokens = self.closing = self.is_librdkafka = False
         self.disconnected = self.offsets_refused = False
         self.mechanism = ""
-        self.scram: ScramServer | None = None
         self.batch_order = BatchOrder()
         self.stall_check: asyncio.TimerHandle | None = None
         self.coordinator_epochs: dict[int, int] = {}

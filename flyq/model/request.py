@@ -49,6 +49,7 @@ class Peer(msgspec.Struct):
         closed: The client has closed its connection, or the connection was lost.
         is_lost: For an HTTP request, whose `closed` is never set, returns whether its connection is closed.
         login_delay: The seconds by which the listener must delay its response to a failed login.
+        is_confidential: The connection uses TLS or loopback, so it may carry a password or an OAuth token.
     """
 
     remote: str = ""
@@ -69,6 +70,7 @@ class Peer(msgspec.Struct):
     closed: bool = False
     login_delay: float = 0.0
     is_lost: Callable[[], bool] | None = None
+    is_confidential: bool = False
 
     def has_left(self) -> bool:
         """Return whether the client is known to have closed its connection."""

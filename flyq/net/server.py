@@ -66,7 +66,7 @@ class BaseServerConnection(FrameConnection, Generic[T]):
 
     __slots__ = (
         "_arrived_at", "_cancel_wait", "_deadlines", "_early_data", "_failure", "_has_acks0_writes",
-        "_has_written", "_in_flight", "_linger_timer", "_outbox", "_produce_key",
+        "_has_written", "_in_flight", "_is_logging_in", "_linger_timer", "_outbox", "_produce_key",
         "_reading", "_registry", "_scheduler", "_serving", "_state", "_throttle", "_unsent", "_waiting",
         "_waiting_for_budget", "_writes_in_flight", "peer",
     )  # fmt: skip
@@ -101,6 +101,7 @@ class BaseServerConnection(FrameConnection, Generic[T]):
         self._deadlines = Deadlines(self.last_received, registry.hello_timeout)
         self._unsent = 0  # the buffered response bytes that this connection has added to `registry.unsent`
         self._serving = False
+        self._is_logging_in = False  # a native login is in flight, and the requests behind it need its identity
         self._state = State.OPEN
         self._failure: FlyqError | None = None  # the error to report to the client
         self._linger_timer: asyncio.TimerHandle | None = None
@@ -355,7 +356,7 @@ class BaseServerConnection(FrameConnection, Generic[T]):
                 case Action.KEEP_ONLY_ACKS0:
                     self._drop_waiting(keep_acks0_writes=True)
                 case Action.START_QUEUED:
-                    while self._waiting:
+                    while self._waiting and not self._is_logging_in:
                         self._start(self._waiting.popleft())
                 case Action.REPORT:
                     assert self._failure is not None
@@ -437,10 +438,14 @@ class BaseServerConnection(FrameConnection, Generic[T]):
             self._linger_timer.cancel()
         self._cancel_memory_wait()  # first, or the memory that this connection releases could be granted to it
         super().connection_lost(exc)
+        self._start_remaining_writes()
+        self._registry.remove(self)
+
+    def _start_remaining_writes(self) -> None:
+        """Start the queued acks=0 writes of a lost connection, and drop its other requests."""
         if self._registry.is_closing:  # the logs may already be closed
             self._handle(Event.REFUSE)
         self._handle(Event.LOST)
-        self._registry.remove(self)
 
     def _cancel_memory_wait(self) -> None:
         """Cancel the wait for memory."""
@@ -506,13 +511,13 @@ class ServerConnection(BaseServerConnection[NativeThrottle]):
             return False
 
     def _serve(self) -> None:
-        """Start waiting frames in order, as flow control and quotas allow."""
+        """Start waiting frames in order, as flow control, quotas and a login in flight allow."""
         waiting, throttle = self._waiting, self._throttle
         self._serving = True
         if waiting and (self._registry.meter is not None or throttle.is_active):
             self._drop_abandoned_writes()
         slice_ends_at = self._loop.time() + TURN_SECONDS
-        while waiting and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
+        while waiting and self._in_flight < limits.MAX_PIPELINED_REQUESTS and not self._is_logging_in:
             if self._writing_paused and not self._state.is_draining:  # drained writes need no response
                 break
             # `meter` is None if there are no quotas.
@@ -566,25 +571,51 @@ class ServerConnection(BaseServerConnection[NativeThrottle]):
             stages = self._registry.stage_timer_if_sampled(api, arrived)
             request = Request(api, header.api_version, header.correlation_id, message, frame.payload, self.peer, stages)
             result = self._registry.handler(request)
-            if api is API_VERSIONS or api is AUTHENTICATE:
+            if api is API_VERSIONS:
                 self._registry.admit(self._assembler, self.peer)
         except Exception as error:
-            if api is AUTHENTICATE and self.peer.login_delay:
-                self._delay_login_failure(partial(self._finish, api, frame, arrived, stages, error))
+            if api is AUTHENTICATE:
+                self._finish_login(frame, arrived, stages, error)
                 return
             self._finish(api, frame, arrived, stages, error)
-            if api is AUTHENTICATE or (api is API_VERSIONS and isinstance(error, QuotaExceeded)):
-                self.shut_down()  # close, so that each password guess needs a new connection
+            if api is API_VERSIONS and isinstance(error, QuotaExceeded):
+                self.shut_down()
             elif self._throttle.refused_writes > limits.MAX_PIPELINED_REQUESTS:
                 self._fail(BrokerBusy("the client keeps writing although its quota is exceeded"), drain=True)
             return
         if result is None or type(result) is Reply:
             self._finish(api, frame, arrived, stages, result)
+        elif api is AUTHENTICATE:
+            self._is_logging_in = True
+            login = asyncio.ensure_future(result)  # type: ignore[arg-type]
+            login.add_done_callback(partial(self._on_login_done, frame, arrived, stages))
         elif isinstance(result, EagerFuture):
             result.set_listener(partial(self._finish_future, api, frame, arrived, stages, result))
         else:
             future = asyncio.ensure_future(result)  # type: ignore[arg-type]
             future.add_done_callback(partial(self._finish_future, api, frame, arrived, stages))
+
+    def _on_login_done(self, frame: Frame, arrived: float, stages: Stages | None, done: asyncio.Future[Any]) -> None:
+        self._is_logging_in = False
+        result: _HandlerResult = outcome(done)
+        if not (isinstance(result, Exception) or self.is_closed):
+            try:
+                self._registry.admit(self._assembler, self.peer)
+            except QuotaExceeded as error:
+                result = error
+        self._finish_login(frame, arrived, stages, result)
+        if self.is_closed:
+            self._start_remaining_writes()
+
+    def _finish_login(self, frame: Frame, arrived: float, stages: Stages | None, result: _HandlerResult) -> None:
+        """Respond to a step of a login. A failure closes the connection, so that each guess needs a new one."""
+        if not isinstance(result, Exception):
+            self._finish(AUTHENTICATE, frame, arrived, stages, result)
+        elif self.peer.login_delay and not self._registry.is_closing:
+            self._delay_login_failure(partial(self._finish, AUTHENTICATE, frame, arrived, stages, result))
+        else:
+            self._finish(AUTHENTICATE, frame, arrived, stages, result)
+            self.shut_down()
 
     def _finish_future(
         self, api: Api | None, frame: Frame, arrived: float, stages: Stages | None, done: asyncio.Future[Any]

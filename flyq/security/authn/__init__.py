@@ -1,4 +1,4 @@
 """Authentication by password, token or certificate.
 
-`logins.py` applies one policy for failed logins to all client ports.
+`mechanisms.py` has the SASL exchanges. `logins.py` applies one policy for failed logins and sessions to all ports.
 """

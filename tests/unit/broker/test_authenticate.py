@@ -32,16 +32,16 @@ class Rig:
         self.view = SecurityView(True, b"c" * 32, {"anna": anna}, index=9)
         self.logins = Logins(lambda: self.view, lambda: 1_700_000_000_000, lambda: 100.0)
 
-    def send(self, peer: Peer, data: bytes, fingerprint: bytes = b"") -> bytes:
+    async def send(self, peer: Peer, data: bytes, fingerprint: bytes = b"") -> bytes:
         message = AuthenticateRequest(SCRAM, data, fingerprint=fingerprint)
-        reply: Reply = authenticate(self.logins, Request(apis.AUTHENTICATE, 1, 1, message, memoryview(b""), peer))
+        reply: Reply = await authenticate(self.logins, Request(apis.AUTHENTICATE, 1, 1, message, memoryview(b""), peer))
         assert isinstance(reply.message, AuthenticateResponse)
         return reply.message.data
 
-    def begin(self, password: str) -> tuple[Peer, bytes]:
+    async def begin(self, password: str) -> tuple[Peer, bytes]:
         """A client that has sent the first login message, and its second message."""
         peer, client = Peer(remote=HERE), ScramClient("anna", password, NONCE)
-        return peer, client.final(self.send(peer, client.first()))
+        return peer, client.final(await self.send(peer, client.first()))
 
     def new_password(self) -> None:
         changed = msgspec.structs.replace(
@@ -50,30 +50,30 @@ class Rig:
         self.view = msgspec.structs.replace(self.view, users={"anna": changed}, index=10)
 
 
-def test_a_login_begun_with_the_old_password_fails() -> None:
+async def test_a_login_begun_with_the_old_password_fails() -> None:
     """Its session counted as one by the new password: a thief stayed in for another hour."""
     rig = Rig()
-    peer, final = rig.begin("pencil")
+    peer, final = await rig.begin("pencil")
     rig.new_password()
     with pytest.raises(AuthenticationFailed, match="password changed during login"):
-        rig.send(peer, final)
+        await rig.send(peer, final)
     assert peer.session is None
 
 
-def test_even_the_right_password_fails_with_another_fingerprint() -> None:
+async def test_even_the_right_password_fails_with_another_fingerprint() -> None:
     rig = Rig()
     for password in "guess", "pencil":
         with pytest.raises(AuthenticationFailed, match="the password is wrong"):
-            rig.send(*rig.begin(password), fingerprint=bytes(16))
+            await rig.send(*await rig.begin(password), fingerprint=bytes(16))
 
 
-def test_concurrent_logins_do_not_bypass_the_failure_delay() -> None:
+async def test_concurrent_logins_do_not_bypass_the_failure_delay() -> None:
     rig = Rig()
-    begun = [rig.begin(f"guess {number}") for number in range(3 * BURST)]
+    begun = [await rig.begin(f"guess {number}") for number in range(3 * BURST)]
     outcomes = []
     for peer, final in begun:
         with pytest.raises((AuthenticationFailed, BrokerBusy)) as caught:
-            rig.send(peer, final)
+            await rig.send(peer, final)
         outcomes.append(caught.type)
     assert outcomes == [AuthenticationFailed] * BURST + [BrokerBusy] * 2 * BURST
 
