@@ -17,7 +17,7 @@ from flyq.broker.monitoring.health import FactsSource
 from flyq.gateway.assets import PAGES, Assets
 from flyq.gateway.authenticator import HttpAuthenticator
 from flyq.gateway.dispatcher import http_handler
-from flyq.gateway.login import LoginPage, wants_html
+from flyq.gateway.login import LoginPage, refusal_page, wants_html
 from flyq.gateway.origin import allowed_names, rejection_reason
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
 from flyq.gateway.query import check_names
@@ -26,6 +26,7 @@ from flyq.gateway.responses import error_response, json_response
 from flyq.gateway.rest.live import LiveStreams
 from flyq.gateway.rest.produce import RestProduce
 from flyq.gateway.rest.topics import Rest
+from flyq.gateway.session import session_routes
 from flyq.gateway.slow_readers import check_response_budget
 from flyq.gateway.upgrade import Upgrade, address_of, session_of
 from flyq.host.clock import Clock, SystemClock
@@ -54,6 +55,9 @@ MAX_HTTP_BODY = 64 * KIB
 """The size limit of a submitted login form. Produce requests have a separate limit."""
 HOME = "/ui/"
 """The page shown after a login."""
+
+_SESSION_PATHS = (*PAGES, "/v1/live", "/v1/session")
+"""The paths that require a login although no ACL protects them."""
 
 _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -157,7 +161,8 @@ class Gateway:
         section, _, tls = self._listeners[listener]
         try:
             if tls is not None:
-                acceptor = await start_tls_acceptor(host, port, BACKLOG, partial(_over_tls, tls, connection), limits)
+                options = partial(_over_tls, tls, connection, self._logins)
+                acceptor = await start_tls_acceptor(host, port, BACKLOG, options, limits)
                 return acceptor, acceptor.port
             server = await open_port(host, port, connection)
         except OSError as error:
@@ -207,6 +212,7 @@ class Gateway:
                 *Rest(http_handler(self._registry), self._clock.wall_ms).routes(),
                 *produce.routes(),
                 *(LoginPage(self._logins, HOME).routes() if self._logins is not None else ()),
+                *session_routes(),
                 *Assets().routes(),
             ]
         )
@@ -236,11 +242,9 @@ class Gateway:
             return error_response(NotAuthorized(reason), 403)
         try:
             if self._authenticator is not None:
-                (
-                    self._authenticator.require_session
-                    if request.path in (*PAGES, "/v1/live")
-                    else self._authenticator.authenticate
-                )(request)
+                await self._authenticator.authenticate(request)
+                if request.path in _SESSION_PATHS:
+                    self._authenticator.require_session(request)
             check_names(request)
             result = await metered(self._registry, request, handler)
             return result if request.method == "POST" else check_response_budget(self._registry, result)
@@ -317,22 +321,25 @@ def _clear_middleware_cache() -> None:
 
 
 def _over_tls(
-    tls: Callable[[], PortTls], connection: Callable[[tuple[str, bytes]], GatewayProtocol]
+    tls: Callable[[], PortTls], connection: Callable[[tuple[str, bytes]], GatewayProtocol], logins: Logins | None
 ) -> HandshakeOptions:
     """Return the handshake options for one new connection."""
     current = tls()
-    return HandshakeOptions(current.context, partial(connection, current.binding), current.handshake_cpu_seconds)
+    protocol, on_rejection = partial(connection, current.binding), logins.report_refused_certificate if logins else None
+    return HandshakeOptions(current.context, protocol, current.handshake_cpu_seconds, on_rejection)
 
 
 def _auth_error_response(request: web.Request, error: FlyqError) -> web.Response:
     """Convert an error to a response. An unauthenticated client gets 401, or a redirect to the login page."""
-    unauthenticated = isinstance(error, NotAuthorized) and session_of(request) is None
-    if not unauthenticated and not isinstance(error, AuthenticationFailed):
+    is_refused = isinstance(error, AuthenticationFailed)
+    if not (is_refused or (isinstance(error, NotAuthorized) and session_of(request) is None)):
         return error_response(error)
-    if wants_html(request):
+    if wants_html(request) and not is_refused:
         return web.Response(status=303, headers={"Location": "/login", "Cache-Control": "no-store"})
-    response = error_response(error, 401)
+    response = refusal_page(error.message) if wants_html(request) else error_response(error, 401)
     response.headers["WWW-Authenticate"] = "Bearer"
+    if is_refused and "Authorization" not in request.headers:
+        response.force_close()  # a client can present another certificate only on a new connection
     return response
 
 

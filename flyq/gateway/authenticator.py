@@ -7,7 +7,7 @@ from typing import cast
 from aiohttp import web
 
 from flyq.gateway.protocol import GatewayProtocol
-from flyq.gateway.upgrade import address_of
+from flyq.gateway.upgrade import address_of, peer_of, session_of
 from flyq.model.errors import AuthenticationFailed, NotAuthorized
 from flyq.model.security import Session
 from flyq.security.authn.logins import Logins
@@ -16,36 +16,37 @@ COOKIE = "flyq_login"
 
 
 class HttpAuthenticator:
-    """Authenticates each request separately. A session outlives its request only on an upgraded connection."""
+    """Authenticates each request separately. A session outlives its request only on an upgraded connection.
+
+    A login may wait. That reorders nothing, because a connection handles one request at a time.
+    """
 
     def __init__(self, logins: Logins) -> None:
         self._logins = logins
 
-    def authenticate(self, request: web.Request) -> Session | None:
-        """Authenticate the request, and store its session on the connection. Return None if it is anonymous.
+    async def authenticate(self, request: web.Request) -> None:
+        """Authenticate the request, and store its session on the connection. That is None if it is anonymous.
 
-        Raises `AuthenticationFailed` for an invalid token. An invalid cookie is ignored, so that the browser can still
-        reach the login page.
+        Raises the errors of `Logins.by_bearer` and `Logins.by_certificate`. An invalid cookie is ignored, so that the
+        browser can still reach the login page.
         """
         protocol = cast(GatewayProtocol, request.protocol)
         protocol.session = None
-        protocol.session = session = self._session(request)
-        return session
+        protocol.session = await self._session(request)
 
-    def require_session(self, request: web.Request) -> Session | None:
-        """Like `authenticate`, but raise `NotAuthorized` for an anonymous request if authentication is required."""
-        session = self.authenticate(request)
-        if session is None and self._logins.requires_login():
+    def require_session(self, request: web.Request) -> None:
+        """Raise `NotAuthorized` for an anonymous request if authentication is required."""
+        if session_of(request) is None and self._logins.requires_login():
             raise NotAuthorized("authentication required: log in at /login or send a bearer token")
-        return session
 
-    def _session(self, request: web.Request) -> Session | None:
+    async def _session(self, request: web.Request) -> Session | None:
         authorization = request.headers.get("Authorization")
         if authorization is not None:
             scheme, _, token = authorization.partition(" ")
             if scheme.lower() != "bearer":
-                raise AuthenticationFailed("the Authorization header must be Bearer flyq_ID_SECRET")
-            return self._logins.by_token(address_of(request), token.strip())
+                alternative = ", or Bearer and an OAuth token" if self._logins.accepts_oauth else ""
+                raise AuthenticationFailed(f"the Authorization header must be Bearer flyq_ID_SECRET{alternative}")
+            return await self._logins.by_bearer(peer_of(request), token.strip())
         cookie = request.cookies.get(COOKIE)
         session = self._logins.by_cookie(cookie) if cookie else None
         if session is not None or request.transport is None:

@@ -12,6 +12,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError, InvalidRequest, UnknownPartition
 from flyq.model.messages import core as m
 from flyq.model.messages.core import ISOLATION_LEVELS, READ_UNCOMMITTED
+from flyq.model.request import ServiceResult
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol import apis
 from flyq.protocol.apis import Api, Q, R
@@ -19,7 +20,11 @@ from flyq.protocol.request import Handler, Reply, Request
 
 
 def http_handler(registry: ConnectionRegistry) -> Handler:
-    """Return the registry's handler, with leader hints changed to the addresses of the client's listener."""
+    """Return the registry's handler for HTTP clients.
+
+    It checks the session again, because the HTTP request may have waited for its body or its turn. It also changes
+    leader hints to the addresses of the client's listener.
+    """
 
     async def readdressed(request: Request) -> Reply | None:
         try:
@@ -32,7 +37,11 @@ def http_handler(registry: ConnectionRegistry) -> Handler:
             registry.readdress(request.peer.listener, reply.message)
         return reply
 
-    return lambda request: readdressed(request) if request.peer.listener else registry.handler(request)
+    def handle(request: Request) -> ServiceResult:
+        registry.check_session(request.peer.session)
+        return readdressed(request) if request.peer.listener else registry.handler(request)
+
+    return handle
 
 
 class RequestDispatcher:

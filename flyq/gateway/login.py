@@ -22,7 +22,7 @@ _HEADERS = {
     "Referrer-Policy": "same-origin",  # with no-referrer, browsers post `Origin: null`, which is refused
     "X-Content-Type-Options": "nosniff",
 }
-_PAGE = """<!doctype html>
+_HEADING = """<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width">
@@ -35,13 +35,13 @@ input, button { font: inherit; padding: .5rem; margin: .3rem 0 1rem }
 </style>
 <h1>FlyQ</h1>
 <p role="alert">%s</p>
-<form method="post" action="/login">
+"""
+_FORM = """<form method="post" action="/login">
 <label>User <input name="user" autocomplete="username" autofocus></label>
 <label>Password, or token (leave User empty)
 <input name="password" type="password" autocomplete="current-password" required></label>
 <button>Log in</button>
 </form>
-</html>
 """
 
 
@@ -90,8 +90,14 @@ class LoginPage:
             raise
 
 
-def _page(message: str, status: int = 200) -> web.Response:
-    return web.Response(text=_PAGE % html.escape(message), status=status, content_type="text/html", headers=_HEADERS)
+def _page(message: str, status: int = 200, form: str = _FORM) -> web.Response:
+    text = f"{_HEADING % html.escape(message)}{form}</html>\n"
+    return web.Response(text=text, status=status, content_type="text/html", headers=_HEADERS)
+
+
+def refusal_page(reason: str) -> web.Response:
+    """Explain a refused header or certificate. The form would not help, because the browser would send that again."""
+    return _page(reason, 401, form="")
 
 
 def wants_html(request: web.Request) -> bool:

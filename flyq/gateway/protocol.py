@@ -24,14 +24,18 @@ from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, NotUpgraded
 from flyq.model.limits import HELLO_TIMEOUT_MS, KIB, MAX_CONNECTIONS
 from flyq.model.security import Session
 from flyq.net.admission import ConnectionLimit
+from flyq.net.confidential import is_confidential
 from flyq.net.paced_tls import PacedTls, wrap_if_tls
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol.codec import encode_error
 from flyq.protocol.frame import MAGIC, Kind, pack_frame
+from flyq.security.authn.oauth import MAX_TOKEN_LENGTH
 
 _log = logging.getLogger("flyq.gateway")
 
 MAX_LINE = 8 * KIB
+MAX_HEADER = MAX_TOKEN_LENGTH + KIB
+"""The size limit of a header line. `Authorization` must hold an OAuth token."""
 MAX_HEADERS = 64
 MAX_REQUEST_BYTES = 64 * KIB
 """The size limit of a request's head and body together. The body of a produce request is exempt."""
@@ -82,7 +86,7 @@ class GatewayProtocol(RequestHandler):
         "_seen_requests",
         "_state",
         "_unread_response",
-        "binding", "listener",
+        "binding", "is_confidential", "listener",
         "session", "successor",
     )  # fmt: skip
 
@@ -101,13 +105,14 @@ class GatewayProtocol(RequestHandler):
             logger=cast(Any, _log),
             access_log=None,  # type: ignore[arg-type]
             max_line_size=MAX_LINE,
-            max_field_size=MAX_LINE,
+            max_field_size=MAX_HEADER,
             max_headers=MAX_HEADERS,
             lingering_time=0,
             read_bufsize=MAX_EARLY_BYTES,
         )
         self.binding: tuple[str, bytes] | None = None
         """The type and data of the TLS channel binding, or None for plain text."""
+        self.is_confidential = False
         self.listener = ""
         """The name of the listener that accepted the connection; empty for the default listener."""
         self.session: Session | None = None
@@ -132,6 +137,7 @@ class GatewayProtocol(RequestHandler):
         raw_transport = cast(asyncio.Transport, transport)
         self._paced = wrap_if_tls(raw_transport)
         super().connection_made(self._paced or raw_transport)
+        self.is_confidential = is_confidential(transport)
         self._is_counted_as_open = True
         if not self._counts.admit(transport):
             self._refuse(BrokerBusy(f"the broker has reached its limit of {self._counts.limit} connections"), 503)

@@ -14,7 +14,7 @@ from flyq.model.errors import BrokerBusy
 from flyq.net.registry import ConnectionRegistry
 from flyq.security.quotas import BYTES_IN, BYTES_OUT, OTHER_RATES, READ_RATES, WRITE_RATES
 
-UNMETERED_PATHS = frozenset(("/livez", "/readyz", "/healthz", "/login", "/v1/binary"))
+UNMETERED_PATHS = frozenset(("/livez", "/readyz", "/healthz", "/login", "/logout", "/v1/binary"))
 """Paths exempt from quotas. Health checks and logins must always work. `/v1/binary` upgrades the connection to the
 native protocol, whose requests are charged individually."""
 _RECORD_ROUTES = frozenset(("/v1/topics/{name}/records", "/v1/topics/{name}/lookup"))

@@ -95,6 +95,7 @@ def peer_of(request: web.Request) -> Peer:
     peer = Peer(remote=address_of(request), host=dialed[0], port=dialed[1] or int(local[1]))
     peer.binding = getattr(request.protocol, "binding", None)  # the TLS channel binding, if any
     peer.listener = getattr(request.protocol, "listener", "")
+    peer.is_confidential = getattr(request.protocol, "is_confidential", False)
     peer.is_lost = partial(is_lost, request)
     session = session_of(request)
     if session is not None:

@@ -30,6 +30,7 @@ from flyq.kafka.throttle import MutingThrottle
 from flyq.kafka.wire import INT16, INT32, Reader
 from flyq.model import limits
 from flyq.model.errors import (
+    AuthenticationFailed,
     BrokerBusy,
     BrokerShuttingDown,
     FlyqError,
@@ -41,7 +42,6 @@ from flyq.model.errors import (
     UnsupportedVersion,
 )
 from flyq.model.request import Peer
-from flyq.model.security import Session as Login
 from flyq.net.admission import ConnectionLimit
 from flyq.net.closing import Event
 from flyq.net.confidential import is_confidential
@@ -113,8 +113,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
     """A connection that speaks Kafka's protocol. `tasks` collects running handlers, which can outlive a connection."""
 
     __slots__ = (
-        "_admitted_principal", "_counts", "_exchanges", "_expired_login", "_responses_in_sequence", "_session",
-        "_tasks", "_used",
+        "_admitted_principal", "_counts", "_exchanges", "_responses_in_sequence", "_session", "_tasks", "_used",
     )  # fmt: skip
 
     def __init__(
@@ -128,7 +127,6 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         self._tasks = tasks
         self._exchanges: deque[_Exchange] = deque()
         self._admitted_principal = ""  # the principal whose connection quota was checked
-        self._expired_login: Login | None = None
         self._responses_in_sequence = True  # False once a response was skipped; later ones must then not be sent
         self._used = False
 
@@ -145,17 +143,25 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         # Connections are also refused while the broker starts: it has not loaded its users yet, so logins would fail,
         # and Kafka clients never retry a failed login.
         if not (self._counts.admit(transport) and remote and local and session.broker.is_serving):
-            self._handle(Event.REFUSE)
-            self._loop.call_soon(self.abort)
+            self._refuse()
             return
         peer.remote = f"[{remote[0]}]:{remote[1]}" if ":" in remote[0] else f"{remote[0]}:{remote[1]}"
         peer.host, peer.port = local[:2]
         if (groups := session.broker.image.groups) is not None:
             session.coordinator_epochs = {partition.number: partition.leader_epoch for partition in groups.partitions}
         peer.is_confidential = is_confidential(transport)
-        if login := session.broker.logins.by_certificate(peer.remote, transport.get_extra_info("peercert")):
+        try:
+            login = session.broker.logins.by_certificate(peer.remote, transport.get_extra_info("peercert"))
+        except AuthenticationFailed:
+            self._refuse()
+            return
+        if login is not None:
             peer.set_session(login)
             self._registry.set_limits(self._assembler, peer)
+
+    def _refuse(self) -> None:
+        self._handle(Event.REFUSE)
+        self._loop.call_soon(self.abort)
 
     def eof_received(self) -> bool:
         self._session.disconnected = True
@@ -184,10 +190,6 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
             # close the connection and discard the writes behind it.
             self._drop_waiting(keep_acks0_writes=True)
             super().shut_down()
-
-    def _session_expired(self) -> None:
-        """Note the expiry, but enforce it at the next request: Kafka clients reauthenticate only before they send."""
-        self._expired_login = self.peer.session
 
     def _report(self, error: FlyqError) -> None:
         """Kafka's protocol cannot report an error here, but an HTTP client, such as FlyQ's, can be told its mistake."""
@@ -222,9 +224,8 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
             key = waiting[0].header.api_key
             if exchanges and (key != exchanges[0].key or key not in _PIPELINED_APIS or self._session.mechanism):
                 break
-            expired = self._expired_login is not None and self._expired_login is self.peer.session
-            if expired and self._state.is_open and not (key in _HANDSHAKE_APIS or self._session.mechanism):
-                super()._session_expired()
+            # An idle connection outlives its session, because Kafka clients reauthenticate only before they send.
+            if not (key in _HANDSHAKE_APIS or self._session.mechanism) and self._close_if_session_ended():
                 break
             if self._registry.meter is not None and (
                 (key == _PRODUCE and self._drop_abandoned_writes())
@@ -330,8 +331,8 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         """Return the response that reports `error`, or None if the connection must close instead."""
         if not isinstance(error, FlyqError) or isinstance(error, MalformedFrame | FrameTooLarge):
             return None
-        login_in_backoff = isinstance(error, BrokerBusy) and self._session.mechanism
-        if exchange.api is None or exchange.call is None or login_in_backoff:
+        may_log_in_later = error.retriable and self._session.mechanism
+        if exchange.api is None or exchange.call is None or may_log_in_later:
             return None
         return exchange.api.error_response(exchange.call, error)
 
@@ -343,6 +344,8 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
             self._has_written = True
             if result is None:
                 self._has_acks0_writes = True
+        elif exchange.key in (_FETCH, _SHARE_FETCH):
+            self._close_if_session_ended()  # the fetch may have waited
         if isinstance(result, list):
             if self._responses_in_sequence and (self._state.responds_to_all or exchange.key == _PRODUCE):
                 self._send(exchange.key, exchange.response_header, result)

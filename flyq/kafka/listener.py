@@ -85,8 +85,8 @@ class KafkaListener:
 
     def _handshake(self) -> HandshakeOptions:
         assert self._tls is not None
-        current = self._tls()
-        return HandshakeOptions(current.context, self._connection, current.handshake_cpu_seconds)
+        current, on_rejection = self._tls(), self._broker.logins.report_refused_certificate
+        return HandshakeOptions(current.context, self._connection, current.handshake_cpu_seconds, on_rejection)
 
     async def stop_accepting(self) -> None:
         server, self._server = self._server, None

@@ -55,6 +55,10 @@ MAX_BACKLOG_WAIT_MS = 7_000
 """Longest wait in a TLS port's backlog. It leaves time for a login within the 10 s that clients allow by default."""
 MAX_PASSWORD_WAIT_MS = 8_000
 """Longest wait for the check of a plaintext password, below `HELLO_TIMEOUT_MS`."""
+MAX_KEY_WAIT_MS = 8_000
+"""Longest wait of an OAuth login for its provider's keys, below `HELLO_TIMEOUT_MS`."""
+MAX_KEY_WAITERS = 1_000
+"""OAuth logins that may wait for keys at once. Each holds a token of up to 16 KiB."""
 MAX_QUEUE_WAIT_MS = 20_000
 """Longest wait of a read for a thread or a turn, below the 30 s after which a client repeats its request."""
 MIN_DROP_WAIT_MS = 1_000

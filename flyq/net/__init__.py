@@ -5,4 +5,5 @@
   partition, and then all responses.
 - `native_throttle.py` delays throttled native requests while others overtake them.
 - `admission.py` applies one connection limit and TCP keepalive to all client ports.
+- `confidential.py` says which connections may carry a secret, and `rejected_certificates.py` why a handshake failed.
 """

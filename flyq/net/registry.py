@@ -72,7 +72,11 @@ class SessionPolicy(Protocol):
         ...
 
     def needs_reauthentication(self, session: Session) -> bool:
-        """Whether the session has expired although the password used to log in is still valid."""
+        """Whether the session has ended only because its time is over, so that the client can renew it."""
+        ...
+
+    def may_await_renewal(self, session: Session) -> bool:
+        """Whether a session that needs reauthentication may last while that is delayed."""
         ...
 
 
@@ -86,6 +90,9 @@ class AnonymousSessionPolicy:
         return ""
 
     def needs_reauthentication(self, session: Session) -> bool:
+        return False
+
+    def may_await_renewal(self, session: Session) -> bool:
         return False
 
 
@@ -122,6 +129,7 @@ class ConnectionRegistry:
         """Changes the leader hints in a response to the addresses of an additional listener."""
         self._applied_index = applied_index
         self._session_policy = session_policy or AnonymousSessionPolicy()
+        self.end_reason = self._session_policy.end_reason
         self.observe = observe
         self.scheduler = Scheduler()
         self.budget = ByteBudget()
@@ -176,6 +184,11 @@ class ConnectionRegistry:
         assert self.meter is not None
         return self.meter.client_quota(peer)
 
+    def check_session(self, session: Session | None) -> None:
+        """Raise `AuthenticationFailed` if the session of an HTTP request has ended."""
+        if session is not None and (reason := self.end_reason(session)):
+            raise AuthenticationFailed(f"{reason}: log in again")
+
     def session_error(self, peer: Peer, age: float) -> FlyqError | None:
         """Return an error if the session was revoked or a required login is overdue. `age` is the connection's age."""
         if peer.session is not None:
@@ -189,9 +202,15 @@ class ConnectionRegistry:
             )
         return None
 
-    def must_reauthenticate(self, peer: Peer) -> bool:
-        """Whether the session has expired but the user's password is still valid. `session_error` ignores this case."""
-        return peer.session is not None and self._session_policy.needs_reauthentication(peer.session)
+    def must_reauthenticate(self, peer: Peer, may_be_renewing: bool) -> bool:
+        """Whether a session that could be renewed has expired. `session_error` ignores this case.
+
+        `may_be_renewing` says that the client may have sent a new login, which is delayed.
+        """
+        session, policy = peer.session, self._session_policy
+        if session is None or not policy.needs_reauthentication(session):
+            return False
+        return not (may_be_renewing and policy.may_await_renewal(session))
 
     def stage_timer_if_sampled(self, api: NamedApi, received: float) -> Stages | None:
         """Return a stage timer if the request is sampled, or else None. `received` is a `perf_counter` time."""
@@ -275,7 +294,7 @@ class ConnectionRegistry:
 
     def _connections_to_check(self) -> Iterator[TrackedConnection]:
         """Skip the idle connections, of which there may be thousands."""
-        requires_login, end_reason = self._session_policy.requires_login(), self._session_policy.end_reason
+        requires_login, end_reason = self._session_policy.requires_login(), self.end_reason
         for connection in self.connections:
             session = connection.peer.session
             if not connection.is_at_rest() or (requires_login if session is None else end_reason(session)):

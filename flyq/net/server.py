@@ -31,6 +31,7 @@ from flyq.model.errors import (
     QuotaExceeded,
 )
 from flyq.model.messages.core import Message, ProduceRequest
+from flyq.model.security import Credential
 from flyq.net.closing import Action, Event, State, keeps_lingering, transition
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.deadlines import Deadlines
@@ -421,14 +422,32 @@ class BaseServerConnection(FrameConnection, Generic[T]):
                 self._fail(revoked)
             return
         error = deadlines.timeout_error(now, self.last_received, self._reading, stall_timeout, self._has_acks0_writes)
-        if error := error or self._registry.session_error(self.peer, now - deadlines.connected_at):
+        if error is None and not (self._is_logging_in and self.peer.session is None):
+            error = self._registry.session_error(self.peer, now - deadlines.connected_at)
+        if error is not None:
             self._fail(error)
-        elif not self._throttle.is_backlogged(now) and self._registry.must_reauthenticate(self.peer):
-            # A session does not expire while requests are backlogged, because one of them may be a new login.
-            self._session_expired()
 
-    def _session_expired(self) -> None:
+    # -- sessions -----------------------------------------------------------------------------------------
+
+    def _close_if_session_ended(self) -> bool:
+        """Call this before a request starts, and before records are sent. Return True if the connection now fails."""
+        session = self.peer.session
+        if session is None or not self._registry.end_reason(session):
+            return False
+        if revoked := self._registry.session_error(self.peer, 0.0):
+            self._fail(revoked)
+            return True
+        return self._close_if_expired(self._loop.time())
+
+    def _close_if_expired(self, now: float) -> bool:
+        # Backlogged requests may include a new login.
+        may_be_renewing = self._is_logging_in or self._throttle.is_backlogged(now)
+        if not (self._state.responds_to_all and self._registry.must_reauthenticate(self.peer, may_be_renewing)):
+            return False
         self._fail(AuthenticationFailed("the session has expired: log in again"), drain=True)
+        return True
+
+    # -- lost connections ---------------------------------------------------------------------------------
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.peer.closed = True
@@ -443,7 +462,8 @@ class BaseServerConnection(FrameConnection, Generic[T]):
 
     def _start_remaining_writes(self) -> None:
         """Start the queued acks=0 writes of a lost connection, and drop its other requests."""
-        if self._registry.is_closing:  # the logs may already be closed
+        # At shutdown, the logs may already be closed.
+        if self._registry.is_closing or (self._waiting and self._registry.session_error(self.peer, 0.0)):
             self._handle(Event.REFUSE)
         self._handle(Event.LOST)
 
@@ -491,6 +511,7 @@ class ServerConnection(BaseServerConnection[NativeThrottle]):
     def check_deadlines(self, now: float) -> None:
         """Check the deadlines, and send a heartbeat if the client's heartbeats are stuck behind its unread requests."""
         super().check_deadlines(now)
+        self._close_if_expired(now)
         backlogged = (self._has_acks0_writes or self._waiting) and (
             not self._reading or self._throttle.is_backlogged(now)
         )
@@ -519,6 +540,8 @@ class ServerConnection(BaseServerConnection[NativeThrottle]):
         slice_ends_at = self._loop.time() + TURN_SECONDS
         while waiting and self._in_flight < limits.MAX_PIPELINED_REQUESTS and not self._is_logging_in:
             if self._writing_paused and not self._state.is_draining:  # drained writes need no response
+                break
+            if self.peer.session is not None and not _is_login(waiting[0].header) and self._close_if_session_ended():
                 break
             # `meter` is None if there are no quotas.
             if self._registry.meter is None and not throttle.is_active:
@@ -609,7 +632,7 @@ class ServerConnection(BaseServerConnection[NativeThrottle]):
 
     def _finish_login(self, frame: Frame, arrived: float, stages: Stages | None, result: _HandlerResult) -> None:
         """Respond to a step of a login. A failure closes the connection, so that each guess needs a new one."""
-        if not isinstance(result, Exception):
+        if not isinstance(result, Exception) or self._can_retry_renewal(result):
             self._finish(AUTHENTICATE, frame, arrived, stages, result)
         elif self.peer.login_delay and not self._registry.is_closing:
             self._delay_login_failure(partial(self._finish, AUTHENTICATE, frame, arrived, stages, result))
@@ -617,10 +640,18 @@ class ServerConnection(BaseServerConnection[NativeThrottle]):
             self._finish(AUTHENTICATE, frame, arrived, stages, result)
             self.shut_down()
 
+    def _can_retry_renewal(self, error: Exception) -> bool:
+        """Return whether an OAuth session outlives this error of a login. A provider's outage must end no session."""
+        session = self.peer.session
+        return isinstance(error, BrokerBusy) and session is not None and session.credential is Credential.OAUTH
+
     def _finish_future(
         self, api: Api | None, frame: Frame, arrived: float, stages: Stages | None, done: asyncio.Future[Any]
     ) -> None:
-        self._finish(api, frame, arrived, stages, outcome(done))
+        result: _HandlerResult = outcome(done)
+        if type(result) is Reply and result.payload:
+            self._close_if_session_ended()
+        self._finish(api, frame, arrived, stages, result)
 
     def _finish(
         self, api: Api | None, frame: Frame, arrived: float, stages: Stages | None, result: _HandlerResult
@@ -674,3 +705,7 @@ class ServerConnection(BaseServerConnection[NativeThrottle]):
 
     def _report(self, error: FlyqError) -> None:
         self.send_frame(Kind.ERROR, 0, 0, 0, encode_error(error))
+
+
+def _is_login(header: FrameHeader) -> bool:
+    return header.api_key == AUTHENTICATE.key and header.kind == Kind.REQUEST

@@ -12,6 +12,8 @@ import asyncio
 import logging
 import socket
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
 from ssl import SSLContext
 from typing import NamedTuple
 
@@ -22,6 +24,7 @@ from flyq.model.limits import HANDSHAKE_TIMEOUT_MS, HANDSHAKES_PER_SECOND, KIB
 from flyq.net.backlog import BacklogPolicy
 from flyq.net.handshake_share import HandshakeShare
 from flyq.net.listen import listen_addresses
+from flyq.net.rejected_certificates import report_rejection
 from flyq.net.tcp_state import has_closed, silent_seconds
 
 _log = logging.getLogger("flyq.net")
@@ -46,11 +49,15 @@ _MAX_RECORD = 16 * KIB
 
 
 class HandshakeOptions(NamedTuple):
-    """One connection's TLS context and protocol factory. A handshake takes `cost` seconds of event loop time."""
+    """One connection's TLS context and protocol factory. A handshake takes `cost` seconds of event loop time.
+
+    If the handshake rejects the client's certificate, `on_rejection` is called with its address and the reason.
+    """
 
     context: SSLContext
     protocol: Callable[[], asyncio.BaseProtocol]
     cost: float = 0.0
+    on_rejection: Callable[[str, str], None] | None = None
 
 
 OptionsFactory = Callable[[], HandshakeOptions]
@@ -178,7 +185,9 @@ class TlsAcceptor:
 
     async def _handshake(self, accepted: socket.socket) -> None:
         try:
-            context, protocol = await self._wait_for_admission(accepted)
+            context, protocol, _, on_rejection = await self._wait_for_admission(accepted)
+            if on_rejection is not None:
+                report_rejection(context, partial(on_rejection, _address_of(accepted)))
             await self._loop.connect_accepted_socket(
                 protocol, accepted, ssl=context, ssl_handshake_timeout=HANDSHAKE_TIMEOUT_MS / 1000
             )
@@ -188,9 +197,7 @@ class TlsAcceptor:
         else:
             self.done += 1
 
-    async def _wait_for_admission(
-        self, accepted: socket.socket
-    ) -> tuple[SSLContext, Callable[[], asyncio.BaseProtocol]]:
+    async def _wait_for_admission(self, accepted: socket.socket) -> HandshakeOptions:
         """Wait for the ClientHello, then in the handshake queue. Closes the socket on a timeout or any other error."""
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_MS / 1000):
@@ -202,7 +209,7 @@ class TlsAcceptor:
         except BaseException:
             accepted.close()
             raise
-        return options.context, options.protocol
+        return options
 
     async def _wait_in_queue(self, accepted: socket.socket, cost: float) -> None:
         """Wait in the handshake queue. Handshakes start one at a time, so that other events run between them."""
@@ -241,6 +248,14 @@ class TlsAcceptor:
             await readable.wait()
         finally:
             self._loop.remove_reader(sock)
+
+
+def _address_of(accepted: socket.socket) -> str:
+    """Return the client's `host:port`, or an empty string if it has reset the connection."""
+    with suppress(OSError):
+        host, port = accepted.getpeername()[:2]
+        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return ""
 
 
 async def start_tls_acceptor(

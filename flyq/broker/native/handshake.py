@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from flyq.broker.services.context import ClusterContext
 from flyq.model.errors import AuthenticationFailed
 from flyq.model.limits import MAX_METADATA, MAX_PAYLOAD
-from flyq.model.messages.authenticate import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
+from flyq.model.messages.authenticate import OAUTHBEARER, SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
 from flyq.model.messages.core import ApiVersionsRequest, ApiVersionsResponse
 from flyq.protocol.apis import api_ranges
 from flyq.protocol.request import Peer, Reply, Request
@@ -15,11 +17,13 @@ from flyq.security.authn import mechanisms
 from flyq.security.authn.logins import Logins
 from flyq.version import __version__
 
-_SUPPORTED = (SCRAM_PLUS, SCRAM)
+_SUPPORTED = (SCRAM_PLUS, SCRAM, OAUTHBEARER)
 
 
-def api_versions(context: ClusterContext) -> Callable[[Request[ApiVersionsRequest]], Reply[ApiVersionsResponse]]:
-    """Return the handler of api_versions, whose response is computed once."""
+def api_versions(
+    context: ClusterContext, logins: Logins | None
+) -> Callable[[Request[ApiVersionsRequest]], Reply[ApiVersionsResponse]]:
+    """Return the handler of api_versions. The part of its response that all clients share is computed once."""
     reply = Reply(
         ApiVersionsResponse(
             apis=api_ranges(),
@@ -35,7 +39,10 @@ def api_versions(context: ClusterContext) -> Callable[[Request[ApiVersionsReques
         request.peer.client_id = request.message.client_id  # for logs and metrics
         # With `forward`, the client asks this broker to forward its requests to the partitions' leaders.
         request.peer.forward = request.message.forward
-        return reply
+        session = request.peer.session
+        if logins is None or session is None:
+            return reply
+        return Reply(replace(reply.message, credential_expires_ms=logins.credential_expires_ms(session)))
 
     return handle
 

@@ -35,7 +35,7 @@ class Pipeline:
     ) -> None:
         self._broker_id = cluster.broker_id
         self._services = services
-        self._handshake: dict[int, Handler] = {apis.API_VERSIONS.key: api_versions(cluster)}
+        self._handshake: dict[int, Handler] = {apis.API_VERSIONS.key: api_versions(cluster, logins)}
         if logins is not None:
             self._handshake[apis.AUTHENTICATE.key] = partial(authenticate, logins)
         self.forwarding: Forwarding | None = None

@@ -24,7 +24,7 @@ from flyq.gateway.upgrade import session_of
 from flyq.host.tasks import start_loop
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest
 from flyq.model.limits import KIB, MIB
-from flyq.model.security import Session
+from flyq.model.security import Credential, Session
 from flyq.net.registry import ConnectionRegistry
 
 _log = logging.getLogger("flyq.gateway")
@@ -50,15 +50,14 @@ _UNSTREAMABLE_PATHS = ("/v1/live", "/v1/binary")
 class LiveStreams:
     """Serves live streams. Their responses count towards the quotas of `registry`.
 
-    `authenticate` is called again for every update, because a stream can outlive its login. It raises
-    `FlyqError` once the login is invalid.
+    A stream ends with its session. `require_session` raises `FlyqError` once an anonymous client must log in.
     """
 
     def __init__(
-        self, registry: ConnectionRegistry, authenticate: Callable[[web.Request], Session | None] = lambda request: None
+        self, registry: ConnectionRegistry, require_session: Callable[[web.Request], None] = lambda request: None
     ) -> None:
         self._registry = registry
-        self._authenticate = authenticate
+        self._require_session = require_session
         self.streams: set[_Stream] = set()
         self._shared_responses: dict[Hashable, asyncio.Task[bytes]] = {}
 
@@ -84,11 +83,13 @@ class LiveStreams:
             self.streams.discard(stream)
 
     async def fetch(self, request: web.Request, path: URL) -> bytes:
-        """Return the response body of a GET of `path`, even for an error. Streams of one session share the result."""
-        try:
-            session = self._authenticate(request)
-        except FlyqError as error:
-            return cast(bytes, error_response(error).body)
+        """Return the response body of a GET of `path`, even for an error. Streams of one session share the result.
+
+        Raises `FlyqError` if the stream must end, because its client must log in again.
+        """
+        session = session_of(request)
+        self._require_session(request)
+        self._registry.check_session(session)
         key = (session, request.headers.get("Host", ""), path)  # broker addresses in a response can depend on Host
         if key not in self._shared_responses:
             self._shared_responses[key] = asyncio.ensure_future(_get(self._registry, request, path))
@@ -113,6 +114,7 @@ class _Stream:
         self._queued_responses: dict[int, bytes] = {}
         self._wake = asyncio.Event()
         self._ended = False
+        self._last_event = b""
 
     @property
     def queued_bytes(self) -> int:
@@ -153,12 +155,22 @@ class _Stream:
     async def _poll(self, path_index: int) -> None:
         last = b""
         while True:
-            body = await self._live.fetch(self._request, self._paths[path_index])
+            try:
+                body = await self._live.fetch(self._request, self._paths[path_index])
+            except FlyqError as error:
+                self._end_session(path_index, error)
+                return
             digest = blake2b(body, digest_size=16).digest()
             if digest != last:
                 last = digest
                 self._put(path_index, body)
             await asyncio.sleep(self._poll_interval)
+
+    def _end_session(self, path_index: int, error: FlyqError) -> None:
+        # A proxy renews an OAuth token when the browser reconnects, and a refusal then has its own error.
+        if not _uses_oauth(session_of(self._request)):
+            self._last_event = _event(path_index, cast(bytes, error_response(error).body))
+        self.end()
 
     def _put(self, path_index: int, body: bytes) -> None:
         self._queued_responses[path_index] = body
@@ -181,13 +193,16 @@ class _Stream:
                         await self._wake.wait()
             if self._queued_responses:
                 path_index = next(iter(self._queued_responses))
-                body = self._queued_responses.pop(path_index)
-                event = b"event: %d\ndata: %b\n\n" % (path_index, body.rstrip())
+                await self._write(response, _event(path_index, self._queued_responses.pop(path_index)))
             else:
-                event = b":\n\n"
-            async with asyncio.timeout(WRITE_TIMEOUT_SECONDS):
-                await response.write(event)
-                await self._drain()
+                await self._write(response, b":\n\n")
+        if self._last_event:
+            await self._write(response, self._last_event)
+
+    async def _write(self, response: web.StreamResponse, event: bytes) -> None:
+        async with asyncio.timeout(WRITE_TIMEOUT_SECONDS):
+            await response.write(event)
+            await self._drain()
 
     async def _drain(self) -> None:
         """Wait until most of what was sent has left this process."""
@@ -197,6 +212,14 @@ class _Stream:
             transport = self._request.transport
         if transport is None or transport.is_closing():
             raise ConnectionResetError
+
+
+def _event(path_index: int, body: bytes) -> bytes:
+    return b"event: %d\ndata: %b\n\n" % (path_index, body.rstrip())
+
+
+def _uses_oauth(session: Session | None) -> bool:
+    return session is not None and session.credential is Credential.OAUTH
 
 
 def _check_path(path: str) -> URL:

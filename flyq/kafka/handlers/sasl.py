@@ -1,7 +1,7 @@
 """Carries the SASL exchanges of `flyq.security.authn.mechanisms`. Every failure closes the connection.
 
-Kafka clients treat any error response as fatal. A login attempt made during the backoff that follows failed logins
-therefore gets no response: the connection closes, and the client reconnects.
+Kafka clients treat any error response as fatal. A login that may succeed later, as after a lockout or once an OAuth
+provider is reachable, therefore gets no response: the connection closes, and the client reconnects.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from flyq.kafka.errors import Code
 from flyq.kafka.replies import Body
 from flyq.kafka.session import Call, Session
 from flyq.kafka.tables import handshake as t
-from flyq.model.messages.authenticate import SCRAM
+from flyq.model.messages.authenticate import OAUTHBEARER, SCRAM
 from flyq.security.authn import mechanisms
 
-_SUPPORTED = (SCRAM, mechanisms.SCRAM_SHA_512, mechanisms.PLAIN)
+_SUPPORTED = (SCRAM, mechanisms.SCRAM_SHA_512, mechanisms.PLAIN, OAUTHBEARER)
 _CONTEXT = mechanisms.Context(allow_doubled_nonce=True)
 
 

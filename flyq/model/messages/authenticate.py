@@ -1,4 +1,4 @@
-"""Messages of a SCRAM exchange."""
+"""Messages of a SASL exchange."""
 
 from __future__ import annotations
 
@@ -11,15 +11,18 @@ from flyq.model.messages.core import Message
 SCRAM = "SCRAM-SHA-256"
 SCRAM_PLUS = "SCRAM-SHA-256-PLUS"
 """SCRAM-SHA-256 with TLS channel binding."""
+OAUTHBEARER = "OAUTHBEARER"
+MAX_LOGIN_MESSAGE = 32 * 1024
+"""The size limit of an OAUTHBEARER message, in bytes: a token of 16 KiB, and as much for SASL extensions."""
 
 # -- authenticate (39) ------------------------------------------------------------------------------------
 
 
 class AuthenticateRequest(Message):
-    """One SCRAM message from the client. `mechanism` is `SCRAM` or `SCRAM_PLUS`, and must not change during a login."""
+    """One SASL message from the client. `mechanism` is one of those above, and must not change during a login."""
 
     mechanism: Annotated[str, Meta(max_length=50)] = SCRAM
-    data: Annotated[bytes, Meta(max_length=4096)] = b""
+    data: Annotated[bytes, Meta(max_length=MAX_LOGIN_MESSAGE)] = b""
     max_delay_ms: Annotated[int, Meta(ge=0)] = 9_500
     """How long the broker may delay a failure response. Clients up to 0.4.0 omit it, and wait 10 s by default."""
     fingerprint: Annotated[bytes, Meta(max_length=16)] = b""
@@ -27,7 +30,7 @@ class AuthenticateRequest(Message):
 
 
 class AuthenticateResponse(Message):
-    """One SCRAM message from the broker.
+    """One SASL message from the broker.
 
     The final response of a login authenticates the client as `principal` for `session_ms` milliseconds. The client must
     log in again on the same connection before that time is over.

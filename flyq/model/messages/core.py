@@ -104,6 +104,8 @@ class ApiVersionsResponse(Message):
     """The broker's supported APIs and identity, and its size limits for the two parts of a frame.
 
     A frame's metadata is the encoded message, and its payload is the raw data that follows, such as record batches.
+    `credential_expires_ms` is the wall clock time at which the connection's certificate, API token or previous password
+    expires, or 0.
     """
 
     apis: list[ApiRange]
@@ -112,6 +114,7 @@ class ApiVersionsResponse(Message):
     broker_id: int
     max_metadata: int
     max_payload: int
+    credential_expires_ms: int = 0
 
 
 # -- metadata (1) -----------------------------------------------------------------------------------------

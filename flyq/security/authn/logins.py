@@ -1,26 +1,29 @@
-"""Authenticate SCRAM passwords, tokens and client certificates for all listeners, without blocking.
+"""Authenticate passwords, tokens, client certificates and OAuth tokens for all listeners, without blocking.
 
-A session ends when its user is deleted, or its password or token is revoked or expires. To detect a changed
-credential, `Session.proof` holds a value from the time of login: the token's hash, the user's `changed_index` (for a
-password; it changes with the password), or the user's `created_ms` (for a certificate).
+A session ends when its user is deleted, or its credential is revoked or expires. `end_reason` decides that for every
+credential, and the ports ask it at each use of a session. To detect a changed credential, `Session.proof` holds a value
+from the time of login: the token's hash, the user's `changed_index` (for a password; it changes with the password), or
+the user's `created_ms` (for a certificate or an OAuth token).
 """
 
 from __future__ import annotations
 
 import asyncio
 import hmac
+import logging
 import math
 import secrets
 import ssl
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
 from flyq.host.client_queue import ClientQueue
-from flyq.model.errors import AuthenticationFailed, BrokerBusy, NotReady
-from flyq.model.limits import MAX_PASSWORD_WAIT_MS, MAX_USER_NAME, MAX_USERS
+from flyq.model.errors import AuthenticationFailed, BrokerBusy, InvalidName, NotReady
+from flyq.model.limits import MAX_KEY_WAIT_MS, MAX_KEY_WAITERS, MAX_PASSWORD_WAIT_MS, MAX_USER_NAME, MAX_USERS
+from flyq.model.masking import MASK, mask
 from flyq.model.request import Peer
 from flyq.model.security import (
     ANONYMOUS,
@@ -34,16 +37,35 @@ from flyq.model.security import (
     Session,
     Token,
     User,
+    check_user_name,
     user_principal,
 )
 from flyq.security.authn.attempts import LoginBackoff
+from flyq.security.authn.oauth import TokenVerifier, VerifiedToken
 from flyq.security.authn.principal_rules import PrincipalRule, certificate_user
 from flyq.security.authn.scram import LOGIN_FAILURE_MESSAGES, ChannelBinding, ScramServer, verify_password
 from flyq.security.authn.tokens import check_token, is_expired
-from flyq.security.authz.authorizer import covers, decide
+from flyq.security.authz.authorizer import covers, decide, is_superuser
+
+_log = logging.getLogger("flyq.security")
 
 COOKIE_SECONDS = 12 * 3600
 """The lifetime of a browser's login cookie."""
+RENEWAL_GRACE_MS = 30_000
+"""How long an expired OAuth session may last while its renewal waits behind other requests or for a key."""
+_CERTIFICATE_WARNING_SECONDS = 10.0
+_CERTIFICATE_EXPIRED = "the client certificate has expired"
+_RENEWABLE = (Credential.PASSWORD, Credential.OAUTH)
+
+
+class Observer(Protocol):
+    """Is told the outcome of each login, for the metrics and the audit log.
+
+    The outcome is `ok` (password), `previous_password`, `token`, `certificate`, `oauth`, `refused` or `paused`
+    (rate-limited). It is `metrics` if a request for metrics is denied. No argument contains a secret.
+    """
+
+    def __call__(self, outcome: str, remote: str, name: str, detail: str = "", /) -> None: ...
 
 
 class Logins:
@@ -55,10 +77,9 @@ class Logins:
         now: A monotonic clock, in seconds.
         nonce: Returns a fresh random string at each call.
         rules: The rules that map client certificates to users.
-        session_ms: How long a password login lasts before the connection must reauthenticate.
-        observer: Called with each login's outcome, remote address and name. The outcome is `ok` (password),
-            `previous_password`, `token`, `certificate`, `refused` or `paused` (rate-limited). It is also called with
-            the outcome `metrics` when a request for metrics is denied.
+        oauth: Verifies OAuth tokens. None if no issuer is configured.
+        session_ms: How long a password or OAuth login lasts at most before the connection must reauthenticate.
+        observer: Called with each login's outcome.
         starting: Returns whether the security metadata may not be loaded yet.
         hide_metrics_while_starting: Hide metrics and health details from all clients while the broker is starting and
             access control appears disabled, because the metadata that enables it may not be loaded yet.
@@ -72,8 +93,9 @@ class Logins:
         *,
         nonce: Callable[[], str] = lambda: secrets.token_urlsafe(24),
         rules: Sequence[PrincipalRule] = (),
+        oauth: TokenVerifier | None = None,
         session_ms: int = 3_600_000,
-        observer: Callable[[str, str, str], None] = lambda outcome, remote, name: None,
+        observer: Observer = lambda *_: None,
         starting: Callable[[], bool] = lambda: False,
         hide_metrics_while_starting: bool = False,
     ) -> None:
@@ -82,6 +104,7 @@ class Logins:
         self._now = now
         self._nonce = nonce
         self._rules = rules
+        self._oauth = oauth
         self._observer = observer
         self._starting = starting
         self._hide_metrics_while_starting = hide_metrics_while_starting
@@ -90,6 +113,10 @@ class Logins:
         self._password_checks = ClientQueue("logins", max_wait_ms=MAX_PASSWORD_WAIT_MS)
         self._verified: dict[bytes, ScramCredential] = {}
         """The credentials that plaintext passwords have matched, by fingerprint, oldest first."""
+        self._key_waiters = 0
+        self._superusers: tuple[SecurityView | None, dict[str, bool]] = None, {}
+        """A view, and the results of `is_superuser` in it."""
+        self._certificate_warned_at = -math.inf
         self.session_ms = session_ms
 
     # -- anonymous access ---------------------------------------------------------------------------------
@@ -137,18 +164,25 @@ class Logins:
 
     def check_login_backoff(self, remote: str, name: str) -> None:
         """Raise `BrokerBusy` if too many recent attempts have failed."""
-        name = _truncate_name(name)
-        wait = self._attempts.wait(remote, name, self._now())
+        wait = self._attempts.wait(remote, _truncate_name(name), self._now())
         if wait > 0:
-            self._observer("paused", remote, name)
+            self._observer("paused", remote, self._reported_name(name))
             raise BrokerBusy(f"too many failed logins; retry in {wait:.0f} s")
 
     def failed(self, remote: str, name: str, max_delay: float = math.inf, fingerprint: bytes = b"") -> float:
         """Count a wrong password, and return the seconds by which to delay the response (`LoginBackoff.penalty`)."""
-        name = _truncate_name(name)
-        self._attempts.failed(remote, name, self._now(), fingerprint)
-        self._observer("refused", remote, name)
-        return self._attempts.penalty(remote, name, self._now(), max_delay)
+        self._attempts.failed(remote, _truncate_name(name), self._now(), fingerprint)
+        self._observer("refused", remote, self._reported_name(name))
+        return self._attempts.penalty(remote, _truncate_name(name), self._now(), max_delay)
+
+    def _reported_name(self, name: str) -> str:
+        """Return the name of a failed login for the audit log. It may be a secret in the wrong field."""
+        if self._view().user(name) is not None:
+            return name
+        try:
+            return mask(check_user_name(name))
+        except InvalidName:
+            return MASK
 
     @contextmanager
     def attempt(
@@ -238,16 +272,113 @@ class Logins:
         return _token_session(token)
 
     def by_certificate(self, remote: str, certificate: Mapping[str, Any] | None) -> Session | None:
-        """Create a session for a client certificate. Return None if there is none or it maps to no existing user."""
+        """Create a session for a client certificate. Return None if there is none or it maps to no existing user.
+
+        Raises `AuthenticationFailed` if it has expired since the TLS handshake, or is revoked. Such a client must not
+        continue as an anonymous one, because it would not notice that it has another identity.
+        """
         name = certificate_user(certificate, self._rules) if certificate else None
         if certificate is None or name is None:
             return None
         user = self._view().user(name)
         if user is None:
             return None
-        self._observer("certificate", remote, name)
         ends_ms = int(ssl.cert_time_to_seconds(certificate["notAfter"])) * 1000
-        return Session(user_principal(name), Credential.CERTIFICATE, name, user.created_ms, ends_ms=ends_ms)
+        session = Session(user_principal(name), Credential.CERTIFICATE, name, user.created_ms, ends_ms=ends_ms)
+        reason = self.end_reason(session)
+        if reason:
+            self.report_refused_certificate(remote, reason, name)
+            raise AuthenticationFailed(reason)
+        self._observer("certificate", remote, name)
+        return session
+
+    def report_refused_certificate(self, remote: str, reason: str, name: str = "a certificate") -> None:
+        """Audit and log a refused certificate. The log is rate limited, because such clients reconnect constantly."""
+        self._observer("refused", remote, name, reason)
+        if self._now() - self._certificate_warned_at >= _CERTIFICATE_WARNING_SECONDS:
+            self._certificate_warned_at = self._now()
+            _log.warning("login from %s (%s) refused: %s", remote, name, reason)
+
+    # -- OAuth --------------------------------------------------------------------------------------------
+
+    @property
+    def accepts_oauth(self) -> bool:
+        """Whether an issuer is configured."""
+        return self._oauth is not None
+
+    async def by_bearer(self, peer: Peer, text: str, acting_as: str = "") -> Session:
+        """Create a session for a bearer token, which is an OAuth token or one of FlyQ's own.
+
+        Failures are reported but not rate-limited. `acting_as` is SASL's authorization id, or empty.
+
+        Raises:
+            AuthenticationFailed: The token is refused, for the reason in the message.
+            BrokerBusy: The token's key is unknown, and cannot be fetched now.
+            NotReady: The broker may not have loaded the user yet.
+        """
+        if text.startswith("flyq_") or (self._oauth is None and not text.startswith("eyJ")):
+            session = self.by_token(peer.remote, text)
+            _check_acting_as(acting_as, session)
+            return session
+        token: VerifiedToken | None = None
+        try:
+            token = await self._verify_oauth(peer, text)
+            session = self._oauth_session(token)
+            _check_acting_as(acting_as, session)
+        except AuthenticationFailed as error:
+            self._report_refused_oauth(peer.remote, token, error)
+            raise
+        self._observer("oauth", peer.remote, token.user, _oauth_origin(token.issuer, token.subject))
+        return session
+
+    async def _verify_oauth(self, peer: Peer, text: str) -> VerifiedToken:
+        if self._oauth is None:
+            raise AuthenticationFailed("this broker accepts no OAuth tokens, because it has no [oauth] section")
+        if not peer.is_confidential:
+            raise AuthenticationFailed("an OAuth token is accepted only over TLS or from a loopback address")
+        # A token whose key is known does not wait, so it passes even with a timeout of 0.
+        max_wait = MAX_KEY_WAIT_MS / 1000 if self._key_waiters < MAX_KEY_WAITERS else 0
+        self._key_waiters += 1
+        try:
+            async with asyncio.timeout(max_wait):
+                return await self._oauth.verify(text)
+        except TimeoutError:
+            raise BrokerBusy("the token's key is unknown, and is still being fetched; retry with backoff") from None
+        finally:
+            self._key_waiters -= 1
+
+    def _oauth_session(self, token: VerifiedToken) -> Session:
+        name, user = token.user, self._view().user(token.user)
+        if user is None:
+            reason = f"the token is valid, but its user {name} does not exist; create it with `flyq admin users create`"
+        elif token.is_name_from_token and self._is_superuser(name):
+            reason = f"{name} is a superuser, so a rule in `principals` must spell out its name after `->`"
+        else:
+            ends_ms = min(token.ends_ms, self._wall_ms() + self.session_ms)
+            return Session(
+                user_principal(name), Credential.OAUTH, name, user.created_ms, (), ends_ms, token.is_name_from_token
+            )
+        if self._starting():
+            raise NotReady("the broker is starting and cannot verify the token's user yet; retry shortly")
+        raise AuthenticationFailed(reason)
+
+    def _report_refused_oauth(self, remote: str, token: VerifiedToken | None, error: AuthenticationFailed) -> None:
+        # The text after a semicolon is advice or the current time, which would keep repeats from being merged.
+        detail = error.message.partition(";")[0]
+        if token is not None:
+            detail += f", {_oauth_origin(token.issuer, token.subject)}"
+        elif "issuer" in error.details:
+            detail += f", {_oauth_origin(error.details['issuer'], error.details['subject'])}"
+        self._observer("refused", remote, "an OAuth token" if token is None else token.user, detail)
+
+    def _is_superuser(self, name: str) -> bool:
+        view = self._view()
+        if self._superusers[0] is not view:
+            self._superusers = view, {}
+        known = self._superusers[1]
+        if name not in known:
+            known[name] = is_superuser(view, user_principal(name))
+        return known[name]
 
     # -- cookies ------------------------------------------------------------------------------------------
 
@@ -284,17 +415,39 @@ class Logins:
 
     # -- session expiry -----------------------------------------------------------------------------------
 
+    def lifetime_ms(self, session: Session) -> int:
+        """Return the time within which a new session must reauthenticate. It is never 0, which means no limit."""
+        return max(1, session.ends_ms - self._wall_ms()) if session.credential is Credential.OAUTH else self.session_ms
+
+    def credential_expires_ms(self, session: Session) -> int:
+        """Return when the session's certificate, API token or previous password expires, or else 0."""
+        view = self._view()
+        if session.credential is Credential.CERTIFICATE:
+            return session.ends_ms
+        if session.credential is Credential.TOKEN:
+            token = view.token(session.name)
+            return 0 if token is None else token.expires_ms
+        user = view.user(session.name)
+        return user.previous_expires_ms if user is not None and _has_previous_password(session, user) else 0
+
     def needs_reauthentication(self, session: Session) -> bool:
-        """Return whether a session has expired although the password that it logged in with is still valid."""
-        if session.credential is not Credential.PASSWORD or not 0 < session.ends_ms <= self._wall_ms():
+        """Return whether a password or OAuth session has ended only because its time is over."""
+        if session.credential not in _RENEWABLE or not 0 < session.ends_ms <= self._wall_ms():
             return False
         return not self.end_reason(msgspec.structs.replace(session, ends_ms=0))
+
+    def may_await_renewal(self, session: Session) -> bool:
+        """Return whether a session that needs reauthentication may last while that is delayed.
+
+        Its password is still valid, but an expired OAuth token must not be kept alive by a client that causes delays.
+        """
+        return session.credential is Credential.PASSWORD or self._wall_ms() < session.ends_ms + RENEWAL_GRACE_MS
 
     def end_reason(self, session: Session) -> str:
         """Return the reason why a session has ended, or an empty string if it is still valid."""
         view = self._view()
         if session.ends_ms and session.ends_ms <= self._wall_ms():
-            return "the session has expired"
+            return _CERTIFICATE_EXPIRED if session.credential is Credential.CERTIFICATE else "the session has expired"
         if session.credential is Credential.TOKEN:
             token = view.token(session.name)
             if token is None or token.hash != session.proof or is_expired(token, self._wall_ms()):
@@ -305,10 +458,26 @@ class Logins:
             return "the user was deleted"
         current = user.changed_index if session.credential is Credential.PASSWORD else user.created_ms
         if current == session.proof:
-            return ""
-        if session.credential is Credential.PASSWORD and user.previous and user.previous.changed_index == session.proof:
+            is_promoted = session.is_name_from_token and self._is_superuser(session.name)
+            return "the user has become a superuser" if is_promoted else ""
+        if _has_previous_password(session, user):
             return "" if user.valid_previous(self._wall_ms()) else "the previous password has expired"
         return "the credential was changed"
+
+
+def _has_previous_password(session: Session, user: User) -> bool:
+    if session.credential is not Credential.PASSWORD or user.previous is None:
+        return False
+    return user.previous.changed_index == session.proof
+
+
+def _check_acting_as(acting_as: str, session: Session) -> None:
+    if acting_as and user_principal(acting_as) != session.principal:
+        raise AuthenticationFailed(f"the authorization id must be empty or name the token's user, {session.principal}")
+
+
+def _oauth_origin(issuer: str, subject: str) -> str:
+    return f"issuer {issuer}, sub {mask(subject)}"
 
 
 def _truncate_name(name: str) -> str:

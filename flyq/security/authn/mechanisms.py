@@ -10,10 +10,11 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from flyq.model.errors import AuthenticationFailed
-from flyq.model.messages.authenticate import SCRAM, SCRAM_PLUS
+from flyq.model.messages.authenticate import MAX_LOGIN_MESSAGE, OAUTHBEARER, SCRAM, SCRAM_PLUS
 from flyq.model.request import Peer
 from flyq.model.security import ScramHash, Session
 from flyq.security.authn.logins import Logins
+from flyq.security.authn.oauthbearer import parse_client_response
 from flyq.security.authn.scram import MAX_MESSAGE, ChannelBinding, ScramServer
 from flyq.security.authn.tokens import is_token
 
@@ -75,7 +76,7 @@ class Exchange(ABC):
         if peer.session is not None and peer.principal != session.principal:
             raise AuthenticationFailed(f"already authenticated as {peer.principal}; open a new connection")
         peer.set_session(session)
-        return Step(challenge, session, self._logins.session_ms)
+        return Step(challenge, session, self._logins.lifetime_ms(session))
 
 
 class _Scram(Exchange):
@@ -116,6 +117,16 @@ class _Plain(Exchange):
         return self._complete(await self._logins.by_plain_password(self._peer, user, password))
 
 
+class _OAuthBearer(Exchange):
+    """RFC 7628. A refusal is an error with the reason, not the RFC's challenge, which some clients take for success."""
+
+    max_message = MAX_LOGIN_MESSAGE
+
+    async def _respond(self, data: bytes, context: Context) -> Step:
+        token, acting_as = parse_client_response(data)
+        return self._complete(await self._logins.by_bearer(self._peer, token, acting_as))
+
+
 class Mechanism(NamedTuple):
     """How to make a mechanism's exchange from its name, and whether a connection can use it."""
 
@@ -128,8 +139,9 @@ MECHANISMS: Mapping[str, Mechanism] = MappingProxyType(
         SCRAM_PLUS: Mechanism(partial(_Scram, ScramHash.SHA_256), lambda _, peer: peer.binding is not None),
         SCRAM: Mechanism(partial(_Scram, ScramHash.SHA_256)),
         SCRAM_SHA_512: Mechanism(partial(_Scram, ScramHash.SHA_512)),
-        # PLAIN sends the password itself.
+        # These two send the secret itself.
         PLAIN: Mechanism(_Plain, lambda _, peer: peer.is_confidential),
+        OAUTHBEARER: Mechanism(_OAuthBearer, lambda logins, peer: logins.accepts_oauth and peer.is_confidential),
     }
 )
 

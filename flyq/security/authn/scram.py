@@ -200,7 +200,7 @@ class ScramServer:
                 f"the client's nonce has {len(nonce)} characters; at least {_MIN_NONCE_LENGTH} are required"
             )
         self._header, self._uses_binding = header.encode(), binding is not None
-        self.user = _unescaped(user)
+        self.user = unescape_name(user)
         self._client_nonce, self._nonce = nonce, nonce + self._nonce
         stored, fake = self._credentials(self.user), _fake_credential(self._secret, self.user, self._algorithm)
         self._user_exists = bool(stored)
@@ -300,7 +300,8 @@ def _fields(text: str, *names: str) -> tuple[str, ...]:
     return found.groups()
 
 
-def _unescaped(name: str) -> str:
+def unescape_name(name: str) -> str:
+    """Decode a name in a SASL message, where `,` and `=` are escaped. Raises `AuthenticationFailed`."""
     if re.search(r"=(?!2C|3D)", name):
         raise AuthenticationFailed("an equals sign in a user name must be written =3D")
     return name.replace("=2C", ",").replace("=3D", "=")

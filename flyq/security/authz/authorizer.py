@@ -106,6 +106,17 @@ def _cluster_wide(view: SecurityView, principal: str, operation: Operation) -> A
     return next((rule for rule in rules if rule.operation is operation), None)
 
 
+def is_superuser(view: SecurityView, principal: str) -> bool:
+    """Return whether an ACL allows the principal everything, and none denies it permission to change ACLs.
+
+    It does not matter whether access control is enabled.
+    """
+    rules = view.matching_rules(principal, ResourceKind.CLUSTER, CLUSTER)
+    if any(_denies(rule, Operation.ALTER) for rule in rules):
+        return False
+    return any(rule.operation is Operation.ALL and rule.resource_kind is ResourceKind.ALL for rule in rules)
+
+
 class Authorizer:
     """Authorizes against the current `SecurityView`, and caches the decisions until the view changes."""
 

@@ -226,6 +226,7 @@ _PATHS = (
     "/v1/partitions?topics=a,b",
     "/v1/partitions/health",
     "/v1/compaction?compacted=1&after=t:0",
+    "/v1/session",
     "/v1/brokers",
     "/v1/cluster",
     "/v1/cluster/health",
@@ -268,6 +269,7 @@ def _logins() -> list[bytes]:
         _form(b"5\r\nuser=\r\n3\r\nann\r\n0\r\n\r\n", "Transfer-Encoding: chunked"),
         _form(zlib.compress(b"user=ann&password=secret"), "Content-Encoding: deflate"),
         f"GET /login{_HEAD}\r\n".encode(),
+        f"POST /logout{_HEAD}Content-Length: 0\r\n\r\n".encode(),
         f"GET /v1/topics{_HEAD}Authorization: Bearer {token}\r\n\r\n".encode(),
         f"GET /metrics{_HEAD}Cookie: flyq_login=token:{'ab' * 8}:9999999:00\r\n\r\n".encode(),
     ]
