@@ -41,8 +41,10 @@ from flyq.model.security import (
     user_principal,
 )
 from flyq.security.authn.attempts import LoginBackoff
+from flyq.security.authn.clocks import CLOCK_TOLERANCE_MS
 from flyq.security.authn.oauth import TokenVerifier, VerifiedToken
 from flyq.security.authn.principal_rules import PrincipalRule, certificate_user
+from flyq.security.authn.revocation import certificate_revocation, oauth_revocation
 from flyq.security.authn.scram import LOGIN_FAILURE_MESSAGES, ChannelBinding, ScramServer, verify_password
 from flyq.security.authn.tokens import check_token, is_expired
 from flyq.security.authz.authorizer import covers, decide, is_superuser
@@ -285,8 +287,7 @@ class Logins:
             return None
         ends_ms = int(ssl.cert_time_to_seconds(certificate["notAfter"])) * 1000
         session = Session(user_principal(name), Credential.CERTIFICATE, name, user.created_ms, ends_ms=ends_ms)
-        reason = self.end_reason(session)
-        if reason:
+        if reason := self.end_reason(session) or certificate_revocation(self._view(), name, certificate):
             self.report_refused_certificate(remote, reason, name)
             raise AuthenticationFailed(reason)
         self._observer("certificate", remote, name)
@@ -354,6 +355,8 @@ class Logins:
         elif token.is_name_from_token and self._is_superuser(name):
             reason = f"{name} is a superuser, so a rule in `principals` must spell out its name after `->`"
         else:
+            reason = oauth_revocation(self._view(), name, token.issued_ms)
+        if user is not None and not reason:
             ends_ms = min(token.ends_ms, self._wall_ms() + self.session_ms)
             return Session(
                 user_principal(name), Credential.OAUTH, name, user.created_ms, (), ends_ms, token.is_name_from_token
@@ -406,7 +409,9 @@ class Logins:
         for session in sessions:
             if hmac.compare_digest(_bytes(signature), _bytes(self._sign(text, session))):
                 signed = msgspec.structs.replace(session, ends_ms=int(ends_ms))
-                return None if self.end_reason(signed) else signed
+                # A broker whose clock was ahead has given the cookie a longer life than a new one gets.
+                lasts_too_long = signed.ends_ms > self._wall_ms() + COOKIE_SECONDS * 1000 + CLOCK_TOLERANCE_MS
+                return None if lasts_too_long or self.end_reason(signed) else signed
         return None
 
     def _sign(self, text: str, session: Session) -> str:

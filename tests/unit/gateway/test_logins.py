@@ -42,7 +42,8 @@ class Port(LoginRig):
 
     def _handle(self, request: Request) -> Reply:
         self.requests.append(request.api)
-        topics = [m.TopicInfo(name="orders", topic_id=7, partitions=[m.PartitionInfo(0, 1, 1, [1], [1])])]
+        partitions = [m.PartitionInfo(0, 1, 1, [1], [1])]
+        topics = [m.TopicInfo(name="orders", topic_id=7, partitions=partitions, max_message_bytes=1000)]
         return Reply(m.MetadataResponse("cluster", 3, 1, [], topics))
 
     def request(self, path: str, headers: dict[str, str] | None = None, method: str = "GET", **options: Any) -> Any:
@@ -64,7 +65,7 @@ class Port(LoginRig):
         authority = create_authority("c-1", now - datetime.timedelta(days=10))
         contents = {
             "authority": authority.certificate,
-            "broker": b"".join(issue_node(authority, Identity("c-1", 1), ["127.0.0.1"], now)),
+            "broker": b"".join(issue_node(authority, Identity("c-1", 1), now, ["127.0.0.1"])),
             "ann": b"".join(issue_client(authority, "ann", now - datetime.timedelta(days=certificate_age_days), 2)),
         }
         for name, content in contents.items():

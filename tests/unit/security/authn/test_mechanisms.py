@@ -26,6 +26,7 @@ ORIGIN = f"issuer {ISSUER}, sub id-7"
 API_TOKEN = token_text("ab" * 8, b"s" * 32)
 CERTIFICATE = {
     "subject": ((("commonName", "ann"),),),
+    "serialNumber": "07",
     "notBefore": "Jan  1 00:00:00 2020 GMT",
     "notAfter": "Jan  1 00:00:00 2030 GMT",
 }
@@ -226,6 +227,26 @@ def test_a_certificate_that_expires_after_the_handshake_is_named(
             rig.logins.by_certificate(HERE, CERTIFICATE)
     assert rig.reported[1:] == [("refused", "ann", "the client certificate has expired")] * 2
     assert caplog.messages == [f"login from {HERE} (ann) refused: the client certificate has expired"]
+
+
+async def test_credentials_from_before_a_deletion_stay_refused(rig: LoginRig) -> None:
+    rig.change(revocations={"ann": NOW_MS - 5_000})
+    with pytest.raises(AuthenticationFailed, match="the certificate is revoked"):
+        rig.logins.by_certificate(HERE, CERTIFICATE)
+    rig.verifier.issued_ms = NOW_MS - 10_000
+    with pytest.raises(AuthenticationFailed, match="the token is revoked"):
+        await log_in(rig, "eyJ.ann.ok")
+    assert [report[:2] for report in rig.reported] == [("refused", "ann")] * 2
+    rig.verifier.issued_ms = NOW_MS
+    assert await session_of(rig, "eyJ.ann.ok")
+
+
+def test_a_cookie_from_a_clock_that_was_ahead_is_refused(rig: LoginRig) -> None:
+    rig.wall_ms += 90 * 24 * 3_600_000
+    cookie = rig.logins.cookie(rig.logins.by_password(HERE, "ann", rig.view.users["ann"].scram))
+    assert rig.logins.by_cookie(cookie)
+    rig.wall_ms = NOW_MS
+    assert rig.logins.by_cookie(cookie) is None
 
 
 async def test_the_expiry_of_each_credential_is_known(rig: LoginRig) -> None:
