@@ -42,8 +42,8 @@ _RULES = (
     _Rule(("flyq_",), r"(flyq_[0-9a-f]{16}_)[\w-]{16,}", rf"\1{MASK}"),
     # A JWT, whose header and claims both start with `{"` in base64.
     _Rule((".eyj",), r"eyJ[\w-]*(?P<claims>\.eyJ[\w-]*(?:\.[\w-]+)?)?", _mask_jwt),
-    # scheme://user:PASSWORD@host, but not scheme://host:port/path@more.
-    _Rule(("@",), r"(?P<user>://[^\s:/\[]*:)(?!\d{1,5}[/,])(?P<rest>\S+)", _mask_url),
+    # scheme://user:PASSWORD@host, but not scheme://host:port/path@more. Taken for a path, a URL loses one slash.
+    _Rule(("@",), r"(?P<user>://?[^\s:/\[]*:)(?!\d{1,5}[/,])(?P<rest>\S+)", _mask_url),
     # user:PASSWORD@host:port. Without the port, it could be a principal such as User:ann@example.com.
     _Rule(("@",), r"(?<![\w.:@-])([\w.-]+:)[^\s:/@]+(?=@[\w.-]+:\d)", rf"\1{MASK}"),
     # A setting or query parameter: password="VALUE", 'password': 'VALUE' or password=VALUE.

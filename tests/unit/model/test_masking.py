@@ -28,6 +28,7 @@ JWT = "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJhbm4ifQ.c2ln-bmF0_dXJl"
         ("postgresql://ann:sesame@db/shop", "postgresql://ann:***@db/shop"),
         ("'https://ann@shop:p@ss/w:rd#@sso:8443/token' failed", "'https://ann@shop:***@sso:8443/token' failed"),
         ("redis://:1234@cache", "redis://:***@cache"),
+        ("/home/https:/ann:sesame@sso is missing", "/home/https:/ann:***@sso is missing"),
         ("ann:sesame@broker-1:7171", "ann:***@broker-1:7171"),
         ("not 'sasl.password=se,sa.me'", "not 'sasl.password=***'"),
         ("https://sso/token?client_secret=sesame failed", "https://sso/token?client_secret=*** failed"),
