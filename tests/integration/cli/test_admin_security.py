@@ -177,3 +177,18 @@ def test_quotas(flyq: Flyq, user: str) -> None:
     }  # fmt: skip
     assert flyq("admin", "quotas", "alter", subject, "-l", "conections=5").code == 1
     assert flyq("admin", "quotas", "delete", subject, "-y").out == f"{subject}: no limits\n".encode()
+
+
+def test_a_deny_rule_that_may_deny_nothing_is_stored_with_a_warning(flyq: Flyq, user: str) -> None:
+    def create(principal: str, group: str, *more: str) -> str:
+        done = flyq("admin", "acls", "create", principal, "-o", "read", "-o", "delete", "--group", group, *more)
+        assert (done.code, done.out) == (0, b"2 ACLs added, 0 already existed\n")
+        return done.err
+
+    [unknown] = create("User:mistyped", "doubtful", "--deny").splitlines()
+    assert unknown.startswith("flyq: warning: there is no user mistyped")
+    [literal] = create(f"User:{user}", "*-doubtful", "--deny").splitlines()
+    assert literal.startswith("flyq: warning: the deny rule for group *-doubtful matches only")
+    for principal in (f"User:{user}", "User:*", "anonymous"):
+        assert create(principal, "doubtful-*", "--deny") == ""
+    assert create("User:created-later", "doubtful") == ""
