@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from flyq.model.masking import mask
 from flyq.model.reasons import runbook
 
 OK, INFO, WARNING, ERROR = "ok", "info", "warning", "error"
@@ -27,7 +28,8 @@ class Finding(NamedTuple):
         return self.severity in (ERROR, WARNING)
 
     def row(self) -> dict[str, str]:
-        return {**self._asdict(), "runbook": "" if self.severity == OK else runbook(self.code)}
+        texts = {name: mask(text) for name, text in self._asdict().items()}
+        return {**texts, "runbook": "" if self.severity == OK else runbook(self.code)}
 
 
 def unknown(code: str, what: str, seen: str, advice: str) -> Finding:

@@ -425,3 +425,10 @@ def test_a_bundle_masks_a_secret_that_a_client_used_as_a_name() -> None:
     assert json.loads(found["groups.json"])[0]["group"] == f"flyq_{'0' * 16}_***"
     assert json.loads(found["not_told.json"]) == {"groups": 'not password="***"'}
     assert token not in "".join(found.values())
+
+
+def test_a_finding_masks_a_token_that_was_given_as_the_address() -> None:
+    found = findings(Facts(bootstrap=[Probe(f"flyq_{'0' * 16}_{'s' * 43}:7171", error="unknown host")]))
+    rows = str([finding.row() for finding in found])
+    assert f"flyq_{'0' * 16}_***:7171" in rows
+    assert "sss" not in rows
