@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from flyq.app.config import BrokerConfig
 from flyq.app.config_listeners import Listener
+from flyq.app.config_oauth import OAuthSection
 from flyq.app.config_values import is_loopback
 from flyq.app.password_reset import signing_key_file
 from flyq.app.peers import PeerCertificateCheck, PeerSetup, create_cluster_parts, peer_setup
@@ -37,7 +38,8 @@ from flyq.replica.core.state import Limits
 from flyq.replica.maintenance.compactor import CompactionSettings
 from flyq.replica.maintenance.indexer import IndexerSettings
 from flyq.replica.maintenance.scrubber import ScrubSettings
-from flyq.security.authn.principal_rules import parse_rule
+from flyq.security.authn.oauth import Provider
+from flyq.security.authn.principal_rules import parse_claim_rule, parse_rule
 from flyq.security.tls.port_tls import PortFiles
 from flyq.security.validation.isolation import ValidationSettings
 from flyq.storage.datadir.directory import is_journal_announced
@@ -232,6 +234,7 @@ class Broker:
             key_file=signing_key_file(config),
             first_user=config.broker.first_user,
             principals=tuple(map(parse_rule, config.listen.principals)),
+            oauth=tuple(_provider(name, section) for name, section in config.oauth.items()),
             session_ms=config.listen.session_ms,
             validation=ValidationSettings(
                 config.validation.folder, config.validation.timeout_ms, config.validation.memory
@@ -344,6 +347,20 @@ def _warn_of_journal(fs: FileSystem, data_dir: str) -> None:
                 "`flyq log replay %s` before a rollback or before reading or copying segments",
                 data_dir,
             )
+
+
+def _provider(name: str, section: OAuthSection) -> Provider:
+    return Provider(
+        name=name,
+        issuer=section.issuer,
+        audience=section.audience,
+        rules=tuple(map(parse_claim_rule, section.principals)),
+        clock_skew_ms=section.clock_skew_ms,
+        refresh_ms=section.refresh_ms,
+        jwks_url=section.jwks_url,
+        authority=section.authority,
+        token_file=section.token_file,
+    )
 
 
 def _certificates(peer: PeerCertificateCheck, listeners: Iterable[ClientListenerTls]) -> list[CertificateInfo]:

@@ -228,6 +228,8 @@ class BrokerCore:
         assert self._logs is not None, "lock comes first"
         loop = asyncio.get_running_loop()
         started_at, settings = loop.time(), self._settings
+        if self._security.oauth is not None:
+            self._security.oauth.start()
         control_plane = self._control_plane = self._make_control_plane(self._logs)
         control_plane.serve(Method.DESCRIBE_RETENTION, self._defaults.respond)
         await control_plane.start()
@@ -278,6 +280,7 @@ class BrokerCore:
         self._start_services(self._groups, self._transactions)
         self._start_plugin_monitor(self._partitions, self._groups)
         await create_initial_topics(settings.initial_topics, self.image, self.execute)
+        self._security.warn_of_anonymous_access()
         self.started = True
         count, ms = len(self._partitions.partitions), (loop.time() - started_at) * 1000
         _log.info(
@@ -560,6 +563,7 @@ class BrokerCore:
             disk_stalled=self._control_plane is not None and self._control_plane.disk_stalled(),
             slow_reads=self._control_plane is not None and self._control_plane.slow_reads(),
             failing_plugins=self._plugins.problems if self._plugins is not None else (),
+            oauth_problems=self._security.oauth.problems() if self._security.oauth is not None else (),
             failing_tasks=self._task_failures.repeated(self._loop_time()),
             # `reachable`: clients on other machines can connect. `exposed`: they can do so without TLS.
             # `peers_exposed`: brokers on other machines can connect without TLS.

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import logging
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
 
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.monitoring.health import HealthFacts
@@ -22,7 +24,14 @@ from flyq.security.audit.log import CHANGE, DAMAGE, DENIED, LOGIN, Event
 from flyq.security.authn.logins import Logins
 from flyq.security.quotas import Quotas
 from flyq.security.validation.isolation import Isolation
+from flyq.telemetry.exposition import Snapshot
+from flyq.telemetry.metrics import metric_snapshot
 from flyq.version import __version__
+
+if TYPE_CHECKING:
+    from flyq.broker.oauth.verifier import OAuthVerifier
+
+_log = logging.getLogger("flyq.broker")
 
 _DAMAGE_POLL_SECONDS = 10.0
 _LOGIN_METHODS = {
@@ -47,12 +56,14 @@ class SecurityServices:
         starting: Callable[[], bool] = lambda: False,
     ) -> None:
         """`view` returns the current security metadata, which may be outdated while `starting` returns true."""
+        self.oauth = _oauth_verifier(fs, clock, settings)
         self.logins = Logins(
             view,
             clock.wall_ms,
             clock.monotonic,
             rules=settings.principals,
             session_ms=settings.session_ms,
+            oauth=self.oauth,
             observer=self._on_login,
             starting=starting,
             # `reachable` means that this broker listens for clients on a non-loopback address.
@@ -60,6 +71,7 @@ class SecurityServices:
         )
         self.isolation = Isolation(settings.validation)
         self.quotas = Quotas()
+        self._view = view
         self._fs = fs
         self._clock = clock
         self._settings = settings
@@ -70,6 +82,7 @@ class SecurityServices:
         self._audited_damage: set[str] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._resets: asyncio.Task[None] | None = None
+        metrics.metrics.source(self._snapshots)
 
     def start(
         self, registry: ConnectionRegistry, control_plane: ControlPlane, health_facts: Callable[[], HealthFacts]
@@ -94,10 +107,26 @@ class SecurityServices:
         if self._resets is not None:
             self._resets.cancel()
             await asyncio.wait([self._resets])
+        if self.oauth is not None:
+            await self.oauth.stop()
         audit, self._audit = self._audit, None
         await asyncio.to_thread(self.isolation.close)
         if audit is not None:
             await asyncio.to_thread(audit.stop)
+
+    def warn_of_anonymous_access(self) -> None:
+        """Log it if clients on other machines need no login. Call this once the metadata is current."""
+        if not self._settings.reachable or self.logins.requires_login():
+            return
+        if self._view().enabled:
+            access = "ACLs allow the principal anonymous; see `flyq admin acls list`"
+        else:
+            access = "they have full access, because ACLs are not enforced; see docs/operations/security.md"
+        _log.warning("this broker accepts anonymous clients from other machines: %s", access)
+
+    def _snapshots(self) -> Iterator[Snapshot]:
+        ages = {} if self.oauth is None else self.oauth.key_ages()
+        yield metric_snapshot("flyq_oauth_keys_age_seconds", [((name,), age) for name, age in ages.items()])
 
     # -- event handlers -----------------------------------------------------------------------------------
 
@@ -149,3 +178,12 @@ class SecurityServices:
                 self.audit(Event(DAMAGE, about=text))
             self._audited_damage = found
         self._timer = asyncio.get_running_loop().call_later(_DAMAGE_POLL_SECONDS, self._audit_damage)
+
+
+def _oauth_verifier(fs: FileSystem, clock: Clock, settings: BrokerSettings) -> OAuthVerifier | None:
+    if not settings.oauth:
+        return None
+    # PyJWT and cryptography take time and memory to import.
+    from flyq.broker.oauth.verifier import OAuthVerifier
+
+    return OAuthVerifier(settings.oauth, fs, clock.wall_ms, clock.monotonic)

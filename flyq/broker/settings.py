@@ -13,6 +13,7 @@ from flyq.replica.core.state import Limits
 from flyq.replica.maintenance.compactor import COMPACTION_DEFAULTS, CompactionSettings
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, IndexerSettings
 from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, ScrubSettings
+from flyq.security.authn.oauth import Provider
 from flyq.security.authn.principal_rules import PrincipalRule
 from flyq.security.validation.isolation import DEFAULT_VALIDATION_SETTINGS, ValidationSettings
 
@@ -35,6 +36,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
         reachable: Clients on other machines can connect.
         first_user: The path of the file with a new cluster's first user; see `flyq.broker.cluster.first_user`.
         principals: Rules that map client certificates to principals.
+        oauth: The identity providers whose tokens log in.
         session_ms: The lifetime of a login session.
         volume_id: A name of the data directory's volume that no copy of it has, or an empty string.
         initial_topics: Topics to create, if they are missing, before the broker is ready.
@@ -73,3 +75,4 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     max_transaction_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
     volume_id: str = ""
     initial_topics: Sequence[NewTopic] = ()
+    oauth: tuple[Provider, ...] = ()

@@ -41,6 +41,7 @@ VERSIONS = "versions"
 FEATURE_LEVEL = "feature-level"
 ACCELERATOR = "accelerator"  # whether the optional compiled modules are in use
 CERTIFICATE = "certificate"
+OAUTH_KEYS = "oauth-keys"  # a broker has no keys of an identity provider
 PLAIN_TEXT = "plain-text"  # the broker accepts unencrypted connections from remote clients
 CLOCK = "clock"
 DISK_FULL = "disk-full"

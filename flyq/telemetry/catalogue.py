@@ -122,6 +122,9 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                "Unix time at which a certificate in use expires; `use` is `client`, `client-LISTENER`, `peer` or "
                "`authority`", ("use",),
                "within 30 days"),
+        Metric("flyq_oauth_keys_age_seconds", GAUGE,
+               "Time since the keys of the section `[oauth.PROVIDER]` were fetched; absent until the first fetch",
+               ("provider",), "above 3600"),
         Metric("flyq_event_loop_lag_seconds", HISTOGRAM, "Delay of event loop timers", (), "p99 above 0.05"),
         Metric("flyq_gc_pause_seconds", HISTOGRAM, "Garbage collection pauses", ("generation",),
                "sum above 1 % of the time"),

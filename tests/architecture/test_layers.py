@@ -113,7 +113,8 @@ def test_broken_imports_are_found(modules, tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_single_broker_loads_no_certificates() -> None:
     """These libraries are imported on first use, to save memory: cryptography alone takes 8 MiB."""
-    code = "import flyq.app.broker, sys; print({'cryptography', 'prometheus_client', 'pysyncobj'} & sys.modules.keys())"
+    libraries = {"cryptography", "jwt", "prometheus_client", "pysyncobj"}
+    code = f"import flyq.app.broker, sys; print({libraries} & sys.modules.keys())"
     done = subprocess.run(
         [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True, timeout=60
     )

@@ -70,6 +70,8 @@ class HealthFacts(msgspec.Struct, frozen=True):
     """The background tasks that fail repeatedly, each with the type of its last error."""
     failing_plugins: Sequence[str] = ()
     """For each plugin that is missing or fails: its name, the cause and the effect."""
+    oauth_problems: Sequence[str] = ()
+    """A description of each identity provider whose keys the broker lacks."""
 
 
 def warnings(*, reachable: bool, exposed: bool, peers_exposed: bool, enforced: bool) -> list[str]:
@@ -144,6 +146,7 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
     for task, error in facts.failing_tasks.items():
         found.append(Reason(reasons.TASK_FAILING, f"the background task {task} fails repeatedly with {error}"))
     found += _listed(reasons.PLUGIN_FAILING, facts.failing_plugins, "plugins fail")
+    found += _listed(reasons.OAUTH_KEYS, facts.oauth_problems, "providers have no keys")
     if facts.slow_reads:
         found.append(Reason(reasons.SLOW_READS, "reads of records that are not in the page cache hang or are slow"))
     if facts.disk_refusal:

@@ -57,6 +57,7 @@ BEHIND, COMMITTED = f"kafka_consumergroup_lag{{{AT}}}", f"kafka_consumergroup_cu
 OK, FAILED = 'flyq_requests_total{api="produce",error="0"}', 'flyq_requests_total{api="produce",error="51"}'
 ITEMS = 'flyq_request_item_errors_total{api="produce",error="91"}'
 EXPIRY = 'flyq_certificate_expiry_timestamp_seconds{use="client"}'
+KEYS_AGE = 'flyq_oauth_keys_age_seconds{provider="sso"}'
 BACKUP = "flyq_last_backup_timestamp_seconds"
 STARTED = "process_start_time_seconds"
 CASES = [
@@ -116,6 +117,7 @@ CASES = [
     ),
     Case("FlyqDiskFullSoon", 15, {"flyq_disk_free_bytes": (2000, -4)}, {"flyq_disk_free_bytes": (2000, -1)}),
     Case("FlyqCertificateExpiring", 15, {EXPIRY: (29 * 86400, 0)}, {EXPIRY: (31 * 86400, 0)}),  # the clock starts at 0
+    Case("FlyqOAuthKeysStale", 1, {KEYS_AGE: (3601, 15)}, {KEYS_AGE: (3599, 0)}),
     slow("FlyqEventLoopLag", "flyq_event_loop_lag_seconds"),
     Case("FlyqOutboxLate", 2, {"flyq_outbox_oldest_row_seconds": (61, 0)}, {"flyq_outbox_oldest_row_seconds": (59, 0)}),
     Case("FlyqOutboxWithoutRelay", 2, {"flyq_outbox_relay_active": (0, 0)}, {"flyq_outbox_relay_active": (1, 0)}),

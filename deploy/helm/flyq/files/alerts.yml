@@ -327,6 +327,15 @@ groups:
           description: "Clients and other brokers refuse connections that use an expired certificate."
           runbook: docs/runbook.md#certificate
 
+      - alert: FlyqOAuthKeysStale
+        expr: flyq_oauth_keys_age_seconds > 3600
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not fetched the keys of oauth.{{ $labels.provider }} for over an hour"
+          description: "Tokens with new keys cannot log in, and those with withdrawn keys still can."
+          runbook: docs/runbook.md#oauth-keys
+
       - alert: FlyqEventLoopLag
         expr: |
           histogram_quantile(0.99, sum by (cluster, instance, le) (rate(flyq_event_loop_lag_seconds_bucket[5m]))) > 0.05
