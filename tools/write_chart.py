@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from flyq.app.config import KEYS
-from flyq.app.kubernetes.run_files import RESERVED
+from flyq.app.config_oauth import OAUTH_KEYS
+from flyq.app.kubernetes.run_files import RESERVED, SERVICE_ACCOUNTS
 from flyq.model.limits import MAX_BROKERS
 
 Schema = dict[str, Any]
@@ -123,7 +124,10 @@ def broker_config() -> Schema:
         if not key.startswith(RESERVED):
             name, _, field = key.partition(".")
             sections.setdefault(name, {})[field] = array(TEXT) if key == "listen.principals" else SCALAR
-    return record(**{name: record(**fields) for name, fields in sections.items()})
+    required = {"issuer": TEXT, "audience": array(TEXT), "principals": array(TEXT)}
+    optional = {key: SCALAR for key in OAUTH_KEYS if key not in required} | {SERVICE_ACCOUNTS: BOOLEAN}
+    providers = mapping(section(optional, **required))
+    return record(**{name: record(**fields) for name, fields in sections.items()}, oauth=providers)
 
 
 def jobs() -> dict[str, Schema]:

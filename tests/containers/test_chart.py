@@ -17,7 +17,7 @@ import yaml
 
 from flyq.app.kubernetes.api import VOTERS_ANNOTATION
 from flyq.app.kubernetes.pod import Ports, read_pod
-from flyq.app.kubernetes.run_files import user_settings
+from flyq.app.kubernetes.run_files import service_account_settings, user_settings
 from flyq.cli.admin.command import admin
 from flyq.cli.kubernetes.command import job
 from flyq.version import __version__
@@ -28,6 +28,7 @@ from tools.release import package_chart
 pytestmark = pytest.mark.privileged
 
 CHART = str(ROOT / "deploy/helm/flyq")
+PROVIDER = {"issuer": "https://issuer.test", "audience": ["flyq"], "principals": ["sub=a:* -> a.*"]}
 EVERYTHING = {
     "replicas": 4,
     "config": {"log": {"retention_ms": 604_800_000}, "kafka": {"num_partitions": 6}},
@@ -108,6 +109,18 @@ def test_the_pod_reads_what_the_chart_renders() -> None:
     assert objects["PrometheusRule/flyq"]["spec"] == yaml.safe_load((ROOT / "deploy/prometheus/alerts.yml").read_text())
 
 
+def test_the_pod_reads_the_oauth_sections() -> None:
+    objects = render({"config": {"oauth": {"pods": PROVIDER | {"service_accounts": True, "refresh_ms": 1_000_000}}}})
+    (container,) = pod_of(objects)["spec"]["containers"]
+    pod = read_pod(
+        {variable["name"]: variable.get("value", "") for variable in container["env"]} | {"POD_NAME": "flyq-0"}
+    )
+    expected = PROVIDER | {"refresh_ms": 1_000_000}
+    assert user_settings(pod) == {f"oauth.pods.{key}": value for key, value in expected.items()}
+    added = service_account_settings(pod, {"KUBERNETES_SERVICE_HOST": "api.test", "KUBERNETES_SERVICE_PORT": "443"})
+    assert added["oauth.pods.jwks_url"] == "https://api.test:443/openid/v1/jwks"
+
+
 def test_the_jobs_run_valid_commands() -> None:
     objects = render(EVERYTHING | {"apply": EVERYTHING["apply"] | {"pruneUnmanaged": True, "raiseFeatureLevel": True}})
     assert {"--prune-unmanaged", "--raise-feature-level"} <= set(re.findall("--[a-z-]+", json.dumps(objects)))
@@ -174,6 +187,11 @@ def test_unusual_release_names_give_valid_and_distinct_names() -> None:
         ({"resources": {"limits": {"memroy": "1Gi"}}}, "memroy"),
         ({"config": {"log": {"retention": "1d"}}}, "retention"),
         ({"config": {"broker": {"id": 7}}}, "id"),
+        ({"config": {"oauth": {"pods": {"audience": ["flyq"], "principals": ["sub=*"]}}}}, "issuer"),
+        (
+            {"config": {"oauth": {"pods": PROVIDER | {"service_accounts": True, "jwks_url": "x"}}}},
+            "determines jwks_url",
+        ),
         ({"tolerations": [{"efect": "NoSchedule"}]}, "efect"),
         ({"apply": {"content": {"topics": {"t": {"partition": 1}}}}}, "partition"),
         ({"apply": {"content": {"topics": [{"partitions": 1}]}}}, "name"),

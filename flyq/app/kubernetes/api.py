@@ -98,14 +98,19 @@ class _StatefulSet(msgspec.Struct):
     status: _Status = msgspec.field(default_factory=_Status)
 
 
+def api_server_url(env: Mapping[str, str]) -> str:
+    """Return the API server's URL from a pod's environment. Raises `ConfigError`."""
+    host, port = env.get("KUBERNETES_SERVICE_HOST"), env.get("KUBERNETES_SERVICE_PORT")
+    if not host or not port:
+        raise ConfigError("KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT must be set, as they are in a pod")
+    return f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
+
+
 class HttpApi:
     """The API server that Kubernetes names in the pod's environment. The constructor raises `ConfigError`."""
 
     def __init__(self, release: Release, env: Mapping[str, str], fs: FileSystem) -> None:
-        host, port = env.get("KUBERNETES_SERVICE_HOST"), env.get("KUBERNETES_SERVICE_PORT")
-        if not host or not port:
-            raise ConfigError("KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT must be set, as they are in a pod")
-        self._url = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
+        self._url = api_server_url(env)
         self._secrets = f"/api/v1/namespaces/{release.namespace}/secrets"
         self._release = release
         self._fs = fs

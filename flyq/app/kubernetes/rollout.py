@@ -24,11 +24,16 @@ def all_behind(image: MetadataImage) -> bool:
     return all(replicas_behind(image, broker_id) for broker_id in image.brokers.keys() - image.fenced)
 
 
-def reason_not_ready(image: MetadataImage, broker_id: int, controller: int | None, stale: Collection[int]) -> str:
+def reason_not_ready(
+    image: MetadataImage, broker_id: int, controller: int | None, stale: Collection[int], *, lacks_keys: bool = False
+) -> str:
     """Return why the pod of a serving broker is not ready, or "". `stale` is as for `reason_to_stay`."""
     # Clients bootstrap through the ready pods, so one must be ready even if none has caught up since it started.
     if (count := replicas_behind(image, broker_id)) and not (broker_id == controller and all_behind(image)):
         return f"{count} replica(s) are catching up"
+    # A restart discards an identity provider's keys, so no further pod may restart. The controller is again exempt.
+    if lacks_keys and broker_id != controller:
+        return "the broker has not fetched the keys of an OAuth provider; see its log"
     return "clients may still have this pod's old address (dnsCacheSeconds)" if broker_id in stale else ""
 
 

@@ -42,6 +42,12 @@
 {{- end -}}
 {{- end }}{{ end -}}
 
+{{- range $name, $provider := .Values.config.oauth -}}
+{{- if and $provider.service_accounts (pick $provider "jwks_url" "authority" "token_file") -}}
+{{- fail (printf "config.oauth.%s.service_accounts determines jwks_url, authority and token_file; remove them" $name) -}}
+{{- end -}}
+{{- end -}}
+
 {{- with .Values.backup }}{{ if .enabled -}}
 {{- if not (regexMatch (ternary "^/backup(/|$)" "^(s3|gs|az)://." (ne .existingClaim "")) .location) -}}
 {{- fail "backup.location must be an s3://, gs:// or az:// URL or, with backup.existingClaim, a directory under /backup" -}}

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from flyq.app.config import BrokerConfig, load_settings
+from flyq.app.config_oauth import OAuthSection
 from flyq.app.kubernetes.api import HttpApi, Rollout
 from flyq.app.kubernetes.certificate import with_certificate
 from flyq.app.kubernetes.pod import Pod, read_pod
@@ -25,6 +26,8 @@ from tests.support.kubernetes_api import MemoryApi
 FS = UnflushedFileSystem()
 NOW = datetime.datetime.now(datetime.UTC)
 CLUSTER = new_cluster(3, "password", NOW)
+ENVIRONMENT = {"KUBERNETES_SERVICE_HOST": "fd00::1", "KUBERNETES_SERVICE_PORT": "443"}
+PROVIDER = {"issuer": "https://issuer.test", "audience": ["flyq"], "principals": ["sub=a:* -> a.*"]}
 
 
 def pod(name: str = "q-1", address: str = "10.0.0.7", **settings: object) -> Pod:
@@ -34,7 +37,7 @@ def pod(name: str = "q-1", address: str = "10.0.0.7", **settings: object) -> Pod
 
 def config_of(directory: Path, name: str = "q-1", broker_id: int = 2, **settings: object) -> BrokerConfig:
     own = pod(name, runDirectory=str(directory), **settings)
-    return write_broker_files(FS, own, with_certificate(own, Volume(CLUSTER, broker_id), CLUSTER, NOW), {})
+    return write_broker_files(FS, own, with_certificate(own, Volume(CLUSTER, broker_id), CLUSTER, NOW), ENVIRONMENT)
 
 
 def test_the_chart_has_the_version_of_the_package() -> None:
@@ -49,6 +52,7 @@ def test_the_chart_has_the_version_of_the_package() -> None:
         ("q-1", {"fromANewerChart": 1}, "the chart and the image of the same release"),
         ("q-1", {"config": {"broker": {"id": 7}}}, "config.broker.id cannot be set"),
         ("q-1", {"config": {"log": {"retention_ms": "soon"}}}, "the chart's config: log.retention_ms"),
+        ("q-1", {"config": {"oauth": {"sso": {"principals": ["sub"]}}}}, "the chart's config: oauth.sso.principals"),
     ],
 )
 def test_unusable_settings_are_refused(name: str, settings: dict[str, object], message: str) -> None:
@@ -76,6 +80,23 @@ def test_each_broker_advertises_its_own_external_address(tmp_path: Path, kind: s
     assert listener.advertise == f"b1.example.test:{31100 + offset}"
     assert listener.kafka_advertise == f"b1.example.test:{31200 + offset}"
     assert "b1.example.test" in host_names(Path(listener.certificate).read_bytes())
+
+
+def test_only_the_keys_of_service_accounts_come_from_the_api_server(tmp_path: Path) -> None:
+    providers = {"sso": PROVIDER | {"service_accounts": False}, "pods": PROVIDER | {"issuer": "https://managed.test"}}
+    providers["pods"]["service_accounts"] = True
+    sections = config_of(tmp_path, config={"oauth": providers}, accountDirectory="/account").oauth
+    rest, keys = (("flyq",), ("sub=a:* -> a.*",)), "https://[fd00::1]:443/openid/v1/jwks"
+    assert sections == {
+        "sso": OAuthSection("https://issuer.test", *rest),
+        "pods": OAuthSection("https://managed.test", *rest, keys, "/account/ca.crt", "/account/token"),
+    }
+
+
+def test_the_pods_token_is_sent_to_no_other_url(tmp_path: Path) -> None:
+    provider = PROVIDER | {"service_accounts": True, "jwks_url": "https://issuer.test/keys"}
+    with pytest.raises(ConfigError, match=r"config\.oauth\.pods\.jwks_url cannot be set"):
+        config_of(tmp_path, config={"oauth": {"pods": provider}})
 
 
 def test_an_existing_certificate_serves_clients_but_not_peers(tmp_path: Path) -> None:

@@ -101,6 +101,11 @@ def test_every_broker_can_be_behind_at_once() -> None:
     assert all_behind(cluster.image)
 
 
+def test_without_oauth_keys_only_the_controller_is_ready() -> None:
+    image = MetadataCluster().image
+    assert [broker for broker in (1, 2, 3) if not reason_not_ready(image, broker, 3, [], lacks_keys=True)] == [3]
+
+
 def test_a_restarted_controller_is_ready_if_no_other_pod_is() -> None:
     cluster = MetadataCluster()
     cluster.create(partitions=3)
