@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import logging
 import os
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from flyq.app.config import ClientSection, load_settings, misspelled_variables
+import msgspec
+
+from flyq.app.config import ClientSection, Settings, load_settings, misspelled_variables
+from flyq.host.reloading import FileSecret
+from flyq.model.errors import ConfigError
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -20,6 +25,9 @@ _ARGUMENTS = {
     "user": "user",
     "password": "password",
     "token": "token",
+    "token_file": "token_file",
+    "token_url": "token_url",
+    "token_scope": "token_scope",
 }
 """The `[client]` key for each argument."""
 
@@ -28,7 +36,8 @@ def connection_settings(file: str | os.PathLike[str] | None = None) -> dict[str,
     """Read the connection from `FLYQ_*` variables and a file, as the `flyq` command does.
 
     Use it as `flyq.connect(**flyq.connection_settings())`, or with `flyq.sync.connect`. Variables take precedence over
-    the file. The call blocks while it reads the file and the certificates.
+    the file. The call blocks while it reads the file and the certificates. A client reads them again for each
+    connection, so it follows a renewed password, token or certificate.
 
     Args:
         file: A TOML file with a `[client]` section, such as `client.toml`. By default, that in `FLYQ_CONFIG`.
@@ -43,7 +52,7 @@ def connection_settings(file: str | os.PathLike[str] | None = None) -> dict[str,
         _log.warning("ignoring the variable %s; the setting is %s", typed, name)
     path = os.environ.get("FLYQ_CONFIG") or None if file is None else os.fspath(file)
     settings = load_settings(path, os.environ, {})
-    section = settings.section("client")
+    section = client_section(settings, path)
     arguments = {"bootstrap": section.bootstrap_servers}
     for argument, key in _ARGUMENTS.items():
         if settings.origins[f"client.{key}"] != "default":
@@ -51,6 +60,37 @@ def connection_settings(file: str | os.PathLike[str] | None = None) -> dict[str,
     if (context := tls_context(section)) is not None:
         arguments["ssl"] = context
     return arguments
+
+
+def client_section(settings: Settings, path: str | None) -> ClientSection:
+    """Return the `[client]` settings. A secret from the file at `path` remembers it, so that it is read again."""
+    section: ClientSection = settings.section("client")
+    if path is None:
+        return section
+    from_file = {
+        key: getattr(section, key)
+        for key in ("user", "token_url", "password", "token")
+        if settings.origins[f"client.{key}"].startswith("file ")
+    }
+    owner = {key: from_file[key] for key in ("user", "token_url") if key in from_file}
+    path = os.path.abspath(path)
+    secrets = {
+        key: FileSecret.of(text, path, partial(_read_secret, path, key, owner))
+        for key in ("password", "token")
+        if (text := from_file.get(key))
+    }
+    return msgspec.structs.replace(section, **secrets)
+
+
+def _read_secret(path: str, key: str, owner: dict[str, str]) -> str:
+    """Read a secret again. `owner` has the settings that say whose secret it is. Raises `ConfigError`."""
+    section = load_settings(path, {}, {}).section("client")
+    for name, value in owner.items():
+        if getattr(section, name) != value:
+            raise ConfigError(f"client.{name} has changed in {path}, which takes effect only at a restart")
+    if not (secret := str(getattr(section, key))):
+        raise ConfigError(f"{path} no longer has client.{key}")
+    return secret
 
 
 def tls_context(section: ClientSection) -> SSLContext | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
@@ -16,11 +17,13 @@ from flyq.client.arguments import check_listener, checked, to_ms, topic_names
 from flyq.client.closing import start_closing, wait_until_closed
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.cluster.connection import Connection, Connector
-from flyq.client.cluster.login import Login, LoginBackoff, open_connection
+from flyq.client.cluster.connection import Connector
+from flyq.client.cluster.connector import ClientConnector
 from flyq.client.consumer.consumer import Consumer
 from flyq.client.consumer.discovery import TopicDiscovery
 from flyq.client.consumer.lookup import build_query, look_up
+from flyq.client.credentials.login import Login
+from flyq.client.credentials.tokens import TokenFunction
 from flyq.client.events import Notifier, OnState
 from flyq.client.group.consumer import GroupConsumer
 from flyq.client.group.heartbeats import Heartbeats
@@ -45,12 +48,10 @@ from flyq.client.settings import (
 )
 from flyq.host.allocator import reuse_freed_memory
 from flyq.host.clock import SystemClock
-from flyq.model.errors import BrokerUnreachable, ClientClosed, ConfigError, UsageError
+from flyq.model.errors import ClientClosed, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PAYLOAD, MIB
-from flyq.net.advice import PYTHON
 from flyq.records.type_variables import K, V
-from flyq.security.tls.port_tls import client_files, client_tls
 
 
 class Client:
@@ -70,10 +71,7 @@ class Client:
         self.settings = settings
         self.events = Notifier(on_state)
         self._bootstrap = bootstrap
-        self._ssl = ssl or None
-        self._login = login or Login()
-        self._advice = PYTHON
-        self._connector = LoginBackoff(connector or self._open, SystemClock().monotonic)
+        self._connector = ClientConnector(settings, ssl, login or Login(), connector)
         self._random = random
         self._cluster: Cluster | None = None
         self._producers: list[Producer] = []
@@ -105,15 +103,15 @@ class Client:
         """Connect to the cluster. `async with` calls this.
 
         Raises:
-            BrokerUnreachable: No bootstrap broker responded. The message lists each address and its error.
+            BrokerUnreachable: No bootstrap broker responded, or no token is available. The message gives each cause.
             AuthenticationFailed: The credentials were rejected.
+            ConfigError: The CA file or the token file cannot be used.
             UsageError: The client was already started or closed.
         """
         if self._cluster is not None or self._closed:
             raise UsageError("a client can only be started once; create a new one")
         reuse_freed_memory()  # tunes malloc for large buffers
-        if isinstance(self._ssl, str | bool):
-            self._ssl = await asyncio.to_thread(client_tls, self._ssl if isinstance(self._ssl, str) else "")
+        await self._connector.start()
         self._cluster = Cluster(
             self._bootstrap, self.settings, self._connector, random=self._random, events=self.events
         )
@@ -502,31 +500,6 @@ class Client:
         self._cluster.check_loop()
         return self._cluster
 
-    async def _open(self, address: Address) -> Connection:
-        try:
-            return await self._open_once(address)
-        except BrokerUnreachable as error:
-            files = None if isinstance(self._ssl, str | bool | None) else client_files(self._ssl)
-            if not (files and error.details.get("certificate_rejected")):
-                raise
-            # The cluster's CA may have been replaced since the file was read.
-            try:
-                self._ssl = await asyncio.to_thread(client_tls, *files)
-            except ConfigError:
-                raise error from None
-        return await self._open_once(address)
-
-    async def _open_once(self, address: Address) -> Connection:
-        assert not isinstance(self._ssl, str | bool)
-        return await open_connection(
-            address,
-            self._login,
-            client_id=self.settings.client_id,
-            ssl=self._ssl,
-            timeout=self.settings.connect_timeout_ms / 1000,
-            advice=self._advice,
-        )
-
 
 def producer_settings(
     *,
@@ -567,7 +540,10 @@ def connect(
     ssl: SSLContext | str | bool | None = None,
     user: str = "",
     password: str = "",
-    token: str = "",
+    token: str | TokenFunction = "",
+    token_file: str | os.PathLike[str] = "",
+    token_url: str = "",
+    token_scope: str = "",
     on_state: OnState | None = None,
 ) -> Client:
     """Create a client, which connects on entering its context or on `start()`.
@@ -582,9 +558,13 @@ def connect(
         metadata_max_age_ms: The interval between metadata refreshes.
         close_timeout_ms: The time limit for each step of closing.
         ssl: Enables TLS: the path of a PEM CA file, `True` for the system's CAs, or an `SSLContext`.
-        user: The user name for SCRAM authentication.
-        password: The user's password.
-        token: An API token, instead of `user` and `password`.
+        user: The user name for SCRAM authentication. With `token_url`, the OAuth client's ID.
+        password: The user's password. With `token_url`, the OAuth client's secret.
+        token: An API token or an OAuth token, instead of `user` and `password`. A function that returns one is called
+            for each login: a plain one in a thread, and a coroutine function in the client's event loop.
+        token_file: A file that contains the token. It is read again for each login.
+        token_url: An OAuth provider's token endpoint, from which the client obtains and renews its tokens.
+        token_scope: The scope to request from `token_url`.
         on_state: Called with a `StateEvent` for connection, fetch and delivery events. With asyncio, it must not
             block. `flyq.sync` calls it in the callback thread.
 
@@ -603,5 +583,5 @@ def connect(
         metadata_max_age_ms=to_ms(metadata_max_age_ms),
         close_timeout_ms=to_ms(close_timeout_ms),
     )
-    login = Login(user, password, token)
+    login = Login(user, password, token, token_file=token_file, token_url=token_url, token_scope=token_scope)
     return Client(parse_bootstrap(bootstrap), settings, ssl=ssl, login=login, on_state=on_state)

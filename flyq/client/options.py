@@ -6,12 +6,14 @@ do their own validation.
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterable, Iterator, Sequence, Set, ValuesView
 from datetime import datetime, timedelta
 from ssl import SSLContext
 from typing import TYPE_CHECKING, Literal, TypeAlias, TypedDict
 
+from flyq.client.credentials.tokens import TokenFunction
 from flyq.client.events import OnState
 from flyq.client.listener import Listener
 from flyq.model.ids import TopicPartition
@@ -171,7 +173,10 @@ class ConnectionOptions(TypedDict, total=False):
     ssl: SSLContext | str | bool | None
     user: str
     password: str
-    token: str
+    token: str | TokenFunction
+    token_file: str | os.PathLike[str]
+    token_url: str
+    token_scope: str
     on_state: OnState | None
 
 

@@ -43,6 +43,7 @@ ACCELERATOR = "accelerator"  # whether the optional compiled modules are in use
 CERTIFICATE = "certificate"
 OAUTH_KEYS = "oauth-keys"  # a broker has no keys of an identity provider
 PLAIN_TEXT = "plain-text"  # the broker accepts unencrypted connections from remote clients
+CREDENTIAL_EXPIRING = "credential-expiring"  # the credential with which `flyq doctor` logs in
 CLOCK = "clock"
 DISK_FULL = "disk-full"
 DISK_STALLED = "disk-stalled"

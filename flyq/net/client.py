@@ -29,8 +29,10 @@ from flyq.model.messages.core import ApiVersionsRequest, ApiVersionsResponse, Er
 from flyq.model.names import terminal_text
 from flyq.net.advice import PYTHON, Advice
 from flyq.net.client_throttle import PROBE_SECONDS, ClientThrottle
+from flyq.net.confidential import is_confidential
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.dial import open_socket, try_addresses
+from flyq.net.refusals import LOGIN_REQUIRED, certificate_refusal, is_refusal
 from flyq.protocol import apis
 from flyq.protocol.assembler import ByteBudget, Frame, FrameAssembler
 from flyq.protocol.codec import decode_error, decode_response, encode_message, error_of
@@ -47,7 +49,6 @@ _CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]{1,9})", re.IGNORECAS
 _TLS_ALERT = b"\x15\x03"
 _UNKNOWN_ISSUER_CODES = range(18, 22)
 """OpenSSL's verification errors for a self-signed certificate or a missing issuer."""
-_LOGIN_REQUIRED = "authentication required"
 _HEARTBEAT_SECONDS = 15.0
 """Seconds between heartbeats on an idle connection. It is closed if nothing arrives this long after a heartbeat."""
 
@@ -92,6 +93,9 @@ class ClientConnection(FrameConnection):
         self._probe_timer: asyncio.TimerHandle | None = None
         self.on_refusal: Callable[[FlyqError], None] | None = None
         """Called with the errors of requests that expect no response (acks=0)."""
+        self.was_refused = False
+        """Whether the broker has refused a login, or ended the session."""
+        self._transport_error: Exception | None = None
 
     @classmethod
     async def open(
@@ -111,7 +115,7 @@ class ClientConnection(FrameConnection):
             BrokerUnreachable: The connection failed or timed out.
             NotUpgraded: The server is not a FlyQ client port, or it refused the upgrade.
             NotReady: The broker is starting or has too many clients.
-            AuthenticationFailed: The token is not valid.
+            AuthenticationFailed: The token or the client certificate is not valid.
         """
 
         async def connect(address: HostAddress) -> ClientConnection:
@@ -129,36 +133,32 @@ class ClientConnection(FrameConnection):
             except BaseException as error:
                 connection.abort()
                 if isinstance(error, ConnectionLost) and not connection.has_received_data:
-                    tls = "" if ssl else f", or it may require TLS: {advice.tls}"
-                    raise ConnectionLost(f"{error.message}; it may be a Kafka port{tls}") from None
+                    raise await connection._explain_silent_close(error, ssl) from None
                 raise
             assert isinstance(response, ApiVersionsResponse)
             connection.hello = response
             connection._heartbeat()
             return connection
 
-        details: dict[str, object] = {"host": host, "port": port}
+        address = _format_address(host, port)
+        details: dict[str, bool] = {}
         try:
             return await try_addresses(host, port, connect, cls.abort, timeout=timeout)
-        except TimeoutError:
-            reason = f"no response within {timeout:g} s while connecting"
-            details["timed_out"] = True
-        except ConnectionRefusedError:
-            reason = "connection refused"
-        except SSLCertVerificationError as error:
-            reason = f"certificate verification failed: {error.verify_message.rstrip('.')}"
-            if error.verify_code in _UNKNOWN_ISSUER_CODES:
-                reason += f"; {advice.authority}"
-            details["certificate_rejected"] = True
-        except SSLError as error:
-            reason = f"TLS handshake failed ({error.reason or error}); check that this port uses TLS"
-        except OSError as error:
-            reason = error.strerror or str(error) or "closed by the broker during the TLS handshake"
-            if ssl and isinstance(error, ConnectionResetError):
-                reason += "; unless the broker is overloaded, check that this port uses TLS and is not a Kafka port"
         except ConnectionLost as error:
             reason = error.message
-        raise BrokerUnreachable(f"{_format_address(host, port)}: {reason}", details)
+        except OSError as error:
+            # In TLS 1.2, a broker refuses the client's certificate during the handshake.
+            may_be_refusal = isinstance(error, ConnectionResetError) or "ALERT" in str(error)
+            if ssl and may_be_refusal and (refusal := await certificate_refusal(address, ssl, error)):
+                raise refusal from None
+            reason, details = _describe_failure(error, ssl is not None, timeout, advice)
+        raise BrokerUnreachable(f"{address}: {reason}", {"host": host, "port": port, **details})
+
+    async def _explain_silent_close(self, error: ConnectionLost, ssl: SSLContext | None) -> FlyqError:
+        if ssl is None:
+            return ConnectionLost(f"{error.message}; it may be a Kafka port, or it may require TLS: {self._advice.tls}")
+        refusal = await certificate_refusal(self.address, ssl, self._transport_error)
+        return refusal or ConnectionLost(f"{error.message}; it may not trust a client certificate, or be a Kafka port")
 
     # -- calls --------------------------------------------------------------------------------------------
 
@@ -252,6 +252,11 @@ class ClientConnection(FrameConnection):
         return self._handshake is None or len(self._handshake) > 0
 
     @property
+    def is_confidential(self) -> bool:
+        """Whether the connection uses TLS or stays on this machine."""
+        return self._transport is not None and is_confidential(self._transport)
+
+    @property
     def certificate(self) -> bytes | None:
         """The broker's certificate in DER form, or None without TLS."""
         tls = self._transport.get_extra_info("ssl_object") if self._transport is not None else None
@@ -320,8 +325,9 @@ class ClientConnection(FrameConnection):
 
     def _advised(self, error: FlyqError) -> FlyqError:
         """Replace the broker's advice on logging in, because the broker cannot know how this client is configured."""
-        if isinstance(error, NotAuthorized) and error.message.startswith(_LOGIN_REQUIRED):
-            return NotAuthorized(f"{_LOGIN_REQUIRED}; {self._advice.login}", error.details)
+        self.was_refused |= is_refusal(error)
+        if isinstance(error, NotAuthorized) and error.message.startswith(LOGIN_REQUIRED):
+            return NotAuthorized(f"{LOGIN_REQUIRED}; {self._advice.login}", error.details)
         return error
 
     def _on_throttling(self, key: int, throttling: Throttling) -> None:
@@ -370,7 +376,8 @@ class ClientConnection(FrameConnection):
             return
         status = bytes(received[: received.index(b"\r\n")]).decode("latin-1")
         if status.split(" ")[1:2] == ["401"]:
-            self._fail_upgrade("", AuthenticationFailed("the token is unknown or no longer valid"))
+            if (reason := _error_message(received[:end], received[end + 4 :])) is not None:
+                self._fail_upgrade("", AuthenticationFailed(reason or "the token is unknown or no longer valid"))
         elif status.split(" ")[1:2] == ["503"]:
             self._fail_upgrade("", NotReady(f"{self.address} is starting, or has too many clients; retry shortly"))
         elif status.split(" ")[1:2] in (["502"], ["504"]):
@@ -422,6 +429,7 @@ class ClientConnection(FrameConnection):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Fail all calls in flight. Their outcome is unknown."""
+        self._transport_error = exc
         if self._close_error is None:
             reason = f": {exc}" if exc else " by the broker"
             self._close_error = ConnectionLost(f"the connection to {self.address} was closed{reason}")
@@ -444,6 +452,25 @@ def _fail_call(future: asyncio.Future[Response], on_done: OnDone | None, error: 
     future.set_exception(error)
     if on_done is not None:
         future.add_done_callback(on_done)
+
+
+def _describe_failure(error: OSError, uses_tls: bool, timeout: float, advice: Advice) -> tuple[str, dict[str, bool]]:
+    """Return why a connection could not be opened, and the details of the error to raise."""
+    if isinstance(error, TimeoutError):
+        return f"no response within {timeout:g} s while connecting", {"timed_out": True}
+    if isinstance(error, ConnectionRefusedError):
+        return "connection refused", {}
+    if isinstance(error, SSLCertVerificationError):
+        reason = f"certificate verification failed: {error.verify_message.rstrip('.')}"
+        if error.verify_code in _UNKNOWN_ISSUER_CODES:
+            reason += f"; {advice.authority}"
+        return reason, {"certificate_rejected": True}
+    if isinstance(error, SSLError):
+        return f"TLS handshake failed ({error.reason or error}); check that this port uses TLS", {}
+    reason = error.strerror or str(error) or "closed by the broker during the TLS handshake"
+    if uses_tls and isinstance(error, ConnectionResetError):
+        reason += "; unless the broker is overloaded, check that this port uses TLS and is not a Kafka port"
+    return reason, {}
 
 
 def _error_message(head: bytearray, body: bytearray) -> str | None:

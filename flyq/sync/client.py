@@ -5,6 +5,7 @@ It wraps an asyncio client, which runs on an event loop in a background thread.
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
@@ -14,6 +15,7 @@ from types import TracebackType
 
 from flyq.client import api
 from flyq.client.arguments import checked, topic_names
+from flyq.client.credentials.tokens import TokenFunction
 from flyq.client.events import Notifier, OnState, StateEvent
 from flyq.client.listener import Listener
 from flyq.client.options import Acks, AutoOffsetReset, Compression, IsolationLevel
@@ -80,8 +82,9 @@ class Client:
         """Connect to the cluster, unless already connected. A failed attempt can be repeated.
 
         Raises:
-            BrokerUnreachable: No bootstrap broker responded. The message lists each address and its error.
+            BrokerUnreachable: No bootstrap broker responded, or no token is available. The message gives each cause.
             AuthenticationFailed: The credentials were rejected.
+            ConfigError: The CA file or the token file cannot be used.
         """
         self._ensure_connected()
 
@@ -250,7 +253,10 @@ def connect(
     ssl: SSLContext | str | bool | None = None,
     user: str = "",
     password: str = "",
-    token: str = "",
+    token: str | TokenFunction = "",
+    token_file: str | os.PathLike[str] = "",
+    token_url: str = "",
+    token_scope: str = "",
     on_state: OnState | None = None,
 ) -> Client:
     bootstrap = bootstrap if isinstance(bootstrap, str) else list(bootstrap)

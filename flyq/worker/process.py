@@ -30,6 +30,7 @@ from flyq.host.standard_streams import flush_standard_streams
 from flyq.model.errors import BrokerUnreachable, FlyqError, HandlerFailed, UnknownTopic
 from flyq.model.limits import MAX_DECOMPRESSED_BYTES
 from flyq.program.exit_codes import FAILED, OK, UNREACHABLE, exit_code_of
+from flyq.program.refusals import watching_logins
 from flyq.program.runtime import loop_factory
 from flyq.worker.application import Application, load_application, with_connection_settings
 from flyq.worker.options import WorkerOptions, log
@@ -202,6 +203,7 @@ class WorkerProcess:
             try:
                 async with AsyncExitStack() as stack:
                     client = await stack.enter_async_context(await options.target.client(self._on_event))
+                    stack.enter_context(watching_logins(client, self._fail))
                     await self._create_topics(client)
                     settings = await self._settings(application, client, stack)
                     self._reader = await stack.enter_async_context(self._new_reader(application, client))

@@ -45,6 +45,8 @@ def bootstrap(facts: Facts) -> Iterator[Finding]:
             # Something answered at this address, but did not upgrade the connection to the FlyQ protocol.
             advice = "use the client port (listen.port, 7171 by default) and a host name that the broker allows"
             yield Finding(ERROR, codes.NOT_FLYQ, subject, probe.error, advice)
+        elif probe.error_name == "AuthenticationFailed":
+            yield Finding(ERROR, codes.CERTIFICATE, subject, probe.error, "use a valid client certificate")
         else:
             advice = "start the broker, or check the address and firewall"
             severity = WARNING if responded else ERROR

@@ -1,16 +1,36 @@
-"""The `flyq doctor` check for records that are already older than `retention.ms` when they arrive. It does no I/O."""
+"""The `flyq doctor` checks for expiry: of its own credential, and of records when they arrive. They do no I/O."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
 
+from flyq.cli.doctor.brokers import CERTIFICATE_WARNING_DAYS, DAY_MS
 from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import WARNING, Finding
+from flyq.cli.doctor.finding import ERROR, WARNING, Finding
 from flyq.model import reasons as codes
+from flyq.model.inputs.times import format_time_ms
 
 RECENT_MS = 3_600_000
 """The warning ends when a topic has received no expired record for this long."""
+
+_RENEWAL = {
+    "client certificate": "run flyq admin certificates renew (docs/operations/deploy.md)",
+    "token": "create a new token with flyq admin tokens create",
+    "password": "it is the previous password of a rotation; use the new one",
+}
+
+
+def own_credential(facts: Facts) -> Iterator[Finding]:
+    """Report that the credential with which this command logs in expires soon. A previous password always does."""
+    for kind, expires_ms in facts.credential_expiries.items():
+        if expires_ms <= facts.now_ms:
+            severity, observation = ERROR, f"its {kind} expired at {format_time_ms(expires_ms)}"
+        elif kind == "password" or expires_ms - facts.now_ms < CERTIFICATE_WARNING_DAYS * DAY_MS:
+            severity, observation = WARNING, f"its {kind} expires at {format_time_ms(expires_ms)}"
+        else:
+            continue
+        yield Finding(severity, codes.CREDENTIAL_EXPIRING, "this client", observation, _RENEWAL[kind])
 
 
 def expired_on_arrival(facts: Facts) -> Iterator[Finding]:

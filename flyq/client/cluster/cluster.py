@@ -23,6 +23,7 @@ from flyq.client.cluster.metadata import MetadataCache, TopicView
 from flyq.client.cluster.refresher import Refresher
 from flyq.client.cluster.throttling import wait_for_quota
 from flyq.client.coroutines import wait_for_started
+from flyq.client.credentials.tokens import TOKEN_UNAVAILABLE
 from flyq.client.event_loop import check_loop
 from flyq.client.events import Notifier
 from flyq.client.retry import Backoff
@@ -43,6 +44,7 @@ from flyq.model.errors import (
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import Message
 from flyq.model.names import check_topic_name
+from flyq.net.refusals import LOGIN_REFUSED
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
 
@@ -201,6 +203,12 @@ class Cluster:
 
     # -- connections --------------------------------------------------------------------------------------
 
+    @property
+    def addresses(self) -> list[Address]:
+        """The addresses of the known brokers, then the other bootstrap addresses."""
+        known = (Address(broker.host, broker.port) for broker in self.cache.brokers.values())
+        return list(dict.fromkeys([*known, *self._bootstrap]))
+
     def ready_connection(self, broker_id: int) -> Connection | None:
         link = self._links.get(broker_id)
         if link is None or link.connection is None or not _is_usable(link.connection):
@@ -275,7 +283,9 @@ class Cluster:
             if request_errors:
                 raise request_errors[-1] from None
             tried = [error.message for error in failed.errors]
-            message = "no broker responded; tried " + "; ".join(dict.fromkeys(tried))
+            logins = [it for it in failed.errors if LOGIN_REFUSED in it.details or TOKEN_UNAVAILABLE in it.details]
+            message = ("cannot log in" if logins else "no broker responded") + "; tried "
+            message += "; ".join(dict.fromkeys(tried))
             if self._is_replaced(failed.errors):
                 replaced = BrokerUnreachable(
                     "the cluster was replaced: " + "; ".join(dict.fromkeys(tried)),
@@ -291,7 +301,9 @@ class Cluster:
             details: dict[str, object] = {"tried": tried[:50]}
             if any(error.details.get("certificate_rejected") for error in failed.errors):
                 details["certificate_rejected"] = True
-            if not all(isinstance(it, NotUpgraded) or "certificate_rejected" in it.details for it in failed.errors):
+            if logins:
+                details |= {key: True for key in (LOGIN_REFUSED, TOKEN_UNAVAILABLE) if key in logins[0].details}
+            elif not all(isinstance(it, NotUpgraded) or "certificate_rejected" in it.details for it in failed.errors):
                 message += ". Is the broker running, and is this its client port (default 7171)?"
             raise BrokerUnreachable(message, details) from None
         self._unreachable = self._replaced = False

@@ -2,36 +2,27 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import Callable, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
-from flyq.model.errors import BrokerUnreachable, FlyqError
+from flyq.client.cluster.interruption import interruptible
+from flyq.model.errors import FlyqError
 
 if TYPE_CHECKING:
     from flyq.client.cluster.cluster import Cluster
 
 
-@contextlib.asynccontextmanager
-async def failing_if_replaced(cluster: Cluster) -> AsyncIterator[None]:
+def failing_if_replaced(cluster: Cluster) -> AbstractAsyncContextManager[None]:
     """Cancel the block and raise `BrokerUnreachable` once the cluster is replaced. A consumer would keep waiting."""
-    reasons: list[FlyqError] = []
-    scope = asyncio.timeout(None)
+    return interruptible(partial(_watching, cluster))
 
-    def cancel(error: FlyqError) -> None:
-        if not reasons:
-            reasons.append(error)
-            scope.reschedule(0)
 
+@contextmanager
+def _watching(cluster: Cluster, on_replaced: Callable[[FlyqError], None]) -> Iterator[None]:
+    cluster.on_replaced.add(on_replaced)
     try:
-        async with scope:
-            cluster.on_replaced.add(cancel)
-            try:
-                yield
-            finally:
-                cluster.on_replaced.discard(cancel)
-    except (TimeoutError, FlyqError):  # an error during clean-up can replace the cancellation
-        if not reasons:
-            raise
-        raise BrokerUnreachable(reasons[0].message, reasons[0].details) from None
+        yield
+    finally:
+        cluster.on_replaced.discard(on_replaced)

@@ -7,11 +7,12 @@ import math
 import secrets
 import ssl
 import struct
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TypeAlias
 
 from flyq.client.cluster.bootstrap import Address
+from flyq.client.credentials.tokens import TokenSource, bearer_message
 from flyq.kafka import codec
 from flyq.kafka.errors import Code
 from flyq.kafka.tables import handshake
@@ -28,6 +29,8 @@ from flyq.model.errors import (
     UnsupportedVersion,
 )
 from flyq.model.limits import MAX_BATCH_BYTES, MIB
+from flyq.model.names import terminal_text
+from flyq.net.confidential import is_confidential
 from flyq.security.authn.scram import ScramClient
 
 Reserve: TypeAlias = Callable[[int], Awaitable[None]]
@@ -148,12 +151,28 @@ class Connection:
                 self._expires_at = asyncio.get_running_loop().time() + response.session_lifetime_ms / 2000
             return response.auth_bytes
 
-        if algorithm := SCRAM.get(security.mechanism):
+        if security.tokens is not None:
+            await self._log_in_with_token(security.tokens, security.extensions, exchange)
+        elif algorithm := SCRAM.get(security.mechanism):
             nonce = secrets.token_hex(16)
             scram = ScramClient(security.user, security.password, nonce, algorithm=algorithm, normalize=False)
             scram.check(await exchange(scram.final(await exchange(scram.first()))))
         else:
             await exchange(f"\0{security.user}\0{security.password}".encode())
+
+    async def _log_in_with_token(
+        self, tokens: TokenSource, extensions: Mapping[str, str], exchange: Callable[[bytes], Awaitable[bytes]]
+    ) -> None:
+        if not is_confidential(self._writer.transport):
+            raise AuthenticationFailed(
+                f"the token was not sent to Kafka at {self._address}, because OAuth needs TLS beyond loopback; "
+                "use security.protocol=SASL_SSL"
+            )
+        token = await tokens.get(self._timeout)
+        # Kafka refuses a token with a challenge that holds the reason (RFC 7628, 3.2.2), and not with an error code.
+        if challenge := await exchange(bearer_message(token, extensions)):
+            reason = terminal_text(bytes(challenge[:300]).decode(errors="replace"))
+            raise AuthenticationFailed(f"Kafka at {self._address} refused the token: {reason}")
 
 
 @contextmanager

@@ -9,11 +9,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
+from flyq.client.credentials.tokens import TokenSource
 from flyq.host.os_filesystem import OsFileSystem, write_private
 from flyq.host.temporary import temporary_directory
+from flyq.kafka_import.source.oauth import sasl_extensions, token_source
 from flyq.kafka_import.source.properties import parse_jaas
 from flyq.model.errors import ConfigError
 from flyq.model.limits import MIB
+from flyq.model.messages.authenticate import OAUTHBEARER
 from flyq.model.security import ScramHash
 
 if TYPE_CHECKING:
@@ -27,7 +30,7 @@ _IDENTITY_KEYS = (
     "ssl.keystore.location", "ssl.keystore.certificate.chain", "ssl.keystore.key",
     "ssl.certificate.location", "ssl.certificate.pem", "ssl.key.location", "ssl.key.pem",
 )  # fmt: skip
-_LOGIN_KEYS = ("sasl.jaas.config", "sasl.username", "sasl.password")
+_LOGIN_KEYS = ("sasl.jaas.config", "sasl.username", "sasl.password", "sasl.oauthbearer.token.endpoint.url")
 _MAX_STORE_BYTES = 16 * MIB
 
 
@@ -40,6 +43,9 @@ class Security:
     user: str = ""
     password: str = field(default="", repr=False)
     advice: str = ""
+    tokens: TokenSource | None = None
+    extensions: Mapping[str, str] = field(default_factory=dict)
+    """The SASL extensions of OAUTHBEARER."""
 
     def as_latin_1(self) -> Security:
         """Return the login as Java reads it from a UTF-8 file. A broker reads its own file in the same way."""
@@ -61,14 +67,28 @@ def load_security(properties: Mapping[str, str]) -> Security:
             raise ConfigError(f"{key[:50]} uses a config provider, which is not supported; write the value itself")
     tls = _verifying_context(properties) if protocol.endswith("SSL") else None
     advice = _load_identity(tls, properties) if tls else ""
-    mechanism, user, password = _login(properties) if protocol.startswith("SASL") else ("", "", "")
-    return Security(tls, mechanism, user, password, advice)
-
-
-def _login(properties: Mapping[str, str]) -> tuple[str, str, str]:
+    if not protocol.startswith("SASL"):
+        return Security(tls, advice=advice)
     mechanism = (properties.get("sasl.mechanism") or properties.get("sasl.mechanisms", "")).upper()
+    if mechanism == OAUTHBEARER:
+        jaas = parse_jaas(text) if (text := properties.get("sasl.jaas.config")) else {}
+        tokens = token_source(properties, jaas, _provider_context(properties, jaas))
+        return Security(tls, mechanism, advice=advice, tokens=tokens, extensions=sasl_extensions(properties, jaas))
     if mechanism not in (PLAIN, *SCRAM):
-        raise ConfigError(f"sasl.mechanism must be {PLAIN}, {' or '.join(SCRAM)}; Kerberos and OAuth are not supported")
+        raise ConfigError(
+            f"sasl.mechanism must be {PLAIN}, {', '.join(SCRAM)} or {OAUTHBEARER}; Kerberos is not supported"
+        )
+    return Security(tls, mechanism, *_password_login(properties), advice)
+
+
+def _provider_context(properties: Mapping[str, str], jaas: Mapping[str, str]) -> ssl.SSLContext | None:
+    """Java takes the OAuth provider's trust store from the JAAS options, and librdkafka from `https.ca.*`."""
+    trust = {key: value for key, value in jaas.items() if key.startswith("ssl.truststore.")}
+    trust |= {f"ssl.ca.{kind}": value for kind in ("location", "pem") if (value := properties.get(f"https.ca.{kind}"))}
+    return _verifying_context(trust) if trust else None
+
+
+def _password_login(properties: Mapping[str, str]) -> tuple[str, str]:
     options = {key: properties.get(f"sasl.{key}", "") for key in ("username", "password")}
     if jaas := properties.get("sasl.jaas.config"):
         options |= parse_jaas(jaas)
@@ -79,7 +99,7 @@ def _login(properties: Mapping[str, str]) -> tuple[str, str, str]:
             "SASL needs a username and a password, in sasl.jaas.config or as sasl.username and sasl.password; "
             "a line that continues must end with a backslash"
         )
-    return mechanism, options["username"], options["password"]
+    return options["username"], options["password"]
 
 
 def _verifying_context(properties: Mapping[str, str]) -> ssl.SSLContext:

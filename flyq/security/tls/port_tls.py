@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import ssl
 import time
+from functools import partial
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.host.reloading import Loaded, Reloading, digest_files
 from flyq.model.errors import ConfigError
+from flyq.model.limits import MIB
 from flyq.security.authn.scram import ChannelBinding
 from flyq.security.tls.peer_tls import TlsPipe, trust_authority
 
@@ -24,8 +29,26 @@ _HASH_BY_SIGNATURE_OID = {
     bytes.fromhex("2a8648ce3d040304"): "sha512",
 }
 
+_ADJUSTABLE = ("check_hostname", "verify_mode", "verify_flags", "minimum_version", "maximum_version", "options")
+"""What an application may have changed in a context from `connection_settings`. A reloaded context keeps it."""
+
+
+class _ClientFiles(NamedTuple):
+    """The arguments of `client_tls` as absolute paths, and the digest of their content."""
+
+    authority: str
+    certificate: str
+    key: str
+    digest: bytes
+
+
+class ClientCertificate(NamedTuple):
+    path: str
+    expires_ms: int
+
+
 # Not an attribute of a subclass, because gevent can replace `ssl.SSLContext` after this module is imported.
-_CLIENT_FILES: WeakKeyDictionary[ssl.SSLContext, tuple[str, str, str]] = WeakKeyDictionary()
+_CLIENT_FILES: WeakKeyDictionary[ssl.SSLContext, _ClientFiles] = WeakKeyDictionary()
 
 
 class PortFiles(NamedTuple):
@@ -82,19 +105,45 @@ def client_tls(authority: str = "", certificate: str = "", key: str = "") -> ssl
     Only the CA file `authority` is trusted if it is given, and otherwise the system's CAs. `certificate` and `key` are
     presented if the broker requests them. Blocks on file I/O. Raises `ConfigError`.
     """
+    paths = [path and os.path.abspath(path) for path in (authority, certificate, key if certificate else "")]
+    digest = digest_files([path for path in paths if path])  # first, so that a change during loading is noticed later
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     trust_authority(context, authority or None)
     if certificate:
         _load_pair(context, certificate, key or certificate)
-    if authority:
-        _CLIENT_FILES[context] = authority, certificate, key
+    _CLIENT_FILES[context] = _ClientFiles(paths[0], paths[1], paths[2], digest)
     return context
 
 
-def client_files(context: ssl.SSLContext) -> tuple[str, str, str] | None:
-    """Return the arguments of `client_tls`, if it created this context from a CA file."""
-    return _CLIENT_FILES.get(context)
+def reloading_tls(context: ssl.SSLContext) -> Reloading[ssl.SSLContext]:
+    """Follow the files from which `client_tls` created a context. Any other context is constant."""
+    files = _CLIENT_FILES.get(context)
+    if files is None:
+        return Reloading.constant(context)
+    paths = [path for path in (files.authority, files.certificate, files.key) if path]
+    return Reloading(paths, partial(_load_again, context, files), Loaded(context, files.digest))
+
+
+def _load_again(original: ssl.SSLContext, files: _ClientFiles) -> ssl.SSLContext:
+    context = client_tls(files.authority, files.certificate, files.key)
+    for name in _ADJUSTABLE:
+        setattr(context, name, getattr(original, name))
+    return context
+
+
+def client_certificate(context: ssl.SSLContext) -> ClientCertificate | None:
+    """Read the certificate file of a context from `client_tls`. Return None if there is none or it is unreadable."""
+    files = _CLIENT_FILES.get(context)
+    if files is None or not os.path.isfile(files.certificate):
+        return None
+    from flyq.security.tls.certificates import validity  # imported late, because cryptography takes 8 MiB
+
+    try:
+        _, expires = validity(OsFileSystem().read_bytes(files.certificate, limit=MIB))
+    except (OSError, ConfigError):
+        return None
+    return ClientCertificate(files.certificate, int(expires.timestamp() * 1000))
 
 
 def _measure_handshake(context: ssl.SSLContext) -> float:

@@ -18,7 +18,7 @@ import pytest
 
 import flyq
 from flyq import Client, ConsumerRecord
-from flyq.client import api
+from flyq.client.cluster import connector
 from flyq.client.cluster.bootstrap import parse_bootstrap
 from flyq.client.queue.locked_jobs import LockedJobs
 from flyq.testing import FlyqBroker
@@ -232,8 +232,8 @@ class SlowProxy(DroppingProxy):
 
 def route_through(proxy: DroppingProxy, monkeypatch: pytest.MonkeyPatch) -> None:
     """Make all new connections use the proxy, whatever address the broker advertises."""
-    connect, [address] = api.open_connection, parse_bootstrap(proxy.address)
-    monkeypatch.setattr(api, "open_connection", lambda _, *args, **options: connect(address, *args, **options))
+    connect, [address] = connector.open_connection, parse_bootstrap(proxy.address)
+    monkeypatch.setattr(connector, "open_connection", lambda _, *args, **options: connect(address, *args, **options))
 
 
 @pytest.mark.parametrize("limit", ["quota", "link"])

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from flyq.app.config import load_config, parse_toml
+from flyq.app.config import load_config, load_settings, parse_toml
 from flyq.app.config_oauth import OAuthSection
 from flyq.cli.root import run
 from flyq.model.errors import ConfigError
@@ -86,3 +86,12 @@ def test_config_show_lists_the_settings_of_a_section(tmp_path: Path, capsys: pyt
     assert run(["config", "show", "--config", str(file), "--format", "json"]) == 0
     rows = {row["key"]: (row["value"], row["origin"]) for row in json.loads(capsys.readouterr().out)["settings"]}
     assert rows["oauth.sso.audience"] == (["flyq"], f"file {file}")
+
+
+def test_the_token_settings_of_a_client(tmp_path: Path) -> None:
+    file = tmp_path / "client.toml"
+    file.write_text('[client]\ntoken_file = "token"\ntoken_url = "https://sso.test/token"\ntoken_scope = "a b"\n')
+    client = load_settings(str(file), {"FLYQ_CLIENT__TOKEN": "t" * 16_384 + "\n"}, {}).section("client")
+    assert (client.token_file, client.token_scope, len(client.token)) == (str(tmp_path / "token"), "a b", 16_384)
+    with pytest.raises(ConfigError, match="at most 16384 characters"):
+        load_settings(None, {"FLYQ_CLIENT__TOKEN": "t" * 16_385}, {})

@@ -1,0 +1,64 @@
+"""The credentials that were passed to `connect`."""
+
+from __future__ import annotations
+
+import os
+
+from flyq.client.credentials.token_endpoint import TokenEndpoint
+from flyq.client.credentials.tokens import CalledToken, StoredToken, TokenFunction, TokenSource, token_in_file
+from flyq.host.reloading import reloading_secret
+from flyq.model.errors import ConfigError, UsageError
+
+
+class Login:
+    """A user and password, one source of tokens, or no credentials. Any other combination raises `UsageError`.
+
+    Attributes:
+        tokens: The source of a token for each login. None for a login with a password, or without credentials.
+    """
+
+    def __init__(
+        self,
+        user: str = "",
+        password: str = "",
+        token: str | TokenFunction = "",
+        *,
+        token_file: str | os.PathLike[str] = "",
+        token_url: str = "",
+        token_scope: str = "",
+    ) -> None:
+        if sum(map(bool, (token, token_file, token_url))) > 1:
+            raise UsageError("pass only one of token, token_file and token_url")
+        if token_url and not (user and password):
+            raise UsageError("token_url needs the OAuth client's ID as user, and its secret as password")
+        if token_scope and not token_url:
+            raise UsageError("token_scope needs token_url")
+        if bool(user) != bool(password) or (user and (token or token_file)):
+            raise UsageError("pass either both user and password, or a token, or no credentials")
+        self.user = user
+        self.password = password
+        self.token = token
+        self.tokens: TokenSource | None = None
+        self._secret = reloading_secret(password)
+        if token_url:
+            try:
+                self.tokens = TokenEndpoint(token_url, user, self._secret, token_scope)
+            except ConfigError as error:
+                raise UsageError(f"token_url {error.message}") from None
+        elif callable(token):
+            self.tokens = CalledToken(token)
+        elif token or token_file:
+            self._secret = reloading_secret(token) if token else token_in_file(os.fspath(token_file))
+            self.tokens = StoredToken(self._secret)
+
+    def __repr__(self) -> str:
+        return f"Login({self.user or ('a token' if self.tokens else 'anonymous')})"
+
+    @property
+    def obtains_tokens(self) -> bool:
+        """Whether the token can change although `secret` does not."""
+        return isinstance(self.tokens, CalledToken | TokenEndpoint)
+
+    async def secret(self) -> str:
+        """Return the current password or stored token. Raises `ConfigError` if a token file has never been usable."""
+        return await self._secret.current()

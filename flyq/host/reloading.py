@@ -1,0 +1,113 @@
+"""Values that come from files which may be replaced while the program runs, such as credentials.
+
+The files are read before each use, and the value is loaded again if their content has changed. While they are missing
+or unusable, as in the middle of their replacement, the last value stays in use.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import os
+from collections.abc import Callable, Sequence
+from typing import Generic, NamedTuple, TypeVar
+
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.host.shared_call import SharedCall
+from flyq.model.errors import ConfigError
+from flyq.model.limits import MIB
+
+T = TypeVar("T")
+
+_log = logging.getLogger("flyq.client")
+
+_MAX_FILE_BYTES = 16 * MIB
+_READ_SECONDS = 5.0
+"""How long a stalled file system may delay a caller that can use the last value instead."""
+_NO_DIGEST = b""
+
+
+class Loaded(NamedTuple, Generic[T]):
+    """A value, and the `digest_files` from before it was loaded, if that is known."""
+
+    value: T
+    digest: bytes = _NO_DIGEST
+
+
+def digest_files(paths: Sequence[str]) -> bytes:
+    """Return a value that changes with the files' content. It is constant for a pipe, which can be read only once."""
+    digest = hashlib.sha256()
+    for path in paths:
+        if os.path.exists(path) and not os.path.isfile(path):
+            return _NO_DIGEST
+        try:
+            digest.update(hashlib.sha256(OsFileSystem().read_bytes(path, limit=_MAX_FILE_BYTES)).digest())
+        except (OSError, ValueError):  # loading the file reports the cause
+            digest.update(b"unreadable")
+    return digest.digest()
+
+
+class Reloading(Generic[T]):
+    """The value of `load`, which reads `paths` and raises `ConfigError`. Any event loop may use it."""
+
+    def __init__(self, paths: Sequence[str], load: Callable[[], T], loaded: Loaded[T] | None = None) -> None:
+        self._paths = paths
+        self._load = load
+        self._loaded = loaded
+        self._problem = ""
+        self._call = SharedCall("flyq-files", self._reload)
+
+    @classmethod
+    def constant(cls, value: T) -> Reloading[T]:
+        """Wrap a value that comes from no file."""
+        return cls((), lambda: value, Loaded(value))
+
+    async def current(self) -> T:
+        """Return the value. Raises `ConfigError` only if it has never been loaded."""
+        if self._loaded is None:
+            return await self._call.result()
+        if not self._paths:
+            return self._loaded.value
+        try:
+            async with asyncio.timeout(_READ_SECONDS):
+                return await self._call.result()
+        except TimeoutError:
+            return self._loaded.value
+
+    def _reload(self) -> T:
+        digest, problem = digest_files(self._paths), ""
+        if self._loaded is None:
+            self._loaded = Loaded(self._load(), digest)
+        elif digest not in (self._loaded.digest, _NO_DIGEST):
+            try:
+                self._loaded = Loaded(self._load(), digest)
+            except ConfigError as error:
+                problem = error.message
+        if problem and problem != self._problem:
+            _log.warning("keeping the credentials that were read earlier: %s", problem)
+        self._problem = problem
+        return self._loaded.value
+
+
+class FileSecret(str):
+    """A password or token that remembers its file, and can be passed wherever a string is expected."""
+
+    __slots__ = ("load", "path")
+
+    path: str
+    load: Callable[[], str]
+    """Reads the secret from `path` again. It must be picklable, because settings travel to child processes."""
+
+    @classmethod
+    def of(cls, text: str, path: str, load: Callable[[], str]) -> FileSecret:
+        secret = cls(text)
+        secret.path, secret.load = path, load
+        return secret
+
+
+def reloading_secret(secret: str) -> Reloading[str]:
+    """Follow the file of a `FileSecret`. Any other string is constant."""
+    if isinstance(secret, FileSecret):
+        return Reloading((secret.path,), secret.load, Loaded(str(secret)))
+    return Reloading.constant(secret)

@@ -1,0 +1,175 @@
+"""Tokens from a function and from an OAuth provider."""
+
+import asyncio
+import json
+import threading
+
+import pytest
+from tests.support.issuer import TOKEN_PATH, Issuer, Response, encode_segment
+
+import flyq
+from flyq.client.credentials import token_endpoint
+from flyq.client.credentials.token_endpoint import RETRY_SECONDS, TokenEndpoint, parse_response
+from flyq.client.credentials.tokens import CalledToken
+from flyq.errors import AuthenticationFailed, BrokerUnreachable, UsageError
+from flyq.host.reloading import Reloading
+from tests.support.timeouts import HANG_SECONDS
+
+CLIENT, SECRET = "shop: é", "a+b %/:ü"
+URL = "https://127.0.0.1/token"
+
+
+class Provider:
+    """An issuer, and an endpoint whose clock the test sets."""
+
+    def __init__(self, issuer):
+        self.issuer, self.now = issuer, 0.0
+        secret = Reloading.constant(SECRET)
+        self.endpoint = TokenEndpoint(issuer.token_url, CLIENT, secret, "read write", clock=lambda: self.now)
+
+    async def get(self, now=None):
+        self.now = self.now if now is None else now
+        return await self.endpoint.get(HANG_SECONDS)
+
+
+@pytest.fixture
+def provider(monkeypatch):
+    monkeypatch.setattr(token_endpoint, "REQUEST_SECONDS", HANG_SECONDS)
+    with Issuer({CLIENT: SECRET}, lifetime=100) as issuer:
+        yield Provider(issuer)
+
+
+async def test_one_request_serves_all_loops_for_half_the_lifetime(provider, monkeypatch):
+    for name in ("HTTP_PROXY", "HTTPS_PROXY"):
+        monkeypatch.setenv(name, "http://127.0.0.1:1")  # loopback is reached directly
+    other_loop = asyncio.to_thread(lambda: asyncio.run(provider.get()))
+    tokens = [*await asyncio.gather(other_loop, provider.get(), provider.get()), await provider.get(49)]
+    assert tokens == provider.issuer.issued * 4
+    [request] = provider.issuer.requests
+    assert request.form == {"grant_type": "client_credentials", "scope": "read write"}
+    assert await provider.get(50) == provider.issuer.issued[1]
+    provider.endpoint.discard(tokens[0])
+    assert await provider.get() == provider.issuer.issued[1]
+    provider.endpoint.discard(provider.issuer.issued[1])
+    assert await provider.get() == provider.issuer.issued[2]
+
+
+async def test_an_outage_is_retriable_once_the_cached_token_has_expired(provider):
+    token = await provider.get()
+    with provider.issuer.outage():
+        assert [await provider.get(99.5) for _ in range(3)] == [token] * 3
+        with pytest.raises(BrokerUnreachable, match=r"cannot obtain a token: .*temporarily_unavailable"):
+            await provider.get(100)
+    assert provider.issuer.count(TOKEN_PATH) == 2
+    assert await provider.get(100 + RETRY_SECONDS) != token
+
+
+async def test_refused_client_credentials(provider):
+    provider.issuer.clients.clear()
+    with pytest.raises(AuthenticationFailed, match="refused the client credentials: invalid_client: unknown client"):
+        await provider.get()
+
+
+@pytest.mark.parametrize(
+    ("response", "message"),
+    [
+        (Response(307, headers={"Location": "/elsewhere"}), "redirects are not followed"),
+        (Response(200, b" " * (2**20 + 1)), "larger than 1 MiB"),
+        (Response(200, b"<html>"), "has no access_token"),
+        (Response(200, {"access_token": "a\r\nb"}), "invalid character"),
+        (Response(403, b"<html>"), "HTTP status 403"),
+        (Response(400, {"error": "temporarily_unavailable"}), "temporarily_unavailable"),
+    ],
+)
+async def test_unusable_responses_are_retriable(provider, response, message):
+    provider.issuer.routes[TOKEN_PATH] = lambda _: response
+    with pytest.raises(BrokerUnreachable, match=message):
+        await provider.get()
+    assert len(provider.issuer.requests) == 1
+
+
+async def test_a_silent_provider_is_given_up(provider, monkeypatch):
+    monkeypatch.setattr(token_endpoint, "REQUEST_SECONDS", 0.05)
+    released = threading.Event()
+    provider.issuer.routes[TOKEN_PATH] = lambda _: released.wait() and Response(500)
+    try:
+        with pytest.raises(BrokerUnreachable, match="took longer than"):
+            await provider.get()
+    finally:
+        released.set()
+
+
+def test_a_secret_that_the_provider_repeats_is_masked():
+    body = json.dumps({"error": "invalid_client", "error_description": f"{SECRET} is wrong"}).encode()
+    with pytest.raises(AuthenticationFailed, match=r"invalid_client: \*\*\* is wrong"):
+        parse_response(URL, 400, body, SECRET)
+
+
+@pytest.mark.parametrize(
+    ("expires_in", "claims", "seconds"),
+    [(30, b"", 30), ("3599", b"", 3599), (None, b'{"iat": 5, "exp": 25}', 20), (-1, b"[]", 60), ("inf", b"{}", 60)],
+)
+def test_the_lifetime(expires_in, claims, seconds):
+    token = f"a.{encode_segment(claims)}.c"
+    body = json.dumps({"access_token": token, "expires_in": expires_in}).encode()
+    assert parse_response(URL, 200, body, SECRET) == (token, seconds)
+
+
+async def test_a_plain_function_runs_in_a_thread_and_a_coroutine_in_the_first_loop():
+    assert await CalledToken(lambda: f"{threading.current_thread().name}\n").get(HANG_SECONDS) == "flyq-token"
+
+    async def token():
+        return str(id(asyncio.get_running_loop()))
+
+    source = CalledToken(token)
+    assert await source.get(HANG_SECONDS) == await token()
+    assert await asyncio.to_thread(lambda: asyncio.run(source.get(HANG_SECONDS))) == await token()
+
+
+@pytest.mark.parametrize(
+    ("outcome", "kind", "message"),
+    [
+        (OSError("down"), BrokerUnreachable, "raised OSError: down"),
+        (SystemExit(), BrokerUnreachable, "raised SystemExit$"),
+        (AuthenticationFailed("disabled"), AuthenticationFailed, "disabled"),
+        ({"access_token": "a"}, BrokerUnreachable, "must return str, not dict"),
+        ("", BrokerUnreachable, "is empty"),
+    ],
+)
+async def test_a_failing_function(outcome, kind, message):
+    def token():
+        if isinstance(outcome, BaseException):
+            raise outcome
+        return outcome
+
+    with pytest.raises(kind, match=message):
+        await CalledToken(token).get(HANG_SECONDS)
+
+
+async def test_a_function_that_hangs_is_not_called_again():
+    released, calls = threading.Event(), []
+    source = CalledToken(lambda: calls.append(None) or (released.wait() and "token"))
+    for _ in range(3):
+        with pytest.raises(BrokerUnreachable, match="did not return"):
+            await source.get(0.01)
+    waiting = asyncio.ensure_future(source.get(HANG_SECONDS))
+    await asyncio.sleep(0)
+    released.set()
+    assert (await waiting, len(calls)) == ("token", 1)
+
+
+@pytest.mark.parametrize("connect", [flyq.connect, flyq.sync.connect])
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({"token": "a", "token_file": "b"}, "only one of"),
+        ({"token_file": "a", "user": "b", "password": "c"}, "either both user and password"),
+        ({"token_url": URL}, "needs the OAuth client's ID"),
+        ({"token_scope": "a"}, "needs token_url"),
+        ({"token_url": "http://sso.invalid/token", "user": "a", "password": "b"}, "token_url must start with https"),
+        ({"token": 5}, "token must be"),
+    ],
+)
+def test_invalid_arguments(connect, arguments, message):
+    with pytest.raises(UsageError, match=message):
+        connect("localhost", **arguments)
