@@ -10,6 +10,8 @@ stopwatch = time.perf_counter
 """A precise timer, in seconds, for short durations. The event loop's time can be a millisecond old under uvloop."""
 thread_time = time.thread_time
 """The CPU seconds of the calling thread, which other load on the machine does not inflate."""
+process_time = time.process_time
+"""The CPU seconds of all threads of this process."""
 
 
 class Clock(Protocol):
