@@ -83,7 +83,7 @@ class Partition:
 
     def clear_repaired_damage(self) -> None:
         """Forget the damage once replication has repaired it. Call after each state change, as a leader cannot tell."""
-        if self.replica.damage is None and self.replica.is_in_sync_follower:
+        if self._damage and self.replica.damage is None and self.replica.is_in_sync_follower:
             self._damage = ""
 
     @property

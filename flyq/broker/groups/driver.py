@@ -25,7 +25,7 @@ from flyq.metadata.commands.group_commands import JoinGroup, SetClassicGroup
 from flyq.metadata.controller.levels import level_command, try_command
 from flyq.metadata.image.delta import GroupsDelta, delta_between
 from flyq.metadata.image.image import MetadataImage
-from flyq.metadata.image.records import Record
+from flyq.metadata.image.records import PartitionsChanged, Record
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import BrokerShuttingDown, FlyqError, NotAvailable, OutcomeUnknown, RequestTimedOut
 from flyq.model.feature_levels import KAFKA_LEVEL, SHARE_GROUPS_LEVEL, UNUSED_GROUPS_LEVEL
@@ -106,7 +106,8 @@ class GroupDriver:
         if before.topics_by_id is after.topics_by_id:
             topics = []
         elif records is not None:
-            delta = delta_between(before, after, records)
+            # A failover changes thousands of partitions, but neither creates nor deletes any.
+            delta = delta_between(before, after, [each for each in records if type(each) is not PartitionsChanged])
             topics = [entry.topic.name for entry in (*delta.created, *delta.deleted)]
         moment = self._moment()
         self.coordinator.metadata(after, changes, topics, moment)

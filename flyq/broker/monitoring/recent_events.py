@@ -6,7 +6,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from flyq.metadata.image.delta import Delta, PartitionChange, TopicAndPartition, delta_between
+from flyq.metadata.image.delta import Delta, PartitionChange, delta_between
 from flyq.metadata.image.image import BrokerState, MetadataImage
 from flyq.metadata.image.records import Record
 from flyq.model.messages.history import EventInfo
@@ -156,16 +156,17 @@ def _leader_events(moves: Sequence[PartitionChange]) -> Iterator[tuple[str, str,
 
 def _replica_events(moves: Iterable[PartitionChange]) -> Iterator[tuple[str, str, str]]:
     """Yield ISR changes grouped by broker, because a failed broker leaves the ISRs of all its partitions at once."""
-    changes: dict[tuple[int, str], list[TopicAndPartition]] = {}
-    for topic, old, new in moves:
+    changes: dict[tuple[int, str], list[PartitionChange]] = {}
+    for move in moves:
+        _, old, new = move
         for broker in {*old.isr} ^ {*new.isr}:
             if broker in new.isr:
                 change = "has a new replica in sync" if broker in old.adding else "is in sync again"
             else:
                 change = "is not in sync" if broker in new.replicas else "no longer has a replica"
-            changes.setdefault((broker, change), []).append(TopicAndPartition(topic, new))
+            changes.setdefault((broker, change), []).append(move)
     for (broker, change), affected in sorted(changes.items(), key=lambda item: item[0]):
-        names = abbreviate([f"{topic.name}-{partition.partition}" for topic, partition in affected])
+        names = abbreviate([f"{topic.name}-{partition.partition}" for topic, _, partition in affected])
         yield REPLICAS, f"broker {broker} {change}: {names}", _single_name({entry.topic.name for entry in affected})
 
 

@@ -6,10 +6,15 @@ The ELR (eligible leader replicas) are replicas that have left the ISR but still
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import lru_cache
+from typing import TypeAlias
 
 import msgspec
 
 from flyq.metadata.image.image import PartitionState
+
+_Roles: TypeAlias = tuple[tuple[int, ...], tuple[int, ...], int | None]
+"""The ISR, the ELR and the leader."""
 
 
 def apply_isr_change(
@@ -27,11 +32,37 @@ def apply_isr_change(
     records. Only ISR and ELR members are elected. An `impaired` broker, whose disk is full or stalled,
     is elected only as a last resort (M12).
     """
-    electable = {*partition.isr, *partition.elr}
+    before = partition.isr, partition.elr, partition.leader
+    isr, elr, leader = after = _elect(
+        partition.replicas, before, tuple(new_isr), min_insync, frozenset(fenced), frozenset(impaired), exclude_from_elr
+    )
+    if after == before:
+        return partition
+    return msgspec.structs.replace(
+        partition,
+        isr=isr,
+        elr=elr,
+        leader=leader,
+        leader_epoch=partition.leader_epoch + (leader != partition.leader),
+        partition_epoch=partition.partition_epoch + 1,
+    )
+
+
+@lru_cache(maxsize=1024)
+def _elect(
+    replicas: tuple[int, ...],
+    before: _Roles,
+    new_isr: tuple[int, ...],
+    min_insync: int,
+    fenced: frozenset[int],
+    impaired: frozenset[int],
+    exclude_from_elr: int | None,
+) -> _Roles:
+    """Results are cached, because the thousands of partitions of a failed broker have few different placements."""
+    old_isr, old_elr, leader = before
     isr = set(new_isr)
-    elr = set() if len(isr) >= min_insync else electable - isr - {exclude_from_elr}
-    leader = partition.leader
-    order = tuple(sorted(partition.replicas, key=impaired.__contains__)) if impaired else partition.replicas
+    elr = set() if len(isr) >= min_insync else {*old_isr, *old_elr} - isr - {exclude_from_elr}
+    order = tuple(sorted(replicas, key=impaired.__contains__)) if impaired else replicas
     if leader not in isr or leader in fenced:
         leader = _first_unfenced(order, isr, fenced)
         if not isr and leader is None and (leader := _first_unfenced(order, elr, fenced)) is not None:
@@ -40,22 +71,13 @@ def apply_isr_change(
                 elr = set()
     elif leader in impaired and (successor := _first_unfenced(order, isr, fenced)) not in impaired:
         leader = successor
-    updated = msgspec.structs.replace(
-        partition, isr=_in_replica_order(partition, isr), elr=_in_replica_order(partition, elr), leader=leader
-    )
-    if updated == partition:
-        return partition
-    return msgspec.structs.replace(
-        updated,
-        leader_epoch=partition.leader_epoch + (leader != partition.leader),
-        partition_epoch=partition.partition_epoch + 1,
-    )
+    return _in_replica_order(replicas, isr), _in_replica_order(replicas, elr), leader
 
 
 def _first_unfenced(order: tuple[int, ...], members: Collection[int], fenced: Collection[int]) -> int | None:
     return next((broker for broker in order if broker in members and broker not in fenced), None)
 
 
-def _in_replica_order(partition: PartitionState, members: Collection[int]) -> tuple[int, ...]:
+def _in_replica_order(replicas: tuple[int, ...], members: Collection[int]) -> tuple[int, ...]:
     """Return `members` in replica order, so that equal sets are equal tuples on every broker."""
-    return tuple(broker for broker in partition.replicas if broker in members)
+    return tuple(broker for broker in replicas if broker in members)

@@ -73,7 +73,7 @@ def delta_between(before: MetadataImage, after: MetadataImage, records: Iterable
     reconfigured: list[TopicState] = []
     for topic_id in sorted(topic_ids):
         old, new = before.topics_by_id.get(topic_id), after.topics_by_id.get(topic_id)
-        if old is not None and new is not None and before.effective_configs(old) != after.effective_configs(new):
+        if old is not None and new is not None and _is_reconfigured(before, after, old, new):
             reconfigured.append(new)
         if old is new:
             continue
@@ -85,6 +85,12 @@ def delta_between(before: MetadataImage, after: MetadataImage, records: Iterable
         and old_broker != new_broker
     ]
     return Delta(tuple(created), tuple(deleted), tuple(changed), tuple(reconfigured), tuple(brokers))
+
+
+def _is_reconfigured(before: MetadataImage, after: MetadataImage, old: TopicState, new: TopicState) -> bool:
+    if before.configs is after.configs and old.configs is new.configs:
+        return False
+    return before.effective_configs(old) != after.effective_configs(new)
 
 
 def _compare(
@@ -99,7 +105,7 @@ def _compare(
     new_partitions = new.partitions if new is not None else ()
     if new is not None:
         changed += [
-            PartitionChange(new, a, b)
+            tuple.__new__(PartitionChange, (new, a, b))  # faster than the constructor
             for a, b in zip(old_partitions, new_partitions, strict=False)
             if a is not b and a != b
         ]

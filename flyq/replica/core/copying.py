@@ -51,8 +51,9 @@ class NewReplicaTracker:
         """
         if rate:
             return (self._shared_throttle("reassignment", rate),)
-        rates = self._rates.get((partition, follower), ())
-        owners = zip(("leader", follower), rates, strict=False)
+        if (rates := self._rates.get((partition, follower))) is None:
+            return ()
+        owners = zip(("leader", follower), rates, strict=True)
         return tuple(self._shared_throttle(owner, limit) for owner, limit in owners if limit is not None)
 
     def _shared_throttle(self, owner: object, rate: int) -> Throttle:

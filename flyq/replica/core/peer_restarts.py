@@ -7,8 +7,9 @@ has every acknowledged record, and a follower may truncate whatever the leader l
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Mapping
 
-from flyq.metadata.image.image import MetadataImage, PartitionState
+from flyq.metadata.image.image import BrokerState, MetadataImage, PartitionState
 from flyq.model.ids import PartitionId
 from flyq.storage.datadir.peer_digests import DIGEST_SIZE, NO_MATCH, NOT_RECORDED
 
@@ -20,6 +21,9 @@ class PeerRestarts:
         self.digests: dict[PartitionId, bytes] = {}
         self.unsaved = True
         self._me = me
+        self._brokers: Mapping[int, BrokerState] = {}
+        self._computed: dict[tuple[int, ...], bytes] = {}
+        """The digests for `_brokers`, by the ids that they cover. A failover needs one for every partition."""
 
     def occurred(self, image: MetadataImage, state: PartitionState, min_insync: int) -> bool | None:
         """Return whether a broker has restarted since the last `accept`, or None if nothing is recorded."""
@@ -43,8 +47,15 @@ class PeerRestarts:
             self.digests[partition], self.unsaved = digest, True
 
     def _digest(self, image: MetadataImage, state: PartitionState, min_insync: int) -> bytes:
+        if image.brokers is not self._brokers:
+            self._brokers, self._computed = image.brokers, {}
         # If one replica can acknowledge alone, it is enough that any voter forgets that the others left the ISR.
-        brokers = image.brokers if min_insync == 1 else {*state.replicas, *dict(state.removed)}
-        peers = [image.brokers[key] for key in sorted(brokers) if key != self._me and key in image.brokers]
-        content = b"".join(b"%d %d %b" % (peer.broker_id, peer.incarnation, peer.nonce) for peer in peers)
-        return hashlib.blake2b(content, digest_size=DIGEST_SIZE).digest()
+        if min_insync == 1:
+            ids = tuple(image.brokers)
+        else:
+            ids = (*state.replicas, *dict(state.removed)) if state.removed else state.replicas
+        if (digest := self._computed.get(ids)) is None:
+            peers = [image.brokers[key] for key in sorted(set(ids)) if key != self._me and key in image.brokers]
+            content = b"".join(b"%d %d %b" % (peer.broker_id, peer.incarnation, peer.nonce) for peer in peers)
+            digest = self._computed[ids] = hashlib.blake2b(content, digest_size=DIGEST_SIZE).digest()
+        return digest

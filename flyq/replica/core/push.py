@@ -82,7 +82,7 @@ class Pusher:
                 new_replica_tracker, self._store.log.log_end_offset, now.seconds
             )
             rate = reassignment.throttle
-        throttles = new_replica_tracker.throttles(self._state.id, broker, rate)
+        throttles = new_replica_tracker.throttles(self._store.id, broker, rate)
         if throttles != progress.throttles:
             progress.throttles, progress.not_before = throttles, now.seconds
         if progress.new_replica is not None:

@@ -52,7 +52,7 @@ def i20_dead_brokers_are_not_fenced() -> Patches:
 def m12_successors_need_not_be_in_sync() -> Patches:
     """M12: an impaired leader is replaced by any unimpaired replica."""
     old, new = "successor := _first_unfenced(order, isr, fenced)", "successor := _first_unfenced(order, order, fenced)"
-    yield decision, "apply_isr_change", _rewritten(isr_change, isr_change.apply_isr_change, old, new)
+    yield isr_change, "_elect", _rewritten(isr_change, isr_change._elect, old, new)
 
 
 @mutant

@@ -8,8 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from flyq.metadata.controller import isr_change
 from flyq.metadata.controller.isr_change import apply_isr_change
 from flyq.metadata.image.image import PartitionState
+from tests.support.metadata_cluster import MetadataCluster
 
 BROKERS = (3, 1, 2, 5, 4)
 SUBSETS = st.sets(st.sampled_from(BROKERS))
@@ -104,3 +106,15 @@ def test_an_unclean_replica_is_not_eligible() -> None:
     alone = state((1, 2, 3), {1}, {2}, 1)
     gone = apply_isr_change(alone, set(), min_insync=2, fenced={2, 3}, exclude_from_elr=1)
     assert (gone.isr, gone.elr, gone.leader) == ((), (2,), None)
+
+
+def test_a_failover_holds_one_election_for_each_placement() -> None:
+    cluster = MetadataCluster()
+    partitions = cluster.create(partitions=60).partitions
+    isr_change._elect.cache_clear()
+    cluster.fence(1)
+    assert isr_change._elect.cache_info().misses == len({partition.replicas for partition in partitions})
+    for before, after in zip(partitions, cluster.image.topic("orders").partitions, strict=True):
+        survivors = tuple(broker for broker in before.replicas if broker != 1)
+        assert (after.id, after.isr, after.leader) == (before.id, survivors, survivors[0])
+        assert after.leader_epoch == before.leader_epoch + (before.leader == 1)
