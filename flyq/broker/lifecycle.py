@@ -21,6 +21,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any
 
+from flyq.broker.cluster.cluster_clock import ClusterClock
 from flyq.broker.cluster.clustered import ClusterControlPlane, ClusterParts
 from flyq.broker.cluster.control_plane import ControlPlane, ControlPlaneContext, StandaloneControlPlane
 from flyq.broker.cluster.first_user import create_first_user
@@ -107,6 +108,7 @@ class BrokerCore:
         self._cluster = cluster
         self.metrics = Metrics()
         self._broker_metrics = BrokerMetrics(self.metrics)
+        self._cluster_clock = ClusterClock(clock)
         self._security = SecurityServices(
             fs,
             clock,
@@ -114,6 +116,7 @@ class BrokerCore:
             self._broker_metrics,
             partial(attrgetter("image.security"), self),
             lambda: not self.started,
+            cluster_ms=self._cluster_clock.wall_ms,
         )
         self.logins = self._security.logins
         self.registry = ConnectionRegistry(
@@ -232,7 +235,9 @@ class BrokerCore:
             self._security.oauth.start()
         control_plane = self._control_plane = self._make_control_plane(self._logs)
         control_plane.serve(Method.DESCRIBE_RETENTION, self._defaults.respond)
+        control_plane.serve(Method.DESCRIBE_CLOCK, self._cluster_clock.respond)
         await control_plane.start()
+        self._cluster_clock.start(settings.broker_id, control_plane.calls, lambda: self.image)
         self._transactions = TransactionManager(control_plane, self._clock, self._disk_reserve.make_room)
         self._partitions = PartitionManager(
             self._fs,
@@ -339,6 +344,7 @@ class BrokerCore:
             max_transaction_timeout_ms=settings.max_transaction_timeout_ms,
             monotonic=self._clock.monotonic,
             lineage=self._lineage,
+            cluster_clock=self._cluster_clock,
         )
         logs = LogContext(
             *common,
@@ -484,6 +490,7 @@ class BrokerCore:
             stack.push_async_callback(self._security.stop)
             if self._control_plane is not None:
                 stack.push_async_callback(self._control_plane.stop)
+            stack.push_async_callback(self._cluster_clock.stop)
             if self._transactions is not None:
                 stack.push_async_callback(self._transactions.stop)
             if services is not None:

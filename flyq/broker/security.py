@@ -54,12 +54,17 @@ class SecurityServices:
         metrics: BrokerMetrics,
         view: Callable[[], SecurityView],
         starting: Callable[[], bool] = lambda: False,
+        cluster_ms: Callable[[], int] | None = None,
     ) -> None:
-        """`view` returns the current security metadata, which may be outdated while `starting` returns true."""
-        self.oauth = _oauth_verifier(fs, clock, settings)
+        """`view` returns the current security metadata, which may be outdated while `starting` returns true.
+
+        `cluster_ms` returns the time by which credentials expire. The default is that of `clock`.
+        """
+        cluster_ms = cluster_ms or clock.wall_ms
+        self.oauth = _oauth_verifier(fs, cluster_ms, clock, settings)
         self.logins = Logins(
             view,
-            clock.wall_ms,
+            cluster_ms,
             clock.monotonic,
             rules=settings.principals,
             session_ms=settings.session_ms,
@@ -180,10 +185,12 @@ class SecurityServices:
         self._timer = asyncio.get_running_loop().call_later(_DAMAGE_POLL_SECONDS, self._audit_damage)
 
 
-def _oauth_verifier(fs: FileSystem, clock: Clock, settings: BrokerSettings) -> OAuthVerifier | None:
+def _oauth_verifier(
+    fs: FileSystem, cluster_ms: Callable[[], int], clock: Clock, settings: BrokerSettings
+) -> OAuthVerifier | None:
     if not settings.oauth:
         return None
     # PyJWT and cryptography take time and memory to import.
     from flyq.broker.oauth.verifier import OAuthVerifier
 
-    return OAuthVerifier(settings.oauth, fs, clock.wall_ms, clock.monotonic)
+    return OAuthVerifier(settings.oauth, fs, cluster_ms, clock.monotonic)

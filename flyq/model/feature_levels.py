@@ -55,8 +55,12 @@ LOG_COMPARISON_LEVEL = 10
 """Comparing logs after a restart. The leader and the follower must support this level, but it need not be enabled."""
 PARKING_LEVEL = 10
 """Pages of parked records in the entries of share groups."""
+REVOCATION_LEVEL = 11
+"""The times at which users were deleted."""
+CLOCK_COMPARISON_LEVEL = 11
+"""Asking for a broker's clock. That broker must support this level, but it need not be enabled."""
 
 ROLLBACK_LEVEL = 5
 """The highest level of any release that lacks `BACKUP_LEVEL`. A cluster above it cannot roll back to such a release."""
-HIGHEST_LEVEL = 10
+HIGHEST_LEVEL = 11
 """The highest level that this version supports."""

@@ -115,6 +115,7 @@ FREEZE_TOPIC = _register(65, "freeze_topic", bk.FreezeTopicRequest, bk.FreezeTop
 DESCRIBE_MANAGED = _register(66, "describe_managed", mg.DescribeManagedRequest, mg.DescribeManagedResponse)
 ALTER_MANAGED = _register(67, "alter_managed", mg.AlterManagedRequest, mg.AlterManagedResponse)
 ROTATE_PASSWORD = _register(68, "rotate_password", s.RotatePasswordRequest, s.RotatePasswordResponse)
+RESTORE_REVOCATIONS = _register(69, "restore_revocations", bk.RestoreRevocationsRequest, bk.RestoreRevocationsResponse)
 INIT_TRANSACTIONS = _register(70, "init_transactions", t.InitTransactionsRequest, t.TransactionResponse)
 END_TRANSACTION = _register(71, "end_transaction", t.EndTransactionRequest, t.TransactionResponse)
 DESCRIBE_TRANSACTIONS = _register(

@@ -10,12 +10,14 @@ from typing import Any, Protocol, TypeAlias
 import msgspec
 from msgspec import field
 
+from flyq.broker.cluster.cluster_clock import ClusterClock
 from flyq.broker.cluster.cluster_consensus import Calls
 from flyq.broker.cluster.control_plane import RequestConsensus
 from flyq.broker.cluster.raft_view import RaftView
 from flyq.broker.groups.offsets_logs import OffsetsLogs
 from flyq.broker.services.partition_health import Lags
 from flyq.broker.telemetry import BrokerMetrics
+from flyq.host.clock import SystemClock
 from flyq.host.filesystem import Buffer
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError
@@ -245,6 +247,8 @@ class ClusterContext(BrokerContext):
     monotonic: Callable[[], float] = lambda: asyncio.get_running_loop().time()
     """The clock of leases, in seconds."""
     lineage: Lineage | None = None
+    cluster_clock: ClusterClock = field(default_factory=lambda: ClusterClock(SystemClock()))
+    """The clock of credentials."""
 
     def within(self, deadline: float | None) -> RequestConsensus:
         """Return the consensus interface to use for a request that times out at `deadline` (event loop time)."""

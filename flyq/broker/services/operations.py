@@ -582,6 +582,11 @@ _DECLARED = (
         acl.ROTATE_PASSWORD, quotas.RATES, audit.PASSWORD_ROTATION,
     ),
     ServiceOperation(
+        "restore_revocations", bk.RestoreRevocationsRequest, bk.RestoreRevocationsResponse,
+        lambda d: d.security.restore_revocations,
+        acl.SUPERUSER, quotas.RATES, audit.REVOCATIONS,
+    ),
+    ServiceOperation(
         "describe_tokens", s.DescribeTokensRequest, s.DescribeTokensResponse, lambda d: d.security.describe_tokens,
         acl.FILTERED_BY_HANDLER, quotas.RATES, audit.DENIALS_ONLY,
     ),

@@ -1140,7 +1140,8 @@ class Admin:
 
         Raises:
             UnknownUser: The user does not exist.
-            InvalidRequest: The user already has two other valid passwords.
+            InvalidRequest: The user already has two other valid passwords, or the clocks of this machine and the
+                broker conflict.
         """
         await self._security.rotate_password(name, password, overlap_ms=to_ms(overlap_ms), validate_only=validate_only)
 
@@ -1156,17 +1157,20 @@ class Admin:
         """
         await self._security.revoke_previous_password(name, validate_only=validate_only)
 
-    async def delete_user(self, name: str, *, validate_only: bool = False) -> None:
-        """Delete a user with its tokens, ACLs and quotas.
+    async def delete_user(self, name: str, *, validate_only: bool = False) -> bool:
+        """Delete a user with its tokens, ACLs and quotas, and revoke its certificates and OAuth tokens.
 
         Args:
             name: The user name.
             validate_only: Validate the request without applying it.
 
+        Returns:
+            Whether these stay revoked if the name is used again. That needs FlyQ 0.7 or later on every broker.
+
         Raises:
             UnknownUser: The user does not exist.
         """
-        await self._security.delete_user(name, validate_only=validate_only)
+        return await self._security.delete_user(name, validate_only=validate_only)
 
     async def describe_tokens(self) -> dict[str, s.TokenInfo]:
         """Return each token's user, scopes and expiry time, by token ID."""
@@ -1177,6 +1181,7 @@ class Admin:
         user: str,
         *,
         expires_ms: int | datetime = 0,
+        lifetime_ms: int | timedelta | None = None,
         scopes: Sequence[Operation] = (),
         note: str = "",
         validate_only: bool = False,
@@ -1186,6 +1191,7 @@ class Admin:
         Args:
             user: The user that the token authenticates.
             expires_ms: The expiry time in milliseconds since the epoch, or 0 for never.
+            lifetime_ms: Instead of `expires_ms`, how long the token lasts. A wrong clock cannot extend this.
             scopes: The operations that the token allows. Empty means all of the user's permissions.
             note: A description.
             validate_only: Validate the request without applying it.
@@ -1195,20 +1201,24 @@ class Admin:
 
         Raises:
             UnknownUser: The user does not exist.
+            InvalidRequest: With `lifetime_ms`, the clocks of this machine and the broker conflict.
         """
-        return await self._security.create_token(
+        token = await self._security.create_token(
             user,
             expires_ms=to_timestamp("expires_ms", expires_ms),
+            lifetime_ms=to_ms(lifetime_ms),
             scopes=scopes,
             note=note,
             validate_only=validate_only,
         )
+        return token.text
 
     async def alter_token(
         self,
         token_id: str,
         *,
         expires_ms: int | datetime | None = None,
+        lifetime_ms: int | timedelta | None = None,
         scopes: Sequence[Operation] | None = None,
         note: str | None = None,
         validate_only: bool = False,
@@ -1218,16 +1228,19 @@ class Admin:
         Args:
             token_id: The token ID.
             expires_ms: The expiry time in milliseconds since the epoch, or 0 for never.
+            lifetime_ms: Instead of `expires_ms`, how long the token lasts from now. A wrong clock cannot extend this.
             scopes: The operations that the token allows.
             note: A description.
             validate_only: Validate the request without applying it.
 
         Raises:
             UnknownToken: The token does not exist.
+            InvalidRequest: With `lifetime_ms`, the clocks of this machine and the broker conflict.
         """
         await self._security.alter_token(
             token_id,
             expires_ms=to_timestamp("expires_ms", expires_ms),
+            lifetime_ms=to_ms(lifetime_ms),
             scopes=scopes,
             note=note,
             validate_only=validate_only,

@@ -9,19 +9,30 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import astuple
 
 from flyq.client.admin.executor import RequestExecutor
+from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, UnknownToken, UsageError, error_from_code
 from flyq.model.messages import security as s
 from flyq.model.security import MAX_PASSWORD_OVERLAP_MS, SCRAM_ITERATIONS, Acl, Operation, ScramHash
 from flyq.protocol import apis
+from flyq.security.authn.revocation import UNRECORDED_DELETION
 from flyq.security.authn.scram import SALT_BYTES, SASLPREP_WARNING, make_credential, saslprep
 from flyq.security.authn.tokens import ID_BYTES, SECRET_BYTES, secret_hash, token_text
 
+_log = logging.getLogger("flyq.client")
+
 TIMEOUT_MS = 30_000
+
+
+class NewToken(NamedTuple):
+    """A token as a client sends it, and its expiry, which is 0 for never."""
+
+    text: str
+    expires_ms: int
 
 
 class SecurityAdmin:
@@ -51,7 +62,9 @@ class SecurityAdmin:
             raise UsageError(f"overlap_ms must be from 1 to {MAX_PASSWORD_OVERLAP_MS} (366 days), not {overlap_ms!r}")
         salts = await self._rotate(s.RotatePasswordRequest(name, validate_only=True))
         sha256, sha512 = await _scram_verifiers(password, salts.sha256, salts.sha512)
-        await self._rotate(s.RotatePasswordRequest(name, sha256, sha512, overlap_ms, TIMEOUT_MS, validate_only))
+        await self._rotate(
+            s.RotatePasswordRequest(name, sha256, sha512, overlap_ms, TIMEOUT_MS, validate_only, _now_ms())
+        )
 
     async def revoke_previous_password(self, name: str, *, validate_only: bool) -> None:
         await self._rotate(s.RotatePasswordRequest(name, validate_only=validate_only))
@@ -59,13 +72,17 @@ class SecurityAdmin:
     async def _rotate(self, request: s.RotatePasswordRequest) -> s.RotatePasswordResponse:
         return await self._executor.write(apis.ROTATE_PASSWORD, request, request.timeout_ms)
 
-    async def delete_user(self, name: str, *, validate_only: bool) -> None:
-        await self._change_user(s.UserChange(s.Change.DELETE, name), validate_only)
+    async def delete_user(self, name: str, *, validate_only: bool) -> bool:
+        result = await self._change_user(s.UserChange(s.Change.DELETE, name), validate_only)
+        if not result.revoked and not validate_only:
+            _log.warning("user %s: %s", name, UNRECORDED_DELETION)
+        return result.revoked
 
-    async def _change_user(self, change: s.UserChange, validate_only: bool) -> None:
-        request = s.AlterUsersRequest([change], TIMEOUT_MS, validate_only)
+    async def _change_user(self, change: s.UserChange, validate_only: bool) -> s.UserResult:
+        request = s.AlterUsersRequest([change], TIMEOUT_MS, validate_only, _now_ms())
         response = await self._executor.write(apis.ALTER_USERS, request, TIMEOUT_MS)
         _raise_first_error(response.users)
+        return response.users[0]
 
     async def describe_tokens(self) -> dict[str, s.TokenInfo]:
         tokens: dict[str, s.TokenInfo] = {}
@@ -78,18 +95,27 @@ class SecurityAdmin:
                 return tokens
 
     async def create_token(
-        self, user: str, *, expires_ms: int, scopes: Sequence[Operation], note: str, validate_only: bool
-    ) -> str:
+        self,
+        user: str,
+        *,
+        expires_ms: int = 0,
+        lifetime_ms: int | None,
+        scopes: Sequence[Operation],
+        note: str,
+        validate_only: bool,
+    ) -> NewToken:
         token_id, secret = secrets.token_hex(ID_BYTES), secrets.token_bytes(SECRET_BYTES)
         change = s.TokenChange(s.Change.CREATE, user, token_id, secret_hash(secret), list(scopes), expires_ms, note)
-        await self._change_token(change, validate_only)
-        return token_text(token_id, secret)
+        _set_lifetime(change, lifetime_ms, has_expiry=bool(expires_ms))
+        result = await self._change_token(change, validate_only)
+        return NewToken(token_text(token_id, secret), result.expires_ms or change.expires_ms or 0)
 
     async def alter_token(
         self,
         token_id: str,
         *,
         expires_ms: int | None,
+        lifetime_ms: int | None,
         scopes: Sequence[Operation] | None,
         note: str | None,
         validate_only: bool,
@@ -97,6 +123,7 @@ class SecurityAdmin:
         user = await self._owner(token_id)
         scope_list = None if scopes is None else list(scopes)
         change = s.TokenChange(s.Change.ALTER, user, token_id, None, scope_list, expires_ms, note)
+        _set_lifetime(change, lifetime_ms, has_expiry=expires_ms is not None)
         await self._change_token(change, validate_only)
 
     async def delete_token(self, token_id: str, *, validate_only: bool) -> None:
@@ -108,10 +135,11 @@ class SecurityAdmin:
             raise UnknownToken(f"unknown token {token_id[:100]!r}")
         return token.user
 
-    async def _change_token(self, change: s.TokenChange, validate_only: bool) -> None:
-        request = s.AlterTokensRequest([change], TIMEOUT_MS, validate_only)
+    async def _change_token(self, change: s.TokenChange, validate_only: bool) -> s.TokenResult:
+        request = s.AlterTokensRequest([change], TIMEOUT_MS, validate_only, _now_ms())
         response = await self._executor.write(apis.ALTER_TOKENS, request, TIMEOUT_MS)
         _raise_first_error(response.tokens)
+        return response.tokens[0]
 
     async def describe_acls(self) -> list[Acl]:
         acls: list[Acl] = []
@@ -141,6 +169,21 @@ class SecurityAdmin:
                 return quotas
 
 
+def _now_ms() -> int:
+    return max(0, SystemClock().wall_ms())
+
+
+def _set_lifetime(change: s.TokenChange, lifetime_ms: int | None, *, has_expiry: bool) -> None:
+    if lifetime_ms is None:
+        return
+    if has_expiry:
+        raise UsageError("pass either expires_ms or lifetime_ms, not both")
+    if type(lifetime_ms) is not int or not 0 < lifetime_ms <= s.MAX_LIFETIME_MS:
+        raise UsageError(f"lifetime_ms must be from 1 to {s.MAX_LIFETIME_MS}, not {lifetime_ms!r}")
+    change.lifetime_ms = lifetime_ms
+    change.expires_ms = _now_ms() + lifetime_ms  # for brokers up to 0.6.0, whose token would otherwise never expire
+
+
 async def _scram_verifiers(
     password: str | None, sha256_salt: s.ScramSalt | None = None, sha512_salt: s.ScramSalt | None = None
 ) -> tuple[s.Scram | None, s.ScramSha512 | None]:
@@ -153,7 +196,7 @@ async def _scram_verifiers(
 
     sha256, sha512 = await derive(ScramHash.SHA_256, sha256_salt), await derive(ScramHash.SHA_512, sha512_salt)
     if saslprep(password) != password:
-        logging.getLogger("flyq.client").warning(SASLPREP_WARNING)
+        _log.warning(SASLPREP_WARNING)
     return s.Scram(*sha256), s.ScramSha512(*sha512)
 
 

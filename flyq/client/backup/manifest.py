@@ -20,7 +20,8 @@ from flyq.model.messages.backup import BackupId, ClusterMetadata, Lineage
 from flyq.model.messages.core import NO_EPOCH, Epoch, Id
 from flyq.model.topic_config import canonical_config
 
-VERSION = 3
+VERSION = 4
+_VERSION_WITHOUT_REVOCATIONS = 3
 _VERSION_WITHOUT_PAGES = 2
 _VERSION_WITHOUT_TRANSACTIONS = 1
 DATA_FILE = r"^[0-9]+-[0-9]+-[0-9]+-[0-9a-f]{16}\.batches\Z"
@@ -143,8 +144,10 @@ class Manifest(msgspec.Struct, omit_defaults=True):
 
 def _version(manifest: Manifest) -> int:
     """Return the lowest version that can hold the backup, so that older releases read it whenever they safely can."""
-    if any(group.has_pages for group in manifest.metadata.groups):
+    if manifest.metadata.has_revocations:
         return VERSION
+    if any(group.has_pages for group in manifest.metadata.groups):
+        return _VERSION_WITHOUT_REVOCATIONS
     return _VERSION_WITHOUT_PAGES if manifest.cut else _VERSION_WITHOUT_TRANSACTIONS
 
 

@@ -24,9 +24,11 @@ from flyq.model.errors import (
     OffsetConflict,
     TopicExists,
     UnknownGroup,
+    UnsupportedVersion,
     UserExists,
     error_from_code,
 )
+from flyq.model.feature_levels import REVOCATION_LEVEL
 from flyq.model.ids import START_MEMBER
 from flyq.model.limits import MAX_METADATA, MAX_SHARE_STATE_BYTES
 from flyq.model.messages import backup as b
@@ -67,6 +69,11 @@ async def plan_restore(remote: Remote, manifest: Manifest, options: RestoreOptio
         await for_each((topic for topic in candidates if adds_defaults or topic.name in names), check)
     plan = RestorePlan(manifest, cluster, options, remote.principal, now_ms, unused)
     check_parking_support(remote, plan.additions.groups)
+    if plan.additions.has_revocations and remote.supported_level < REVOCATION_LEVEL:
+        raise UnsupportedVersion(
+            "the backup records deleted users, whose certificates stay revoked only with FlyQ 0.7 or later on every "
+            "broker; upgrade the cluster, or restore with --no-access"
+        )
     return plan
 
 
@@ -246,9 +253,14 @@ class RestoreRun:
 
     async def _restore_access(self, additions: b.ClusterMetadata) -> None:
         call = self._remote.call
+        # The revocations precede the users, so that an interrupted restore accepts no revoked certificate.
+        for revocations in pages(list(additions.revocations.items())):
+            await call(apis.RESTORE_REVOCATIONS, b.RestoreRevocationsRequest(dict(revocations)))
         for users in pages(additions.users):
             created, _ = await call(apis.ALTER_USERS, s.AlterUsersRequest(users))
             raise_first_error(created.users, UserExists)
+        if additions.forgotten_ms:  # it applies to every user that is created later, so it follows the users
+            await call(apis.RESTORE_REVOCATIONS, b.RestoreRevocationsRequest(forgotten_ms=additions.forgotten_ms))
         for tokens in pages(additions.tokens):
             issued, _ = await call(apis.ALTER_TOKENS, s.AlterTokensRequest(tokens))
             raise_first_error(issued.tokens, MetadataConflict)

@@ -12,7 +12,14 @@ from msgspec import Meta
 
 from flyq.metadata.commands.field_types import MAX_ID, TimeMs
 from flyq.model.limits import MAX_ACL_PATTERN, MAX_ACLS_PER_COMMAND, MAX_SCRAM_SALT, MAX_USER_NAME
-from flyq.model.security import MAX_SCRAM_ITERATIONS, MIN_SCRAM_ITERATIONS, Operation, ResourceKind, ScramHash
+from flyq.model.security import (
+    MAX_REVOCATIONS_PER_COMMAND,
+    MAX_SCRAM_ITERATIONS,
+    MIN_SCRAM_ITERATIONS,
+    Operation,
+    ResourceKind,
+    ScramHash,
+)
 
 Ascii: TypeAlias = Annotated[str, Meta(max_length=255, pattern=r"^[ -~]*\Z")]
 UserName: TypeAlias = Annotated[str, Meta(max_length=4 * MAX_USER_NAME)]
@@ -76,12 +83,16 @@ class SwitchSecurity(
 
 
 class CreateUser(msgspec.Struct, frozen=True, tag="create-user", forbid_unknown_fields=True, omit_defaults=True):
-    """Create a user. Without a SCRAM credential, the user can authenticate only by certificate or token."""
+    """Create a user. Without a SCRAM credential, the user can authenticate only by certificate or token.
+
+    `deleted_by_ms` corrects a later deletion time that a wrong clock recorded for the name. It needs feature level 11.
+    """
 
     name: UserName
     time_ms: TimeMs
     scram: Scram | None = None
     scram_sha512: ScramSha512 | None = None
+    deleted_by_ms: TimeMs | None = None
 
 
 class AlterUser(msgspec.Struct, frozen=True, tag="alter-user", forbid_unknown_fields=True, omit_defaults=True):
@@ -113,10 +124,21 @@ class RevokePreviousPassword(msgspec.Struct, frozen=True, tag="revoke-previous-p
     name: UserName
 
 
-class DeleteUser(msgspec.Struct, frozen=True, tag="delete-user", forbid_unknown_fields=True):
-    """Delete a user with its tokens, ACLs and quotas, so that a later user of that name inherits nothing."""
+class DeleteUser(msgspec.Struct, frozen=True, tag="delete-user", forbid_unknown_fields=True, omit_defaults=True):
+    """Delete a user with its tokens, ACLs and quotas, so that a later user of that name inherits nothing.
+
+    `time_ms` also revokes the certificates and OAuth tokens issued up to then. It needs feature level 11.
+    """
 
     name: UserName
+    time_ms: TimeMs | None = None
+
+
+class AddRevocations(msgspec.Struct, frozen=True, tag="add-revocations", forbid_unknown_fields=True):
+    """Add the deletions that a backup recorded. See `SecurityView` for the fields. Requires feature level 11."""
+
+    revocations: Annotated[dict[UserName, TimeMs], Meta(max_length=MAX_REVOCATIONS_PER_COMMAND)]
+    forgotten_ms: TimeMs
 
 
 class CreateToken(msgspec.Struct, frozen=True, tag="create-token", forbid_unknown_fields=True, omit_defaults=True):
@@ -168,6 +190,7 @@ SecurityCommand: TypeAlias = (
     | RotatePassword
     | RevokePreviousPassword
     | DeleteUser
+    | AddRevocations
     | CreateToken
     | AlterToken
     | DeleteToken

@@ -88,6 +88,7 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
         security_commands.RotatePassword: security.rotate_password,
         security_commands.RevokePreviousPassword: security.revoke_previous_password,
         security_commands.DeleteUser: security.delete_user,
+        security_commands.AddRevocations: security.add_revocations,
         security_commands.CreateToken: security.create_token,
         security_commands.AlterToken: security.alter_token,
         security_commands.DeleteToken: security.delete_token,

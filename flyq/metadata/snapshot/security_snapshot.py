@@ -11,6 +11,8 @@ In `security`, `secret` is the cluster's random secret for SCRAM, and `index` is
 The fourth element of `user` is the SCRAM-SHA-256 credential. From snapshot version 6, a SCRAM-SHA-512 credential may
 follow it, and then `true` if the two credentials have separate passwords. From version 9, a user whose password was
 rotated has both of these fields, then the previous `user` and the time when its password expires.
+
+From version 11, once a user has been deleted, `security` ends with `{user name: deletion time}` and `forgotten_ms`.
 """
 
 from __future__ import annotations
@@ -50,6 +52,8 @@ class SecurityRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     tokens: list[TokenRow]
     acls: list[AclRow]
     quotas: list[QuotaRow]
+    revocations: dict[str, int] = {}
+    forgotten_ms: int = 0
 
 
 def security_fields(view: SecurityView) -> list[Any]:
@@ -61,7 +65,10 @@ def security_fields(view: SecurityView) -> list[Any]:
     ]
     acls = [[a.principal, str(a.operation), str(a.resource_kind), a.pattern, a.prefix, a.allow] for a in view.acls]
     quotas = [[q.subject, dict(q.limits)] for _, q in sorted(view.quotas.items())]
-    return [view.enabled, view.secret, view.index, users, tokens, acls, quotas]
+    fields = [view.enabled, view.secret, view.index, users, tokens, acls, quotas]
+    if view.revocations or view.forgotten_ms:
+        fields += [dict(sorted(view.revocations.items())), view.forgotten_ms]
+    return fields
 
 
 def security_from(row: SecurityRow) -> SecurityView:
@@ -84,6 +91,8 @@ def security_from(row: SecurityRow) -> SecurityView:
         acls,
         MappingProxyType(quotas),
         row.index,
+        MappingProxyType(row.revocations),
+        row.forgotten_ms,
     )
 
 

@@ -12,6 +12,7 @@
 Version 7 always has `roster` and `settings`, and ends with `transactions` (see `transaction_snapshot`).
 Version 8 adds `last_backup_ms` after that, and version 9 the `history` of transactions and any `managed` keys.
 Version 10 has the same fields, but its share groups can have pages, which older releases would drop.
+In version 11, `security` can list deleted users.
 
 `index` is the Raft index of the last change. A broker's `level` is the highest feature level that it supports. In a
 partition, `elr` lists the eligible leader replicas, and the last two fields hold the reassignment in progress and the
@@ -21,7 +22,7 @@ In `settings`, the id -1 holds the defaults for all brokers.
 See `group_snapshot` and `security_snapshot` for `groups` and `security`. A broker or partition omits its last two
 fields if they are empty. Brokers and topics are sorted by id, so the encoding is deterministic. Raft adds checksums.
 
-Versions 5 to 10 are written at the feature levels with those numbers. Below level 5, the lowest possible version is
+Versions 5 to 11 are written at the feature levels with those numbers. Below level 5, the lowest possible version is
 written, so that older releases can read the snapshot: 4 if it has `security`, 3 if it ends after `groups`, and 2 if it
 has neither.
 Version 1 is still read: it ends after `topics`, its brokers after `fenced` and its partitions after `partition_epoch`.
@@ -61,14 +62,13 @@ from flyq.model.errors import CorruptState, MalformedCbor
 from flyq.model.feature_levels import (
     BACKUP_LEVEL,
     DISK_STATE_LEVEL,
-    PARKING_LEVEL,
     REASSIGNMENT_LEVEL,
     TRANSACTION_HISTORY_LEVEL,
     TRANSACTIONS_LEVEL,
 )
 from flyq.model.security import NO_SECURITY
 
-VERSION = 10
+VERSION = 11
 _VERSION_WITH_HISTORY = 9
 _VERSION_WITH_BACKUP = 8
 _VERSION_WITH_TRANSACTIONS = 7
@@ -77,7 +77,7 @@ _VERSION_WITH_ROSTER = 5
 _VERSION_WITH_SECURITY = 4
 _VERSION_WITHOUT_SECURITY = 3
 _VERSION_WITHOUT_GROUPS = 2
-_READABLE_VERSIONS = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
+_READABLE_VERSIONS = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11)
 
 
 class _Broker(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -156,7 +156,7 @@ def _image_fields(image: MetadataImage) -> list[Any]:
             rest = [roster, broker_config_fields(image), transactions_fields(image.transactions)]
             if image.feature_level >= TRANSACTION_HISTORY_LEVEL:
                 added = [history_fields(image.transactions.history), *([image.managed] if image.managed else [])]
-                version = VERSION if image.feature_level >= PARKING_LEVEL else _VERSION_WITH_HISTORY
+                version = min(image.feature_level, VERSION)
                 return [version, *content, groups, security, *rest, image.last_backup_ms, *added]
             if image.feature_level >= BACKUP_LEVEL:
                 return [_VERSION_WITH_BACKUP, *content, groups, security, *rest, image.last_backup_ms]

@@ -22,7 +22,8 @@ from flyq.model.messages.core import (
 )
 from flyq.model.messages.group import GroupId
 from flyq.model.messages.offset import OffsetText, ShareState
-from flyq.model.messages.security import AclInfo, QuotaInfo, TokenChange, UserChange
+from flyq.model.messages.security import AclInfo, QuotaInfo, Time, TokenChange, UserChange
+from flyq.model.security import MAX_REVOCATIONS_PER_COMMAND
 
 BackupId = Annotated[str, Meta(max_length=16, pattern=r"^[0-9a-f]{16}\Z")]
 
@@ -71,7 +72,8 @@ class ClusterMetadata(Message):
     """The metadata in a backup.
 
     `brokers` is the number of brokers that can take new replicas. `broker_configs` are the topic defaults in the
-    responding broker's config file, and `configs` are the cluster-wide topic defaults.
+    responding broker's config file, and `configs` are the cluster-wide topic defaults. `revocations` has the time of
+    each user's last deletion, except for some up to `forgotten_ms`.
     """
 
     cluster_id: str
@@ -85,6 +87,13 @@ class ClusterMetadata(Message):
     tokens: list[TokenChange] = field(default_factory=list)
     acls: list[AclInfo] = field(default_factory=list)
     quotas: list[QuotaInfo] = field(default_factory=list)
+    revocations: dict[Name, Time] = field(default_factory=dict)
+    forgotten_ms: Time = 0
+
+    @property
+    def has_revocations(self) -> bool:
+        """Whether it records deleted users, which releases before 0.7 would ignore."""
+        return bool(self.revocations or self.forgotten_ms)
 
 
 class Lineage(Message):
@@ -110,6 +119,7 @@ class ExportMetadataRequest(Message):
     same metadata (T12). With an `index` of 0, the page shows the latest metadata. `lineage_only` omits the page.
 
     `parked` says that the client keeps the pages of share groups. Otherwise their progress is rewound (Q17).
+    `revocations` says that it keeps the record of deleted users. Otherwise the broker logs a warning.
     """
 
     page: Number = 0
@@ -117,6 +127,7 @@ class ExportMetadataRequest(Message):
     index: Id = 0
     parked: bool = False
     lineage_only: bool = False
+    revocations: bool = False
 
 
 class ExportMetadataResponse(Message):
@@ -185,6 +196,18 @@ class RecordBackupResponse(Message):
     """`recorded` is false if the cluster is still below feature level 8."""
 
     recorded: bool = False
+
+
+class RestoreRevocationsRequest(Message):
+    """Add these fields of a backup's `ClusterMetadata` to the cluster's. No time is lowered, and no user is deleted."""
+
+    revocations: Annotated[dict[Name, Time], Meta(max_length=MAX_REVOCATIONS_PER_COMMAND)] = field(default_factory=dict)
+    forgotten_ms: Time = 0
+    timeout_ms: Millis = 30_000
+
+
+class RestoreRevocationsResponse(Message):
+    """The revocations are in effect on the responding broker."""
 
 
 class FreezeTopicRequest(Message):

@@ -23,6 +23,8 @@ Sha512 = Annotated[bytes, Meta(min_length=64, max_length=64)]
 TokenId = Annotated[str, Meta(max_length=16, pattern=r"^[0-9a-f]{16}\Z")]
 Principal = Annotated[str, Meta(max_length=600)]
 Scopes = Annotated[list[Operation], Meta(max_length=20)]
+MAX_LIFETIME_MS = 2**61
+"""Its sum with the present time is a valid `Time`."""
 MAX_CHANGES = 100
 """The most users or tokens that one request may change. Each change is a separate entry in the metadata log."""
 
@@ -92,17 +94,19 @@ class UserChange(Message):
 
 
 class AlterUsersRequest(Message):
-    """Changes users. Each change succeeds or fails independently."""
+    """Changes users. Each change succeeds or fails independently. `client_ms` is the client's clock."""
 
     users: Annotated[list[UserChange], Meta(max_length=MAX_CHANGES)]
     timeout_ms: Millis = 30_000
     validate_only: bool = False
+    client_ms: Time | None = None
 
 
 class UserResult(Result):
-    """The result for one user."""
+    """The result for one user. `revoked` says that a deletion was recorded, so earlier certificates stay refused."""
 
     name: str = ""
+    revoked: bool = False
 
 
 class AlterUsersResponse(Message):
@@ -119,6 +123,7 @@ class RotatePasswordRequest(Message):
 
     The new credentials must have the salts and iterations of the current ones, which a request with `validate_only`
     and no credentials returns. Without `validate_only`, a request with no credentials revokes the previous password.
+    `client_ms` is the client's clock.
     """
 
     name: Name
@@ -127,6 +132,7 @@ class RotatePasswordRequest(Message):
     overlap_ms: Annotated[int, Meta(ge=0, le=MAX_PASSWORD_OVERLAP_MS)] = 0
     timeout_ms: Millis = 30_000
     validate_only: bool = False
+    client_ms: Time | None = None
 
 
 class ScramSalt(Message):
@@ -173,7 +179,8 @@ class DescribeTokensResponse(Message):
 class TokenChange(Message):
     """A change to a token of `user`. Fields that are None stay unchanged.
 
-    A new token needs `hash`, the SHA-256 hash of its secret.
+    A new token needs `hash`, the SHA-256 hash of its secret. `lifetime_ms` counts from the cluster's time, and
+    overrides `expires_ms`. Brokers up to 0.6.0 ignore it, so send both.
     """
 
     change: Change
@@ -183,20 +190,23 @@ class TokenChange(Message):
     scopes: Scopes | None = None
     expires_ms: Time | None = None
     note: Name | None = None
+    lifetime_ms: Annotated[int, Meta(ge=1, le=MAX_LIFETIME_MS)] | None = None
 
 
 class AlterTokensRequest(Message):
-    """Changes tokens. Each change succeeds or fails independently."""
+    """Changes tokens. Each change succeeds or fails independently. `client_ms` is the client's clock."""
 
     tokens: Annotated[list[TokenChange], Meta(max_length=MAX_CHANGES)]
     timeout_ms: Millis = 30_000
     validate_only: bool = False
+    client_ms: Time | None = None
 
 
 class TokenResult(Result):
-    """The result for one token."""
+    """The result for one token. `expires_ms` is the expiry that the change set, if it set one."""
 
     token_id: str = ""
+    expires_ms: int | None = None
 
 
 class AlterTokensResponse(Message):

@@ -43,6 +43,8 @@ class Method(IntEnum):
     """Request the receiver's `log` settings that keep more records than the defaults."""
     COMPARE_LOG = 13
     """Ask a partition's leader how much of a removed replica's log it has (A11)."""
+    DESCRIBE_CLOCK = 14
+    """Request the receiver's wall clock."""
 
 
 class Quota:

@@ -28,6 +28,12 @@ def is_token(text: str) -> bool:
     return _TOKEN.fullmatch(text) is not None
 
 
+def token_id_of(text: str) -> str | None:
+    """Return the id in a whole token, or None if `text` is not one."""
+    found = _TOKEN.fullmatch(text)
+    return None if found is None else found[1]
+
+
 def secret_hash(secret: bytes) -> bytes:
     return hashlib.sha256(secret).digest()
 

@@ -22,6 +22,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from flyq.model.errors import ConfigError
 from flyq.model.limits import MAX_CLUSTER_ID, MAX_NODE_ID
 from flyq.model.security import check_user_name
+from flyq.security.authn.revocation import date_in_serial_number, dated_serial_number
 from flyq.security.tls.identity import Identity, parse_identity
 
 AUTHORITY_DAYS = 20 * 365
@@ -88,7 +89,8 @@ def renew(
     """Return a PEM file's content with its first certificate reissued, valid from `now` for `days` days.
 
     `days` defaults to the old certificate's lifetime. The key, subject and extensions are kept, and `hosts` are added
-    to the subject alternative names. Raises `ConfigError`.
+    to the subject alternative names. So is the date of the first issue: a revoked certificate stays revoked, because
+    its key may have leaked. Raises `ConfigError`.
     """
     issuer, signer = _load_authority(authority)
     block = _PEM.search(content)
@@ -104,7 +106,8 @@ def renew(
     except (ValueError, TypeError, InvalidSignature):
         raise ConfigError("the certificate was not issued by this CA") from None
     days = days or max(1, (old.not_valid_after_utc - old.not_valid_before_utc - BACKDATED).days)
-    builder = _builder(old.subject, issuer.subject, old.public_key(), now, days)
+    first_issued_ms = date_in_serial_number(old.serial_number) or _to_ms(old.not_valid_before_utc)
+    builder = _builder(old.subject, issuer.subject, old.public_key(), now, days, min(first_issued_ms, _to_ms(now)))
     added = [_name(host) for host in hosts]
     for extension in extensions:
         value = extension.value
@@ -263,11 +266,21 @@ def _check_cluster_id(cluster_id: str) -> None:
 
 
 def _builder(
-    subject: x509.Name, issuer: x509.Name, public_key: CertificatePublicKeyTypes, now: datetime.datetime, days: int
+    subject: x509.Name,
+    issuer: x509.Name,
+    public_key: CertificatePublicKeyTypes,
+    now: datetime.datetime,
+    days: int,
+    first_issued_ms: int | None = None,
 ) -> x509.CertificateBuilder:
     builder = x509.CertificateBuilder().subject_name(subject).issuer_name(issuer).public_key(public_key)
-    builder = builder.serial_number(x509.random_serial_number())
+    builder = builder.serial_number(dated_serial_number(_to_ms(now) if first_issued_ms is None else first_issued_ms))
     return builder.not_valid_before(now - BACKDATED).not_valid_after(now + datetime.timedelta(days=days))
+
+
+def _to_ms(time: datetime.datetime) -> int:
+    """Convert to Unix milliseconds. Like `cryptography`, take a time without a zone as UTC."""
+    return max(0, int(time.replace(tzinfo=time.tzinfo or datetime.UTC).timestamp() * 1000))
 
 
 def _usage(*, signs_certificates: bool) -> x509.KeyUsage:

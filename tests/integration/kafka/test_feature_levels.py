@@ -515,6 +515,13 @@ async def native_parked_jobs(ports):
     return ports.native(apis.RESET_OFFSETS, request)
 
 
+@case(11, "Restoring a backup's record")
+async def native_revocations(ports):
+    await ports.native(apis.RESTORE_REVOCATIONS, backup.RestoreRevocationsRequest({"no name": 5}), e.InvalidName)
+    await ports.native(apis.RESTORE_REVOCATIONS, backup.RestoreRevocationsRequest())
+    return ports.native(apis.RESTORE_REVOCATIONS, backup.RestoreRevocationsRequest({"ann": 5}))
+
+
 @pytest.mark.parametrize(("run", "level"), [pytest.param(c[0], c[3], id=c[0].__name__) for c in CASES])
 async def test_only_a_change_raises_the_level(tmp_path, run, level):
     async with (

@@ -51,6 +51,7 @@ PASSWORD_ROTATION = AuditPolicy(
         f"rotate the password of {message.name}" if message.scram else f"revoke the previous password of {message.name}"
     ]
 )
+REVOCATIONS = AuditPolicy(lambda message, image: [f"{len(message.revocations)} deleted user(s)"])
 TOKENS = AuditPolicy(
     lambda message, image: [f"{item.change} {item.token_id} of {item.user}" for item in message.tokens]
 )

@@ -112,6 +112,7 @@ CASES: dict[Api, Case] = {
     apis.RESTORE_TOPIC: Case(bk.RestoreTopicRequest(m.NewTopic("orders"), "0" * 16), (EVERYTHING,)),
     apis.RESTORE_RECORDS: Case(bk.RestoreRecordsRequest(ORDERS, 0), (EVERYTHING,)),
     apis.RECORD_BACKUP: Case(bk.RecordBackupRequest("0" * 16), (EVERYTHING,)),
+    apis.RESTORE_REVOCATIONS: Case(bk.RestoreRevocationsRequest(), (EVERYTHING,)),
     apis.DESCRIBE_MANAGED: Case(mg.DescribeManagedRequest(), (EVERYTHING,)),
     apis.ALTER_MANAGED: Case(mg.AlterManagedRequest(), (EVERYTHING,)),
     apis.FREEZE_TOPIC: Case(bk.FreezeTopicRequest(ORDERS), (EVERYTHING,)),

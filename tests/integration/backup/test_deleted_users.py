@@ -1,0 +1,49 @@
+"""A restore keeps the credentials of deleted users revoked."""
+
+from pathlib import Path
+
+import pytest
+
+from flyq.client.backup.remote import Remote
+from flyq.model.messages.backup import RestoreRevocationsRequest
+from flyq.protocol import apis
+from tests.support.backups import broker
+
+pytestmark = pytest.mark.slow
+
+
+async def test_another_cluster_gets_the_record(tmp_path: Path) -> None:
+    async with broker(tmp_path / "old") as old, broker(tmp_path / "new") as new:
+        for name in ("veteran", "shop", "gone"):
+            await old.admin.create_user(name)
+        assert await old.admin.delete_user("shop") and await old.admin.delete_user("gone")
+        await old.admin.create_user("shop")
+        await Remote(old).call(apis.RESTORE_REVOCATIONS, RestoreRevocationsRequest(forgotten_ms=5))
+        await old.admin.create_backup(tmp_path / "backup")
+        assert (tmp_path / "backup/manifest").read_bytes().startswith(b"flyq-backup 4 ")
+
+        for name in ("shop", "native"):
+            await new.admin.create_user(name)
+        warnings = await new.admin.restore_backup(tmp_path / "backup")
+        assert any("user shop already exists; as in the original cluster" in text for text in warnings)
+        before, after = await Remote(old).metadata(), await Remote(new).metadata()
+        assert before.revocations.keys() == {"shop", "gone"}
+        assert (after.revocations, after.forgotten_ms) == (before.revocations | {"native": 5}, 5)
+
+
+async def test_an_earlier_backup_revives_nothing_for_a_recreated_user(tmp_path: Path) -> None:
+    async with broker(tmp_path / "data") as client:
+        admin = client.admin
+        for name in ("shop", "mistake"):
+            await admin.create_user(name)
+            await admin.create_token(name)
+        await admin.create_backup(tmp_path / "backup")
+        assert (tmp_path / "backup/manifest").read_bytes().startswith(b"flyq-backup 1 ")
+        for name in ("shop", "mistake"):
+            await admin.delete_user(name)
+        await admin.create_user("shop")
+
+        warnings = "\n".join(await admin.restore_backup(tmp_path / "backup"))
+        assert "the tokens of user shop are skipped" in warnings and "user mistake was deleted after" in warnings
+        assert [token.user for token in (await admin.describe_tokens()).values()] == ["mistake"]
+        assert (await Remote(client).metadata()).revocations.keys() == {"shop", "mistake"}
