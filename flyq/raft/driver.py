@@ -141,7 +141,7 @@ class Driver:
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Wait until `condition`, which is checked after each turn, holds or the driver stops."""
-        if not condition() and not self._stopped:
+        while not condition() and not self._stopped:  # it may have changed again before this task resumes
             future: asyncio.Future[None] = self._loop.create_future()
             self._watchers.append((condition, future))
             await future

@@ -136,6 +136,17 @@ async def group() -> AsyncIterator[Group]:
         await asyncio.wait_for(node.stop(), TIMEOUT)
 
 
+async def test_a_leader_that_is_lost_before_its_waiter_resumes_is_not_taken_for_a_stop(
+    group: Group, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await group.start()
+    leader = await group.leader()
+    follower = group.follower(leader)
+    known = iter([None, leader.node_id, None])  # at the call, after a turn, and when the waiter resumes
+    monkeypatch.setattr(follower, "leader", lambda: next(known, leader.node_id))
+    assert await asyncio.wait_for(follower.wait_for_leader(), TIMEOUT) == leader.node_id
+
+
 # -- proposals --------------------------------------------------------------------------------------------
 
 
