@@ -1,6 +1,7 @@
 // Routing and the layout shared by all pages.
 import { h, visibleText, setChildren } from "./dom.js";
 import { Live, get } from "./live.js";
+import { sessionLine, showSession } from "./session.js";
 import { errorNotice, problemCount } from "./status.js";
 
 const PAGES = [
@@ -31,6 +32,7 @@ let navigationId = 0;
 function onConnectionChange(on) {
   connectionState.className = `state ${on ? "ok" : "warn"}`;
   setChildren(connectionState, on ? "Live" : "Reconnecting");
+  showSession();
   clearTimeout(offlineTimer);
   if (on) {
     offlineNotice.hidden = true;
@@ -142,7 +144,8 @@ addEventListener("keydown", (event) => {
 
 document.querySelector(".skip").addEventListener("click", (event) => { event.preventDefault(); main.focus(); });
 document.getElementById("nav").append(...PAGES.map(([path, title]) => h("a", { href: `#/${path}`, "data-page": path }, title, path === "" && problemBadge)));
-document.getElementById("foot").append(hostLabel, h("div", { class: "line" }, connectionState, themeSwitch()));
+document.getElementById("foot").append(sessionLine, hostLabel, h("div", { class: "line" }, connectionState, themeSwitch()));
 setChildren(hostLabel, location.host);
+showSession();
 addEventListener("hashchange", show);
 show();

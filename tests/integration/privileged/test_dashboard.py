@@ -15,8 +15,10 @@ from bench.dashboard import kill_a_leader
 from flyq import TopicPartition
 from flyq.cli.root import run
 from flyq.model.messages.core import ApiVersionsRequest
+from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
-from tests.support.browser import Browser
+from tests.integration.security.conftest import Secure
+from tests.support.browser import Browser, PageError
 from tests.support.cluster import ProcessCluster
 from tests.support.commands import environment
 from tests.support.debian import install
@@ -115,6 +117,40 @@ async def test_every_page_records_and_a_killed_leader(
     await browser.evaluate("document.querySelector('.how').click()")
     await browser.until("document.querySelector('.advice li, .advice p')")
     assert browser.page_errors == []
+
+
+async def after_navigation(browser: Browser, script: str) -> None:
+    """Wait for a condition on the next page. Chromium fails an evaluation during which the page is replaced."""
+    try:
+        await browser.until(script)
+    except PageError:
+        await browser.until(script)
+
+
+async def log_in_and_out(browser: Browser, secure: Secure) -> None:
+    home, shown = f"https://127.0.0.1:{secure.port}/ui/", "document.querySelector('.session:not([hidden])')"
+    at_login = "location.pathname === '/login' && document.readyState === 'complete'"
+    login = await secure.user("ann", [Acl("User:ann", Operation.ALL, ResourceKind.ALL, "*")])
+    await browser.call("Security.setIgnoreCertificateErrors", ignore=True)  # the test's own CA
+
+    await browser.open(home)
+    await browser.until(at_login)
+    await browser.evaluate("document.forms[0].user.value = 'ann'; document.forms[0].password.focus()")
+    await browser.type(login.password)
+    await browser.press("Enter")
+    await after_navigation(browser, f"{shown}?.textContent === 'Logged in as annLog out'")
+    await browser.evaluate("document.querySelector('.session button').click()")
+    await after_navigation(browser, at_login)
+    assert (await browser.call("Network.getCookies"))["cookies"] == []
+
+    async with secure.connect() as client:
+        # A proxy would send its header again, so there is no button.
+        token = await client.admin.create_token("ann")
+        await browser.call("Network.setExtraHTTPHeaders", headers={"Authorization": f"Bearer {token}"})
+        await browser.open(home)
+        await browser.until(f"{shown}?.textContent === 'Logged in as ann' && document.querySelector('#foot .ok')")
+        await client.admin.delete_token(token.split("_")[1])
+    await after_navigation(browser, "!document.querySelector('#foot')")  # it was reloaded, and refused
 
 
 async def check_lag_and_axes(browser: Browser, cluster: ProcessCluster) -> None:
@@ -227,8 +263,8 @@ async def hostile_input_is_escaped(browser: Browser, cluster: ProcessCluster) ->
     assert "owned" not in str(await browser.evaluate("document.title")).split("'")[0]
 
 
-async def test_values_in_every_form(cluster: ProcessCluster, browser: Browser) -> None:
-    """CBOR, JSON and bytes, as the page's own code reads them."""
+async def test_values_in_every_form_and_the_login(cluster: ProcessCluster, browser: Browser, tmp_path: Path) -> None:
+    """CBOR, JSON and bytes, as the page's own code reads them. The login shares the browser, which is slow to start."""
     await browser.open(f"http://{cluster.nodes[1].address}/ui/")
     await browser.until("document.querySelector('h1')")
 
@@ -256,6 +292,14 @@ async def test_values_in_every_form(cluster: ProcessCluster, browser: Browser) -
     assert await form("asJson", b"{no}".hex()) is None
     assert await form("asHex", b"A\x00\xff".hex()) == "000000 41 00 ff A··"
     assert browser.page_errors == []
+
+    secure = Secure(tmp_path / "secure")
+    await secure.start()
+    try:
+        await log_in_and_out(browser, secure)
+    finally:
+        await secure.broker.stop()
+    assert [error for error in browser.page_errors if "status of 401" not in error] == []
 
 
 async def test_from_a_held_partition_to_the_abort_command(cluster: ProcessCluster, browser: Browser) -> None:
