@@ -52,8 +52,8 @@ def describe_failure(error: Exception, timeout: float, trust_advice: str) -> str
             )
         case aiohttp.ClientHttpProxyError():
             return f"the proxy has responded with the status {error.status}"
-        case aiohttp.ClientResponseError():
-            return "the response is not valid HTTP"
+        case aiohttp.ClientResponseError() | aiohttp.ClientPayloadError():
+            return "the response is incomplete or not valid HTTP"
         case aiohttp.InvalidURL():
             return "this URL or the one in HTTPS_PROXY is invalid"
         case aiohttp.ServerDisconnectedError():

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import ipaddress
 import re
 import ssl
-import urllib.request
 from urllib.parse import urlsplit
 
 import aiohttp
@@ -15,14 +12,13 @@ import msgspec
 
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import ConfigError, NotAvailable
-from flyq.model.limits import MIB
+from flyq.net.https_requests import describe_failure, proxy_for, read_body
 from flyq.security.authn.oauth import MAX_TOKEN_LENGTH, Provider, check_key_url, is_loopback_url, shown
 from flyq.security.authn.signatures import KeySet, parse_key_set
 from flyq.security.tls.port_tls import client_tls
 from flyq.version import __version__
 
 TIMEOUT_SECONDS = 5.0
-MAX_RESPONSE_BYTES = MIB
 _DISCOVERY_PATH = "/.well-known/openid-configuration"
 # Kubernetes serves its keys only as the first of these types.
 _HEADERS = {"Accept": "application/jwk-set+json, application/json", "User-Agent": f"flyq/{__version__}"}
@@ -35,10 +31,7 @@ class _Discovery(msgspec.Struct):
 
 
 def open_session() -> aiohttp.ClientSession:
-    """Create a session for all downloads from one provider, so that they share a DNS lookup that hangs.
-
-    aiohttp's `trust_env` is not used for proxies, because it would also send the passwords in `~/.netrc`.
-    """
+    """Create a session for all downloads from one provider, so that they share a DNS lookup that hangs."""
     connector = aiohttp.TCPConnector(force_close=True)
     return aiohttp.ClientSession(connector=connector, headers=_HEADERS, cookie_jar=aiohttp.DummyCookieJar())
 
@@ -55,7 +48,8 @@ async def download_keys(session: aiohttp.ClientSession, fs: FileSystem, provider
                 content = await _get(session, url, provider.authority)  # only configured URLs get the token
             return await asyncio.to_thread(parse_key_set, content)
     except (aiohttp.ClientError, OSError, ValueError, ConfigError) as error:
-        raise NotAvailable(f"{shown(url)}: {_cause(error)}") from None
+        cause = describe_failure(error, TIMEOUT_SECONDS, "check the setting authority")
+        raise NotAvailable(f"{shown(url)}: {cause}") from None
 
 
 def discovered_keys_url(content: bytes, issuer: str) -> str:
@@ -75,19 +69,6 @@ def discovered_keys_url(content: bytes, issuer: str) -> str:
     return document.jwks_uri
 
 
-def proxy_for(url: str) -> str | None:
-    """Return the proxy that `HTTPS_PROXY` and `NO_PROXY` select for a key URL. Loopback is always reached directly."""
-    proxies, parts = urllib.request.getproxies_environment(), urlsplit(url)
-    if "https" not in proxies or is_loopback_url(url) or urllib.request.proxy_bypass(parts.netloc):
-        return None
-    # Python ignores networks in NO_PROXY, which is how Kubernetes clusters exclude their API server.
-    for entry in proxies.get("no", "").split(","):
-        with contextlib.suppress(ValueError):
-            if ipaddress.ip_address(parts.hostname or "") in ipaddress.ip_network(entry.strip(), strict=False):
-                return None
-    return proxies["https"] if "://" in proxies["https"] else f"http://{proxies['https']}"
-
-
 async def _get(session: aiohttp.ClientSession, url: str, authority: str, bearer: str = "") -> bytes:
     tls: ssl.SSLContext | bool = True
     if urlsplit(url).scheme == "https":
@@ -97,12 +78,7 @@ async def _get(session: aiohttp.ClientSession, url: str, authority: str, bearer:
         if response.status != 200:
             advice = "; redirects are not followed" if 300 <= response.status < 400 else ""
             raise ValueError(f"the response has the status {response.status}{advice}")
-        content = bytearray()
-        async for chunk in response.content.iter_any():
-            content += chunk
-            if len(content) > MAX_RESPONSE_BYTES:
-                raise ValueError("the response is larger than 1 MiB")
-        return bytes(content)
+        return await read_body(response)
 
 
 def _read_bearer_token(fs: FileSystem, path: str) -> str:
@@ -115,25 +91,3 @@ def _read_bearer_token(fs: FileSystem, path: str) -> str:
     if not _BEARER_TOKEN.fullmatch(token):
         raise ConfigError(f"token_file {path} must contain a token, and nothing else")
     return token.decode()
-
-
-def _cause(error: Exception) -> str:
-    """Describe an error. The text of some aiohttp errors is avoided, because it can contain the proxy's password."""
-    match error:
-        case aiohttp.ClientConnectorCertificateError():
-            return f"its certificate is refused ({error.certificate_error}); check the setting authority"
-        case aiohttp.ClientConnectorError():
-            return (
-                f"cannot connect to {shown(error.host)}:{error.port}: {error.strerror or 'the connection was closed'}"
-            )
-        case aiohttp.ClientHttpProxyError():
-            return f"the proxy has responded with the status {error.status}"
-        case aiohttp.ClientResponseError() | aiohttp.ClientPayloadError():
-            return "the response is incomplete or not valid HTTP"
-        case aiohttp.InvalidURL():
-            return "this URL or the one in HTTPS_PROXY is invalid"
-        case aiohttp.ServerDisconnectedError():
-            return "the connection was closed without a response"
-        case TimeoutError():
-            return f"the download took longer than {TIMEOUT_SECONDS:g} s"
-    return str(error) or type(error).__name__

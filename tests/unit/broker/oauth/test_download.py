@@ -17,10 +17,11 @@ from urllib.parse import urlsplit
 import pytest
 
 from flyq.broker.oauth import download as download_module
-from flyq.broker.oauth.download import discovered_keys_url, download_keys, open_session, proxy_for
+from flyq.broker.oauth.download import discovered_keys_url, download_keys, open_session
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import NotAvailable
 from flyq.model.limits import MIB
+from flyq.net.https_requests import proxy_for
 from flyq.security.authn.oauth import Provider
 from flyq.security.tls.certificates import issue_node
 from flyq.security.tls.identity import Identity
