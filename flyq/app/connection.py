@@ -53,7 +53,7 @@ def connection_settings(file: str | os.PathLike[str] | None = None) -> dict[str,
     path = os.environ.get("FLYQ_CONFIG") or None if file is None else os.fspath(file)
     settings = load_settings(path, os.environ, {})
     section = client_section(settings, path)
-    arguments = {"bootstrap": section.bootstrap_servers}
+    arguments: dict[str, Any] = {"bootstrap": section.bootstrap_servers}
     for argument, key in _ARGUMENTS.items():
         if settings.origins[f"client.{key}"] != "default":
             arguments[argument] = getattr(section, key)
@@ -67,12 +67,12 @@ def client_section(settings: Settings, path: str | None) -> ClientSection:
     section: ClientSection = settings.section("client")
     if path is None:
         return section
-    from_file = {
+    from_file: dict[str, str] = {
         key: getattr(section, key)
         for key in ("user", "token_url", "password", "token")
         if settings.origins[f"client.{key}"].startswith("file ")
     }
-    owner = {key: from_file[key] for key in ("user", "token_url") if key in from_file}
+    owner: dict[str, str] = {key: from_file[key] for key in ("user", "token_url") if key in from_file}
     path = os.path.abspath(path)
     secrets = {
         key: FileSecret.of(text, path, partial(_read_secret, path, key, owner))

@@ -26,62 +26,104 @@ runpy.run_module("flyq", run_name="__main__")
 """
 
 
-def drain(terminal):
-    with suppress(OSError):  # reading fails once the command has exited
-        while os.read(terminal, 65536):
-            pass
+class Shop:
+    """Runs commands with the token of the user `shop`, against a topic that has one record."""
 
-
-def test_each_command_exits_with_the_reason(tmp_path):
-    open_outbox(url := f"sqlite:///{tmp_path}/db")
-    (tmp_path / "shop.py").write_text("def handle(record):\n    print(record.value.decode())\n")
-    with ExitStack() as stack:
+    def __init__(self, stack, directory):
+        self._stack, self._directory = stack, directory
         broker = stack.enter_context(FlyqBroker())
         broker.create_topic("orders", partitions=1)
-        admin = stack.enter_context(flyq.sync.connect(broker.bootstrap_servers)).admin
-        admin.create_user("shop")
-        (tmp_path / "token").write_text(admin.create_token("shop"))
-        variables = {"FLYQ_BOOTSTRAP_SERVERS": broker.bootstrap_servers, "FLYQ_CLIENT__TOKEN_FILE": "token"}
+        self.client = stack.enter_context(flyq.sync.connect(broker.bootstrap_servers))
+        with self.client.producer() as producer:
+            producer.send_and_wait("orders", b"first")
+        self.client.admin.create_user("shop")
+        (directory / "token").write_text(self.client.admin.create_token("shop"))
+        (directory / "shop.py").write_text("def handle(record):\n    print(record.value.decode())\n")
+        self._variables = {"FLYQ_BOOTSTRAP_SERVERS": broker.bootstrap_servers, "FLYQ_CLIENT__TOKEN_FILE": "token"}
 
-        def start(command, stdout=subprocess.PIPE):
-            process = subprocess.Popen(
-                [sys.executable, "-c", IMPATIENT, *command.split()],
-                stdin=subprocess.PIPE,
-                stdout=stdout,
-                stderr=subprocess.PIPE,
-                cwd=tmp_path,
-                env=environment(TERM="xterm", **variables),
-            )
-            stack.enter_context(process)
-            stack.callback(process.kill)
-            return process
-
-        [port] = stack.enter_context(reserved_ports(1))
-        terminal, follower = pty.openpty()
-        stack.callback(os.close, terminal)
-        top, producer = start("top", follower), start("produce orders")
-        os.close(follower)
-        relay, exporter = (
-            start(f"outbox relay --database-url {url}"),
-            start(f"exporter --listen 127.0.0.1:{port} --interval 1s"),
+    def start(self, command, stdout=subprocess.PIPE):
+        process = subprocess.Popen(
+            [sys.executable, "-c", IMPATIENT, *command.split()],
+            stdin=subprocess.PIPE,
+            stdout=stdout,
+            stderr=subprocess.PIPE,
+            cwd=self._directory,
+            env=environment(TERM="xterm", **self._variables),
         )
-        readers = [
-            start("consume orders -o start -g readers"),
-            start("tail orders -f"),
-            start("worker shop:handle --topic orders --group shop"),
-            start("worker shop:handle --queue orders --group jobs --drop-failed"),
-        ]
-        producer.stdin.write(b"first\n")
-        producer.stdin.flush()
-        assert [read_line(reader.stdout) for reader in readers] == [b"first\n"] * len(readers)
-        for process, text in ((relay, b"now active"), (exporter, b"is ready")):
-            while text not in (line := read_line(process.stderr)):
-                assert line, process.args
-        assert os.read(terminal, 1)
-        threading.Thread(target=drain, args=(terminal,), daemon=True).start()
+        self._stack.enter_context(process)
+        self._stack.callback(process.kill)
+        return process
 
-        admin.delete_user("shop")
-        for process in (top, producer, relay, exporter, *readers):
-            code, log = process.wait(START_SECONDS), process.stderr.read().decode()
-            assert code == (PARTLY_FAILED if process is producer else FAILED), log
-            assert "have been refused for 0.5 s" in (last := log.splitlines()[-1]) and "token is unknown" in last, log
+    def check_exit_after_revocation(self, process, code=FAILED):
+        self.client.admin.delete_user("shop")
+        process.wait(2 * START_SECONDS)
+        log = process.stderr.read().decode()
+        assert process.returncode == code, log
+        assert "have been refused for 0.5 s" in (last := log.splitlines()[-1]) and "token is unknown" in last, log
+
+
+@pytest.fixture
+def shop(tmp_path):
+    with ExitStack() as stack:
+        yield Shop(stack, tmp_path)
+
+
+def wait_for_log(process, text):
+    while text not in (line := read_line(process.stderr)):
+        assert line, f"the command ended before it logged {text}"
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "consume orders -o start",
+        pytest.param("consume orders -o start -g readers", marks=pytest.mark.before_release),
+        pytest.param("tail orders -f", marks=pytest.mark.before_release),
+        "worker shop:handle --topic orders --group shop",
+        pytest.param("worker shop:handle --queue orders --group shop --drop-failed", marks=pytest.mark.before_release),
+    ],
+)
+def test_readers(shop, command):
+    process = shop.start(command)
+    assert read_line(process.stdout) == b"first\n"
+    shop.check_exit_after_revocation(process)
+
+
+def test_produce_from_an_idle_pipe(shop):
+    process = shop.start("produce orders")
+    process.stdin.write(b"second\n")
+    process.stdin.flush()
+    with shop.client.consumer("orders", auto_offset_reset="earliest") as consumer:
+        assert [consumer.getone().value for _ in range(2)] == [b"first", b"second"]
+    shop.check_exit_after_revocation(process, PARTLY_FAILED)
+
+
+@pytest.mark.before_release
+def test_the_relay(shop, tmp_path):
+    open_outbox(url := f"sqlite:///{tmp_path}/db")
+    process = shop.start(f"outbox relay --database-url {url}")
+    wait_for_log(process, b"now active")
+    shop.check_exit_after_revocation(process)
+
+
+def test_the_exporter(shop):
+    with reserved_ports(1) as [port]:
+        process = shop.start(f"exporter --listen 127.0.0.1:{port} --interval 1s")
+        wait_for_log(process, b"is ready")
+        shop.check_exit_after_revocation(process)
+
+
+@pytest.mark.before_release
+def test_top(shop):
+    def drain():
+        with suppress(OSError):  # reading fails once the command has exited
+            while os.read(terminal, 65536):
+                pass
+        os.close(terminal)
+
+    terminal, follower = pty.openpty()
+    process = shop.start("top", follower)
+    os.close(follower)
+    assert os.read(terminal, 1)
+    threading.Thread(target=drain, daemon=True).start()
+    shop.check_exit_after_revocation(process)

@@ -9,11 +9,14 @@ import pytest
 import flyq
 from flyq.cli.doctor.expiry import own_credential
 from flyq.cli.doctor.facts import collect
+from flyq.client.credentials.login import Login
 from flyq.errors import AuthenticationFailed, BrokerUnreachable
+from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.program import refusals
 from flyq.program.runtime import make_target
 from flyq.security.tls.certificates import KeyPair, issue_client
 from flyq.security.tls.port_tls import client_tls
+from tests.support.issuer import AUDIENCE, Issuer
 from tests.support.timeouts import HANG_SECONDS
 
 pytestmark = pytest.mark.slow
@@ -73,6 +76,38 @@ async def test_an_expired_certificate_is_named_and_its_renewal_is_used(secure, v
     write_certificate(secure, 1)
     async with flyq.connect(f"127.0.0.1:{secure.port}", ssl=context) as client:
         assert "admin" in await client.admin.describe_users()
+
+
+async def test_records_wait_through_an_outage_that_outlasts_the_session(secure):
+    is_down, unreachable = False, asyncio.Event()
+
+    async def token():
+        if is_down:
+            raise OSError("the provider is down")
+        return issuer.mint("shop")
+
+    def on_state(event):
+        if "the provider is down" in event.message:
+            unreachable.set()
+
+    await secure.user("shop", [Acl("User:shop", Operation.WRITE, ResourceKind.TOPIC, "orders")])
+    async with secure.connect() as admin:
+        await admin.admin.create_topics({"orders": {"num_partitions": 1}})
+    await secure.broker.stop()
+    with Issuer() as issuer:
+        section = {"ISSUER": issuer.url, "AUDIENCE": AUDIENCE, "PRINCIPALS": "sub=*"}
+        variables = {f"FLYQ_OAUTH__SSO__{key}": value for key, value in section.items()}
+        await secure.start(FLYQ_LISTEN__SESSION_MS="1000", **variables)
+        client = secure.connect(Login(token=token), on_state=on_state)
+        async with asyncio.timeout(HANG_SECONDS), client, client.producer() as producer:
+            await producer.send_and_wait("orders", b"before")
+            is_down = True
+            if connection := client._cluster.ready_connection(1):
+                await connection.closed
+            delivery = await producer.send("orders", b"during")
+            await unreachable.wait()
+            is_down = False
+            assert (await delivery).offset == 1
 
 
 async def test_a_missing_token_is_not_blamed_on_the_brokers(secure):
