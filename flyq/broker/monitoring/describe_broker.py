@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Executor
 from typing import NamedTuple
+
+import msgspec
 
 from flyq import _build
 from flyq.broker.monitoring.health import HealthFacts, not_healthy
@@ -13,9 +16,10 @@ from flyq.broker.services.context import LogContext
 from flyq.broker.settings import BrokerSettings
 from flyq.host import accelerator, process
 from flyq.model.limits import MIB
-from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse, LatencyInfo, ReasonInfo
+from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse, LatencyInfo, OAuthInfo, ReasonInfo
 from flyq.model.request import Reply, ServiceRequest
 from flyq.net.registry import ConnectionRegistry
+from flyq.security.authn.oauth import Provider
 from flyq.telemetry.cells import HistogramCell
 from flyq.telemetry.exposition import within_size
 from flyq.version import __version__
@@ -92,6 +96,7 @@ class BrokerDescriber:
                 accelerator=accelerator.ENABLED,  # whether the compiled extension is in use
                 expired=context.metrics.topics_with_expired_records(),
                 compiled_core=_build.COMPILED_CORE,
+                oauth=[oauth_info(provider) for provider in settings.oauth],
             ),
             (metrics,) if metrics else (),
         )
@@ -99,6 +104,18 @@ class BrokerDescriber:
     def _read_process_stats(self) -> _ProcessStats:
         count, limit = process.open_files()
         return _ProcessStats(count, limit, process.resident_bytes(), process.filesystem_of(self._settings.data_dir))
+
+
+def oauth_info(provider: Provider) -> OAuthInfo:
+    """The digests are compared across releases, so their encoding must not change. Paths may differ by broker."""
+    settings = {
+        "audience": sorted(set(provider.audience)),
+        "principals": [(rule.field, rule.before, rule.star, rule.after, rule.user) for rule in provider.rules],
+        "jwks_url": provider.jwks_url,
+        "clock_skew_ms": provider.clock_skew_ms,
+    }
+    digests = {name: hashlib.sha256(msgspec.json.encode(value)).hexdigest()[:16] for name, value in settings.items()}
+    return OAuthInfo(provider.issuer, digests)
 
 
 def latency(cell: HistogramCell) -> LatencyInfo:

@@ -42,6 +42,16 @@ class CertificateInfo(Message):
     trusted: list[str] = field(default_factory=list)
 
 
+class OAuthInfo(Message):
+    """An identity provider that the broker trusts.
+
+    `digests` has a hash of each setting that decides which tokens log in, so that brokers can be compared.
+    """
+
+    issuer: str
+    digests: dict[str, str] = field(default_factory=dict)
+
+
 class ReasonInfo(Message):
     """A reason why the broker needs attention: its code in the runbook, and a description."""
 
@@ -74,6 +84,7 @@ class DescribeBrokerResponse(Message):
         accelerator: Whether the optional compiled extension is in use.
         expired: Per topic, the records that were already older than `retention.ms` when they arrived.
         compiled_core: Whether the broker runs the compiled core instead of its source.
+        oauth: The broker's `[oauth]` sections.
     """
 
     broker_id: int
@@ -102,3 +113,4 @@ class DescribeBrokerResponse(Message):
     accelerator: bool = False
     expired: list[ExpiredInfo] = field(default_factory=list)
     compiled_core: bool = False
+    oauth: list[OAuthInfo] = field(default_factory=list)

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from flyq.cli.admin.cluster import broker_reasons
+from flyq.cli.doctor import oauth
 from flyq.cli.doctor.facts import collect
 from flyq.program.runtime import make_target
 from tests.support.issuer import AUDIENCE, Issuer
@@ -60,6 +61,7 @@ async def test_a_broker_starts_during_an_outage_and_is_unhealthy_until_it_has_ke
         facts = await collect(make_target(str(secure.directory / "client.toml"), None, None), metrics=True)
     assert facts.brokers[1].about.reasons == []
     assert re.search(r'^flyq_oauth_keys_age_seconds\{provider="sso"\} \d', facts.metrics[1], re.MULTILINE)
+    assert [finding.what for finding in oauth.sections(facts)] == [f"OAuth issuer {issuer.url}"]
 
 
 async def test_only_the_keys_and_rules_of_a_tokens_issuer_apply(secure: Any, issuer: Issuer) -> None:
