@@ -239,27 +239,7 @@ class BrokerCore:
         await control_plane.start()
         self._cluster_clock.start(settings.broker_id, control_plane.calls, lambda: self.image)
         self._transactions = TransactionManager(control_plane, self._clock, self._disk_reserve.make_room)
-        self._partitions = PartitionManager(
-            self._fs,
-            self._logs,
-            self._clock,
-            settings.broker_id,
-            self.cluster_id,
-            self.fail,
-            topic_defaults=self.topic_defaults,
-            flush_threads=settings.flush_threads,
-            journal_bytes=settings.journal_bytes,
-            on_sync=self._on_flush,
-            disk_reserve=self._disk_reserve,
-            housekeeping_seconds=settings.housekeeping_seconds,
-            peers=control_plane.frames,
-            on_event=lambda text, topic: self._events.add(REPLICAS, text, topic=topic),
-            propose=partial(self._propose_for_replicas, self._transactions.propose),
-            compaction=settings.compaction,
-            indexing=settings.indexing,
-            scrubbing=settings.scrubbing,
-            limits=settings.replication,
-        )
+        self._partitions = self._make_partitions(self._logs, control_plane, self._transactions)
         self._partitions.removed_replicas.call = None if control_plane.calls is None else control_plane.calls.call
         control_plane.serve(Method.COMPARE_LOG, self._partitions.removed_replicas.respond)
         report = await self._partitions.open(control_plane.machine.image)
@@ -290,6 +270,32 @@ class BrokerCore:
         count, ms = len(self._partitions.partitions), (loop.time() - started_at) * 1000
         _log.info(
             "broker %d of cluster %s serves %d partitions after %.0f ms", settings.broker_id, self.cluster_id, count, ms
+        )
+
+    def _make_partitions(
+        self, logs: LogManager, control_plane: ControlPlane, transactions: TransactionManager
+    ) -> PartitionManager:
+        settings = self._settings
+        return PartitionManager(
+            self._fs,
+            logs,
+            self._clock,
+            settings.broker_id,
+            self.cluster_id,
+            self.fail,
+            topic_defaults=self.topic_defaults,
+            flush_threads=settings.flush_threads,
+            journal_bytes=settings.journal_bytes,
+            on_sync=self._on_flush,
+            disk_reserve=self._disk_reserve,
+            housekeeping_seconds=settings.housekeeping_seconds,
+            peers=control_plane.frames,
+            on_event=lambda text, topic: self._events.add(REPLICAS, text, topic=topic),
+            propose=partial(self._propose_for_replicas, transactions.propose),
+            compaction=settings.compaction,
+            indexing=settings.indexing,
+            scrubbing=settings.scrubbing,
+            limits=settings.replication,
         )
 
     def _start_plugin_monitor(self, partitions: PartitionManager, groups: Groups) -> None:
