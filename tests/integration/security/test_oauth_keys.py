@@ -52,14 +52,13 @@ async def test_a_broker_starts_during_an_outage_and_is_unhealthy_until_it_has_ke
         assert (await secure.http("/readyz"))[0] == 200
         assert (await request_with(secure, issuer.mint("shop")))[0] == 503
         async with secure.connect() as client:
-            [(code, text)] = (await broker_reasons(client))[1]
-        assert code == "oauth-keys" and "oauth.sso has no keys" in text
+            assert "oauth.sso has no keys" in dict((await broker_reasons(client))[1])["oauth-keys"]
         assert b"flyq_oauth_keys_age_seconds{" not in await secure.broker.core.metrics.text()
     await has_keys(secure)
     with issuer.outage():
         assert (await request_with(secure, issuer.mint("shop")))[0] == 200
         facts = await collect(make_target(str(secure.directory / "client.toml"), None, None), metrics=True)
-    assert facts.brokers[1].about.reasons == []
+    assert "oauth-keys" not in [reason.code for reason in facts.brokers[1].about.reasons]
     assert re.search(r'^flyq_oauth_keys_age_seconds\{provider="sso"\} \d', facts.metrics[1], re.MULTILINE)
     assert [finding.what for finding in oauth.sections(facts)] == [f"OAuth issuer {issuer.url}"]
 

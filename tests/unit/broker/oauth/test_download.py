@@ -9,6 +9,7 @@ import gzip
 import json
 import os
 import ssl
+import threading
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
@@ -163,15 +164,15 @@ async def test_a_closed_port_is_named() -> None:
         await key_ids(f"http://{CLOSED_ADDRESS}")
 
 
-async def test_a_response_that_never_ends_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def stall(head: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n{")
-        await reader.read()
-
+async def test_a_provider_that_hangs_times_out(issuer: Issuer, monkeypatch: pytest.MonkeyPatch) -> None:
+    released = threading.Event()
+    issuer.routes[KEYS_PATH] = lambda _: Response(200, released.wait())
     monkeypatch.setattr(download_module, "TIMEOUT_SECONDS", 0.05)
-    async with serving(stall) as address:
+    try:
         with pytest.raises(NotAvailable, match="took longer than"):
-            await key_ids(f"http://{address}")
+            await key_ids(issuer.url)
+    finally:
+        released.set()
 
 
 async def test_the_certificate_is_verified_with_the_current_authority(
