@@ -94,7 +94,9 @@ class LiveStreams:
         if key not in self._shared_responses:
             self._shared_responses[key] = asyncio.ensure_future(_get(self._registry, request, path))
             asyncio.get_running_loop().call_later(RESPONSE_REUSE_SECONDS, self._shared_responses.pop, key)
-        return await asyncio.shield(self._shared_responses[key])
+        body = await asyncio.shield(self._shared_responses[key])
+        self._registry.check_session(session)  # it may have ended during the wait
+        return body
 
     def stop(self) -> None:
         for stream in self.streams:
