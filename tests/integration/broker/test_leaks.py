@@ -59,6 +59,7 @@ BOUNDED = {
     "OffsetsPartition.tombstones",
     "KafkaOffsetsReader._deleted_topic_names",
     "DeliveryLease._changes",
+    "SecurityView.revocations",
     # Caches and tables that drop entries when they are full
     "Authorizer._cache",
     "ConversionCache._entries",
