@@ -634,7 +634,10 @@ class ServerConnection(BaseServerConnection[NativeThrottle]):
         """Respond to a step of a login. A failure closes the connection, so that each guess needs a new one."""
         if not isinstance(result, Exception) or self._can_retry_renewal(result):
             self._finish(AUTHENTICATE, frame, arrived, stages, result)
-        elif self.peer.login_delay and not self._registry.is_closing:
+            return
+        if self.peer.session is None:
+            self._handle(Event.REFUSE)  # the requests behind the login must not run as anonymous ones
+        if self.peer.login_delay and not self._registry.is_closing:
             self._delay_login_failure(partial(self._finish, AUTHENTICATE, frame, arrived, stages, result))
         else:
             self._finish(AUTHENTICATE, frame, arrived, stages, result)

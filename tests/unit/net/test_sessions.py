@@ -166,3 +166,11 @@ async def test_a_backlog_does_not_keep_an_expired_token_alive(port: Port) -> Non
     port.wall_ms += RENEWAL_GRACE_MS
     port.send(WRITE)
     assert await port.responses(2) == [apis.PRODUCE.key, AuthenticationFailed]
+
+
+@pytest.mark.parametrize(("kind", "error"), [("expired", AuthenticationFailed), ("outage", BrokerBusy)])
+async def test_requests_behind_a_failed_login_do_not_run_anonymously(port: Port, kind: str, error: type) -> None:
+    port.change(enabled=False)
+    port.send(login(f"eyJ.ann.{kind}") + WRITE + ACKS0_WRITE)
+    await until(lambda: not port.registry.budget.used)
+    assert port.started == [] and port.received() == [error]
