@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import ssl
 import sys
 import tomllib
 from collections.abc import Iterable
@@ -37,7 +38,10 @@ def options(directory: Path, **credentials: str) -> dict[str, Any]:
     found = {"bootstrap": config["bootstrap_servers"]}
     if "authority" in config:
         found["ssl"] = str(directory / config["authority"])
-        found |= credentials or {"user": config["user"], "password": config["password"]}
+        found |= credentials or {name: config[name] for name in ("user", "password", "token") if name in config}
+    if "certificate" in config:
+        found["ssl"] = ssl.create_default_context(cafile=found["ssl"])
+        found["ssl"].load_cert_chain(directory / config["certificate"], directory / config["key"])
     return found
 
 
