@@ -48,12 +48,23 @@ class Clocks(NamedTuple):
     @property
     def is_confirmed(self) -> bool:
         """Whether two clocks agree with `now_ms`."""
-        return sum(abs(reading - self.now_ms) <= CLOCK_TOLERANCE_MS for reading in self._readings) >= 2
+        return sum(map(self._agrees, self._readings)) >= 2
+
+    def _agrees(self, reading_ms: int) -> bool:
+        return abs(reading_ms - self.now_ms) <= CLOCK_TOLERANCE_MS
+
+    @property
+    def _possible_ms(self) -> tuple[int, ...]:
+        """The times that may be right. A client cannot confirm a clock that was set, because it may share it."""
+        times = (self.now_ms,) if self.is_confirmed else self._readings
+        if self._agrees(self.steady_ms) or sum(map(self._agrees, self.brokers_ms)) >= 2:
+            return times
+        return (*times, self.steady_ms)
 
     @property
     def earliest_ms(self) -> int:
         """A time that has certainly come. A credential may be removed only if it has expired by this time."""
-        return self.now_ms if self.is_confirmed else min(*self._readings, self.steady_ms)
+        return min(self._possible_ms)
 
     @property
     def latest_ms(self) -> int:
@@ -61,7 +72,7 @@ class Clocks(NamedTuple):
 
         The client's clock counts even if it is wrong, because that machine may have issued certificates.
         """
-        return max(self.now_ms, self.client_ms or 0) if self.is_confirmed else max(self._readings)
+        return max(*self._possible_ms, self.client_ms or 0)
 
     def start_of_lifetime(self, *, may_end_early: bool = False) -> int:
         """Return the time from which a lifetime counts. Raises `InvalidRequest` if the clocks leave that open.

@@ -182,3 +182,21 @@ async def test_a_deletion_is_recorded_once_every_broker_can(start, caplog) -> No
     assert await brokers.user(DELETE, dry_run=True)
     assert brokers.metadata.image.feature_level < REVOCATION_LEVEL
     assert await brokers.user(DELETE) and brokers.security.view.revocations == {"ann": NOW}
+
+
+async def test_a_fast_machine_that_also_runs_the_client_removes_no_token(start) -> None:
+    brokers = start(1, 1, ERROR)
+    brokers.clocks["client"] = brokers.clocks[1]
+    brokers.metadata.do(CreateToken(OLD, "ann", bytes(32), 0, NOW + HOUR))
+    await brokers.token(CREATE, lifetime_ms=None)
+    assert brokers.security.view.tokens.keys() == {OLD, NEW}
+
+
+@pytest.mark.parametrize("is_slow_at_deletion", [False, True])
+async def test_a_slow_machine_that_also_runs_the_client_revives_nothing(start, is_slow_at_deletion) -> None:
+    brokers = start(1, 1, -ERROR if is_slow_at_deletion else 0)
+    brokers.clocks["client"] = brokers.clocks[1]
+    await brokers.user(DELETE)
+    brokers.clocks[1].step_wall(ERROR if is_slow_at_deletion else -ERROR)
+    await brokers.user(CREATE)
+    assert brokers.security.view.revocations["ann"] == NOW
