@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import re
 from collections.abc import Callable, Sequence
-from ssl import SSLCertVerificationError, SSLContext, SSLError
+from ssl import SSLCertVerificationError, SSLContext, SSLError, TLSVersion
 from typing import TypeVar
 
 import msgspec
@@ -147,8 +147,10 @@ class ClientConnection(FrameConnection):
         except ConnectionLost as error:
             reason = error.message
         except OSError as error:
-            # In TLS 1.2, a broker refuses the client's certificate during the handshake.
-            may_be_refusal = isinstance(error, ConnectionResetError) or "ALERT" in str(error)
+            # Only in TLS 1.2 does a broker refuse the client's certificate during the handshake. Otherwise, a reset
+            # means an outage: a proxy accepts connections and closes them while its broker is down.
+            is_tls_1_2 = ssl is not None and ssl.maximum_version == TLSVersion.TLSv1_2
+            may_be_refusal = (is_tls_1_2 and isinstance(error, ConnectionResetError)) or "ALERT" in str(error)
             if ssl and may_be_refusal and (refusal := await certificate_refusal(address, ssl, error)):
                 raise refusal from None
             reason, details = _describe_failure(error, ssl is not None, timeout, advice)

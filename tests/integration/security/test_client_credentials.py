@@ -78,6 +78,22 @@ async def test_an_expired_certificate_is_named_and_its_renewal_is_used(secure, v
         assert "admin" in await client.admin.describe_users()
 
 
+async def test_an_outage_behind_a_proxy_is_not_blamed_on_an_expired_certificate(secure):
+    """Brokers that request no certificate accept a client that still has an old one."""
+
+    async def close_after_hello(reader, writer):
+        await reader.read(1)
+        writer.close()
+
+    context = client_tls(secure.client_settings.authority, write_certificate(secure, -1))
+    login = {"user": "admin", "password": secure.admin_login.password}
+    async with flyq.connect(f"127.0.0.1:{secure.port}", ssl=context, **login):
+        pass
+    async with await asyncio.start_server(close_after_hello, "127.0.0.1", 0) as proxy:
+        with pytest.raises(BrokerUnreachable):
+            await flyq.connect(f"127.0.0.1:{proxy.sockets[0].getsockname()[1]}", ssl=context, **login).start()
+
+
 async def test_records_wait_through_an_outage_that_outlasts_the_session(secure):
     is_down, unreachable = False, asyncio.Event()
 
