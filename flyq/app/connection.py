@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from flyq.app.config import ClientSection, Settings, load_settings, misspelled_variables
+from flyq.app.config_values import entries
 from flyq.host.reloading import FileSecret
 from flyq.model.errors import ConfigError
 
@@ -30,6 +31,10 @@ _ARGUMENTS = {
     "token_scope": "token_scope",
 }
 """The `[client]` key for each argument."""
+
+_SECRET_KEYS = ("password", "token")
+_OWNER_KEYS = ("bootstrap_servers", "user", "token_url")
+"""The keys that say whose secret a file has, and where it may be sent."""
 
 
 def connection_settings(file: str | os.PathLike[str] | None = None) -> dict[str, Any]:
@@ -69,14 +74,14 @@ def client_section(settings: Settings, path: str | None) -> ClientSection:
         return section
     from_file: dict[str, str] = {
         key: getattr(section, key)
-        for key in ("user", "token_url", "password", "token")
+        for key in (*_OWNER_KEYS, *_SECRET_KEYS)
         if settings.origins[f"client.{key}"].startswith("file ")
     }
-    owner: dict[str, str] = {key: from_file[key] for key in ("user", "token_url") if key in from_file}
+    owner: dict[str, str] = {key: from_file[key] for key in _OWNER_KEYS if key in from_file}
     path = os.path.abspath(path)
     secrets = {
         key: FileSecret.of(text, path, partial(_read_secret, path, key, owner))
-        for key in ("password", "token")
+        for key in _SECRET_KEYS
         if (text := from_file.get(key))
     }
     return msgspec.structs.replace(section, **secrets)
@@ -86,11 +91,18 @@ def _read_secret(path: str, key: str, owner: dict[str, str]) -> str:
     """Read a secret again. `owner` has the settings that say whose secret it is. Raises `ConfigError`."""
     section = load_settings(path, {}, {}).section("client")
     for name, value in owner.items():
-        if getattr(section, name) != value:
+        if not _is_same_owner(name, value, getattr(section, name)):
             raise ConfigError(f"client.{name} has changed in {path}, which takes effect only at a restart")
     if not (secret := str(getattr(section, key))):
         raise ConfigError(f"{path} no longer has client.{key}")
     return secret
+
+
+def _is_same_owner(key: str, old: str, new: str) -> bool:
+    """Bootstrap servers that have an address in common are taken for the same cluster."""
+    if key == "bootstrap_servers":
+        return not set(entries(old, "addresses")).isdisjoint(entries(new, "addresses"))
+    return old == new
 
 
 def tls_context(section: ClientSection) -> SSLContext | None:

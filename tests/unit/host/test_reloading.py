@@ -117,3 +117,14 @@ async def test_a_password_follows_client_toml_for_the_same_user(tmp_path, monkey
     assert await secret.current() == "new"
     monkeypatch.setenv("FLYQ_CLIENT__PASSWORD", "from a variable")
     assert await reloading_secret(flyq.connection_settings(file)["password"]).current() == "from a variable"
+
+
+async def test_another_clusters_token_is_not_taken_from_client_toml(tmp_path, warnings):
+    file = tmp_path / "client.toml"
+    file.write_text('[client]\nbootstrap_servers = "test-1,test-2"\ntoken = "old"\n')
+    secret = reloading_secret(flyq.connection_settings(file)["token"])
+    file.write_text('[client]\nbootstrap_servers = "production"\ntoken = "foreign"\n')
+    assert await secret.current() == "old"
+    assert "client.bootstrap_servers has changed" in warnings[-1]
+    file.write_text('[client]\nbootstrap_servers = "test-3, test-2"\ntoken = "new"\n')
+    assert await secret.current() == "new"
