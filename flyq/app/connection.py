@@ -11,7 +11,7 @@ import msgspec
 
 from flyq.app.config import ClientSection, Settings, load_settings, misspelled_variables
 from flyq.app.config_values import entries
-from flyq.host.reloading import FileSecret
+from flyq.host.reloading import FileSecret, plain_secret
 from flyq.model.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -61,7 +61,8 @@ def connection_settings(file: str | os.PathLike[str] | None = None) -> dict[str,
     arguments: dict[str, Any] = {"bootstrap": section.bootstrap_servers}
     for argument, key in _ARGUMENTS.items():
         if settings.origins[f"client.{key}"] != "default":
-            arguments[argument] = getattr(section, key)
+            value = getattr(section, key)
+            arguments[argument] = plain_secret(value) if isinstance(value, FileSecret) else value
     if (context := tls_context(section)) is not None:
         arguments["ssl"] = context
     return arguments

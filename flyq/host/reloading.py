@@ -106,8 +106,21 @@ class FileSecret(str):
         return secret
 
 
+_PLAIN_SECRETS: dict[tuple[str, str], tuple[str, FileSecret]] = {}
+"""The results of `plain_secret` with their originals, by path and text."""
+
+
+def plain_secret(secret: FileSecret) -> str:
+    """Return an exact `str`, which YAML and other serializers require. `reloading_secret` knows it by its identity."""
+    key = secret.path, str(secret)
+    text, _ = _PLAIN_SECRETS.get(key, (key[1], secret))
+    _PLAIN_SECRETS[key] = text, secret
+    return text
+
+
 def reloading_secret(secret: str) -> Reloading[str]:
-    """Follow the file of a `FileSecret`. Any other string is constant."""
+    """Follow the file of a `FileSecret`, or of a result of `plain_secret`. Any other string is constant."""
+    secret = next((original for text, original in list(_PLAIN_SECRETS.values()) if text is secret), secret)
     if isinstance(secret, FileSecret):
         return Reloading((secret.path,), secret.load, Loaded(str(secret)))
     return Reloading.constant(secret)

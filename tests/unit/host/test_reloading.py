@@ -9,6 +9,8 @@ from datetime import UTC, datetime
 import pytest
 
 import flyq
+from flyq.app.config import load_settings
+from flyq.app.connection import client_section
 from flyq.client.credentials.tokens import token_in_file
 from flyq.errors import ConfigError
 from flyq.host import reloading
@@ -103,7 +105,8 @@ async def test_a_tls_context_is_rebuilt_only_for_a_complete_new_pair(tmp_path):
 async def test_a_password_follows_client_toml_for_the_same_user(tmp_path, monkeypatch, warnings):
     file = tmp_path / "client.toml"
     file.write_text('[client]\nuser = "shop"\npassword = "old"\n')
-    password = pickle.loads(pickle.dumps(flyq.connection_settings(file)["password"]))  # noqa: S301 - as a worker's children do
+    section = client_section(load_settings(str(file), {}, {}), str(file))
+    password = pickle.loads(pickle.dumps(section.password))  # noqa: S301 - as a worker's children do
     secret = reloading_secret(password)
     for text in (
         '[client]\nuser = "shop"\n',
@@ -117,6 +120,15 @@ async def test_a_password_follows_client_toml_for_the_same_user(tmp_path, monkey
     assert await secret.current() == "new"
     monkeypatch.setenv("FLYQ_CLIENT__PASSWORD", "from a variable")
     assert await reloading_secret(flyq.connection_settings(file)["password"]).current() == "from a variable"
+
+
+async def test_connection_settings_returns_an_exact_string_that_follows_its_file(tmp_path):
+    file = tmp_path / "client.toml"
+    file.write_text('[client]\ntoken = "old"\n')
+    first, second = (flyq.connection_settings(file)["token"] for _ in range(2))
+    assert type(first) is str  # `yaml.safe_dump` refuses a subclass
+    file.write_text('[client]\ntoken = "new"\n')
+    assert [await reloading_secret(text).current() for text in (first, second, "old")] == ["new", "new", "old"]
 
 
 async def test_another_clusters_token_is_not_taken_from_client_toml(tmp_path, warnings):
