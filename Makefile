@@ -13,6 +13,7 @@
 #   make release          build and check the sdist, wheels, chart and image     PYTHONS="python3.12 ..." ARGS=--help
 #   make kafka-compat     compare with Kafka; needs a JDK, Maven, Go and Node.js ARGS=--help
 #   make kafka-environments  compare KAFKA_* listeners with Kafka; needs root, a JDK and Maven
+#   make test-oauth       log in through real Keycloak, Kubernetes and oauth2-proxy  ARGS=--help
 #   make sim              run the deterministic simulations                      SEEDS=200 SEED= STEPS=1500
 #   make sim-mutants      disable one rule at a time; a simulation must detect it
 #   make planted          apply deliberate bugs; a simulation must find each     MINUTES=10 SEED=
@@ -28,8 +29,8 @@
 #   make failover         measure failover time                                  RUNS=200
 #   make soak             check for leaks and lost records under sustained load  MINUTES=60
 #   make clean            remove .venv, caches, the manual and other build output
-# With COMPILED=1, sim, fuzz, chaos, powercut, corrupt, kafka-compat, bench-transactions, bench-aged, failover and soak
-# run on the compiled wheel. It takes minutes to build, and is reused until the source changes.
+# With COMPILED=1, sim, fuzz, chaos, powercut, corrupt, kafka-compat, test-oauth, bench-transactions, bench-aged,
+# failover and soak run on the compiled wheel. It takes minutes to build, and is reused until the source changes.
 
 SHELL := /bin/sh
 VENV := .venv
@@ -66,7 +67,7 @@ FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 pyt
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
 .PHONY: demo test test-slow test-pure lint docs release kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions bench-aged failover soak clean
-.PHONY: test-compiled compiled-wheel test-newest newest-wheel test-debian test-before-release test-released kafka-environments install-accelerator install-packages
+.PHONY: test-compiled compiled-wheel test-newest newest-wheel test-debian test-before-release test-released test-oauth kafka-environments install-accelerator install-packages
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
@@ -112,6 +113,9 @@ test-before-release: $(VENV)/.installed-fuzz
 
 test-released: $(VENV)/.installed-test
 	$(PY) -m tests.released --release "$(RELEASE)" $(ARGS)
+
+test-oauth: $(VENV)/.installed-test
+	$(RUN) -m tests.identity_providers $(ARGS)
 
 lint: $(VENV)/.installed-test
 	$(PY) -m pytest $(LINT) $(ARGS)

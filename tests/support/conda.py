@@ -21,6 +21,7 @@ PACKAGES = {
     "kube-scheduler": "kubernetes-server=1.34.3",
     "kubectl": "kubernetes-client=1.34.3",
     "mysqld": "mysql-server=9.6.0",
+    "oauth2-proxy": "oauth2-proxy=7.15.1",
     "postgres": "postgresql=18.6",
     "python": "python=3.15.1",
     "weed": "seaweedfs=4.18",
