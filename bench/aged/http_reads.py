@@ -43,6 +43,7 @@ CASES = {
     "/v1/live": ["/v1/live?path=/v1/cluster"],
     "/v1/partitions": ["/v1/partitions", "/v1/partitions?segments=1"],
     "/v1/partitions/health": ["/v1/partitions/health?leaders=1", "/v1/partitions/health?unhealthy=1"],
+    "/v1/session": ["/v1/session"],
     "/v1/topics": ["/v1/topics"],
     "/v1/topics/{name}": [_LONG],
     "/v1/topics/{name}/groups": ["/v1/topics/topic-0/groups"],

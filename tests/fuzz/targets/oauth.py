@@ -1,4 +1,4 @@
-"""SASL OAUTHBEARER messages, OAuth tokens, key sets and rules for claims."""
+"""SASL OAUTHBEARER messages, OAuth tokens, key sets, rules for claims and token responses."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import json
 
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
-from flyq.model.errors import AuthenticationFailed
+from flyq.client.credentials.token_endpoint import parse_response
+from flyq.model.errors import AuthenticationFailed, BrokerUnreachable
 from flyq.model.security import check_user_name
 from flyq.security.authn.oauth import Provider, check_claims, select_provider
 from flyq.security.authn.oauthbearer import parse_client_response
@@ -66,6 +67,15 @@ def _key_set(data: bytes) -> None:
     is_signed_by(parse_token(_TOKEN), parse_key_set(data))
 
 
+def _token_response(data: bytes) -> None:
+    token, seconds = parse_response("https://sso.example/token", 200, data, "secret")
+    assert token.isprintable() and seconds > 0
+
+
+_RESPONSES = [
+    json.dumps({"access_token": _TOKEN, "expires_in": 60}).encode(),
+    json.dumps({"access_token": _TOKEN}).encode(),
+]
 _REFUSED = (AuthenticationFailed,)
 _MESSAGES = [b"n,,\x01auth=Bearer a.b-c_d\x01\x01", b"y,a=an=2Cn,\x01host=h\x01auth=bearer  a==\x01x=\x01\x01"]
 
@@ -75,5 +85,6 @@ TARGETS = (
     Target("oauth-header", _header, _HEADERS, _REFUSED, tree=JSON),
     Target("oauth-claims", _claims, [json.dumps(_CLAIMS | {"groups": ["a"]}).encode()], _REFUSED, tree=JSON),
     Target("oauth-keys", _key_set, [_KEY_SET_JSON], (ValueError, AuthenticationFailed), tree=JSON),
+    Target("oauth-response", _token_response, _RESPONSES, (AuthenticationFailed, BrokerUnreachable), tree=JSON),
     Target("claim-rule", text(parse_claim_rule), [rule.encode() for rule in _RULES]),
 )
