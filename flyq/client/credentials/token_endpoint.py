@@ -176,7 +176,7 @@ def _lifetime(fields: dict[str, Any], token: str) -> float:
         return seconds
     claims: dict[str, Any] = {}
     with suppress(IndexError, ValueError):
-        claims = _json_object(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
+        claims = _json_object(base64.b64decode(token.split(".")[1].replace("-", "+").replace("_", "/") + "=="))
     issued, expires = _positive(claims.get("iat")), _positive(claims.get("exp"))
     return expires - issued if 0 < issued < expires else _DEFAULT_LIFETIME_SECONDS
 

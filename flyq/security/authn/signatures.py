@@ -171,6 +171,7 @@ def _parse_key(entry: Any) -> Key:
     algorithms = tuple(name for name in supported if jwk.alg in (None, name))
     if not algorithms:
         raise ValueError("the key's type or algorithm is not supported")
+    entry = entry | {name: _url_safe(entry[name]) for name in ("n", "e", "x", "y") if isinstance(entry.get(name), str)}
     try:
         if size := _COORDINATE_BYTES.get(algorithms[0]):
             entry = entry | {name: _resized(entry.get(name), size) for name in ("x", "y")}
@@ -183,6 +184,11 @@ def _parse_key(entry: Any) -> Key:
         if public.public_numbers().e.bit_length() > MAX_RSA_EXPONENT_BITS:
             raise ValueError("the RSA key's exponent is too large")
     return Key(jwk.kid, algorithms, public)
+
+
+def _url_safe(number: str) -> str:
+    """Some providers use standard base64. Python 3.15 warns that it will discard those two characters."""
+    return number.replace("+", "-").replace("/", "_")
 
 
 def _resized(coordinate: str, size: int) -> str:

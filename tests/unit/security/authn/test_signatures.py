@@ -9,7 +9,7 @@ import json
 from typing import Any
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec, ed448
+from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -83,6 +83,13 @@ def test_numbers_may_have_too_few_or_too_many_leading_zeros() -> None:
     assert verify(
         key.sign(CLAIMS), key.jwk(n=encode_segment(key.private.public_key().public_numbers().n.to_bytes(257)) + "=")
     )
+
+
+def test_numbers_may_be_in_standard_base64() -> None:
+    key = SigningKey("EdDSA", ed25519.Ed25519PrivateKey.from_private_bytes(bytes([2]) * 32))
+    standard = key.jwk()["x"].replace("-", "+").replace("_", "/")
+    assert "/" in standard
+    assert verify(key.sign(CLAIMS), key.jwk(x=standard))
 
 
 def test_changed_claims_are_refused() -> None:
