@@ -51,6 +51,8 @@ RESTART_AGE = "cluster:flyq_restart_age_seconds:min"
 ONLY_IN_TROUBLE = ("flyq_health_problems", "flyq_partition_problem")
 """Series that are there while something is wrong: the first once there is no majority, the second without a broker."""
 ONLY_AFTER_A_BACKUP = "flyq_last_backup_timestamp_seconds"
+ONLY_WITH_OAUTH = "flyq_oauth_keys_age_seconds"
+"""This cluster has no provider. `tests/integration/security/test_oauth_keys.py` checks the series."""
 AT_WORK = ("RequestErrors", "PartitionErrors", "GroupWithoutMembers", "DeadLetters")
 """Alerts whose condition `work` and `prepare` make true."""
 WITH_BROKERS = {
@@ -271,7 +273,8 @@ async def check_series(server: Prometheus, cluster: ProcessCluster, exporter_por
     try:
         wanted = [expression.replace("@", f"127.0.0.1:{exporter_port}") for expression in OF_KAFKA]
         wanted += [CONDITIONS[name] for name in AT_WORK]
-        await server.until(cluster, [*wanted, *split(QUERIES, [*ONLY_IN_TROUBLE, ONLY_AFTER_A_BACKUP])[1]])
+        absent = [*ONLY_IN_TROUBLE, ONLY_AFTER_A_BACKUP, ONLY_WITH_OAUTH]
+        await server.until(cluster, [*wanted, *split(QUERIES, absent)[1]])
     finally:
         working.cancel()
         await asyncio.gather(working, return_exceptions=True)

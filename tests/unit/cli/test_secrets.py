@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
 from typing import Any, NoReturn
+from unittest.mock import patch
 
 import click
 import pytest
@@ -65,7 +66,8 @@ def output(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Captu
 
     loggers = [logging.root, logging.getLogger("flyq"), logging.getLogger("flyq.client")]
     before = [(list(logger.handlers), logger.level, logger.propagate) for logger in loggers]
-    yield command
+    with patch.dict(os.environ):  # `flyq kubernetes` sets variables
+        yield command
     for logger, (handlers, level, propagate) in zip(loggers, before, strict=True):
         logger.handlers[:], logger.propagate = handlers, propagate
         logger.setLevel(level)
