@@ -31,7 +31,6 @@ ROWS = {f"{port}/{records}": (port, records) for port in PRODUCERS for records i
 """The port, and the records per request."""
 HEADER = ("row", "SCRAM records/s", "OAuth records/s", "OAuth / SCRAM", "interval", "tokens per run", f">= {TARGET}")
 SLICE_SECONDS = 0.04
-TOKEN_SECONDS = 2
 _SKEW_MS = 200
 _USER, _PASSWORD = "bench", secrets.token_hex(16)
 _TOPIC = "bench"
@@ -152,6 +151,7 @@ def parse_arguments(argv: Sequence[str]) -> argparse.Namespace:
     add("--rows", nargs="+", choices=ROWS, default=list(ROWS), metavar="ROW", help=f"[{' '.join(ROWS)}]")
     add("--runs", type=positive(int), default=13, help=f"runs per row; a verdict needs {MIN_RUNS}  [13]")
     add("--seconds", type=positive(float), default=2.6, help="duration of a run, for both producers together  [2.6]")
+    add("--token-seconds", type=positive(int), default=300, help="the lifetime of a token  [300]")
     add("--directory", type=Path, help="data directory  [temporary]")
     return parser.parse_args(argv)
 
@@ -161,7 +161,7 @@ def main(argv: Sequence[str]) -> int:
     args = parse_arguments(argv)
     with (
         tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=args.directory) as directory,
-        Issuer({_USER: _PASSWORD}, lifetime=TOKEN_SECONDS) as issuer,
+        Issuer({_USER: _PASSWORD}, lifetime=args.token_seconds) as issuer,
     ):
         table = asyncio.run(_measure_all(Path(directory), issuer, args))
     print(text_table(HEADER, table, right_aligned={1, 2, 3, 5}))

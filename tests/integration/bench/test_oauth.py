@@ -9,8 +9,7 @@ from bench.oauth import runner
 pytestmark = [pytest.mark.slow, pytest.mark.before_release]
 
 
-def test_every_row_has_a_ratio(tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr(runner, "TOKEN_SECONDS", 600)  # on a busy machine, a shorter one can expire before the login
+def test_every_row_has_a_ratio(tmp_path, capsys):
     assert runner.main(["--runs", "1", "--seconds", "0.1", "--directory", str(tmp_path)]) == 0
     rows = [line.split() for line in capsys.readouterr().out.splitlines()[2:]]
     assert [row[0] for row in rows] == list(runner.ROWS)
