@@ -32,7 +32,7 @@ _ERROR_MS = 1_000
 
 
 class _Sample(NamedTuple):
-    """Another broker's wall clock, as an offset from this broker's monotonic clock, which nobody sets."""
+    """Another broker's wall clock, as an offset from this broker's monotonic clock, which is never set."""
 
     offset_ms: float
     taken_at: float
