@@ -114,20 +114,20 @@ def _compare(
         deleted += [TopicAndPartition(old, partition) for partition in old_partitions[len(new_partitions) :]]
 
 
-def merge_deltas(deltas: Iterable[Delta], max_created: int) -> list[Delta]:
-    """Merge consecutive deltas that delete no partitions.
+def merge_deltas(deltas: Iterable[Delta], max_partitions: int) -> list[Delta]:
+    """Merge consecutive deltas, for a caller that deletes first and creates only the partitions that still exist.
 
-    A merged delta is not extended once it creates at least `max_created` partitions.
+    A delta is not extended once it creates and deletes `max_partitions` partitions, nor by one that deletes as many.
     """
     merged: list[Delta] = []
     for delta in deltas:
         last = merged[-1] if merged else None
-        if last is None or last.deleted or delta.deleted or len(last.created) >= max_created:
+        if last is None or max(len(last.created) + len(last.deleted), len(delta.deleted)) >= max_partitions:
             merged.append(delta)
         else:
             merged[-1] = Delta(
                 last.created + delta.created,
-                (),
+                last.deleted + delta.deleted,
                 last.changed + delta.changed,
                 last.reconfigured + delta.reconfigured,
                 tuple(sorted({*last.brokers, *delta.brokers})),

@@ -243,7 +243,9 @@ class Log(ReplicaLog):
             fs.sync_dir(directory.rpartition("/")[0] or ".")
         except OSError as error:
             raise storage_error(error, f"creating {directory}") from error
-        return cls.open(fs, directory, identity, config, clock, recovery=RecoveryPoint(), cache=cache)
+        return cls.open(
+            fs, directory, identity, config, clock, recovery=RecoveryPoint(), cache=cache, directory_synced=True
+        )
 
     @classmethod
     def open(

@@ -532,3 +532,22 @@ async def test_replicas_start_in_slices_between_which_their_topic_may_be_deleted
         assert set(manager.driver.engine.replicas) == set(manager.context.logs.logs) == expected
     async with cluster.running() as manager:
         assert {partition.id for partition in manager.partitions} == expected and not cluster.fatal
+
+
+async def test_queued_topic_changes_share_their_flushes(tmp_path: Path, monkeypatch) -> None:
+    cluster, flushed = Cluster(tmp_path), []
+    async with cluster.running() as manager:
+        old = [cluster.create(name, 1) for name in "abc"]
+        await manager.wait_applied(30)
+        sync_dir = OsFileSystem.sync_dir
+        monkeypatch.setattr(OsFileSystem, "sync_dir", lambda fs, path: (flushed.append(path), sync_dir(fs, path)))
+        cluster.apply(DeleteTopic(cluster.create("a-short-lived", 1)))
+        for name, topic_id in zip("abc", old, strict=True):
+            cluster.apply(DeleteTopic(topic_id))
+            new = cluster.create(name, 1)
+        await manager.wait_until_serving([PartitionId(new, 0)], 30)
+        # Two for all deletions, one for the new manifest, and two for each new directory.
+        assert flushed.count(str(tmp_path)) == 9
+        assert sorted(partition.log.identity.topic for partition in manager.partitions) == ["a", "b", "c"]
+    assert sorted(path.name for path in tmp_path.iterdir() if path.is_dir()) == ["a-0", "b-0", "c-0"]
+    assert not cluster.fatal

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import operator
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -32,14 +34,29 @@ def folded(found: list[Delta]) -> list[tuple[str, str]]:
     ]
 
 
+def deletions_before_each_creation(changes: list[tuple[str, str]]) -> list[int]:
+    return [
+        [what for what, _ in changes[:index]].count("go") for index, (what, _) in enumerate(changes) if what == "come"
+    ]
+
+
 @pytest.mark.slow
 @settings(deadline=None, max_examples=200)
 @given(st.lists(deltas, max_size=12), st.integers(1, 6))
-def test_joined_deltas_do_the_same_in_the_same_order(found: list[Delta], most: int) -> None:
+def test_merging_only_moves_deletions_forward(found: list[Delta], most: int) -> None:
     together = merge_deltas(found, most)
-    assert folded(together) == folded(found)
-    assert len(together) <= len(found)
-    assert all(len(delta.created) < most + 3 for delta in together)
+    before, after = folded(found), folded(together)
+    for kind in ("go", "come"):
+        assert [each for each in after if each[0] == kind] == [each for each in before if each[0] == kind]
+    assert all(map(operator.le, deletions_before_each_creation(before), deletions_before_each_creation(after)))
+    assert all(len(delta.created) + len(delta.deleted) < most + 4 for delta in together)
+
+
+def test_small_deletions_are_merged_and_a_large_one_delays_no_earlier_creation() -> None:
+    create, delete = Delta((placed(0),), (), (), (), ()), Delta((), (placed(1),), (), (), ())
+    large = Delta((), tuple(map(placed, range(2, 66))), (), (), ())
+    merged = merge_deltas([delete, create, delete, create, large, create], 64)
+    assert [(len(delta.deleted), len(delta.created)) for delta in merged] == [(2, 2), (64, 0), (0, 1)]
 
 
 def test_many_topics_are_one_piece_of_work() -> None:
