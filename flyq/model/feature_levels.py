@@ -59,6 +59,8 @@ REVOCATION_LEVEL = 11
 """The times at which users were deleted."""
 CLOCK_COMPARISON_LEVEL = 11
 """Asking for a broker's clock. That broker must support this level, but it need not be enabled."""
+EMPTY_POLICY_LEVEL = 11
+"""An empty `cleanup.policy`, with which a topic deletes nothing."""
 
 ROLLBACK_LEVEL = 5
 """The highest level of any release that lacks `BACKUP_LEVEL`. A cluster above it cannot roll back to such a release."""
