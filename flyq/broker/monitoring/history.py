@@ -6,11 +6,11 @@ import asyncio
 import contextlib
 from array import array
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 
 from flyq.broker.monitoring.dead_letters import DeadLetterMonitor
-from flyq.broker.monitoring.lag import TREND_PAUSE_SECONDS, GroupLag, GroupPartition
+from flyq.broker.monitoring.lag import TREND_PAUSE_SECONDS, GroupLag, GroupPartition, Lag
 from flyq.broker.monitoring.recent_events import RecentEvents
 from flyq.broker.monitoring.recent_metrics import read_totals, sample
 from flyq.host.pacing import Paced
@@ -75,9 +75,12 @@ class History:
             response.samples = [sample_info for sample_info in self._samples if sample_info.at_ms >= message.since_ms]
         if message.events:
             response.events = self._events.since(message.since_ms)
-        if message.groups:
+        if message.groups and message.only_groups:
+            rows, response.offsets_left_out = await self._lag.measure_groups(set(message.only_groups))
+            response.groups = await self.group_trends(rows)
+        elif message.groups:
             await self._lag.refresh()
-            response.groups = await self.group_trends(set(message.only_groups))
+            response.groups = await self.group_trends(self._lag.rows)
             response.offsets_left_out = self._lag.left_out
         if message.dead_letters and self._dead_letters is not None:
             await self._dead_letters.refresh()
@@ -114,10 +117,10 @@ class History:
             trend.append(records)
         self._trends = trends
 
-    async def group_trends(self, only: Set[bytes] = frozenset()) -> list[GroupTrend]:
-        """Return the lag and trend of all groups, or those in `only`, in the partitions that this broker leads."""
+    async def group_trends(self, rows: Sequence[Lag]) -> list[GroupTrend]:
+        """Return the lag and trend of each group in `rows`, summed over its partitions there."""
         totals: dict[bytes, GroupTrend] = {}
-        async for row in Paced([row for row in self._lag.rows if not only or row.group in only]):
+        async for row in Paced(rows):
             total = totals.setdefault(row.group, GroupTrend(row.group))
             total.partitions += 1
             total.lag += row.records

@@ -235,8 +235,10 @@ async def test_history_is_stored_and_served(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 async def test_a_request_may_select_groups() -> None:
-    lag: Any = SimpleNamespace(rows=[Lag(group, "t", 0, 1, None) for group in (b"a", b"b", b"c")], left_out=0)
-    lag.refresh = lambda: asyncio.sleep(0)
+    async def measure_groups(only):
+        return [Lag(group, "t", 0, 1, None) for group in (b"a", b"b", b"c") if group in only], 0
+
+    lag: Any = SimpleNamespace(measure_groups=measure_groups)
     history = History(1, Metrics(), RecentEvents(lambda: 0), lag, lambda: 0)
     message = DescribeHistoryRequest(groups=True, only_groups=[b"c", b"a", b"unknown"])
     response: Any = (await history.describe(request(apis.DESCRIBE_HISTORY, message))).message
@@ -249,9 +251,9 @@ async def test_lag_history_covers_partitions_taken_over_from_another_leader() ->
     history = History(1, Metrics(), RecentEvents(lambda: 0), lag, lambda: 0)
     for records in (10, 20, 30):
         await history.record_lags({(b"g", "t", 0): records, (b"g", "t", 1): 100 + records})
-    assert await history.group_trends() == [GroupTrend(b"g", 1, 30, trend=[10, 20, 30])]
+    assert await history.group_trends(lag.rows) == [GroupTrend(b"g", 1, 30, trend=[10, 20, 30])]
     lag.rows.append(Lag(b"g", "t", 1, 130, 1.5))  # its leader is gone
-    assert await history.group_trends() == [GroupTrend(b"g", 2, 160, 1500, trend=[120, 140, 160])]
+    assert await history.group_trends(lag.rows) == [GroupTrend(b"g", 2, 160, 1500, trend=[120, 140, 160])]
 
 
 async def test_trends_are_bounded_in_length_and_number(monkeypatch: pytest.MonkeyPatch) -> None:

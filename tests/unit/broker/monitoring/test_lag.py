@@ -67,6 +67,19 @@ async def test_records_and_seconds(world: Any, lag: GroupLag, make_partition: An
     ]  # fmt: skip
 
 
+async def test_selected_groups_are_measured_alone_unless_requests_overlap(
+    world: Any, lag: GroupLag, make_partition: Any
+) -> None:
+    world.add_topic("orders", 1, 1)
+    records(make_partition(1, 0), NOW - 9_000, NOW - 4_000)
+    committed(world, a={(1, 0): 0}, b={(1, 0): 1})
+    expected = [Lag(b"b", "orders", 0, 1, 4.0)], 0
+    assert await lag.measure_groups({b"b", b"unknown"}) == expected
+    assert lag.rows == []
+    assert await asyncio.gather(*(lag.measure_groups({b"b"}) for _ in range(3))) == [expected] * 3
+    assert len(lag.rows) == 2
+
+
 async def test_partitions_led_elsewhere_are_skipped(world: Any, lag: GroupLag, make_partition: Any) -> None:
     world.add_topic("orders", 1, 1)
     records(make_partition(1, 0), NOW)
