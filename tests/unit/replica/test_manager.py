@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -549,5 +550,5 @@ async def test_queued_topic_changes_share_their_flushes(tmp_path: Path, monkeypa
         # Two for all deletions, one for the new manifest, and two for each new directory.
         assert flushed.count(str(tmp_path)) == 9
         assert sorted(partition.log.identity.topic for partition in manager.partitions) == ["a", "b", "c"]
-    assert sorted(path.name for path in tmp_path.iterdir() if path.is_dir()) == ["a-0", "b-0", "c-0"]
+    assert sorted(entry.name for entry in os.scandir(tmp_path) if entry.is_dir()) == ["a-0", "b-0", "c-0"]
     assert not cluster.fatal
