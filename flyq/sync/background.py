@@ -88,8 +88,8 @@ def _warn_in_uwsgi_master() -> None:
     """By default, uWSGI copies the GIL as it is. A child hangs if another thread held or awaited it during the fork."""
     uwsgi: Any = sys.modules.get("uwsgi")
     if hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == uwsgi.mule_id() == 0 and _UWSGI_HOOKS not in uwsgi.opt:
-        message = "a client connected before uWSGI forked its workers, which can make them hang; set %s or lazy-apps"
-        log.warning(message, _UWSGI_HOOKS)
+        message = "a client connected before uWSGI forked its workers, which can make them hang or crash"
+        log.warning("%s; set %s or lazy-apps", message, _UWSGI_HOOKS)
 
 
 class _ExitHandler:

@@ -136,6 +136,13 @@ client._connection.background.call_soon(lambda: (paused.set(), resume.wait()))
 paused.wait()
 producer.send(topic, b"pending")
 
+def fork_without_hooks():
+    # Python 3.13 keeps the waiters for locks on their threads' stacks, and can crash once a child reuses those stacks.
+    pid = libc.fork()
+    if not pid and sys.version_info >= (3, 13):
+        ctypes.pythonapi._PyParkingLot_AfterFork()
+    return pid
+
 def send_in_the_same_millisecond():
     for _ in range(10):
         if producer._handoff is not None:
@@ -152,7 +159,7 @@ for work in (
     lambda: client.admin.describe_topics([topic]),
     refused, producer.flush, producer.close, consumer.close, client.close, sys.modules["atexit"]._run_exitfuncs,
 ):
-    assert exit_code(start(work, libc.fork)) == 0, work
+    assert exit_code(start(work, fork_without_hooks)) == 0, work
 resume.set()
 """
     succeeds(program, text, topic)
