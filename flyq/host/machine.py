@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import socket
 
+from flyq.host.process import mounts
+
 
 def canonical_host_name() -> str:
     """Return this machine's fully qualified name. May block on DNS."""
@@ -12,7 +14,12 @@ def canonical_host_name() -> str:
 
 
 def is_mount(path: str) -> bool:
-    """Return whether `path` is on another file system than its parent, as a container's volume is."""
+    """Return whether a directory is mounted at `path`, as a container's volume is."""
+    return has_own_device(path) or (os.path.isdir(path) and path in mounts())
+
+
+def has_own_device(path: str) -> bool:
+    """Return whether `path` is on another file system than its parent. A bind mount may be on the same one."""
     return os.path.ismount(path)
 
 

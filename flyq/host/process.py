@@ -99,24 +99,28 @@ def _unix_time(ticks: int) -> float:
     return round(time.time() - since_boot + ticks / os.sysconf("SC_CLK_TCK"), 2)
 
 
-def filesystem_of(path: str) -> str:
-    """Return the type of the file system that contains `path`, such as `ext4`, or an empty string if unknown."""
-    real, found, longest = os.path.realpath(path), "", -1
+def mounts() -> dict[str, str]:
+    """Return the type of the file system at each mount point, or nothing if they are unknown."""
     try:
         with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
             lines = file.readlines()
     except OSError:
-        return ""
+        return {}
+    found = {}
     for line in lines:
         before, separator, after = line.partition(" - ")
         fields = before.split()
-        if not separator or len(fields) < 5 or not after.split():
-            continue
-        mount = fields[4].replace("\\040", " ")
-        inside = mount == "/" or real == mount or real.startswith(mount + "/")
-        if inside and len(mount) >= longest:  # a later mount at the same path hides the earlier one
-            found, longest = after.split()[0], len(mount)
+        if separator and len(fields) >= 5 and after.split():
+            # A later mount at the same path hides the earlier one.
+            found[fields[4].replace("\\040", " ")] = after.split()[0]
     return found
+
+
+def filesystem_of(path: str) -> str:
+    """Return the type of the file system that contains `path`, such as `ext4`, or an empty string if unknown."""
+    real, types = os.path.realpath(path), mounts()
+    containing = [mount for mount in types if mount in ("/", real) or real.startswith(mount + "/")]
+    return types[max(containing, key=len)] if containing else ""
 
 
 def python_version() -> str:

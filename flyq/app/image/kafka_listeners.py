@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import ipaddress
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from flyq.app.config import KAFKA_PORT
@@ -11,6 +12,11 @@ from flyq.app.config_listeners import ANY_ADDRESS, MAX_PORTS
 from flyq.app.image.kafka_variables import KafkaVariables, Variable
 from flyq.model.errors import ConfigError
 
+LOOPBACK = "127.0.0.1"
+
+_LOOPBACK_NAME = re.compile(r"((.+\.)?localhost|localhost\.localdomain|127(\.[0-9]+){1,3})\.?")
+"""The names of 127.0.0.1, and the short or padded forms of a loopback address that Java accepts."""
+_IPV6_LOOPBACK_NAMES = ("ip6-localhost", "ip6-loopback", "localhost6")
 _PLAINTEXT = "PLAINTEXT"
 _SECURED = ("SSL", "SASL_PLAINTEXT", "SASL_SSL")
 _LISTENER = re.compile(r"([\w.-]+)://(\[[0-9A-Fa-f:.]+\]|[\w.-]*):([0-9]{1,5})", re.ASCII)
@@ -26,9 +32,13 @@ class _Entry(NamedTuple):
 
 
 class DeclaredListener(NamedTuple):
-    """A listener, with the names of the variables that gave its port and its advertised address."""
+    """A listener, with the names of the variables that gave its port and its advertised address.
+
+    `host` is the loopback address to bind, or empty for all IPv4 and IPv6 interfaces.
+    """
 
     name: str
+    host: str
     port: int
     advertised_host: str
     advertised_port: int
@@ -68,10 +78,10 @@ def declared_listeners(
                 f"clients cannot connect to {entry.host}; advertise the service's name to other containers, and "
                 "localhost to the host"
             )
-        host = host_name() if entry.host in ANY_ADDRESS else entry.host
-        port = ports.get(entry.name, entry)
+        address = host_name() if entry.host in ANY_ADDRESS else entry.host, entry.port
+        port, host = ports.get(entry.name, entry), _bind_host(entry.name, ports, warnings)
         listeners.append(
-            DeclaredListener(entry.name, port.port, host, entry.port, port.variable.name, entry.variable.name)
+            DeclaredListener(entry.name, host, port.port, *address, port.variable.name, entry.variable.name)
         )
     if not listeners and (entries := advertised or bound):
         raise entries[0].variable.error("there are only controller listeners; advertise a listener for clients")
@@ -81,7 +91,50 @@ def declared_listeners(
         if all(name != listener.name for listener in listeners)
     ]
     _check_ports(listeners)
+    if not bound and (consent or variables.has_bitnami_prefix):
+        return _with_bitnami_port(listeners, warnings)
     return listeners
+
+
+def _bind_host(name: str, bound: Mapping[str, _Entry], warnings: list[str]) -> str:
+    """Return the loopback address that a listener is restricted to, or an empty string for all interfaces."""
+    if (entry := bound.get(name)) is None:
+        # Kafka refuses an advertised listener that is not bound, so a misspelled name must not lift a restriction.
+        return next(filter(None, (_loopback_address(other.host) for other in bound.values())), "")
+    loopback, address = _loopback_address(entry.host), _ip_address(entry.host)
+    if not loopback and address is not None and not address.is_unspecified:
+        warnings.append(
+            f"the listener {name} of {entry.variable.name} binds all interfaces, not only {address}; to restrict "
+            "it, set FLYQ_LISTEN__HOST"
+        )
+    return loopback
+
+
+def _loopback_address(host: str) -> str:
+    if (address := _ip_address(host)) is not None:
+        return str(address) if address.is_loopback else ""
+    if host.lower() in _IPV6_LOOPBACK_NAMES:
+        return "::1"
+    return LOOPBACK if _LOOPBACK_NAME.fullmatch(host.lower()) else ""
+
+
+def _ip_address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    try:
+        address = ipaddress.ip_address(host.strip("[]"))
+    except ValueError:
+        return None
+    return (address.ipv4_mapped or address) if isinstance(address, ipaddress.IPv6Address) else address
+
+
+def _with_bitnami_port(listeners: list[DeclaredListener], warnings: list[str]) -> list[DeclaredListener]:
+    """Bind PLAINTEXT to 9092, as Bitnami's image does by default, and also to the advertised port, as 0.6.0 did."""
+    plaintext = next((listener for listener in listeners if listener.name == _PLAINTEXT), None)
+    if plaintext is None or any(listener.port == KAFKA_PORT for listener in listeners):
+        return listeners
+    if len(listeners) > MAX_PORTS:
+        warnings.append(f"port {KAFKA_PORT} stays closed, because the limit is {1 + MAX_PORTS} ports")
+        return listeners
+    return [*(one._replace(port=KAFKA_PORT) if one is plaintext else one for one in listeners), plaintext]
 
 
 def _entries(variable: Variable | None) -> list[_Entry]:

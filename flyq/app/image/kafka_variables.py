@@ -16,7 +16,7 @@ _WITHOUT_MEANING = re.compile(
         (
             r"zookeeper\..*|broker\.id\.generation\.enable|reserved\.broker\.max\.id",
             r"(.*\.)?kraft(\..*)?|cluster\.id|controller\..*|metadata\..*|early\.start\.listeners",
-            r"(.*\.)?opts|(.*\.)?jmx\..*|(tools\.)?log4j.*|home|version",
+            r"(.*\.)?opts|(.*\.)?jmx\..*|(tools\.)?log4j.*|home|version|rest\.bootstrap\.servers",
             r"inter\.broker\..*|control\.plane\.listener\.name|client\.listener\.name|replica\..*",
             r"offsets\.topic\..*|transaction\.state\.log\..*|share\.coordinator\.state\.topic\..*",
             r"confluent\..*\.(replication\.factor|replicas|min\.isr)",
@@ -55,6 +55,10 @@ class KafkaVariables:
             if name.startswith("KAFKA_") and value and not _is_service_link(name, value):
                 key = name.removeprefix("KAFKA_").removeprefix("CFG_").lower().replace("_", ".")
                 self._by_property.setdefault(key, []).append(Variable(name, value))
+
+    @property
+    def has_bitnami_prefix(self) -> bool:
+        return any(variable.name.startswith("KAFKA_CFG_") for same in self._by_property.values() for variable in same)
 
     def get(self, *keys: str) -> Variable | None:
         """Return the first of these properties that is set. Raises `ConfigError` if its value is not known."""

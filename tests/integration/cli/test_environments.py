@@ -13,7 +13,7 @@ import pytest
 
 import flyq
 from deploy import healthcheck
-from flyq.broker import lifecycle
+from flyq.broker import initial_topics, lifecycle
 from flyq.host.ports import reserved_ports
 from flyq.kafka.tables.metadata import MetadataRequest
 from flyq.model.errors import InvalidPartitions
@@ -33,12 +33,12 @@ def running(*arguments: str, cwd: Path, **variables: str) -> Iterator[subprocess
             process.kill()
 
 
-async def first_metadata(port: int, process: subprocess.Popen[bytes]):
+async def first_metadata(port: int, process: subprocess.Popen[bytes], host: str = "127.0.0.1"):
     """Connect in a loop, as a client that starts before its broker does."""
     async with asyncio.timeout(START_SECONDS):
         while process.poll() is None:
             with contextlib.suppress(OSError, EOFError):
-                async with raw_client(f"127.0.0.1:{port}") as client:
+                async with raw_client(f"{host}:{port}") as client:
                     return await client.call(MetadataRequest(None))
             await asyncio.sleep(0.005)
     raise AssertionError(process.communicate()[1].decode())
@@ -85,6 +85,8 @@ async def test_a_broker_from_kafkas_variables(tmp_path: Path) -> None:
             "advertises localhost:9092: for the host, if it publishes port 9092; not other containers\n",
         ):
             assert line in log.decode()
+        for awaited in ("[KafkaServer id=4] started", "Kafka Server started", "Transitioning from RECOVERY to RUNNING"):
+            assert log.decode().index(awaited) > log.decode().index("FlyQ is ready")
 
         with running(*command, cwd=tmp_path, **variables, KAFKA_CREATE_TOPICS="a:5:1,b:1:1:delete,c:2:1") as process:
             assert partition_counts(await first_metadata(inside, process)) == {"a": 3, "b": 1, "c": 2}
@@ -116,6 +118,33 @@ async def test_a_broker_is_not_ready_until_its_topics_exist(tmp_path: Path, monk
     with pytest.raises(InvalidPartitions, match="topic b cannot be created at startup"):
         await broker.start()
     assert (json.loads(seen[0])["status"], seen[1]) == ("unhealthy", True)
+
+
+async def test_topics_beyond_the_limit_are_refused_before_any_is_created(tmp_path: Path, monkeypatch) -> None:
+    async def partitions_after_start(*topics: NewTopic) -> int:
+        broker = kafka_broker(tmp_path)
+        broker.initial_topics = topics
+        async with broker:
+            return broker.core.image.partition_count
+
+    existing = await partitions_after_start(NewTopic("a", 2))
+    monkeypatch.setattr(initial_topics, "MAX_PARTITIONS_PER_CLUSTER", existing + 2)
+    with pytest.raises(InvalidPartitions, match=r"topic c cannot be created .* no topic was created"):
+        await partitions_after_start(NewTopic("b", 2), NewTopic("c", 1))
+    assert await partitions_after_start(NewTopic("a", 2), NewTopic("d", 2)) == existing + 2
+
+
+async def test_a_loopback_listener_is_closed_on_other_addresses(tmp_path: Path) -> None:
+    with reserved_ports(2) as (native, port):
+        variables = {"KAFKA_LISTENERS": f"PLAINTEXT://127.0.0.2:{port}", "FLYQ_LISTEN__PORT": str(native)}
+        with running("serve", "--kafka-environment", "--data-dir=data", cwd=tmp_path, **variables) as process:
+            [broker] = (await first_metadata(port, process, "127.0.0.2")).brokers
+            assert (broker.host, broker.port) == ("127.0.0.2", port)
+            assert healthcheck.check([f"/proc/{process.pid}"]) == ""
+            for closed in (port, native):
+                with pytest.raises(ConnectionRefusedError):
+                    await asyncio.open_connection("127.0.0.3", closed)
+            assert b"it binds only 127.0.0.2" in stop(process)[2]
 
 
 def test_dev_and_a_program_take_flyq_variables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

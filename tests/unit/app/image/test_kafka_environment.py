@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
 
 from flyq.app.config import BrokerConfig, load_config
-from flyq.app.image import container
-from flyq.app.image.container import check_data_directory, container_startup
+from flyq.app.image import container, data_directory
+from flyq.app.image.container import container_startup
 from flyq.app.image.kafka_environment import translate
-from flyq.model.errors import ConfigError, ForeignFolder, ReadOnlyFolder
+from flyq.model.errors import ConfigError
 from flyq.model.inputs.addresses import parse_address
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.messages.core import NewTopic
@@ -67,6 +66,56 @@ def test_every_port_advertises_what_kafka_does(name: str) -> None:
 )
 def test_other_ways_to_declare_listeners(text: str, expected: dict[int, str]) -> None:
     assert addresses(configured(assignments(text))) == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "ports"),
+    [
+        ("KAFKA_CFG_ADVERTISED_LISTENERS=PLAINTEXT://a:19092", {9092, 19092}),
+        ("KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://a:19092\nALLOW_PLAINTEXT_LISTENER=yes", {9092, 19092}),
+        ("KAFKA_CFG_ADVERTISED_LISTENERS=PLAINTEXT://a:19092\nFLYQ_KAFKA__PORT=9092", {9092, 19092}),
+        ("KAFKA_CFG_ADVERTISED_LISTENERS=PLAINTEXT://a:19092\nKAFKA_CFG_LISTENERS=PLAINTEXT://:1", {1}),
+        ("KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://a:19092", {19092}),
+    ],
+)
+def test_bitnamis_default_port_is_open_as_well(text: str, ports: set[int]) -> None:
+    assert addresses(configured(assignments(text))) == dict.fromkeys(ports, "a:19092")
+
+
+def test_bitnamis_default_port_never_displaces_a_listener() -> None:
+    protocols = {"KAFKA_CFG_LISTENER_SECURITY_PROTOCOL_MAP": ",".join(f"{name}:PLAINTEXT" for name in "ABCD")}
+    taken = protocols | {"KAFKA_CFG_ADVERTISED_LISTENERS": "PLAINTEXT://a:1,B://b:9092"}
+    assert addresses(configured(taken)) == {1: "a:1", 9092: "b:9092"}
+    full = protocols | {"KAFKA_CFG_ADVERTISED_LISTENERS": "PLAINTEXT://a:1,A://a:2,B://a:3,C://a:4,D://a:5"}
+    assert set(addresses(configured(full))) == {1, 2, 3, 4, 5}
+    assert "port 9092 stays closed" in translated(full).warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("text", "hosts"),
+    [
+        ("KAFKA_LISTENERS=A://127.0.0.1:1", {7171: "127.0.0.1", 1: "127.0.0.1"}),
+        ("KAFKA_LISTENERS=A://LocalHost:1,CONTROLLER://:2", {7171: "127.0.0.1", 1: "127.0.0.1"}),
+        ("KAFKA_LISTENERS=A://127.1:1,B://[::ffff:127.0.0.2]:2", {7171: "127.0.0.1", 1: "127.0.0.1", 2: "127.0.0.2"}),
+        ("KAFKA_LISTENERS=A://[::1]:1,B://ip6-localhost:2", {7171: "127.0.0.1", 1: "::1", 2: "::1"}),
+        ("KAFKA_LISTENERS=A://localhost:1,B://kafka:2", {7171: "", 1: "127.0.0.1", 2: ""}),
+        ("KAFKA_LISTENERS=A://localhost.example.com:1,CONTROLLER://localhost:2", {7171: "", 1: ""}),
+        ("KAFKA_LISTENERS=A://localhost:1\nKAFKA_ADVERTISED_LISTENERS=B://a:1", {7171: "127.0.0.1", 1: "127.0.0.1"}),
+        ("KAFKA_HOST_NAME=127.0.0.1\nKAFKA_ADVERTISED_HOST_NAME=a", {7171: "127.0.0.1", 9092: "127.0.0.1"}),
+        ("KAFKA_ADVERTISED_LISTENERS=A://localhost:1", {7171: "", 1: ""}),
+        ("KAFKA_LISTENERS=A://localhost:1,B://localhost:2\nFLYQ_LISTEN__HOST=", {7171: "", 1: "", 2: ""}),
+    ],
+)
+def test_a_loopback_address_is_never_widened(text: str, hosts: dict[int, str]) -> None:
+    config = configured(assignments(text) | {"KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "A:PLAINTEXT,B:PLAINTEXT"})
+    ports = [config.listen.port, *[config.kafka.port] * config.kafka.enabled]
+    additional = {listener.kafka.port: listener.host for listener in config.additional_listeners()}
+    assert dict.fromkeys(ports, config.listen.host) | additional == hosts
+
+
+def test_another_address_is_widened_with_a_warning() -> None:
+    [warning] = translated({"KAFKA_LISTENERS": "PLAINTEXT://192.0.2.1:9092"}).warnings
+    assert "binds all interfaces, not only 192.0.2.1" in warning
 
 
 @pytest.mark.parametrize(
@@ -144,6 +193,7 @@ def test_without_a_declared_listener_there_is_no_broker(text: str) -> None:
         ("KAFKA_CREATE_TOPICS=or/ders:1:1", "contains '/'"),
         ("KAFKA_CREATE_TOPICS=__consumer_offsets:1:1", "internal"),
         ("KAFKA_CREATE_TOPICS=orders:1:1,orders:2:1", "appears twice"),
+        (f"KAFKA_CREATE_TOPICS={','.join(f't{n}:10000:1' for n in range(11))}", "topic t10 .* limit is 100000"),
     ],
 )
 def test_a_refusal_names_the_variable_and_the_cause(text: str, cause: str) -> None:
@@ -231,7 +281,7 @@ def test_topics(topics: str, separator: str, policy: str) -> None:
 
 @pytest.fixture
 def volume(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.setattr(container, "VOLUME", str(tmp_path))
+    monkeypatch.setattr(data_directory, "VOLUME", str(tmp_path))
     monkeypatch.setattr("flyq.host.machine.is_mount", lambda _: False)
     return tmp_path
 
@@ -251,7 +301,7 @@ def test_a_file_takes_precedence_over_the_variables(volume: Path) -> None:
 
 
 def test_a_mounted_server_properties_is_refused(volume: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(container, "KAFKA_CONFIG_DIRECTORIES", [str(volume)])
+    monkeypatch.setattr(container, "KAFKA_CONFIG_FILES", [str(volume / "server.properties")])
     (volume / "server.properties").write_text("listeners=SASL_SSL://:9092\n")
     with pytest.raises(ConfigError, match=r"does not read .*server\.properties"):
         container_startup(None, {"ALLOW_PLAINTEXT_LISTENER": "yes"})
@@ -269,41 +319,3 @@ def test_a_member_that_lost_its_file_does_not_start_elsewhere(volume: Path) -> N
     (volume / "data/raft/term").touch()
     with pytest.raises(ConfigError, match="member of a cluster"):
         container_startup(None, LISTENER | {"KAFKA_LOG_DIRS": str(volume / "empty")})
-
-
-@pytest.mark.parametrize(
-    ("mount", "log_dirs", "expected", "warning"),
-    [
-        ("", "", "VOLUME/data", ""),
-        ("/var/lib/kafka/data", "", "/var/lib/kafka/data", ""),
-        ("/bitnami", "", "/bitnami/kafka/data", ""),
-        ("/tmp/kraft-combined-logs", "", "/tmp/kraft-combined-logs", ""),  # noqa: S108 - never opened
-        ("/kafka", "/kafka/logs", "/kafka/logs", ""),
-        ("/kafka", "/kafka-logs", "/kafka-logs", "the volume at /kafka keeps no data"),
-        ("", "/first, /second", "/first", "only /first"),
-    ],
-)
-def test_the_data_directory(volume: Path, monkeypatch, mount: str, log_dirs: str, expected: str, warning: str) -> None:
-    monkeypatch.setattr("flyq.host.machine.is_mount", mount.__eq__)
-    startup = container_startup(None, LISTENER | {"KAFKA_LOG_DIRS": log_dirs})
-    assert load_config(None, {}, {}, startup.settings)[0].broker.data_dir == expected.replace("VOLUME", str(volume))
-    assert [warning in found for found in startup.warnings] == [True] * bool(warning)
-
-
-@pytest.mark.parametrize("name", ["meta.properties", "kafka-logs-c0ffee/meta.properties"])
-def test_kafkas_files_are_refused_untouched(volume: Path, name: str) -> None:
-    (file := volume / "kafka" / name).parent.mkdir(parents=True)
-    file.touch()
-    before = sorted(volume.rglob("*"))
-    with pytest.raises(ForeignFolder, match="import-kafka"):
-        check_data_directory(str(volume / "kafka"))
-    with pytest.raises(ForeignFolder, match="import-kafka"):
-        container_startup(None, LISTENER | {"KAFKA_LOG_DIRS": f"{volume}/new,{volume}/kafka"})
-    assert sorted(volume.rglob("*")) == before
-
-
-def test_an_unwritable_directory_names_the_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    check_data_directory(str(tmp_path / "new/data"))
-    monkeypatch.setattr(os, "access", lambda *_: False)  # permissions do not stop root
-    with pytest.raises(ReadOnlyFolder, match=f"user id {os.geteuid()} cannot write to {tmp_path};"):
-        check_data_directory(str(tmp_path / "new/data"))
