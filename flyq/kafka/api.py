@@ -58,15 +58,21 @@ class Api:
     def is_flexible(self, version: int) -> bool:
         return self.flexible is not None and version >= self.flexible
 
+    def reports_errors(self, version: int) -> bool:
+        """Whether the response can report an error of the whole request."""
+        return self.errors is not None and self._has_response_field("error_code", version)
+
     def error_response(self, call: Call, error: FlyqError) -> Body:
         """Encode a response with a top-level error. Return None if this API or version cannot report one."""
-        names = {field.name for field in fields(self.response, call.version)}
-        if self.errors is None or "error_code" not in names:
+        if self.errors is None or not self.reports_errors(call.version):
             return None
         values: dict[str, Any] = {"error_code": kafka_code(error, self.errors)}
-        if "error_message" in names:
+        if self._has_response_field("error_message", call.version):
             values["error_message"] = error.message[:4000]
         return _encode(call, self.response(**values), self.throttled)
+
+    def _has_response_field(self, name: str, version: int) -> bool:
+        return any(field.name == name for field in fields(self.response, version))
 
 
 def api(

@@ -18,12 +18,13 @@ import msgspec
 from flyq.host.clock import stopwatch
 from flyq.host.filesystem import Buffer
 from flyq.kafka.api import Api
-from flyq.kafka.apis import API_VERSIONS, APIS, supported_versions
+from flyq.kafka.apis import API_VERSIONS, APIS, HANDSHAKE_APIS, supported_versions
 from flyq.kafka.broker import KafkaBroker
 from flyq.kafka.codec import encode
 from flyq.kafka.errors import Code
-from flyq.kafka.framing import WRONG_PORT, KafkaAssembler
+from flyq.kafka.framing import WRONG_PORT, KafkaAssembler, PartHeader, too_large
 from flyq.kafka.handlers import sasl
+from flyq.kafka.part_responses import join_responses
 from flyq.kafka.replies import Body, PendingReply, Result
 from flyq.kafka.session import Call, Session
 from flyq.kafka.throttle import MutingThrottle
@@ -66,11 +67,10 @@ _RATES: Final[dict[int, tuple[str, ...]]] = {
 }
 """The rate quotas that apply to each API. As in Kafka, a byte quota does not delay metadata requests and commits."""
 _PIPELINED_APIS: Final = frozenset(key for key, api in APIS.items() if api.pipelined)
-_HANDSHAKE_APIS: Final = frozenset(api.key for api in (API_VERSIONS, *sasl.APIS))
 _SERVICE_APIS: Final = {
     (key, version): (api, api.is_flexible(version))
     for key, api in APIS.items()
-    if key not in _HANDSHAKE_APIS
+    if key not in HANDSHAKE_APIS
     for version in range(api.versions[0], api.versions[1] + 1)
 }
 """For each supported key and version of the other APIs: the API, and whether it uses the flexible encoding."""
@@ -80,11 +80,12 @@ class _Exchange:
     """A request whose response has not been sent yet.
 
     `key` is the API key, and `cost` the bytes of request memory that the request holds. `stages` times the request's
-    processing stages, if it is sampled for latency metrics.
+    processing stages, if it is sampled for latency metrics. `part` is set for a part of an oversized request.
     """
 
     __slots__ = (
-        "api", "arrived", "call", "connection", "cost", "done", "key", "pending", "response_header", "result", "stages",
+        "api", "arrived", "call", "connection", "cost", "done", "key", "part", "pending", "response_header", "result",
+        "stages",
     )  # fmt: skip
 
     def __init__(self, connection: KafkaConnection, key: int, cost: int, arrived: float) -> None:
@@ -99,6 +100,7 @@ class _Exchange:
         self.done = False
         self.result: Body | Exception = None
         self.pending: PendingReply | None = None
+        self.part: PartHeader | None = None
 
     def on_task_done(self, task: asyncio.Future[Any]) -> None:
         self.connection._finish(self, outcome(task))
@@ -113,7 +115,8 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
     """A connection that speaks Kafka's protocol. `tasks` collects running handlers, which can outlive a connection."""
 
     __slots__ = (
-        "_admitted_principal", "_counts", "_exchanges", "_responses_in_sequence", "_session", "_tasks", "_used",
+        "_admitted_principal", "_counts", "_exchanges", "_part_responses", "_responses_in_sequence", "_session",
+        "_tasks", "_used",
     )  # fmt: skip
 
     def __init__(
@@ -128,6 +131,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         self._exchanges: deque[_Exchange] = deque()
         self._admitted_principal = ""  # the principal whose connection quota was checked
         self._responses_in_sequence = True  # False once a response was skipped; later ones must then not be sent
+        self._part_responses: list[bytes] = []  # to the earlier parts of an oversized request
         self._used = False
 
     @property
@@ -169,6 +173,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._counts.release()
+        self._take_part_responses()
         self._session.disconnect = None
         self._session.disconnected = True
         self._session.broker.share_sessions.disconnected(id(self._session), clean=self._registry.is_closing)
@@ -225,11 +230,11 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
             if exchanges and (key != exchanges[0].key or key not in _PIPELINED_APIS or self._session.mechanism):
                 break
             # An idle connection outlives its session, because Kafka clients reauthenticate only before they send.
-            if not (key in _HANDSHAKE_APIS or self._session.mechanism) and self._close_if_session_ended():
+            if not (key in HANDSHAKE_APIS or self._session.mechanism) and self._close_if_session_ended():
                 break
             if self._registry.meter is not None and (
                 (key == _PRODUCE and self._drop_abandoned_writes())
-                or self._throttle.must_wait(waiting[0], _RATES.get(key, ()))
+                or (not _continues_request(waiting[0]) and self._throttle.must_wait(waiting[0], _RATES.get(key, ())))
             ):
                 break
             self._start(waiting.popleft())
@@ -239,7 +244,10 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         self._end_serving()
 
     def _start(self, frame: Frame) -> None:
-        exchange = _Exchange(self, frame.header.api_key, frame.cost, self._arrived_at)
+        header = frame.header
+        exchange = _Exchange(self, header.api_key, frame.cost, self._arrived_at)
+        if type(header) is PartHeader:
+            exchange.part = header
         self._exchanges.append(exchange)
         self._in_flight += 1
         if exchange.key == _PRODUCE:
@@ -292,6 +300,8 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         if registry.meter is not None:
             call.rate_quotas = _RATES.get(api.key, ())
             call.exceeds_read_quota = self._throttle.charge_request(frame.header.size, call.rate_quotas)
+        if exchange.part is not None and exchange.key != _PRODUCE:
+            raise too_large(exchange.part.payload_size)
         return api.serve(call, reader)
 
     def _admit(self) -> None:
@@ -329,7 +339,9 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
 
     def _error_response(self, exchange: _Exchange, error: Exception) -> Body:
         """Return the response that reports `error`, or None if the connection must close instead."""
-        if not isinstance(error, FlyqError) or isinstance(error, MalformedFrame | FrameTooLarge):
+        if not isinstance(error, FlyqError) or isinstance(error, MalformedFrame):
+            return None
+        if isinstance(error, FrameTooLarge) and exchange.key in HANDSHAKE_APIS:
             return None
         may_log_in_later = error.retriable and self._session.mechanism
         if exchange.api is None or exchange.call is None or may_log_in_later:
@@ -348,7 +360,10 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
             self._close_if_session_ended()  # the fetch may have waited
         if isinstance(result, list):
             if self._responses_in_sequence and (self._state.responds_to_all or exchange.key == _PRODUCE):
-                self._send(exchange.key, exchange.response_header, result)
+                if exchange.part is None:
+                    self._send(exchange.key, exchange.response_header, result)
+                else:
+                    self._respond_to_part(exchange, exchange.part, b"".join(result))
         elif result is not None:
             if not isinstance(result, FlyqError):
                 _log.error("Kafka request %s from %s failed", exchange.key, self.peer.remote, exc_info=result)
@@ -356,6 +371,20 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
             self._responses_in_sequence = False
             self._fail(result)
         self._release(exchange.cost, None if exchange.call is None else exchange.call.payload_released)
+
+    def _respond_to_part(self, exchange: _Exchange, part: PartHeader, body: bytes) -> None:
+        if part.is_last:
+            bodies = [*self._take_part_responses(), body]
+            flexible = APIS[exchange.key].is_flexible(part.api_version)
+            self._send(exchange.key, exchange.response_header, join_responses(bodies, part.api_version, flexible))
+        elif not self.is_closed:
+            self._part_responses.append(body)
+            self._registry.unsent += len(body)
+
+    def _take_part_responses(self) -> list[bytes]:
+        bodies, self._part_responses = self._part_responses, []
+        self._registry.unsent -= sum(map(len, bodies))
+        return bodies
 
     def _send(self, key: int, header: bytes, body: list[Buffer]) -> None:
         if self._transport is None or self._transport.is_closing() or not self._state.can_send:
@@ -379,6 +408,12 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         self.send_buffers(list(filter(None, (*pieces, b"".join(small)))))
         if self._writing_paused:
             self._count_unsent()
+
+
+def _continues_request(frame: Frame) -> bool:
+    """Whether earlier parts of the request have started. A client that timed out now would write those again."""
+    header = frame.header
+    return type(header) is PartHeader and not header.is_first
 
 
 def _find_api(key: int, version: int) -> tuple[Api, bool]:

@@ -109,6 +109,7 @@ NO_OVERRIDES: Overrides = MappingProxyType({})
 
 _CODES: Overrides = {
     e.InvalidRequest: Code.INVALID_REQUEST,
+    e.FrameTooLarge: Code.INVALID_REQUEST,
     e.UnsupportedVersion: Code.UNSUPPORTED_VERSION,
     e.NotAuthorized: Code.TOPIC_AUTHORIZATION_FAILED,
     e.AuthenticationFailed: Code.SASL_AUTHENTICATION_FAILED,

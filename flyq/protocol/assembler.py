@@ -106,8 +106,7 @@ class FrameAssembler:
         Raises the errors of `parse_frame_header` and `check_frame_crc`; the caller must then close the connection.
         """
         if self._view is not None:
-            self._filled += count
-            return [self._finish(self._view)] if self._filled == len(self._view) else []
+            return self._fill(self._view, count)
         end = len(self._partial) + count
         frames: list[Frame] = []
         position, header = self._split_frames(frames, end)
@@ -192,6 +191,11 @@ class FrameAssembler:
         self._view = memoryview(_compiled.uninitialized(size) if accelerator.ENABLED else bytearray(size))
         self._filled = len(start)
         self._view[: self._filled] = start
+
+    def _fill(self, view: memoryview, count: int) -> list[Frame]:
+        """Process `count` bytes that were read into `view`."""
+        self._filled += count
+        return [self._finish(view)] if self._filled == len(view) else []
 
     def _finish(self, view: memoryview) -> Frame:
         assert self._header is not None

@@ -5,6 +5,7 @@ Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules
 
 from __future__ import annotations
 
+import logging
 import struct
 from collections.abc import Sequence
 from functools import partial
@@ -21,11 +22,13 @@ from flyq.kafka.tables import produce as t
 from flyq.kafka.wire import INT32, Reader, pack_length, pack_string
 from flyq.model import errors as e
 from flyq.model.ids import PartitionId
-from flyq.model.limits import MAX_RECORDS_PER_BATCH
+from flyq.model.limits import MAX_BATCH_BYTES, MAX_RECORDS_PER_BATCH
 from flyq.model.messages import core as m
 from flyq.model.request import Reply
 from flyq.model.security import ResourceKind
-from flyq.records.header import MAGIC_KAFKA, check_batch
+from flyq.records.header import HEADER_SIZE, MAGIC_KAFKA, PREFIX_SIZE, check_batch
+
+_log = logging.getLogger("flyq.kafka")
 
 _RESULT: Final = struct.Struct(">ihqqq")
 """Partition, error code, base offset, log append time and log start offset."""
@@ -143,9 +146,20 @@ def _refuse(call: Call, write: _Write, topic: str, transaction: str | None, acks
         write.code, write.message = call.missing_topic_error(topic), ""
         if transaction and write.is_transactional and not may_use(call, transaction):
             write.code = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    elif (size := _declared_size(write.batch)) > MAX_BATCH_BYTES:
+        write.code, call.error_code = Code.MESSAGE_TOO_LARGE, e.RecordTooLarge.code
+        write.message = f"a batch of {size} bytes exceeds the highest possible max.message.bytes, {MAX_BATCH_BYTES}"
     else:
         write.code = Code.INVALID_RECORD
         write.message = "expected exactly one record batch with magic 2 and base offset 0"
+
+
+def _declared_size(batch: memoryview) -> int:
+    """Return the size of a batch that `flyq.kafka.oversized` has reduced to its header, and otherwise 0."""
+    if len(batch) != HEADER_SIZE:
+        return 0
+    length: int = INT32.unpack_from(batch, PREFIX_SIZE - INT32.size)[0]
+    return length + PREFIX_SIZE
 
 
 def _leader_epoch(call: Call, write: _Write) -> int:
@@ -206,7 +220,7 @@ def _encode_response(call: Call, acks: int, topics: _Topics) -> Body:
         parts.append(header)
         for write in partitions:
             if write.code and not acks:
-                raise e.FlyqError(f"a write with acks=0 failed: {write.message or Code(write.code).name}")
+                _report_without_response(call, write)
             end = _SUCCESS_RESULT_SUFFIX[call.version]
             if write.message:
                 end = _result_suffix(call.version, write.message, write.invalid_records)
@@ -218,6 +232,14 @@ def _encode_response(call: Call, acks: int, topics: _Topics) -> Body:
         parts.append(tags)
     parts += INT32.pack(call.throttle_ms()), tags if hints is None else hints.response_tags()
     return [b"".join(parts)] if acks else None
+
+
+def _report_without_response(call: Call, write: _Write) -> None:
+    """Raise the error of a write with acks=0. That closes the connection, so the client refreshes its metadata."""
+    if write.code != Code.MESSAGE_TOO_LARGE:
+        raise e.FlyqError(f"a write with acks=0 failed: {write.message or Code(write.code).name}")
+    # New metadata would not help, and closing would lose the writes behind this one.
+    _log.info("a write with acks=0 from %s failed: %s", call.peer.remote, write.message)
 
 
 def _invalid_records(result: m.ProduceResult) -> Sequence[int]:

@@ -14,6 +14,8 @@ from flyq.kafka.apis import APIS
 from flyq.kafka.broker import KafkaBroker, KafkaSettings
 from flyq.kafka.codec import decode, encode
 from flyq.kafka.framing import KafkaAssembler
+from flyq.kafka.oversized import OversizedRequest
+from flyq.kafka.produce_request import python_read_produce
 from flyq.kafka.session import Call, Session
 from flyq.kafka.tables.produce import ProducePartition, ProduceRequest, ProduceTopic
 from flyq.kafka.wire import Reader
@@ -32,6 +34,7 @@ from flyq.protocol.budget import RECEIVE_BUFFER, ByteBudget
 from flyq.records.builder import build_batch
 from flyq.records.message import Message
 from tests.fuzz.target import Target
+from tests.support.kafka import request_bytes
 from tests.support.kafka_samples import ADMIN_APIS, sample, served_versions
 
 _BUFFER = bytearray(RECEIVE_BUFFER)
@@ -53,6 +56,24 @@ def _frames(data: bytes) -> None:
     finally:
         assembler.close()
         assert budget.used == 0 and data.startswith(seen)
+
+
+def _oversized(data: bytes) -> None:
+    """The parts name the same partitions as the whole request. The first byte selects the encoding."""
+    flexible, data = data[:1] != b"\0", data[1:]
+
+    def partitions(request: bytes) -> list[tuple[str, int]]:
+        reader = Reader(memoryview(request), flexible)
+        reader.response_header()
+        return [(name, batch[0]) for name, _, batches in python_read_produce(reader)[3] for batch in batches]
+
+    parts = OversizedRequest(len(data), True, flexible, 100, 400).feed(memoryview(data))
+    assert parts and [each for part in parts for each in partitions(bytes(part))] == partitions(data)
+
+
+def _oversized_seed(version: int) -> bytes:
+    request = ProduceRequest(topic_data=[ProduceTopic("t", [*_PARTITIONS, ProducePartition(2, bytes(200))] * 2)] * 2)
+    return bytes([APIS[0].is_flexible(version)]) + request_bytes(request, version)[4:]
 
 
 def _table(api: Api, version: int, body: bytes) -> None:
@@ -166,6 +187,7 @@ def _target(name: str, apis: Iterable[Api], run: Callable[[Api, int, bytes], Non
 
 TARGETS = (
     Target("kafka_frames", _frames, [(b"\0\0\0\x0a\0\x12" + bytes(8)) * 3]),
+    Target("kafka_oversized", _oversized, [_oversized_seed(8), _oversized_seed(12)]),
     _target("kafka_tables", APIS.values(), _table),
     _target("kafka_admin", ADMIN_APIS, _admin),
     _target("kafka_handlers", (APIS[0], APIS[1]), _handler),
