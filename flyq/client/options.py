@@ -56,7 +56,7 @@ TopicConfigs = TypedDict(
         "retention.bytes": _Size,
         "retention.ms": _Duration,
         "retention.strategy": str,
-        "cleanup.policy": Literal["delete", "compact", "compact,delete", "delete,compact"],
+        "cleanup.policy": Literal["delete", "compact", "compact,delete", "delete,compact", ""],
         "compaction.strategy": str,
         "min.cleanable.dirty.ratio": float | str,
         "min.compaction.lag.ms": _Duration,

@@ -6,6 +6,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum, auto
 
+from flyq.model.errors import ConfigError
+
 
 class Kind(Enum):
     """The kind of a setting's value. It selects the units that users may write, and the type that Kafka clients see."""
@@ -42,11 +44,29 @@ class Scope(Enum):
 
 
 @dataclass(frozen=True)
+class NumberParser:
+    """Parses a whole number from `low` to `high`, or one of the `special` texts. Raises `ConfigError`."""
+
+    low: int
+    high: int
+    convert: Callable[[str], int] = int
+    special: Mapping[str, int] = field(default_factory=dict)
+
+    def __call__(self, text: str) -> int:
+        if text.strip() in self.special:
+            return self.special[text.strip()]
+        value = self.convert(text)
+        if not self.low <= value <= self.high:
+            raise ConfigError(f"must be from {self.low} to {self.high}, not {value}")
+        return value
+
+
+@dataclass(frozen=True)
 class ConfigKey:
     """A topic setting.
 
-    The replicated state machine uses `parse`, `feature_level`, `kafka_only_value` and whether the scope is `TOPIC`, so
-    these must not change after a release.
+    The replicated state machine uses `parse`, `feature_level`, `later_values`, `kafka_only_value` and whether the scope
+    is `TOPIC`, so what these accept at a released feature level must not change.
     """
 
     kind: Kind
@@ -57,6 +77,9 @@ class ConfigKey:
     _: KW_ONLY
     feature_level: int = 1
     """The feature level from which the setting can be stored."""
+    later_values: Mapping[str, int] = field(default_factory=dict)
+    """The feature level of each value that brokers at `feature_level` refuse. It cannot be a broker's default, which
+    other brokers read at any level."""
     kafka_only_value: str | None = None
     """For a former Kafka-only key, the one value that a topic can store from `KAFKA_LEVEL` on."""
     scope: Scope = Scope.BROKER

@@ -83,11 +83,15 @@ def _level_of(key: str, value: str, for_topic: bool) -> int:
     setting = TOPIC_CONFIG_KEYS.get(key)
     if setting is None:
         return KAFKA_LEVEL if key in KAFKA_ONLY_KEYS else 1
-    return KAFKA_LEVEL if for_topic and value == setting.kafka_only_value else setting.feature_level
+    if for_topic and value == setting.kafka_only_value:
+        return KAFKA_LEVEL
+    return setting.later_values.get(value.strip(), setting.feature_level)
 
 
 def is_storable(key: str, level: int, *, for_topic: bool = True) -> bool:
     """Return whether some value of a known key can be stored at a feature level."""
+    if key in TOPIC_CONFIG_KEYS and key not in RECORD_SETTINGS:
+        return TOPIC_CONFIG_KEYS[key].feature_level <= level
     return required_feature_level({key: RECORD_SETTINGS.get(key, "")}, for_topic=for_topic) <= level
 
 

@@ -2,7 +2,7 @@
 
 Values are sent and stored as canonical strings (`604800000`, not `7d`), so that all broker versions agree. The parsers
 run in the replicated state machine, also on commands logged by older versions, so what they accept and return must not
-change. User input is first converted by the module `flyq.model.config_input`.
+change, except for a setting's `later_values`. User input is first converted by the module `flyq.model.config_input`.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
-from flyq.model.config_key import ConfigKey, Kind, Scope
+from flyq.model.config_key import ConfigKey, Kind, NumberParser, Scope
 from flyq.model.errors import ConfigError, InvalidConfig
-from flyq.model.feature_levels import RECORD_SETTINGS_LEVEL, SHARE_GROUPS_LEVEL
+from flyq.model.feature_levels import EMPTY_POLICY_LEVEL, RECORD_SETTINGS_LEVEL, SHARE_GROUPS_LEVEL
 from flyq.model.index_fields import canonical_index_fields
 from flyq.model.limits import (
     CLOCK_SKEW_MS,
@@ -156,29 +156,16 @@ class RestoringConfig(TopicConfig, frozen=True):
     restoring: ClassVar[bool] = True
 
 
-def _int(low: int, high: int, parse: Callable[[str], int] = int) -> Callable[[str], int]:
-    def read(text: str) -> int:
-        value = parse(text)
-        if not low <= value <= high:
-            raise ConfigError(f"must be from {low} to {high}, not {value}")
-        return value
-
-    return read
+def _size(low: int, high: int) -> NumberParser:
+    return NumberParser(low, high, parse_stored_size)
 
 
-def _size(low: int, high: int) -> Callable[[str], int]:
-    return _int(low, high, parse_stored_size)
+def _duration(low: int, high: int = MAX_DURATION_MS) -> NumberParser:
+    return NumberParser(low, high, parse_stored_duration_ms)
 
 
-def _duration(low: int, high: int = MAX_DURATION_MS) -> Callable[[str], int]:
-    return _int(low, high, parse_stored_duration_ms)
-
-
-def _limit(parse: Callable[[str], int]) -> Callable[[str], int]:
-    def read(text: str) -> int:
-        return FOREVER if text.strip() in ("-1", "forever", "unlimited") else _int(0, MAX_LIMIT, parse)(text)
-
-    return read
+def _limit(parse: Callable[[str], int]) -> NumberParser:
+    return NumberParser(0, MAX_LIMIT, parse, dict.fromkeys(("-1", "forever", "unlimited"), FOREVER))
 
 
 def _ratio(text: str) -> float:
@@ -193,7 +180,7 @@ def _ratio(text: str) -> float:
 
 def _cleanup_policy(text: str) -> str:
     """Parse `cleanup.policy`, sorting its parts so that the result is canonical."""
-    parts = sorted({part.strip() for part in text.split(",")})
+    parts = sorted({part.strip() for part in text.split(",")}) if text.strip() else []
     if not set(parts) <= {"compact", "delete"}:
         raise ConfigError(f"must be one of delete, compact and compact,delete, not {text[:100]!r}")
     return ",".join(parts)
@@ -240,7 +227,7 @@ def _partition_strategies(text: str) -> str:
         number, equals, name = part.partition("=")
         if not equals or not number.strip().isdecimal() or not number.isascii() or len(number) > 20:
             raise ConfigError(f"must have the form 0=per-batch,3=sparse-time, not {text[:100]!r}")
-        partition = _int(0, MAX_PARTITIONS_PER_TOPIC - 1)(number)
+        partition = NumberParser(0, MAX_PARTITIONS_PER_TOPIC - 1)(number)
         if partition in strategies:
             raise ConfigError(f"names partition {partition} twice")
         strategies[partition] = _name(name.strip())
@@ -286,7 +273,8 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
     "cleanup.policy": ConfigKey(
         Kind.LIST,
         _cleanup_policy,
-        "delete (apply retention), compact (keep each key's latest record) or compact,delete",
+        "delete (apply retention), compact (keep each key's latest record), compact,delete, or empty (keep all)",
+        later_values={"": EMPTY_POLICY_LEVEL},
         kafka_broker_name="log.cleanup.policy",
         lowercase=True,
         decides_retention=True,
@@ -340,7 +328,7 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
         kafka_broker_name="log.index.interval.bytes",
     ),
     "index.interval.records": ConfigKey(
-        Kind.INT, _int(1, 10**9), "records between index entries with index.strategy=sparse-records"
+        Kind.INT, NumberParser(1, 10**9), "records between index entries with index.strategy=sparse-records"
     ),
     "index.interval.ms": ConfigKey(
         Kind.DURATION, _duration(1), "time between index entries with index.strategy=sparse-time"
@@ -362,7 +350,7 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
     ),
     "flush.messages": ConfigKey(
         Kind.LONG,
-        _int(1, MAX_FLUSH_MESSAGES),
+        NumberParser(1, MAX_FLUSH_MESSAGES),
         "maximum records between flushes with flush.policy=interval",
         kafka_broker_name="log.flush.interval.messages",
         kafka_maximum=MAX_FLUSH_MESSAGES,
@@ -380,7 +368,7 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
     ),
     "min.insync.replicas": ConfigKey(
         Kind.INT,
-        _int(1, 5),
+        NumberParser(1, 5),
         "in-sync replicas required for acks=all (capped at the replication factor)",
         kafka_broker_name="min.insync.replicas",
         scope=Scope.CLUSTER,

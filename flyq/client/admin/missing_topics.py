@@ -36,7 +36,7 @@ def _differences(actual: Mapping[str, ConfigValue], wanted: Mapping[str, object]
         fields = ",".join([*indexed, *missing])
         yield f"has no index on {' and '.join(missing)}, so lookups of results fail", f"index.secondary={fields}"
     policy, wanted_policy = actual["cleanup.policy"].value, wanted.get("cleanup.policy", "delete")
-    if policy != wanted_policy:
+    if policy not in (wanted_policy, ""):  # an empty policy removes nothing
         lost = "all but the last record of each key" if wanted_policy == "delete" else "old records that are in use"
         yield f"has cleanup.policy={policy}, which removes {lost}", f"cleanup.policy={wanted_policy}"
     retention = actual["retention.ms"]

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Sequence
 
+from flyq.kafka.adjusted_configs import AdjustedConfigs
 from flyq.kafka.api import api
 from flyq.kafka.config_names import (
     BROKER,
@@ -24,11 +24,10 @@ from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import configs as t
 from flyq.model import errors as e
-from flyq.model.broker_config import ALL_BROKERS, BROKER_CONFIG_KEYS, FOLLOWER_REPLICAS, LEADER_REPLICAS
+from flyq.model.broker_config import ALL_BROKERS, BROKER_CONFIG_KEYS
 from flyq.model.limits import (
     DEFAULT_REPLICATION_FACTOR,
     MAX_CLASSIC_SESSION_MS,
-    MAX_CONFIG_VALUE,
     MAX_TRANSACTION_TIMEOUT_MS,
     MIN_CLASSIC_SESSION_MS,
 )
@@ -192,16 +191,19 @@ async def _alter(call: Call, wanted: t.ResourceChanges, replace: bool, dry_run: 
         removed += [key for key in known if key not in values and key not in removed]
     if not values and not removed:
         return
-    if isinstance(resource, kc.BrokerResource):
-        await _alter_brokers(call, resource.broker_id, values, removed, dry_run)
-    elif kind == TOPIC:
-        values |= _shortened_replica_lists(values)
-        message = m.AlterTopicsRequest([ka.KafkaAlteration(name, values, removed)], validate_only=dry_run)
-        _check((await run_service(call, message, m.TopicsResponse)).topics[0])
-    else:
+    if kind == GROUP:
         await run_service(
             call, ka.AlterGroupConfigsRequest(name.encode(), values, removed, validate_only=dry_run), GroupResult
         )
+        return
+    adjusted = AdjustedConfigs(name if kind == TOPIC else None, values)
+    if isinstance(resource, kc.BrokerResource):
+        await _alter_brokers(call, resource.broker_id, adjusted.values, removed, dry_run)
+    else:
+        message = m.AlterTopicsRequest([ka.KafkaAlteration(name, adjusted.values, removed)], validate_only=dry_run)
+        _check((await run_service(call, message, m.TopicsResponse)).topics[0])
+    if not dry_run:
+        adjusted.warn()
 
 
 async def _alter_brokers(call: Call, broker_id: int, values: dict[str, str], removed: list[str], dry_run: bool) -> None:
@@ -227,12 +229,6 @@ async def _alter_brokers(call: Call, broker_id: int, values: dict[str, str], rem
             await run_service(
                 call, c.AlterConfigsRequest(*defaults, validate_only=only_validate), c.AlterConfigsResponse
             )
-
-
-def _shortened_replica_lists(values: dict[str, str]) -> dict[str, str]:
-    """Return the value `*` (all replicas) for each list of throttled replicas that is too long to store."""
-    lists = (key for key in (LEADER_REPLICAS, FOLLOWER_REPLICAS) if len(values.get(key, "")) > MAX_CONFIG_VALUE)
-    return {key: "*" for key in lists if re.fullmatch(r"[0-9:, ]+", values[key])}
 
 
 def _deletes_unknown_key(kind: int, change: t.ConfigChange) -> bool:

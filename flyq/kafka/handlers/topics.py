@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from flyq.kafka.adjusted_configs import AdjustedConfigs
 from flyq.kafka.api import api
 from flyq.kafka.codec import NO_UUID
 from flyq.kafka.config_names import TOPIC, config_entries
@@ -34,18 +35,22 @@ async def create_topics(call: Call, request: t.CreateTopicsRequest) -> t.CreateT
 
     results = {topic.name: t.CreatedTopic(topic.name) for topic in request.topics}
     repeated, wanted, created = duplicates(topic.name for topic in request.topics), [], []
+    configs: dict[str, AdjustedConfigs] = {}
     for topic in request.topics:
         try:
             if topic.name in repeated:
                 raise e.InvalidRequest(_DUPLICATE_MESSAGE)
-            wanted.append(_new_topic(call, topic))
+            configs[topic.name] = _configs(topic)
+            wanted.append(_new_topic(call, topic, configs[topic.name].values))
         except e.FlyqError as error:
             report(results[topic.name], error, _ASSIGNMENT_ERRORS if topic.assignments else RETRY_ERRORS)
     async for new, outcome in in_chunks(wanted, create, m.TopicResult, request.timeout_ms):
         result = results[new.name]
         report(result, outcome, _ASSIGNMENT_ERRORS if new.replicas else RETRY_ERRORS)
         if not outcome.error:
-            result.topic_id = NO_UUID if request.validate_only else call.broker.topic_uuid(outcome.topic_id)
+            if not request.validate_only:
+                result.topic_id = call.broker.topic_uuid(outcome.topic_id)
+                configs[new.name].warn()
             result.num_partitions, result.replication_factor = new.partitions, new.replication_factor
             if call.allows(Operation.DESCRIBE_CONFIGS, ResourceKind.TOPIC, new.name):
                 created.append(new)
@@ -56,12 +61,16 @@ async def create_topics(call: Call, request: t.CreateTopicsRequest) -> t.CreateT
     return t.CreateTopicsResponse(0, list(results.values()))
 
 
-def _new_topic(call: Call, topic: t.NewTopic) -> ka.KafkaNewTopic:
+def _configs(topic: t.NewTopic) -> AdjustedConfigs:
     configs = {}
     for config in topic.configs:
         if config.value is None:
             raise e.InvalidConfig(f"{config.name[:100]} has no value")
         configs[config.name] = config.value
+    return AdjustedConfigs(topic.name, configs)
+
+
+def _new_topic(call: Call, topic: t.NewTopic, configs: dict[str, str]) -> ka.KafkaNewTopic:
     partitions, factor = topic.num_partitions, topic.replication_factor
     if topic.assignments:
         if (partitions, factor) != (-1, -1):

@@ -56,8 +56,8 @@ def checked_configs(configs: Mapping[str, str], level: int = 1, *, for_topic: bo
     for key, value in native.items():
         if key in TOPIC_ONLY_KEYS and not for_topic:
             raise InvalidConfig(f"{key} can be set only for a topic")
-        is_gated = key in TOPIC_CONFIG_KEYS and TOPIC_CONFIG_KEYS[key].feature_level > 1
-        if is_gated and level < (needed := required_feature_level({key: value}, for_topic=for_topic)):
+        needed = required_feature_level({key: value}, for_topic=for_topic) if key in TOPIC_CONFIG_KEYS else 1
+        if needed > level:
             raise InvalidConfig(f"{key}={value[:100]} needs feature level {needed}; upgrade all brokers first")
     return dict(sorted((canonical_config(native) | kafka_only).items()))
 

@@ -135,7 +135,7 @@ def _reasons(
 def compaction_status(backlog: CompactionBacklog, config: TopicConfig) -> tuple[str, str]:
     """Return the compaction state of a log and an explanation, assuming that nothing else blocks compaction."""
     if not config.compacts:
-        return NOT_COMPACTED, f"cleanup.policy is {config.cleanup_policy}"
+        return NOT_COMPACTED, f"cleanup.policy is {config.cleanup_policy or 'empty'}"
     if backlog.due:
         return DUE, "compaction starts in the next maintenance round" + (
             ": tombstones have expired" if backlog.tombstones_due and not backlog.cleanable else ""

@@ -6,13 +6,14 @@ from typing import get_args, get_type_hints
 import pytest
 
 import flyq
+from flyq.app.config_values import topic_default
 from flyq.kafka.config_names import BROKER, GROUP, TOPIC, config_entries
 from flyq.metadata.controller.configs import checked_configs
 from flyq.model.config_input import normalize_config
 from flyq.model.config_key import Kind, Scope
-from flyq.model.errors import InvalidConfig
+from flyq.model.errors import ConfigError, InvalidConfig
 from flyq.model.feature_levels import HIGHEST_LEVEL
-from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, LONG_MAX, RECORD_SETTINGS
+from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, LONG_MAX, RECORD_SETTINGS, is_storable
 from flyq.model.messages.core import ConfigValue
 from flyq.model.retention_changes import RETENTION_KEYS, losses
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, effective_values, field_name
@@ -82,6 +83,17 @@ def test_a_setting_is_stored_from_its_feature_level_on():
         if row.feature_level > 1:
             with pytest.raises(InvalidConfig, match=f"needs feature level {row.feature_level}"):
                 checked_configs(configs, row.feature_level - 1, for_topic=for_topic)
+
+
+@pytest.mark.parametrize("for_topic", [True, False])
+@pytest.mark.parametrize("empty", ["", " "])
+def test_an_empty_cleanup_policy_is_refused_wherever_a_released_broker_would_read_it(empty, for_topic):
+    assert checked_configs({"cleanup.policy": empty}, 11, for_topic=for_topic) == {"cleanup.policy": ""}
+    with pytest.raises(InvalidConfig, match="needs feature level 11"):
+        checked_configs({"cleanup.policy": empty}, 10, for_topic=for_topic)
+    assert is_storable("cleanup.policy", 1, for_topic=for_topic)
+    with pytest.raises(ConfigError, match="only for a topic"):
+        topic_default("cleanup.policy")(empty)
 
 
 def test_the_retention_settings_are_those_whose_change_can_lose_records():

@@ -222,7 +222,8 @@ def _queue_pass(
         raise backlog
     config = partition.config
     if not config.compacts:
-        raise InvalidConfig(f"topic {partition.topic} is not compacted: its cleanup.policy is {config.cleanup_policy}")
+        policy = config.cleanup_policy or "empty"
+        raise InvalidConfig(f"topic {partition.topic} is not compacted: its cleanup.policy is {policy}")
     result.state, result.reason = _state(partition, backlog, compactor, compactor.history.of(partition.id))
     result.cleanable_bytes, result.pass_bytes, result.pass_segments = (
         backlog.cleanable,

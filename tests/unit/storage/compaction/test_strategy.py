@@ -124,7 +124,7 @@ def test_policies_and_ratios_have_one_form() -> None:
     assert parsed.compacts and parsed.deletes and parsed.min_cleanable_dirty_ratio == 0.25
     assert not TopicConfig().compacts and TopicConfig().deletes
     assert not config().deletes
-    for bad in ({"cleanup.policy": ""}, {"cleanup.policy": "compact,purge"}, {"min.cleanable.dirty.ratio": "nan"},
+    for bad in ({"cleanup.policy": ","}, {"cleanup.policy": "compact,purge"}, {"min.cleanable.dirty.ratio": "nan"},
                 {"min.cleanable.dirty.ratio": "1.1"}, {"min.cleanable.dirty.ratio": "half"}):  # fmt: skip
         with pytest.raises(InvalidConfig):
             canonical_config(bad)

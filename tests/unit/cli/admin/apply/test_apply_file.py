@@ -83,7 +83,7 @@ def test_unquoted_keys_and_rendered_values(text: str) -> None:
         ("defaults:\n  flush: &a\n    ms:\n  retention:\n    <<: *a", "retention.ms has no value (line 3)"),
         ("topics:\n  t:\n    configs:\n      retention:", "topics.t: retention has no value (line 4)"),
         ("defaults:\n  log.retention.ms: ''", "retention.ms"),
-        ("defaults:\n  cleanup.policy: []", "cleanup.policy"),
+        ("defaults:\n  cleanup.policy: [none]", "cleanup.policy"),
         ("defaults:\n  retention.strategy: ''", "retention.strategy"),
         ("defaults: {cleanup.policy: compact,delete}", "line 1 of f: the key at column 36 has no value"),
         ("acls:\n- {topics: orders, users, deny: true}", "line 2 of f: the key at column 20 has no value"),
