@@ -39,12 +39,13 @@ Reserve: TypeAlias = Callable[[int], Awaitable[None]]
 _MAX_RESPONSE_BYTES = MAX_BATCH_BYTES + 8 * MIB
 _MAX_RESPONSE_ITEMS = 2_000_000
 _CONNECT_SECONDS = 10
-_CLIENT_ID = pack_string("flyq-import", False)
 _TLS_ALERT = b"\x15\x03"
 
 
 class Connection:
     """Methods raise `FlyqError`, after which the connection must be closed."""
+
+    client_id = "flyq-import"
 
     def __init__(
         self, address: Address, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, timeout: float
@@ -88,8 +89,8 @@ class Connection:
                 "an import needs a broker of Kafka 2.8 or newer"
             )
         self._correlation_id += 1
-        header = struct.pack(">hhi", api.key, version, self._correlation_id) + _CLIENT_ID + b"\0" * api.flexible
-        frame = header + codec.encode(request, version, api.flexible)
+        header = struct.pack(">hhi", api.key, version, self._correlation_id) + pack_string(self.client_id, False)
+        frame = header + b"\0" * api.flexible + codec.encode(request, version, api.flexible)
         with _network_errors(self._address):
             if self._writer.is_closing():
                 raise EOFError

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 from flyq.client.credentials.tokens import TokenSource
 from flyq.host.os_filesystem import OsFileSystem, write_private
 from flyq.host.temporary import temporary_directory
-from flyq.kafka_import.source.oauth import sasl_extensions, token_source
 from flyq.kafka_import.source.properties import parse_jaas
 from flyq.model.errors import ConfigError
 from flyq.model.limits import MIB
@@ -71,6 +70,9 @@ def load_security(properties: Mapping[str, str]) -> Security:
         return Security(tls, advice=advice)
     mechanism = (properties.get("sasl.mechanism") or properties.get("sasl.mechanisms", "")).upper()
     if mechanism == OAUTHBEARER:
+        # Imported late, so that the health checks of the image start faster.
+        from flyq.kafka_import.source.oauth import sasl_extensions, token_source
+
         jaas = parse_jaas(text) if (text := properties.get("sasl.jaas.config")) else {}
         tokens = token_source(properties, jaas, _provider_context(properties, jaas))
         return Security(tls, mechanism, advice=advice, tokens=tokens, extensions=sasl_extensions(properties, jaas))
