@@ -9,6 +9,7 @@ from typing import NamedTuple
 from flyq.model.errors import ConfigError
 
 MANUAL = "docs/guides/containers.md"
+NUMBER = re.compile(r"[+-]?[0-9]{1,19}")
 
 _SERVICE_LINK = re.compile(r".*_(SERVICE_(HOST|PORT(_\w+)?)|PORT_\d+_(TCP|UDP|SCTP)(_ADDR|_PORT|_PROTO)?)")
 _WITHOUT_MEANING = re.compile(
@@ -39,6 +40,12 @@ class Variable(NamedTuple):
     def items(self) -> list[str]:
         """Split a comma-separated value."""
         return [item for item in map(str.strip, self.value.split(",")) if item]
+
+    def number(self) -> int:
+        """Parse a whole number. Raises `ConfigError`."""
+        if not NUMBER.fullmatch(self.value):
+            raise self.error(f"must be a whole number, not {self.value[:100]!r}")
+        return int(self.value)
 
     def error(self, problem: str) -> ConfigError:
         return ConfigError(f"environment {self.name}: {problem}")

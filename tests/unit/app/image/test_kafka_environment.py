@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from pathlib import Path
 
 import pytest
@@ -10,13 +11,17 @@ from flyq.app.config import BrokerConfig, load_config
 from flyq.app.image import container, data_directory
 from flyq.app.image.container import container_startup
 from flyq.app.image.kafka_environment import translate
+from flyq.kafka.config_names import BROKER, KAFKA_NAMES
+from flyq.model.config_key import Kind
 from flyq.model.errors import ConfigError
 from flyq.model.inputs.addresses import parse_address
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.messages.core import NewTopic
+from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, broker_defaults, field_name
 from tests.kafka_compat.environments import ENVIRONMENTS, HOST_NAME, assignments
 
 LISTENER = {"KAFKA_ADVERTISED_LISTENERS": "PLAINTEXT://kafka:9092"}
+INT_MAX, LONG_MAX = 2**31 - 1, 2**63 - 1
 
 
 def translated(env: dict[str, str]):
@@ -163,8 +168,9 @@ def test_without_a_declared_listener_there_is_no_broker(text: str) -> None:
         ("KAFKA_CFG_CONTROLLER_QUORUM_VOTERS_FILE=/run/voters", "does not read values from files"),
         ("KAFKA_LOG_RETENTION_HOURS_FILE=/run/hours", "does not read values from files"),
         ("KAFKA_LOG_RETENTION_HOURS=0", "write -1"),
-        ("KAFKA_LOG_CLEANUP_POLICY=", "is empty"),
-        ('KAFKA_CFG_LOG_CLEANUP_POLICY=""', "is empty"),
+        ("KAFKA_MESSAGE_MAX_BYTES=1023", "must be from 1024"),
+        ("KAFKA_NUM_PARTITIONS=10001", "must be from 1 to 10000"),
+        ("KAFKA_TRANSACTION_MAX_TIMEOUT_MS=0", "must be from 1"),
         ("FLYQ_CLUSTER__BROKERS=1@a:1:2", "cluster member"),
         ("FLYQ_PEER__HOST=0.0.0.0", "cluster member"),
         ("KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://0.0.0.0:9092", "cannot connect to 0.0.0.0"),
@@ -222,6 +228,51 @@ def test_topic_defaults(text: str, field: str, value: object) -> None:
     config = configured(LISTENER | assignments(text))
     assert getattr(config.log, field) == value
     assert config.explicit_log_keys == {field.replace("_", ".")}
+
+
+@pytest.mark.parametrize(
+    ("text", "key", "value", "warning"),
+    [
+        (f"KAFKA_TRANSACTION_MAX_TIMEOUT_MS={INT_MAX}", "limits.max_transaction_timeout_ms", 604_800_000, "is lowered"),
+        (f"KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS={INT_MAX}", "kafka.min_session_timeout_ms", 1_800_000, "is lowered"),
+        ("KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS=0", "kafka.min_session_timeout_ms", 1, "is raised"),
+        (f"KAFKA_LOG_RETENTION_HOURS={INT_MAX}", "log.retention_ms", INT_MAX * 3_600_000, ""),
+        (f"KAFKA_LOG_RETENTION_MINUTES=-{INT_MAX}", "log.retention_ms", -1, ""),
+        (f"KAFKA_LOG_RETENTION_MS={LONG_MAX - 1}", "log.retention_ms", -1, "is beyond"),
+        (f"KAFKA_LOG_RETENTION_BYTES={LONG_MAX - 1}", "log.retention_bytes", -1, "is beyond"),
+        ("KAFKA_LOG_RETENTION_BYTES=-2", "log.retention_bytes", -1, ""),
+        (f"KAFKA_LOG_ROLL_HOURS={INT_MAX}", "log.segment_ms", 10**15, "is lowered"),
+        (f"KAFKA_LOG_SEGMENT_BYTES={INT_MAX}", "log.segment_bytes", 2**30, "is lowered"),
+        (f"KAFKA_MESSAGE_MAX_BYTES={LONG_MAX}", "log.max_message_bytes", MAX_BATCH_BYTES, "is lowered"),
+        ("KAFKA_LOG_INDEX_INTERVAL_BYTES=0", "log.index_interval_bytes", 64, "is raised"),
+        ("KAFKA_LOG_FLUSH_INTERVAL_MS=0", "log.flush_ms", 1, "is raised"),
+        (f"KAFKA_LOG_FLUSH_INTERVAL_MESSAGES={LONG_MAX}", "log.flush_messages", 10**12, ""),
+        ("KAFKA_LOG_CLEANUP_POLICY=", "log.retention_strategy", "none", "is empty"),
+        ('KAFKA_CFG_LOG_CLEANUP_POLICY=""', "log.retention_strategy", "none", "is empty"),
+        (
+            "KAFKA_LOG_CLEANUP_POLICY=\nKAFKA_CFG_LOG_CLEANUP_POLICY=delete",
+            "log.retention_strategy",
+            "time-and-size",
+            "",
+        ),
+    ],
+)
+def test_the_ends_of_kafkas_ranges(text: str, key: str, value: object, warning: str) -> None:
+    env = LISTENER | assignments(text)
+    assert operator.attrgetter(key)(configured(env)) == value
+    expected = f"{text.partition('=')[0]} {warning}"
+    assert [found.startswith(expected) for found in translated(env).warnings] == [True] * bool(warning)
+
+
+def test_every_numeric_topic_default_takes_kafkas_largest_values() -> None:
+    for key, name in broker_defaults(KAFKA_NAMES[BROKER]).items():
+        kind = TOPIC_CONFIG_KEYS[key].kind
+        if kind in (Kind.INT_SIZE, Kind.LONG_SIZE, Kind.LONG, Kind.DURATION):
+            for number in (INT_MAX,) if kind is Kind.INT_SIZE else (LONG_MAX - 1, LONG_MAX):
+                log = configured(LISTENER | {f"KAFKA_{field_name(name).upper()}": str(number)}).log
+                value, default = getattr(log, field_name(key)), getattr(TopicConfig(), field_name(key))
+                assert value == -1 or value >= min(number, default)
+                assert log.flush_policy == "group"
 
 
 def test_each_setting_has_its_variable_as_the_origin() -> None:
