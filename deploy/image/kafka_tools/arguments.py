@@ -1,4 +1,4 @@
-"""Parses command lines. Unlike argparse's own errors, the result tells an unsupported option from a mistake."""
+"""Parses command lines. An unknown option raises `Unsupported`, so that the error can name FlyQ's command."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Options:
     """
 
     def __init__(self, tool: str, accepted: Mapping[str, str], arguments: Sequence[str]) -> None:
-        parser = JavaParser(tool, allow_abbrev=False)
+        parser = JavaParser(tool, allow_abbrev=False, add_help=False)
         for name, placeholder in accepted.items():
             if placeholder:
                 parser.add_argument(f"--{name}", dest=name, action="append", metavar=placeholder)
@@ -32,6 +32,8 @@ class Options:
                 parser.add_argument(f"--{name}", dest=name, action="append_const", const="")
         words = [f"-{word}" if word[:1] == "-" and word[1:].split("=")[0] in accepted else word for word in arguments]
         found, rest = parser.parse_known_args(words)
+        if "--help" in rest:  # Kafka's tools exit with 1 here too
+            raise ToolError(parser.format_usage().rstrip())
         _refuse_options(rest)
         self._values: dict[str, list[str]] = {name: values for name, values in vars(found).items() if values}
 
@@ -61,7 +63,7 @@ class Options:
 
 def parse_subcommand(parser: ArgumentParser, subcommand: str, arguments: Sequence[str]) -> Namespace:
     """Parse the arguments of a tool of which only one subcommand is provided. `parser` is that subcommand's."""
-    if not arguments:
+    if not arguments or (arguments[0] != subcommand and subcommand in arguments):
         raise ToolError(parser.format_usage().rstrip())
     if arguments[0] not in (subcommand, "-h", "--help"):
         raise Unsupported(arguments[0].partition("=")[0])

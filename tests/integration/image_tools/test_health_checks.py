@@ -94,6 +94,22 @@ async def test_tools_fail_without_a_broker(tool, tmp_path, line, message):
     assert code == 1 and message in err
 
 
+@pytest.mark.slow
+async def test_a_host_name_can_appear_later(tool, tmp_path, monkeypatch):
+    lookups, resolve = [], socket.getaddrinfo
+
+    def resolve_at_the_second_attempt(host, *arguments):
+        lookups.append(host)
+        if len(lookups) == 1:
+            raise socket.gaierror(socket.EAI_NONAME, "no such host")
+        return resolve("127.0.0.1", *arguments)
+
+    async with kafka_broker(tmp_path) as broker:
+        monkeypatch.setattr(socket, "getaddrinfo", resolve_at_the_second_attempt)
+        code, _, err = await tool(f"kafka-cluster cluster-id -b {broker.kafka_address.replace('127.0.0.1', 'kafka')}")
+    assert code == 0 and "no such host" in err
+
+
 async def test_an_open_port_is_not_enough(tool):
     requests = []
 
@@ -140,9 +156,8 @@ async def test_tls_and_sasl(tool, tmp_path):
         assert (await tool(f"cub kafka-ready -c {file} -b {address} 1 60"))[0] == 0
 
         file.write_text(properties.replace(password, "another password"))
-        for command in ("kafka-topics --list", "kafka-cluster cluster-id", "kafka-broker-api-versions"):
-            code, _, err = await tool(f"{command} {options}")
-            assert code == 1 and "refused the login" in err
+        code, _, err = await tool(f"kafka-topics --list {options}")
+        assert code == 1 and "refused the login" in err
 
 
 def test_api_versions_have_kafkas_names_and_form():

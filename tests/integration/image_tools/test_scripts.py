@@ -102,6 +102,9 @@ async def test_other_options_are_refused(tool, line, refused, advice):
 async def test_usage_errors_have_each_tools_exit_code(tool):
     codes = {"cub": 1, "cub kafka-ready 1 20": 2, "cub -h": 0, "kafka-cluster cluster-id": 1, "kafka-cluster -h": 0}
     assert {line: (await tool(line))[0] for line in codes} == codes
+    for line in ("kafka-topics --help", "kafka-cluster -b kafka:9092 cluster-id"):
+        code, _, err = await tool(line)
+        assert code == 1 and err.startswith("usage: ")
 
 
 async def test_the_steps_before_a_launch_succeed(tool, monkeypatch):
