@@ -8,6 +8,7 @@
 # BASE is any image with Python 3.11 or newer and venv. Dependencies are pinned by hash in requirements.txt.
 # For an offline build, set WHEELS to a directory of packages in the build context. Populate it with
 # pip download --no-deps -d wheels -r deploy/requirements.txt, and again with -r deploy/requirements-build.txt.
+# If BASE lacks nc or bash, add Debian's packages of them (netcat-openbsd, bash) and of their missing dependencies.
 ARG BASE=
 # Without DIST, this image needs a C compiler and the Python headers. Its Python must be the same as in BASE.
 ARG BUILD_BASE=${BASE:-python:3.12}
@@ -16,6 +17,7 @@ FROM ${BUILD_BASE} AS build
 ARG WHEELS=
 COPY . /build
 WORKDIR /build
+RUN mkdir /debs && for deb in ${WHEELS:+$WHEELS/*.deb}; do [ ! -e "$deb" ] || cp "$deb" /debs; done
 RUN from=${WHEELS:+--no-index --find-links $WHEELS} \
     && python3 -m venv /opt/build && python3 -m venv --without-pip /opt/flyq \
     && /opt/build/bin/pip install --no-cache-dir --no-compile --require-hashes $from -r deploy/requirements-build.txt \
@@ -33,11 +35,14 @@ RUN [ "$COMPILE" = 0 ] || /opt/flyq/bin/python -I -c 'import flyq_core__mypyc' \
     || { echo "the wheel lacks the compiled core; use one from make release, or set COMPILE=0" >&2; exit 1; }
 
 FROM ${BASE:-python:3.12-slim}
+ARG WHEELS=
+COPY --from=build /debs /tmp/image/debs
+COPY deploy/image/packages.sh /tmp/image/
+RUN sh /tmp/image/packages.sh /tmp/image/debs "$WHEELS" && rm -r /tmp/image
 COPY --from=build /opt/flyq /opt/flyq
-# A new volume gets the owner of the directory that it is mounted on. The others are where Kafka's images keep data.
-RUN mkdir -p /var/lib/flyq /var/lib/kafka/data /bitnami/kafka/data /kafka /tmp/kafka-logs /tmp/kraft-combined-logs \
-    && chown -R 10001:10001 /var/lib/flyq /var/lib/kafka /bitnami /kafka /tmp/kafka-logs /tmp/kraft-combined-logs
-ENV PATH=/opt/flyq/bin:$PATH PYTHONUNBUFFERED=1
+COPY deploy/image /tmp/image
+RUN sh /tmp/image/install.sh && rm -r /tmp/image
+ENV PATH=/opt/flyq/bin:$PATH PYTHONUNBUFFERED=1 KAFKA_HOME=/opt/kafka
 USER 10001:10001
 WORKDIR /var/lib/flyq
 VOLUME /var/lib/flyq
@@ -46,6 +51,7 @@ EXPOSE 7171 7172 7173 9092
 HEALTHCHECK --interval=5s --timeout=10s --start-period=10m CMD ["/opt/flyq/bin/python", "-IS", "/opt/flyq/healthcheck.py"]
 # SIGTERM shuts down gracefully: leadership moves to other brokers and all data is flushed
 STOPSIGNAL SIGTERM
-ENTRYPOINT ["flyq"]
+# Runs flyq, or another program such as sh; see docs/reference/image.md.
+ENTRYPOINT ["/opt/flyq/entrypoint"]
 # Uses /var/lib/flyq/flyq.toml if it exists, and otherwise the KAFKA_* variables; see docs/guides/containers.md.
 CMD ["serve", "--kafka-environment"]

@@ -10,6 +10,8 @@ import socket
 import sys
 
 _BROKER = re.compile(r"(?:^|[\s/])flyq\s+(?:serve|dev)\b")
+_LAUNCHER = re.compile(r"/etc/(?:confluent|kafka)/docker/(?:run|launch)\b|/kafka/run\.sh\b|\bstart-kafka\.sh\b")
+_ENTRY_POINT = "/opt/flyq/entrypoint"
 _DEFAULT_FILE = "/var/lib/flyq/flyq.toml"
 _LOOPBACK = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}
 
@@ -73,20 +75,24 @@ def probe(section: dict[str, object]) -> str:
         return response.read(4096).decode(errors="replace").rpartition("\r\n")[2] or "no response"
 
 
+def is_flyq(program: str) -> bool:
+    return os.path.basename(program) == "flyq" or program == _ENTRY_POINT
+
+
 def check(processes: list[str]) -> str:
     """Return the problem of the first broker among these directories of /proc, or an empty string."""
     problem = ""
     for process in processes:
         command = read_list(f"{process}/cmdline")
         for index, word in enumerate(command[1:], 1):
-            if word in ("serve", "dev") and os.path.basename(command[index - 1]) == "flyq":
+            if word in ("serve", "dev") and is_flyq(command[index - 1]):
                 variables = (variable.partition("=") for variable in read_list(f"{process}/environ"))
                 env = {name: value for name, _, value in variables} or dict(os.environ)
                 try:
                     return probe(listen_section(command[index:], env, f"{process}/cwd"))
                 except (OSError, ValueError) as error:
                     return f"the broker is not ready: {error}"
-        if any(map(_BROKER.search, command)):
+        if any(_BROKER.search(word) or _LAUNCHER.search(word) for word in command):
             problem = "a shell has yet to start the broker"
     return problem
 

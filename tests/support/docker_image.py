@@ -13,13 +13,20 @@ import tempfile
 from pathlib import Path
 
 from tests.support.commands import ROOT
-from tests.support.debian import fetch_with_dependencies, unpack
+from tests.support.debian import fetch, fetch_with_dependencies, unpack
 from tests.support.docker_engine import DockerEngine
 from tests.support.memory_directory import new_directory
 from tests.support.once import BuildOnce
 
 IMAGE, BASE = "flyq", "debian-with-python"
-_BASE_PACKAGES = ("python3-venv", "base-files", "coreutils", "dash", "sed")
+VERSIONED = "flyq:7.9.0"
+"""The same image, for the Testcontainers classes that read the tag as a version of Confluent's."""
+_BASE_PACKAGES = (
+    "python3-venv", "base-files", "bash", "coreutils", "dash", "diffutils", "dpkg", "grep", "hostname", "libc-bin",
+    "sed",
+)  # fmt: skip
+"""Like the default base image, it has bash and lacks nc."""
+_NC_PACKAGES = ("netcat-openbsd", "libbsd0")
 _REQUIREMENTS = tuple(ROOT / "deploy" / name for name in ("requirements.txt", "requirements-build.txt"))
 _IGNORED = shutil.ignore_patterns("__pycache__")
 WHEELS = Path(sys.prefix, "image-wheels")
@@ -39,11 +46,13 @@ def provide_image(engine: DockerEngine, build_once: BuildOnce) -> None:
         engine.docker("save", f"--output={saved}/images.tar", IMAGE, BASE)
 
     engine.docker("load", f"--input={build_once('image', build)}/images.tar")
+    engine.docker("tag", IMAGE, VERSIONED)
 
 
 def _import_base(engine: DockerEngine, work: Path) -> Path:
     base = work / "base"
     fetch_with_dependencies(work / "packages", _BASE_PACKAGES, standalone=True)
+    _register(work / "packages", base)
     unpack(work / "packages", base)
     # Installing the packages would do this. Otherwise every process in a container compiles the standard library.
     library = f"/usr/lib/{(base / 'usr/bin/python3').readlink().name}"
@@ -54,11 +63,20 @@ def _import_base(engine: DockerEngine, work: Path) -> Path:
     return base
 
 
+def _register(packages: Path, base: Path) -> None:
+    """List the packages as installed, so that dpkg in the image finds the dependencies of others."""
+    fields = (subprocess.check_output(["dpkg-deb", "--field", path], text=True) for path in packages.glob("*.deb"))
+    status = base / "var/lib/dpkg/status"
+    status.parent.mkdir(parents=True)
+    status.write_text("".join(f"{text}Status: install ok installed\n\n" for text in fields))
+
+
 def build_image(engine: DockerEngine, context: Path, *options: str, tag: str = IMAGE) -> None:
     """Add the sources to `context` and build it. The engine must have the base image."""
     for name in ("flyq", "deploy", "tools"):
         shutil.copytree(ROOT / name, context / name, ignore=_IGNORED)
     shutil.copytree(WHEELS, context / "wheels")
+    fetch(context / "wheels", "download", *_NC_PACKAGES)
     for name in (".dockerignore", "pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, context)
     arguments = ["--build-arg", f"BASE={BASE}", "--build-arg", "WHEELS=wheels", "--build-arg", "COMPILE=0"]
