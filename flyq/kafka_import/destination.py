@@ -28,6 +28,11 @@ class Destination:
         self._admin = client.admin
         self._remote = Remote(client)
 
+    @property
+    def supported_level(self) -> int:
+        """The highest feature level that every broker supported when `metadata` was last called."""
+        return self._remote.supported_level
+
     async def metadata(self) -> b.ClusterMetadata:
         return await self._remote.metadata("imports")
 

@@ -61,6 +61,8 @@ CLOCK_COMPARISON_LEVEL = 11
 """Asking for a broker's clock. That broker must support this level, but it need not be enabled."""
 EMPTY_POLICY_LEVEL = 11
 """An empty `cleanup.policy`, with which a topic deletes nothing."""
+FNV_PARTITIONERS_LEVEL = 11
+"""The FNV-1a partitioners in a topic's or the cluster's settings."""
 
 ROLLBACK_LEVEL = 5
 """The highest level of any release that lacks `BACKUP_LEVEL`. A cluster above it cannot roll back to such a release."""

@@ -16,15 +16,26 @@ from flyq.model.limits import MEDIUM_BODY_BYTES
 from flyq.records.decoding.bounded import small_body
 from flyq.records.decoding.slices import Prefix, slice_body
 from flyq.records.header import CONTROL, iter_headers
-from flyq.records.partitioner import DEFAULT_PARTITIONER, KAFKA_CRC32, KAFKA_MURMUR2, murmur2
+from flyq.records.partitioner import (
+    DEFAULT_PARTITIONER,
+    KAFKA_CRC32,
+    KAFKA_FNV1A,
+    KAFKA_FNV1A_REFERENCE,
+    KAFKA_MURMUR2,
+    fnv1a_absolute,
+    fnv1a_masked,
+    murmur2,
+)
 from flyq.records.reader import check_decodable
 
 KEY_HASHES: dict[str, Callable[[bytes], int]] = {
     KAFKA_MURMUR2: murmur2,
     KAFKA_CRC32: zlib.crc32,
+    KAFKA_FNV1A: fnv1a_absolute,
+    KAFKA_FNV1A_REFERENCE: fnv1a_masked,
     DEFAULT_PARTITIONER: crc32c,
 }
-"""By the name of a partitioner that uses the hash."""
+"""By the name of a partitioner that uses the hash. If producers differ, they should agree on the first of theirs."""
 _RECORDS_PER_PARTITION = 1000
 _MIN_EXPLAINED = 0.9
 """Round-robin and added partitions also split keys, but two hashes explain at most about half of those by chance."""
@@ -37,6 +48,8 @@ class KeySample:
     def __init__(self, count: int) -> None:
         self.skipped = False
         self._count = count
+        # With two partitions, both forms of FNV-1a place every key alike.
+        self._hashes = {name: h for name, h in KEY_HASHES.items() if count > 2 or name != KAFKA_FNV1A_REFERENCE}
         self._partitions: dict[tuple[int, ...], set[int]] = {}
         """A key's hashes stand for the key, which can be large."""
 
@@ -58,7 +71,7 @@ class KeySample:
                     keys = list(slices[len(slices) - 1].columns.keys or ())[-records:]
                 for key in keys:
                     if key and not isinstance(key, Prefix):
-                        hashes = tuple(hash_key(key) for hash_key in KEY_HASHES.values())
+                        hashes = tuple(hash_key(key) for hash_key in self._hashes.values())
                         self._partitions.setdefault(hashes, set()).add(partition)
                 records, size = records - header.record_count, size - len(body)
                 if records <= 0 or size <= 0:
@@ -69,15 +82,16 @@ class KeySample:
     def placed_by(self) -> Counter[str]:
         """Return how many keys are only in the partition that each hash gives them."""
         placed: Counter[str] = Counter()
-        for index, name in enumerate(KEY_HASHES):
+        for index, name in enumerate(self._hashes):
             placed[name] = sum(found == {key[index] % self._count} for key, found in self._partitions.items())
         return placed
 
     def split(self) -> tuple[int, tuple[str, ...]]:
         """Return the number of keys in several partitions, and the hashes that explain those, if any do."""
         keys = [key for key, partitions in self._partitions.items() if len(partitions) > 1]
-        for size in range(2, min(len(KEY_HASHES), self._count) + 1) if keys else ():
-            explained = {names: sum(self._explains(names, k) for k in keys) for names in combinations(KEY_HASHES, size)}
+        for size in range(2, min(len(self._hashes), self._count) + 1) if keys else ():
+            candidates = combinations(self._hashes, size)
+            explained = {names: sum(self._explains(names, key) for key in keys) for names in candidates}
             best = max(explained, key=explained.__getitem__)
             if explained[best] >= _MIN_EXPLAINED * len(keys):
                 return len(keys), best
@@ -87,9 +101,9 @@ class KeySample:
         """Whether so few keys are split that the hashes `names` may also match partitions chosen in another way."""
         explained = [self._explains(names, key) for key, partitions in self._partitions.items() if len(partitions) > 1]
         # One hash may really be in use. Each of the others then hits a key's second partition once in `count` times.
-        ways = comb(len(KEY_HASHES), len(names)) * comb(len(explained), sum(explained))
+        ways = comb(len(self._hashes), len(names)) * comb(len(explained), sum(explained))
         return log(ways) + sum(explained) * log((len(names) - 1) / self._count) > log(_MAX_CHANCE)
 
     def _explains(self, names: tuple[str, ...], key: tuple[int, ...]) -> bool:
-        hashes = dict(zip(KEY_HASHES, key, strict=True))
+        hashes = dict(zip(self._hashes, key, strict=True))
         return self._partitions[key] <= {hashes[name] % self._count for name in names}

@@ -23,6 +23,7 @@ from typing import Protocol, TypeAlias
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.host import accelerator
+from flyq.model.feature_levels import FNV_PARTITIONERS_LEVEL
 from flyq.model.registry import Registry
 
 
@@ -121,10 +122,29 @@ def python_murmur2(key: bytes) -> int:
     return (state ^ state >> 15) & 0x7FFFFFFF
 
 
+def fnv1a(key: bytes) -> int:
+    """Return the unsigned 32-bit FNV-1a hash of `key`."""
+    state = 0x811C9DC5
+    for byte in key:
+        state = (state ^ byte) * 0x01000193 & 0xFFFFFFFF
+    return state
+
+
 if accelerator.ENABLED:
     from flyq.records import _murmur2
 
 murmur2 = _murmur2.murmur2 if accelerator.ENABLED else python_murmur2
+
+
+def fnv1a_absolute(key: bytes) -> int:
+    """Return the absolute value of the signed FNV-1a hash, which gives the partition of Sarama's default."""
+    state = fnv1a(key)
+    return state if state < 2**31 else 2**32 - state
+
+
+def fnv1a_masked(key: bytes) -> int:
+    """Return the FNV-1a hash without its sign bit, as Sarama's reference partitioner does."""
+    return fnv1a(key) & 0x7FFFFFFF
 
 
 class KafkaKeyHash(StickyKeyHash):
@@ -142,8 +162,16 @@ class KafkaKeyHash(StickyKeyHash):
 
 
 DEFAULT_PARTITIONER, KAFKA_MURMUR2, KAFKA_CRC32 = "sticky-key-hash", "kafka-murmur2", "kafka-crc32"
+KAFKA_FNV1A, KAFKA_FNV1A_REFERENCE = "kafka-fnv1a", "kafka-fnv1a-reference"
 PARTITIONERS.register(DEFAULT_PARTITIONER, StickyKeyHash)
 PARTITIONERS.register("key-hash", KeyHash)
 PARTITIONERS.register("round-robin", RoundRobin)
 PARTITIONERS.register(KAFKA_MURMUR2, partial(KafkaKeyHash, murmur2))
 PARTITIONERS.register(KAFKA_CRC32, partial(KafkaKeyHash, zlib.crc32))
+PARTITIONERS.register(KAFKA_FNV1A, partial(KafkaKeyHash, fnv1a_absolute))
+PARTITIONERS.register(KAFKA_FNV1A_REFERENCE, partial(KafkaKeyHash, fnv1a_masked))
+
+
+def partitioner_level(name: str) -> int:
+    """Return the feature level from which every broker has a partitioner, which it needs for HTTP requests."""
+    return FNV_PARTITIONERS_LEVEL if name in (KAFKA_FNV1A, KAFKA_FNV1A_REFERENCE) else 1

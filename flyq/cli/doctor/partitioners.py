@@ -8,9 +8,21 @@ from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import INFO, WARNING, Finding
 from flyq.model import reasons as codes
 from flyq.model.report_limits import abbreviate
-from flyq.records.partitioner import DEFAULT_PARTITIONER, KAFKA_CRC32, KAFKA_MURMUR2
+from flyq.records.partitioner import DEFAULT_PARTITIONER, KAFKA_CRC32, KAFKA_FNV1A, KAFKA_FNV1A_REFERENCE, KAFKA_MURMUR2
 
-_PRODUCERS = {KAFKA_MURMUR2: "Java's", KAFKA_CRC32: "librdkafka's", DEFAULT_PARTITIONER: "FlyQ's default"}
+_PRODUCERS = {
+    KAFKA_MURMUR2: "Java's",
+    KAFKA_CRC32: "librdkafka's",
+    KAFKA_FNV1A: "Sarama's",
+    KAFKA_FNV1A_REFERENCE: "Sarama's reference",
+    DEFAULT_PARTITIONER: "FlyQ's default",
+}
+_IN_GO = {
+    KAFKA_MURMUR2: ("NewMurmur2Partitioner", "Murmur2Balancer"),
+    KAFKA_CRC32: ("NewConsistentCRCHashPartitioner", "CRC32Balancer"),
+    KAFKA_FNV1A: ("NewHashPartitioner", "Hash"),
+}
+"""The names of each hash in Sarama and in kafka-go."""
 
 
 def mixed_hashes(facts: Facts) -> Iterator[Finding]:
@@ -19,12 +31,15 @@ def mixed_hashes(facts: Facts) -> Iterator[Finding]:
         hashes = " and ".join(f"{name} ({_PRODUCERS[name]})" for name in keys.hashes)
         observation = f"{keys.split} of {keys.sampled} recent keys are in several partitions, as hashed by {hashes}"
         # Kafka's clients ignore the topic's setting, so FlyQ's producers must follow them.
-        wanted = KAFKA_MURMUR2 if KAFKA_MURMUR2 in keys.hashes else KAFKA_CRC32
+        wanted, *others = keys.hashes
         fixes = []
         if keys.partitioner != wanted:
             fixes.append(f"run flyq admin configs alter {keys.topic} -c partitioner={wanted}")
-        if KAFKA_MURMUR2 in keys.hashes and KAFKA_CRC32 in keys.hashes:
+        if KAFKA_CRC32 in others:
             fixes.append("give librdkafka's producers partitioner=murmur2_random")
+        if KAFKA_FNV1A in others or KAFKA_FNV1A_REFERENCE in others:
+            sarama, kafka_go = _IN_GO[wanted]
+            fixes.append(f"give Sarama's producers {sarama}, and kafka-go's {kafka_go}")
         advice = "; ".join(fixes) or f"the topic has partitioner={wanted} now; check that no producer overrides it"
         if keys.may_be_chance:
             advice = f"so few keys can match by chance; only if producers do use these hashes: {advice}"

@@ -522,6 +522,22 @@ async def native_revocations(ports):
     return ports.native(apis.RESTORE_REVOCATIONS, backup.RestoreRevocationsRequest({"ann": 5}))
 
 
+@case(11, "setting an FNV-1a partitioner")
+async def native_partitioner(ports):
+    await ports.native(apis.ALTER_CONFIGS, cluster.AlterConfigsRequest({"partitioner": "kafka-murmur2"}))
+    request = cluster.AlterConfigsRequest({"partitioner": "kafka-fnv1a-reference"})
+    await ports.native(apis.ALTER_CONFIGS, dry(request))
+    return ports.native(apis.ALTER_CONFIGS, request)
+
+
+@case(11, "setting an FNV-1a partitioner")
+async def kafka_partitioner(ports):
+    await ports.kafka(kafka_topic("t", settings=[("partitioner", "kafka-fnv1a")]), Code.TOPIC_ALREADY_EXISTS)
+    request = kafka_configs(TOPIC, "t", {"partitioner": "kafka-fnv1a"})
+    await ports.kafka(dry(request))
+    return ports.kafka(request)
+
+
 @pytest.mark.parametrize(("run", "level"), [pytest.param(c[0], c[3], id=c[0].__name__) for c in CASES])
 async def test_only_a_change_raises_the_level(tmp_path, run, level):
     async with (

@@ -433,6 +433,17 @@ async def test_keys_keep_their_partitions(m, monkeypatch):
     assert await partitioners() == ["kafka-murmur2", "kafka-crc32", "round-robin", "key-hash"]
 
 
+async def test_keys_from_sarama_keep_their_partitions(m):
+    await m.old.admin.create_topics({"go": {"num_partitions": 6}})
+    await produce_keys(m.old, "go", "kafka-fnv1a")
+    [warning] = (await m.run(finish=True)).report.warnings
+    assert warning.startswith("go gets partitioner=kafka-fnv1a, which needs")
+    await produce_keys(m.new, "go", "")
+    for number in range(6):
+        old, new = [[record.key for record in (await contents(side, "go", number))[2]] for side in (m.old, m.new)]
+        assert new == old * 2
+
+
 async def test_broker_settings_are_carried_over_or_listed(m, monkeypatch):
     def respond(request, response):
         [result] = response.results

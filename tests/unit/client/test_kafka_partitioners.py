@@ -19,7 +19,12 @@ def test_both_murmur2_implementations_match_aiokafka(key: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "oracle"), [("kafka-murmur2", confluent_kafka.murmur2), ("kafka-crc32", confluent_kafka.consistent)]
+    ("name", "oracle"),
+    [
+        ("kafka-murmur2", confluent_kafka.murmur2),
+        ("kafka-crc32", confluent_kafka.consistent),
+        ("kafka-fnv1a", confluent_kafka.fnv1a),
+    ],
 )
 @pytest.mark.parametrize("count", [1, 6, 1009])
 def test_partitions_match_librdkafka(name: str, oracle, count: int) -> None:
@@ -28,3 +33,13 @@ def test_partitions_match_librdkafka(name: str, oracle, count: int) -> None:
     partitioner = PARTITIONERS.get(name)(random)
     expected = [oracle(key, count) for key in keys]
     assert partitioner.for_keys(keys, count) == [partitioner.for_key(key, count) for key in keys] == expected
+
+
+@pytest.mark.parametrize(
+    ("key", "default", "reference"),
+    [(b"", 457, 239), (b"a", 38, 658), (b"orders", 122, 122), (b"\xff\x80\0", 599, 599), (b"1468509572224", 696, 0)],
+)
+def test_partitions_match_sarama(key: bytes, default: int, reference: int) -> None:
+    """Sarama 1.45.2 and kafka-go 0.4.51 chose these among 1,009. The last key has the lowest signed hash."""
+    found = [PARTITIONERS.get(name)(Random()).for_key(key, 1009) for name in ("kafka-fnv1a", "kafka-fnv1a-reference")]
+    assert found == [default, reference]

@@ -98,4 +98,5 @@ def test_the_start_is_random_but_repeatable() -> None:
 def test_an_unknown_name_suggests_the_nearest() -> None:
     with pytest.raises(InvalidConfig, match="round-robin"):
         PARTITIONERS.get("roundrobin")
-    assert PARTITIONERS.names() == ["kafka-crc32", "kafka-murmur2", "key-hash", "round-robin", "sticky-key-hash"]
+    kafka = ["kafka-crc32", "kafka-fnv1a", "kafka-fnv1a-reference", "kafka-murmur2"]
+    assert PARTITIONERS.names() == [*kafka, "key-hash", "round-robin", "sticky-key-hash"]

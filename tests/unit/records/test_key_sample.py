@@ -17,7 +17,7 @@ from flyq.records.message import StoredRecord
 from flyq.records.partitioner import PARTITIONERS
 from tests.support.kafka_batches import changed, kafka_batch
 
-JAVA, LIBRDKAFKA, NATIVE = KEY_HASHES
+JAVA, LIBRDKAFKA, SARAMA, REFERENCE, NATIVE = KEY_HASHES
 KEYS = [b"key %d" % number for number in range(100)]
 
 
@@ -42,11 +42,12 @@ def sampled(count, *producers, keys=KEYS):
 @pytest.mark.parametrize("name", KEY_HASHES)
 def test_one_hash(count, name):
     sample = sampled(count, name, name)
-    assert (choose_partitioner(sample, ""), sample.split()) == ((name, ""), (0, ()))
+    expected = SARAMA if (name, count) == (REFERENCE, 2) else name  # the same function
+    assert (choose_partitioner(sample, ""), sample.split()) == ((expected, ""), (0, ()))
 
 
 @pytest.mark.parametrize("count", [2, 3, 12])
-@pytest.mark.parametrize("names", [(JAVA, NATIVE), (LIBRDKAFKA, NATIVE), (JAVA, LIBRDKAFKA)])
+@pytest.mark.parametrize("names", [(JAVA, NATIVE), (LIBRDKAFKA, NATIVE), (JAVA, LIBRDKAFKA), (SARAMA, NATIVE)])
 def test_two_hashes(count, names):
     sample = sampled(count, *names)
     assert sample.split()[1] == names and not sample.may_be_chance(names)
@@ -54,13 +55,15 @@ def test_two_hashes(count, names):
     assert name == "earlier" and doubt.startswith("no known hash matches all 100")
 
 
-def test_three_hashes():
-    assert sampled(6, *KEY_HASHES).split()[1] == tuple(KEY_HASHES)
+@pytest.mark.parametrize("names", [(SARAMA, REFERENCE), (JAVA, LIBRDKAFKA, NATIVE), tuple(KEY_HASHES)])
+def test_related_and_many_hashes(names):
+    assert sampled(12, *names).split()[1] == names
 
 
 @pytest.mark.parametrize("count", [2, 3, 4, 12])
 def test_keys_that_are_split_for_other_reasons(count):
-    for producers in ("round-robin", "round-robin"), ((JAVA, count - 1), JAVA), ((NATIVE, count // 2), NATIVE):
+    added = [((name, before), name) for name in (JAVA, SARAMA, NATIVE) for before in (count - 1, count // 2)]
+    for producers in ("round-robin", "round-robin"), *added:
         split, hashes = sampled(count, *producers).split()
         assert split and not hashes
 
@@ -78,23 +81,30 @@ def test_a_few_keys_in_explicit_partitions_prove_nothing(count):
     assert matches and all(matches)
 
 
-async def test_the_import_looks_past_offsets_without_records():
+@pytest.mark.parametrize(
+    ("name", "level", "chosen", "warning"),
+    [(JAVA, 0, JAVA, None), (SARAMA, 11, SARAMA, "0.7 or newer"), (SARAMA, 10, "", "not every broker is upgraded")],
+)
+async def test_the_import_looks_past_offsets_without_records(name, level, chosen, warning):
     """Each partition ends with an aborted transaction."""
 
     class Copies:
+        supported_level = level
+
         async def read_batches(self, copy, offset, max_bytes):
-            keys = [key for key in KEYS if KEY_HASHES[JAVA](key) % 2 == copy.tp.partition]
+            keys = [key for key in KEYS if KEY_HASHES[name](key) % 2 == copy.tp.partition]
             return memoryview(batch(keys) * (offset < len(keys)) + hole_batch(len(keys), copy.end - 1, 0))
 
     topic = TopicCopy(NewTopic("t", 2), "", Action.CREATE, TopicState("t", 0), None, {})
     for copy in topic.partitions:
         copy.end = 10_000
     await PartitionerMatcher(Copies(), report := Report()).choose(topic)
-    assert (topic.state.partitioner, report.warnings) == (JAVA, [])
+    assert topic.state.partitioner == chosen
+    assert [warning in text for text in report.warnings] == ([True] if warning else [])
 
 
 def test_too_few_keys_to_decide():
-    key = next(key for key in KEYS if [hash_key(key) % 2 for hash_key in KEY_HASHES.values()] == [0, 0, 1])
+    key = next(key for key in KEYS if [hash_key(key) % 2 for hash_key in KEY_HASHES.values()] == [0, 0, 1, 1, 1])
     sample = sampled(2, JAVA, keys=[key])
     assert choose_partitioner(sample, "") == ("", f"{JAVA} and {LIBRDKAFKA} all match the 1 sampled key(s)")
     assert choose_partitioner(sample, JAVA) == choose_partitioner(KeySample(2), JAVA) == (JAVA, "")
