@@ -63,7 +63,7 @@ class TopicCopy:
         """Reset the state for an empty copy."""
         retention, old = tombstone_retention_ms(self.kafka_settings), self.state
         self.state = TopicState(self.name, now_ms, retention, effective(self.new.configs), old.overrides)
-        self.state.partitioner = old.partitioner
+        self.state.partitioner, self.state.seen = old.partitioner, old.seen
         self.partitions = [PartitionCopy(self, copy.tp, kafka=copy.kafka) for copy in self.partitions]
 
     def caught_up(self, as_of_ms: int, now_ms: int) -> bool:

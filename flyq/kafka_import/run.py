@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
 
 from flyq.client.backup.remote import for_each
 from flyq.host.clock import Clock
@@ -16,12 +16,13 @@ from flyq.kafka_import.offsets import IMPORT_LATER, GroupPlan, compare_offsets, 
 from flyq.kafka_import.partitioners import PartitionerMatcher
 from flyq.kafka_import.plan import Action, PartitionCopy, TopicCopy, import_marker, plan_topic
 from flyq.kafka_import.report import Omission, Report
+from flyq.kafka_import.seen import Observation
 from flyq.kafka_import.settings import ALWAYS_COPIED, effective
-from flyq.kafka_import.source.apis import named
 from flyq.kafka_import.source.cluster import Source
 from flyq.kafka_import.source.configs import TOPIC, read_settings
 from flyq.kafka_import.source.groups import SourceGroup, read_groups
-from flyq.kafka_import.state import StateFile, TopicState
+from flyq.kafka_import.state import SeenCluster, StateFile, TopicState
+from flyq.kafka_import.steps import for_topics, write_offsets
 from flyq.model.errors import FlyqError, InvalidConfig, MetadataConflict, NotAuthorized, OffsetConflict, UnknownTopic
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.messages.core import NewTopic
@@ -45,6 +46,7 @@ class Options:
     """`select_topics` and `select_groups` choose from Kafka's names. `configs` are canonical.
 
     `named_topics` were given by their exact names. `named_groups` says whether the user chose the groups.
+    `from_start` and `allow_unknown_groups` apply only if Kafka is lost.
     """
 
     select_topics: Callable[[list[str]], list[str]] = list
@@ -56,6 +58,8 @@ class Options:
     finish: bool = False
     allow_unfinished_jobs: bool = False
     check_records: bool = False
+    from_start: tuple[str, ...] = ()
+    allow_unknown_groups: bool = False
 
 
 class ImportRun:
@@ -71,21 +75,29 @@ class ImportRun:
         self.groups: list[SourceGroup] = []
         self.lacking_offsets: list[TopicCopy] = []
         """The open topics in which this run sets the offsets of groups that were left out."""
+        self.has_closed_copies = False
+        """Whether an earlier run has left topics closed. `plan` sets it even if Kafka is unavailable."""
         self._copier = Copier(source, flyq, state, self.report, clock, check_records=options.check_records)
         self._states: dict[str, TopicState] = {}
+        self._sources: dict[str, SeenCluster] = {}
+        self._observation = Observation("", 0, [])
         self._names: list[str] = []
         self._offset_retention_ms: int | None = None
 
     async def plan(self) -> None:
         """Compare both sides, without changing either."""
         cluster = await self._flyq.metadata()
+        self.has_closed_copies = any(t.incomplete and is_import_marker(t.restored_from) for t in cluster.topics)
         await self._source.connect()
         self._states, self._names = self._state.topics(cluster.cluster_id), self._select_topics()
         if not self._names:
             raise UnknownTopic("there is no topic to import; Kafka lists only those that its user may describe")
         await self._plan_topics(cluster)
-        self.groups = await self._read_groups(self.topics)
-        await self._for_topics(self.topics, self._flyq.validate)
+        self._sources, now_ms = self._state.sources(cluster.cluster_id), self._clock.wall_ms()
+        listed = await read_groups(self._source, self._options.select_groups)
+        self._observation = Observation(self._source.cluster_id, now_ms, listed)
+        self.groups = self._groups_of(self.topics, listed)
+        await for_topics(self.topics, self._flyq.validate, self.report)
         kept = [(t, t.existing.partitions) for t in self.topics if t.existing and t.action is not Action.RECOPY]
         await for_each((copy for topic, count in kept for copy in topic.partitions[:count]), self._flyq.read_bounds)
         await self._copier.describe([copy for topic in self.topics for copy in topic.partitions])
@@ -113,6 +125,7 @@ class ImportRun:
         """Copy, compare, and with `finish` open the topics. `on_progress` receives the offsets done and their total."""
         if not self.changed_topics():
             return
+        self._record_source(copied=False)
         await self._prepare(self.closed_topics())
         as_of_ms = await self._copy(on_progress)
         if compacted := [topic for topic in self.closed_topics() if topic.state.compacted_since]:
@@ -122,11 +135,12 @@ class ImportRun:
             await self._prepare(compacted)
             as_of_ms = await self._copy(on_progress)
         self._check_tombstones(as_of_ms)
+        self._record_source(copied=not self.report.problems)
         await self._state.save()
         await self._compare()
         matcher = PartitionerMatcher(self._flyq, self.report)
         for step in matcher.choose, matcher.apply:
-            await self._for_topics(self.closed_topics(), step)
+            await for_topics(self.closed_topics(), step, self.report)
             await self._state.save()
         if self._options.finish:
             await self._finish()
@@ -171,12 +185,15 @@ class ImportRun:
                 self.report.fail(name, error)
 
     async def _read_groups(self, topics: list[TopicCopy]) -> list[SourceGroup]:
-        """Read the selected groups that use `topics`, with only their offsets in those. Report the others."""
+        return self._groups_of(topics, await read_groups(self._source, self._options.select_groups))
+
+    def _groups_of(self, topics: list[TopicCopy], listed: list[SourceGroup]) -> list[SourceGroup]:
+        """Return the selected groups that use `topics`, with only their offsets in those. Report the others."""
         names, found = {topic.name for topic in topics}, []
         closed = {topic.name for topic in topics if not topic.is_open}
         # Without an offset, nothing shows which topics an active group reads.
         include_active = self._options.named_groups or names >= set(self._kafka_topics())
-        for group in await read_groups(self._source, self._options.select_groups):
+        for group in listed:
             if not group.selected:
                 if group.error or any(tp.topic in closed for tp in group.offsets):
                     omission = Omission("group", group.name, f"not selected; for its offsets, {IMPORT_LATER}")
@@ -185,10 +202,20 @@ class ImportRun:
                 continue
             if group.active and not (group.offsets or include_active):
                 self.report.warn(f"group {group.name} has members but no offsets; check which topics it reads")
-            group.offsets = {tp: entry for tp, entry in group.offsets.items() if tp.topic in names}
-            if group.offsets or group.error or (group.active and include_active):
-                found.append(group)
+            offsets = {tp: entry for tp, entry in group.offsets.items() if tp.topic in names}
+            if offsets or group.error or (group.active and include_active):
+                found.append(replace(group, offsets=offsets))
         return found
+
+    def _record_source(self, *, copied: bool) -> None:
+        """Put what Kafka has in the state, in case it is lost before the import finishes."""
+        self._observation.record(self.closed_topics(), copied=copied)
+        self._sources[self._source.cluster_id] = SeenCluster(
+            self._kafka_topics(),
+            self._observation.groups_without_offsets(),
+            self._source.lists_all_groups,
+            self._offset_retention_ms,
+        )
 
     def _add_warnings(self, cluster: ClusterMetadata) -> None:
         warn = self.report.warn
@@ -218,12 +245,12 @@ class ImportRun:
             for topic in outdated:
                 if topic.topic_id not in closed:  # the plan is as old as the prompt
                     self._fail(topic, MetadataConflict(f"the copy was opened or deleted {_RUN_AGAIN}"))
-            await self._for_topics(outdated, self._flyq.delete)
+            await for_topics(outdated, self._flyq.delete, self.report)
         for topic in topics:
             if topic.action is not Action.CONTINUE and not topic.failed:
                 topic.begin(self._clock.wall_ms())
         await self._save_states()
-        await self._for_topics(topics, self._flyq.prepare)
+        await for_topics(topics, self._flyq.prepare, self.report)
         for topic in self.closed_topics():
             topic.state.settings = effective(topic.new.configs)
         await self._save_states()
@@ -286,7 +313,7 @@ class ImportRun:
             for tp in group.offsets:
                 states[tp.topic].groups.add(group.name)
         await self._state.save()
-        await for_each(plans, lambda item: self._write_offsets(*item))
+        await write_offsets(self._flyq, plans, self.report)
         before = {(group.name, tp): entry for group in groups for tp, entry in group.offsets.items()}
         opened = {topic.name for topic in self.lacking_offsets}
         for group, plan in await self._plan_groups(await self._read_groups(self.changed_topics())):
@@ -303,7 +330,7 @@ class ImportRun:
         for topic in self.closed_topics():
             topic.state.final_ends = [copy.end for copy in topic.partitions]
         await self._state.save()
-        await self._for_topics(self.closed_topics(), self._flyq.open)
+        await for_topics(self.closed_topics(), self._flyq.open, self.report)
 
     def _check_partitions(self, check: Callable[[PartitionCopy], FlyqError | None]) -> None:
         for copy in self._closed_partitions():
@@ -325,14 +352,6 @@ class ImportRun:
             self.report.fail(f"group {name}", conflict)
         return plans
 
-    async def _write_offsets(self, group: SourceGroup, plan: GroupPlan) -> None:
-        try:
-            await self._flyq.write_offsets(group, plan)
-        except FlyqError as error:
-            if error.retriable:
-                raise named(f"group {group.name}", error) from None
-            self.report.fail(f"group {group.name}", error)
-
     async def _compare_topics(self) -> None:
         """Check that both sides have the planned topics, partition counts and settings."""
         await self._source.retrying(self._source.refresh)
@@ -349,17 +368,6 @@ class ImportRun:
                 self._fail(topic, MetadataConflict(f"its partitions or settings changed in Kafka {_RUN_AGAIN}"))
             elif not copy or copy.partitions != count or effective(copy.configs) != effective(topic.new.configs):
                 self._fail(topic, MetadataConflict(f"its partitions or settings changed in FlyQ {_RUN_AGAIN}"))
-
-    async def _for_topics(self, topics: Iterable[TopicCopy], step: Callable[[TopicCopy], Awaitable[None]]) -> None:
-        async def attempt(topic: TopicCopy) -> None:
-            try:
-                await step(topic)
-            except FlyqError as error:
-                if error.retriable:
-                    raise named(topic.name, error) from None
-                self._fail(topic, error)
-
-        await for_each([topic for topic in topics if not topic.failed], attempt)
 
     def _fail(self, topic: TopicCopy, error: FlyqError) -> None:
         topic.failed = True

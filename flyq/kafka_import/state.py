@@ -18,6 +18,56 @@ _OLD_EPOCHS = 4
 """Epochs kept below a copy's end, in case FlyQ's log becomes shorter."""
 
 
+class SeenOffset(msgspec.Struct, array_like=True):
+    """A group's offset in Kafka.
+
+    Attributes:
+        latest: As last read, or None if Kafka has never revealed it.
+        covered: As read before the last complete copy, and at most `latest`. `metadata` belongs to this one.
+    """
+
+    latest: int | None = None
+    covered: int | None = None
+    metadata: str = ""
+
+
+class SeenGroup(msgspec.Struct, omit_defaults=True):
+    """A group's offsets in one topic, by partition."""
+
+    offsets: dict[int, SeenOffset]
+    share: bool = False
+
+
+class SeenLog(msgspec.Struct, array_like=True):
+    start: int
+    stable: int
+    end: int
+
+
+class SeenTopic(msgspec.Struct):
+    """What the Kafka cluster `cluster_id` had of a topic at `at_ms` or later."""
+
+    cluster_id: str
+    at_ms: int
+    logs: list[SeenLog]
+    groups: dict[str, SeenGroup]
+
+
+class SeenCluster(msgspec.Struct):
+    """What the last run saw of a Kafka cluster.
+
+    Attributes:
+        topics: All that could be imported, selected or not.
+        groups_without_offsets: The groups that had members but no offsets, or whose offsets could not be read.
+        lists_all_groups: Whether Kafka's user was allowed to see every group.
+    """
+
+    topics: list[str]
+    groups_without_offsets: list[str]
+    lists_all_groups: bool
+    offset_retention_ms: int | None
+
+
 class TopicState(msgspec.Struct, omit_defaults=True):
     """One topic's copy.
 
@@ -35,6 +85,7 @@ class TopicState(msgspec.Struct, omit_defaults=True):
         compacted_since: Kafka removed records at or beyond such an offset before they were copied.
         resumed_in_gaps: Compacted records below such an offset were read by a later run.
         partitioner: The partitioner that last matched the copy's keys.
+        seen: For finishing without Kafka. Releases before 0.7 do not write it, and remove it when they save the file.
     """
 
     name: str
@@ -50,6 +101,7 @@ class TopicState(msgspec.Struct, omit_defaults=True):
     compacted_since: bool = False
     resumed_in_gaps: bool = False
     partitioner: str = ""
+    seen: SeenTopic | None = None
 
     def may_miss_tombstones(self, now_ms: int) -> bool:
         """Whether Kafka may have dropped a tombstone before it was copied, so that a deleted key would come back."""
@@ -72,10 +124,14 @@ class TopicState(msgspec.Struct, omit_defaults=True):
 
 
 class State(msgspec.Struct):
-    """`clusters` holds the topics by FlyQ's cluster id and by marker, so that a rehearsal can use the same file."""
+    """`clusters` holds the topics by FlyQ's cluster id and by marker, so that a rehearsal can use the same file.
+
+    `sources` is by FlyQ's cluster id and by Kafka's.
+    """
 
     flyq_import: Literal[1]
     clusters: dict[str, dict[str, TopicState]]
+    sources: dict[str, dict[str, SeenCluster]] = msgspec.field(default_factory=dict)
 
 
 def decode_state(data: bytes, path: str) -> State:
@@ -113,6 +169,10 @@ class StateFile:
     def topics(self, cluster_id: str) -> dict[str, TopicState]:
         """Return the topics of one FlyQ cluster by marker. `save` stores changes to them."""
         return self._state.clusters.setdefault(cluster_id, {})
+
+    def sources(self, cluster_id: str) -> dict[str, SeenCluster]:
+        """Return the Kafka clusters that one FlyQ cluster imports, by their ids. `save` stores changes to them."""
+        return self._state.sources.setdefault(cluster_id, {})
 
     async def save(self) -> None:
         async with self._saving:

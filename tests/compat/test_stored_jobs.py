@@ -18,6 +18,7 @@ from tests.compat.versions import CURRENT, JOURNAL_RELEASES, Version, on_release
 from tests.support.backups import ORDERS, broker, contents, produce
 from tests.support.cluster import TIMEOUT
 from tests.support.kafka import kafka_broker
+from tests.support.migration import produce_keys
 from tests.support.share_members import ShareMember
 
 pytestmark = [pytest.mark.slow, on_releases(*JOURNAL_RELEASES)]
@@ -99,3 +100,19 @@ async def test_an_import_is_finished(release: Version, tmp_path: Path) -> None:
         assert (await client.admin.group_offsets("billing"))[ORDERS].offset == 4
         # Only the state file says that the user chose this setting.
         assert (await client.admin.describe_topics(["orders"]))["orders"].configs["retention.ms"].value == "777600000"
+
+
+async def test_an_import_is_finished_without_its_source(release: Version, tmp_path: Path) -> None:
+    async with broker(tmp_path / "target") as client:
+        async with kafka_broker(tmp_path / "source") as source, flyq.connect(source.address) as kafka:
+            options = "-b", client.address, "--state", tmp_path / "state.json", "--yes"
+            command = "flyq", "admin", "import-kafka", source.kafka_address, *options
+            await kafka.admin.create_topics({"orders": {"num_partitions": 3}})
+            await produce_keys(kafka, "orders", "kafka-fnv1a")
+            await release.run(*command)
+            copied = await contents(kafka)
+            await kafka.admin.delete_topics(["orders"])
+            await CURRENT.run(*command, "--finish", "--source-lost", "--from-start", "billing")
+        assert await contents(client) == copied
+        assert [entry.offset for entry in (await client.admin.group_offsets("billing")).values()] == [0, 0, 0]
+        assert (await client.admin.describe_topics(["orders"]))["orders"].configs["partitioner"].value == "kafka-fnv1a"

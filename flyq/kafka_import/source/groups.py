@@ -47,14 +47,14 @@ async def read_groups(source: Source, select: Callable[[list[str]], list[str]]) 
     """Read all groups, with retries for those whose names `select` returns. Raises `FlyqError`."""
 
     async def attempt() -> list[SourceGroup]:
-        coordinators = await _coordinators(source)
+        coordinators = await read_coordinators(source)
         listed: dict[str, tuple[int, ListedGroup]] = {}
         for broker in source.brokers:
             await _check_informed(source, broker, coordinators[1])
             response = await source.call(broker, apis.LIST_GROUPS, ListGroupsRequest())
             apis.check(response.error_code, "list groups")
             listed |= {entry.group_id: (broker, entry) for entry in response.groups}
-        if coordinators != await _coordinators(source):  # a group that moved may be in no broker's list
+        if coordinators != await read_coordinators(source):  # a group that moved may be in no broker's list
             raise NotAvailable("Kafka's group coordinators keep changing")
         groups = [
             SourceGroup(e.group_id, e.protocol_type == "share", e.group_state.lower() not in ("empty", "dead"))
@@ -69,7 +69,7 @@ async def read_groups(source: Source, select: Callable[[list[str]], list[str]]) 
     return await source.retrying(attempt)
 
 
-async def _coordinators(source: Source) -> tuple[set[int], dict[int, Leader]]:
+async def read_coordinators(source: Source) -> tuple[set[int], dict[int, Leader]]:
     """Raises `NotAvailable` if a partition of the offsets topic has no leader, because no broker lists its groups."""
     await source.refresh()
     numbers = topic.leaders if (topic := source.topics.get(_OFFSETS_TOPIC)) else {}
