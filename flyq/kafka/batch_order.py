@@ -23,10 +23,12 @@ class BatchOrder:
     A stream is one producer's batches to one partition, identified by a hash of partition, producer id and epoch.
     """
 
-    __slots__ = ("_newest_sequence", "refused_in_epoch")
+    __slots__ = ("_newest_sequence", "failed", "refused_in_epoch")
 
     def __init__(self) -> None:
         self._newest_sequence: dict[int, int] = {}
+        self.failed: set[int] = set()
+        """The streams with a gap that no retry fills, because a batch was refused with a permanent error."""
         self.refused_in_epoch: dict[int, int] = {}
         """For each stream that was refused because its producer is unknown, the leader epoch of the latest refusal."""
 
@@ -43,6 +45,7 @@ class BatchOrder:
             for dropped in list(self._newest_sequence)[::2]:
                 del self._newest_sequence[dropped]
                 self.refused_in_epoch.pop(dropped, None)
+                self.failed.discard(dropped)
         self._newest_sequence[stream] = sequence
         return previous is None or (previous - sequence) % _SEQUENCE_MODULUS < _SEQUENCE_MODULUS // 2
 
@@ -50,8 +53,13 @@ class BatchOrder:
         if stream in self._newest_sequence:
             self.refused_in_epoch[stream] = leader_epoch
 
+    def refused_permanently(self, stream: int) -> None:
+        if stream in self._newest_sequence:
+            self.failed.add(stream)
+
     def acknowledged(self, stream: int, sequence: int) -> None:
         if self.refused_in_epoch:
             self.refused_in_epoch.pop(stream, None)
         if self._newest_sequence.get(stream) == sequence:
             del self._newest_sequence[stream]
+            self.failed.discard(stream)

@@ -39,6 +39,8 @@ _ERRORS_WITH_LOG_START: Final = (
     Code.INVALID_RECORD, Code.INVALID_TIMESTAMP, Code.INVALID_PRODUCER_EPOCH, Code.OUT_OF_ORDER_SEQUENCE_NUMBER,
 )  # fmt: skip
 """From the log start offset, a producer can tell whether retention has removed its earlier batches."""
+_PERMANENT_ERRORS: Final = (Code.MESSAGE_TOO_LARGE, Code.INVALID_RECORD, Code.INVALID_TIMESTAMP)
+"""The errors of a batch's content, after which a producer does not send it again."""
 _LOCAL_TIMEOUT_MS: Final = 30_000
 """The timeout for acks=0 and acks=1. Kafka ignores the request's own timeout for those, so it may have any value."""
 _MAX_RECORD_ERROR_MESSAGES: Final = 10
@@ -106,6 +108,7 @@ def produce(call: Call, reader: Reader) -> Result:
             is_valid = is_one_batch and -1 <= acks <= 1 and (transaction or not write.is_transactional)
             if topic_id is None or not is_valid:
                 _refuse(call, write, name, transaction, acks)
+                _track_failure(call, write)
                 continue
             writes.append(write)
             wanted.append(m.ProducePartition(topic_id, partition, len(data), -1, write.may_resume))
@@ -134,6 +137,15 @@ def _track_order(call: Call, write: _Write, stream: int) -> None:
         # With KIP-890, every transaction starts at sequence 0, so a higher one means that a batch is missing.
         starts_at_zero = write.is_transactional and call.version >= _TRANSACTIONS_V2
         write.may_resume |= write.is_retry and not starts_at_zero
+
+
+def _track_failure(call: Call, write: _Write) -> None:
+    """Let the batches behind a transaction's failed one get OUT_OF_ORDER_SEQUENCE_NUMBER, as in Kafka.
+
+    Only that error makes librdkafka reset its sequence numbers when it aborts. Its next transaction would fail too.
+    """
+    if write.stream is not None and write.is_transactional and write.code in _PERMANENT_ERRORS:
+        call.session.batch_order.refused_permanently(write.stream)
 
 
 def _refuse(call: Call, write: _Write, topic: str, transaction: str | None, acks: int) -> None:
@@ -189,6 +201,7 @@ def _respond(acks: int, topics: _Topics, writes: list[_Write], call: Call, reply
         write = writes[number]
         if result.error:
             write.code, write.message = _error_code(call, write, result), result.message
+            _track_failure(call, write)
             if write.code in _ERRORS_WITH_LOG_START:
                 write.log_start = call.broker.log_start_offset(result.topic_id, result.partition)
             if write.code in (Code.INVALID_RECORD, Code.INVALID_TIMESTAMP):
@@ -285,7 +298,8 @@ def _error_code(call: Call, write: _Write, result: m.ProduceResult) -> Code:
         return Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
     if result.error == e.InvalidTransactionState.code and call.version >= 11:
         return Code.TRANSACTION_ABORTABLE
-    if result.error == e.OutOfOrderSequence.code and not write.is_oldest_unacked:
+    awaits_retry = not write.is_oldest_unacked and write.stream not in call.session.batch_order.failed
+    if result.error == e.OutOfOrderSequence.code and awaits_retry:
         return _RETRY  # an earlier batch is unacknowledged, and the client must deliver that one first
     if result.error == e.FencedProducer.code and "principal" in details:
         return Code.CLUSTER_AUTHORIZATION_FAILED  # the producer id was not issued to this principal

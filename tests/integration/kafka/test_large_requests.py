@@ -118,6 +118,26 @@ async def test_a_large_request_is_read_only_after_a_required_login(broker: Broke
         assert produced(await raw.call(produce_request(too_large()))) == TOO_LARGE
 
 
+@pytest.mark.parametrize("size", [9 * MIB, 33 * MIB], ids=["for the topic", "for any topic"])
+async def test_a_transaction_is_told_of_the_gap_that_a_large_batch_leaves(
+    broker: Broker, raw: RawClient, size: int
+) -> None:
+    async with flyq.connect(broker.address) as client:
+        await client.admin.alter_configs("t", {"max.message.bytes": MIB})
+    while (started := await raw.call(p.InitProducerIdRequest("id", 600_000))).error_code:
+        assert started.error_code == Code.COORDINATOR_LOAD_IN_PROGRESS
+
+    async def write(sequence: int, value: bytes) -> tuple[int, int]:
+        records = batch(value, producer=(started.producer_id, started.producer_epoch, sequence), transactional=True)
+        return produced(await raw.call(produce_request(records, transactional_id="id")))
+
+    assert await write(0, b"a") == (0, 0)
+    assert await write(1, bytes(size)) == TOO_LARGE
+    assert await write(2, b"b") == (Code.OUT_OF_ORDER_SEQUENCE_NUMBER, -1)
+    assert await write(1, b"b") == (0, 1)
+    assert [(await write(sequence, b"c"))[0] for sequence in (3, 4)][1] == Code.NOT_ENOUGH_REPLICAS
+
+
 async def test_an_idempotent_producer_delivers_the_records_behind_a_large_one(broker: Broker) -> None:
     settings = {"bootstrap.servers": broker.kafka_address, "message.max.bytes": 50_000_000, "log_level": 0}
     producer, outcomes = confluent_kafka.Producer(settings | {"enable.idempotence": True}), []

@@ -47,6 +47,7 @@ RANGES = {
     "compression.type": Range(("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"), refused=("",)),
     "compression.zstd.level": Range((-131072, 22)),
     "delete.retention.ms": duration(0),
+    "errors.deadletterqueue.group.enable": FLAG,
     "file.delete.delay.ms": duration(0),
     "flush.messages": Range((1, LONG), {10**12 + 1: LONG, LONG - 1: LONG}, refused=(0,)),
     "flush.ms": Range((1, LONG), {0: 1, LONG - 1: LONG}, refused=(-1,)),
@@ -125,7 +126,7 @@ def warnings(caplog: pytest.LogCaptureFixture) -> str:
 
 
 def test_every_setting_has_a_range() -> None:
-    assert RANGES.keys() == KAFKA_NAMES[TOPIC].keys() - REMOVED_IN_KAFKA_4
+    assert RANGES.keys() == {*KAFKA_NAMES[TOPIC], "errors.deadletterqueue.group.enable"} - REMOVED_IN_KAFKA_4
 
 
 @pytest.mark.parametrize("change", [by_creation, by_replacement, by_increment])
