@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -16,6 +17,7 @@ from flyq.kafka.tables import configs as c
 from flyq.kafka.tables import topics as t
 from flyq.model.limits import GIB, MAX_BATCH_BYTES, MIB
 from tests.integration.kafka.test_admin import alter, values
+from tests.support.cluster import TIMEOUT
 from tests.support.kafka import RawClient, kafka_broker, raw_client
 from tests.support.kafka_requests import batch, fetch_request, produce_request, produced
 
@@ -176,4 +178,6 @@ async def test_an_empty_cleanup_policy_deletes_nothing_until_delete_is_added(bro
         assert produced(await raw.call(produce_request(batch(bytes(5000), key=None)))) == (0, offset)
     assert await log_start() == 0
     assert await alter(raw, TOPIC, "t", ("cleanup.policy", APPEND, "delete")) == 0
-    assert await log_start() > 0
+    async with asyncio.timeout(TIMEOUT):
+        while not await log_start():  # noqa: ASYNC110 - a pass skips a log that is busy with the disk
+            await asyncio.sleep(0.01)
