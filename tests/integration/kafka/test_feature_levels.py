@@ -522,6 +522,14 @@ async def native_revocations(ports):
     return ports.native(apis.RESTORE_REVOCATIONS, backup.RestoreRevocationsRequest({"ann": 5}))
 
 
+@case(11, "an empty `cleanup.policy`")
+async def kafka_empty_policy(ports):
+    request = kafka_configs(TOPIC, "t", {"cleanup.policy": ""})
+    await ports.kafka(kafka_topic("t", settings=[("cleanup.policy", "")]), Code.TOPIC_ALREADY_EXISTS)
+    await ports.kafka(dry(request))
+    return ports.kafka(request)
+
+
 @case(11, "setting an FNV-1a partitioner")
 async def native_partitioner(ports):
     await ports.native(apis.ALTER_CONFIGS, cluster.AlterConfigsRequest({"partitioner": "kafka-murmur2"}))
