@@ -192,7 +192,8 @@ def test_without_a_declared_listener_there_is_no_broker(text: str) -> None:
         ("KAFKA_CFG_ADVERTISED_LISTENERS=PLAINTEXT://other:9092", "differ"),
         ("KAFKA_NUM_PARTITIONS=many", "whole number"),
         ("KAFKA_LOG_RETENTION_HOURS=1.5", "whole number"),
-        ("KAFKA_CREATE_TOPICS=good:1:1,orders", "'orders': write name:partitions"),
+        ("KAFKA_CREATE_TOPICS=good:1:1,orders:many", "'orders:many': write name:partitions"),
+        ("KAFKA_CREATE_TOPICS=orders:1:1:delete,compact", "'compact': write name:partitions"),
         ("KAFKA_CREATE_TOPICS=orders:0:1", "1 to 10000 partitions"),
         ("KAFKA_CREATE_TOPICS=orders:1:3", "1 replica, not 3"),
         ("KAFKA_CREATE_TOPICS=orders:1:1:squash", "cleanup.policy"),
@@ -328,6 +329,12 @@ def test_topics(topics: str, separator: str, policy: str) -> None:
     found = translated(LISTENER | {"KAFKA_CREATE_TOPICS": topics, "KAFKA_CREATE_TOPICS_SEPARATOR": separator})
     assert found.topics == [NewTopic("a", 3, 1), NewTopic("b", 1, 1, {"cleanup.policy": policy})]
     assert found.warnings == []
+
+
+def test_a_topic_without_partitions_is_left_out_as_in_wurstmeisters_image() -> None:
+    found = translated(LISTENER | {"KAFKA_CREATE_TOPICS": "a,b:2:1"})
+    assert found.topics == [NewTopic("b", 2, 1)]
+    assert found.warnings == ["KAFKA_CREATE_TOPICS: 'a' is not created; write name:partitions:replicas"]
 
 
 @pytest.fixture
