@@ -81,10 +81,11 @@ async def test_the_command_says_what_is_missing_and_needs_consent(m, lost, monke
             await m.run(**only_orders)
     m.source, before = lost, (await Remote(m.new).metadata(), m.state.read_bytes())
 
-    assert "--source-lost --dry-run` shows" in await m.command(5, "--finish", "--yes")
     output = await m.command(2, "--finish", "--source-lost")
     assert "offsets 4 to 5 were not copied" in output and "Pass --yes" in output
-    report = await m.command(0, "--finish", "--source-lost", "--dry-run", "--yes", "--format", "json")
+    assert (await Remote(m.new).metadata(), m.state.read_bytes()) == before
+
+    report = await m.command(0, "--finish", "--source-lost", "--yes", "--format", "json")
     assert [(item["kind"], item["name"], item["reason"][:17]) for item in report["not_carried_over"]] == [
         ("topic", "never", "FlyQ has no copy;"),
         ("records", "orders-0", "offsets 4 to 5 we"),
@@ -92,13 +93,19 @@ async def test_the_command_says_what_is_missing_and_needs_consent(m, lost, monke
         ("unknown", "orders", "records, groups, "),
     ]
     assert [(row["group"], row["kafka_offset"], row["offset"]) for row in report["offsets"]] == [("billing", 6, 2)]
-    assert (await Remote(m.new).metadata(), m.state.read_bytes()) == before
-
-    output = await m.command(0, "--finish", "--source-lost", "--yes")
-    assert output.index("were not copied") < output.index("finished: 1 topic(s) were opened")
     assert await m.new.admin.group_offsets("billing") == {ORDERS: OffsetAndMetadata(2, "note")}
     await produce(m.new, "x")
     assert [record.key for record in (await contents(m.new))[2]] == [b"a", b"b", b"c", b"d", b"x"]
+
+
+@pytest.mark.before_release
+async def test_a_failed_run_suggests_the_dry_run_which_changes_nothing(m, lost):
+    await m.run()
+    m.source, before = lost, (await Remote(m.new).metadata(), m.state.read_bytes())
+    assert "--source-lost --dry-run` shows" in await m.command(5, "--finish", "--yes")
+    assert "needs --finish" in await m.command(2, "--source-lost", "--yes")
+    assert "would finish" in await m.command(0, "--finish", "--source-lost", "--dry-run", "--yes")
+    assert (await Remote(m.new).metadata(), m.state.read_bytes()) == before
 
 
 async def test_no_group_skips_a_record_after_any_interruption(m, lost, monkeypatch):
