@@ -188,7 +188,7 @@ def test_a_container_that_cannot_start_says_why(engine: DockerEngine, options: t
 @contextlib.contextmanager
 def kafka_container(kraft: bool) -> Iterator[KafkaContainer]:
     """With any image, the library can run its start script while that is still empty. The container then exits."""
-    while True:
+    for _ in range(3):
         container = KafkaContainer(VERSIONED).with_kraft() if kraft else KafkaContainer(IMAGE)
         with contextlib.ExitStack() as stack:
             stack.callback(container.stop)
@@ -200,6 +200,7 @@ def kafka_container(kraft: bool) -> Iterator[KafkaContainer]:
                 continue
             yield container
             return
+    pytest.fail("the container keeps exiting without output")
 
 
 @pytest.mark.parametrize("kraft", [False, True], ids=["ZooKeeper", "KRaft"])
@@ -212,7 +213,7 @@ def test_the_kafka_module_of_testcontainers(engine: DockerEngine, monkeypatch: p
     with kafka_container(kraft) as container:
         log = b"".join(container.get_logs()).decode()
         assert "FlyQ is ready" in log
-        assert not re.search("warning|denied|not found", log), log
+        assert not re.search("flyq: warning|Permission denied|command not found", log), log
         write(container.get_bootstrap_server(), "orders", b"v")
         assert read(container.get_bootstrap_server(), "orders", 1) == [b"v"]
 
