@@ -127,6 +127,8 @@ def build_image(version: str, pythons: Collection[str], build_arguments: list[st
     run("docker", "build", "-f", DOCKERFILE, "-t", tag, *(f"--build-arg={one}" for one in build_arguments), ".")
     listener = "--env=KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://localhost:9092"
     run("docker", "run", "--rm", "--network=none", listener, tag, "serve", "--kafka-environment", "--check-config")
+    # The build only warns if it cannot install bash or nc.
+    run("docker", "run", "--rm", "--network=none", tag, "bash", "-c", "type nc")
     print(f"the image {tag} is in the Docker engine; to publish it, tag it for your registry and push it")
 
 

@@ -10,7 +10,13 @@ is_program() (
         "" | -*) return 1 ;;
         */*) return 0 ;;
     esac
-    command -v "$1" >/dev/null
+    # Not `command -v`, which also finds the shell's own commands, such as help.
+    set -f
+    IFS=:
+    for directory in $PATH; do
+        [ -f "$directory/$1" ] && [ -x "$directory/$1" ] && return 0
+    done
+    return 1
 )
 
 if is_program "$@"; then

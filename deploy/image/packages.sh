@@ -11,8 +11,8 @@ missing() {
 if [ -n "$(ls "$1")" ]; then
     dpkg --install "$1"/*.deb
 elif [ -n "$(missing)" ] && [ -z "${2-}" ] && command -v apt-get >/dev/null; then
-    apt-get update
-    apt-get install --yes --no-install-recommends $(missing)
+    # A build may reach only a Python package index, so a failure ends in the warning below.
+    { apt-get update && apt-get install --yes --no-install-recommends $(missing); } || true
     rm -rf /var/lib/apt/lists/*
 fi
 for package in $(missing); do

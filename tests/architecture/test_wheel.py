@@ -172,7 +172,7 @@ def test_a_release_builds_the_image_if_it_can(
     monkeypatch.setenv("PATH", str(tmp_path))
     release.build_image("1.2.3", pythons, arguments)
     calls = (tmp_path / "calls").read_text().splitlines()
-    assert [call.split()[0] for call in calls] == (["version", "build", "run"] if engine else ["version"])
+    assert [call.split()[0] for call in calls] == (["version", "build", "run", "run"] if engine else ["version"])
     assert not engine or calls[1].endswith(f" -t flyq:1.2.3 {expected}")
 
 

@@ -252,7 +252,7 @@ entry() { /opt/flyq/entrypoint "$@" 2>&1 | head -n 1; }
 entry --version
 entry tail --help
 entry head --version | cut -d' ' -f1-3
-entry no-such-command | grep -c 'flyq: error: unknown command'
+entry help | grep -c 'flyq: error: unknown command'
 entry tail -f /dev/null
 env odd-name=kept /opt/flyq/entrypoint printenv odd-name
 false &>/dev/null || echo -e 'as in\\tbash'
