@@ -53,11 +53,13 @@ def check_data_directory(path: str) -> list[str]:
         ReadOnlyFolder: This user cannot write to it.
     """
     _refuse_kafka_files(path)
-    if (blocking := machine.unwritable_directory(path)) is not None:
+    # The image's volumes are writable for every user, but what a broker has stored in them is not.
+    if blocking := machine.unwritable_directory(path) or machine.unwritable_directory(f"{path}/raft"):
         user = os.geteuid()
+        command = f"`chown -R {user} {path}`" if OsFileSystem().exists(path) else f"`chown {user}` on it"
         raise ReadOnlyFolder(
             f"the data directory {path} cannot be used, because user id {user} cannot write to {blocking}; mount it "
-            f"read-write and run `chown -R {user}` on it, or set the container's user to its owner"
+            f"read-write and run {command}, or set the container's user to its owner"
         )
     real = os.path.realpath(path)
     warnings = [

@@ -117,6 +117,14 @@ def test_another_users_data_is_not_taken_for_none(container: Container, monkeypa
         container.start()
 
 
+def test_another_users_data_in_a_writable_volume_names_the_user(container: Container, monkeypatch) -> None:
+    container.mount(CONFLUENT)
+    container.write(f"{CONFLUENT}/raft/journal")
+    monkeypatch.setattr(os, "access", lambda path, _: not path.endswith("/raft"))
+    with pytest.raises(ReadOnlyFolder, match=f"`chown -R {os.geteuid()} {container.root}{CONFLUENT}`"):
+        container.start()
+
+
 def test_a_directory_that_cannot_be_created_names_its_parent(container: Container, monkeypatch) -> None:
     monkeypatch.setattr(os, "access", lambda *_: False)
     with pytest.raises(ReadOnlyFolder, match=f"cannot write to {container.root};"):
