@@ -81,8 +81,9 @@ async def test_valid_batches_beyond_the_limit_are_all_written_and_a_quota_delays
 ) -> None:
     async with flyq.connect(broker.address) as client:
         await client.admin.alter_quota("anonymous", {"bytes_in_per_second": KIB})
-        large = batch(bytes(17 * MIB))
-        response = await raw.call(to_partitions(large, large, batch(b"a")))
+        # The second part is small, because a quota does not delay a frame that holds much memory.
+        large = batch(bytes(16 * MIB + 100 * KIB))
+        response = await raw.call(to_partitions(large, large, batch(bytes(100 * KIB))))
         assert results(response) == [(0, 0)] * 3 and response.throttle_time_ms > 600_000
         await client.admin.alter_quota("anonymous", {}, ["bytes_in_per_second"])
     assert results(await raw.call(to_partitions(*[batch(b"b")] * 3))) == [(0, 1)] * 3
