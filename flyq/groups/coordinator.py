@@ -32,8 +32,10 @@ from flyq.groups.members import (
     PendingMember,
     Propose,
     Token,
+    Wait,
     printable,
 )
+from flyq.groups.other_protocol import FOR_CLASSIC_MEMBERS, has_only_consumers, waiting_error
 from flyq.groups.target import shared_partitions
 from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember
 from flyq.metadata.controller.group_type import wrong_type_text
@@ -60,6 +62,7 @@ from flyq.model.messages.group import (
     JOIN,
     LEAVE,
     LEAVE_STATIC,
+    OTHER_PROTOCOL,
     STATIC_LEASE_SECONDS,
     STATIC_PREFIX,
     GroupHeartbeatRequest,
@@ -292,6 +295,8 @@ class GroupCoordinator:
         kind, group_id, member_id = key
         if kind == "join":
             joining = self._joining.pop((group_id, member_id), None)
+            if OTHER_PROTOCOL in error.details and has_only_consumers(self._stored(group_id)):
+                error = waiting_error(FOR_CLASSIC_MEMBERS)  # a classic consumer's join was applied first (O11)
             if joining is not None and joining.token is not None:
                 self._respond_error(joining.token, joining.request, error)
             return
@@ -300,6 +305,10 @@ class GroupCoordinator:
         if kind == "set" and live is not None:
             # Backdate `proposed_at`, so that the retry, built from current metadata, waits a tenth of the usual delay.
             live.proposed_at = moment.now - 0.9 * PROPOSAL_RETRY_SECONDS
+
+    def _stored(self, group_id: bytes) -> GroupState:
+        assert self._image.groups is not None
+        return self._image.groups.group(group_id) or GroupState()
 
     # -- commands -------------------------------------------------------------------------------------------
 
@@ -388,14 +397,18 @@ class GroupCoordinator:
             self._respond_error(token, request, error)
 
     def _respond_error(self, token: Token, request: GroupHeartbeatRequest, error: FlyqError) -> None:
-        response = GroupHeartbeatResponse(error=error.code, message=error.message, details=error.details or None)
-        self._queue_response(token, request, response)
+        self._queue_response(token, request, _error_response(error))
 
     def _queue_response(self, token: Token, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse) -> None:
+        self._out.append(self._addressed(token, request, response))
+
+    def _addressed(
+        self, token: Token, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse
+    ) -> MemberResponse:
         groups = self._image.groups
         response.seq = request.seq
         response.leader_epoch = groups.partition_of(request.group).leader_epoch if groups is not None else 0
-        self._out.append(MemberResponse(token, response))
+        return MemberResponse(token, response)
 
     # -- heartbeats -----------------------------------------------------------------------------------------
 
@@ -473,39 +486,47 @@ class GroupCoordinator:
                 joining.proposed_at = moment.now
                 self._propose_join(request, client_id, host)
             return
+        if self._must_wait(request):
+            _check_subscription(request)
+            response = self._addressed(token, request, _error_response(waiting_error(FOR_CLASSIC_MEMBERS)))
+            wait = Wait(response, FOR_CLASSIC_MEMBERS, *key, request.instance, client_id, host, is_classic=False)
+            self._out.append(wait)
+            return
         self._check_join(request, moment)
         self._release_instance(request, moment)
         self._joining[key] = PendingMember(token, request, moment.now)
         self._propose_join(request, client_id, host)
 
+    def _must_wait(self, request: GroupHeartbeatRequest) -> bool:
+        """Whether a consumer joins a group of classic consumers (O11). The controller refuses other mixtures."""
+        group = self._stored(request.group)
+        return not request.share and group.classic is not None and len(group.members) > 0 and has_only_consumers(group)
+
+    def replace_instance(self, group_id: bytes, instance: bytes, moment: Moment) -> None:
+        """Remove the static member whose instance id a waiting classic client has, if it no longer consumes (O11)."""
+        group = self._groups.get(group_id)
+        holder = None if group is None else group.state.instances.get(instance)
+        if group is None or holder is None:
+            return
+        if group.live[holder].left_temporarily or _has_lost_lease(group, holder, moment.now):
+            self._evict(group_id, holder, moment)
+
     def _release_instance(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
         """Free the instance id that a joining member requests, if the lease of its current holder has expired (O4).
 
-        This lease is unrelated to the broker's: a holder whose member id starts with `STATIC_PREFIX` stops consuming
-        within `STATIC_LEASE_SECONDS` of its last heartbeat response. The holder is then marked as temporarily absent,
-        so that the joining member can inherit its partitions.
+        The holder is marked as temporarily absent, so that the joining member can inherit its partitions.
         """
         group = self._groups.get(request.group)
         holder = None if group is None or request.instance is None else group.state.instances.get(request.instance)
-        if group is None or holder is None or not holder.startswith(STATIC_PREFIX):
-            return
-        state, live = group.state.members[holder], group.live[holder]
-        last_response = live.expires_at - state.session_ms / 1000
-        if state.kafka is None and not live.leaving and moment.now >= last_response + STATIC_LEASE_SECONDS:
+        if group is not None and holder is not None and _has_lost_lease(group, holder, moment.now):
+            live = group.live[holder]
             live.leaving = live.leaves_temporarily = True
             self._remove(group, holder, live, moment, left_temporarily=True)
 
     def _check_join(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
         if len(self._joining) >= MAX_PENDING_JOINS or not self._join_limiter.may_join(request.group, moment.now):
             raise BrokerBusy("too many members are joining; retry with backoff")
-        if not request.topics and not isinstance(request, KafkaHeartbeat):
-            raise InvalidRequest("a member must subscribe to at least one topic")
-        for topic in request.topics or ():
-            check_topic_name(topic)
-        if request.share and (request.assignor or request.instance is not None):
-            raise InvalidRequest("a member of a share group has no assignor or instance id")
-        if request.assignor:
-            ASSIGNORS.get(request.assignor)
+        _check_subscription(request)
         group = self._groups.get(request.group)
         if group is None or (request.instance is not None and request.instance in group.state.instances):
             return  # the group cannot overflow: it is empty, or a static member replaces its predecessor
@@ -669,3 +690,31 @@ class GroupCoordinator:
         live.fenced = True
         group.schedule_rebalance(moment.now)
         return True
+
+
+def _error_response(error: FlyqError) -> GroupHeartbeatResponse:
+    return GroupHeartbeatResponse(error=error.code, message=error.message, details=error.details or None)
+
+
+def _check_subscription(request: GroupHeartbeatRequest) -> None:
+    if not request.topics and not isinstance(request, KafkaHeartbeat):
+        raise InvalidRequest("a member must subscribe to at least one topic")
+    for topic in request.topics or ():
+        check_topic_name(topic)
+    if request.share and (request.assignor or request.instance is not None):
+        raise InvalidRequest("a member of a share group has no assignor or instance id")
+    if request.assignor:
+        ASSIGNORS.get(request.assignor)
+
+
+def _has_lost_lease(group: ActiveGroup, member_id: bytes, now: float) -> bool:
+    """Return whether a static member that is not leaving has certainly stopped consuming (O4).
+
+    This lease is unrelated to the broker's: a member whose id starts with `STATIC_PREFIX` stops consuming within
+    `STATIC_LEASE_SECONDS` of its last heartbeat response.
+    """
+    state, live = group.state.members[member_id], group.live[member_id]
+    if not member_id.startswith(STATIC_PREFIX) or state.kafka is not None or live.leaving:
+        return False
+    last_response = live.expires_at - state.session_ms / 1000
+    return now >= last_response + STATIC_LEASE_SECONDS

@@ -57,7 +57,20 @@ class Propose(NamedTuple):
         return self.key, self.command.leader_epoch, previous
 
 
-Output: TypeAlias = MemberResponse | Propose
+class Wait(NamedTuple):
+    """A join that must wait for the other protocol's members (O11). Pass it to `Handover`, which sends `response`."""
+
+    response: MemberResponse
+    reason: str
+    group: bytes
+    member: bytes
+    instance: bytes | None
+    client_id: str
+    host: str
+    is_classic: bool
+
+
+Output: TypeAlias = MemberResponse | Propose | Wait
 
 
 class KafkaHeartbeat(GroupHeartbeatRequest):

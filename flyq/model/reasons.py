@@ -56,6 +56,7 @@ TASK_FAILING = "task-failing"  # a background task fails repeatedly
 PLUGIN_FAILING = "plugin-failing"  # a plugin or custom validator is missing or fails
 LOOP_LAG = "event-loop-lag"
 COORDINATOR = "coordinator"
+GROUP_WAITING = "group-waiting"  # clients wait until a group's members of the other protocol have left
 CONSUMER_LAG = "consumer-lag"
 QUEUE_LIMIT = "queue-limit"
 DEAD_LETTERS = "dead-letters"

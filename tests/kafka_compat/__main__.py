@@ -1,6 +1,7 @@
 """Run the same scenarios against Apache Kafka and FlyQ, and report every difference.
 
 The exactly-once applications run on three FlyQ brokers instead, and must produce exact totals.
+So does `handover`, in which each client takes over a group from a member that uses the other protocol.
 The imports start their own Kafka clusters, which FlyQ must equal afterwards.
 Exits with 1 for a difference that differences.toml does not list, and with 2 if a scenario cannot run.
 """
@@ -19,12 +20,13 @@ from bench.systems.kafka import Kafka
 from bench.systems.programs import Unavailable
 from bench.systems.system import running
 from tests.kafka_compat.exactly_once import APPLICATIONS, check_exactly_once
+from tests.kafka_compat.handover import HANDOVER, check_handover
 from tests.kafka_compat.imports.check import IMPORTS, check_import
 from tests.kafka_compat.results import compare, load_differences, load_recording, save_recording
 from tests.kafka_compat.scenarios import SCENARIOS, ScenarioFailed, run_scenario
 from tests.support.kafka import kafka_broker
 
-NAMES = [*SCENARIOS, *APPLICATIONS, *IMPORTS]
+NAMES = [*SCENARIOS, *APPLICATIONS, HANDOVER, *IMPORTS]
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -45,6 +47,9 @@ async def check(name: str, options: argparse.Namespace, directory: Path) -> bool
     if name in APPLICATIONS:
         print(f"{name}: {await check_exactly_once(name, directory / name)}", flush=True)
         return True
+    if name == HANDOVER:
+        print(f"{name}: {await check_handover(directory / name)}", flush=True)
+        return True
     if name in IMPORTS:
         print(f"{name}: {await check_import(name, directory)}", flush=True)
         return True
@@ -61,11 +66,12 @@ async def check(name: str, options: argparse.Namespace, directory: Path) -> bool
 
 
 async def main(options: argparse.Namespace) -> int:
-    default = [*SCENARIOS, *APPLICATIONS] if options.recorded or options.kafka else NAMES  # imports must start Kafka
+    starts_kafka = not (options.recorded or options.kafka)
+    default = [name for name in NAMES if starts_kafka or name not in IMPORTS]
     names, failed, skipped = dict.fromkeys(options.scenarios or default), [], []
     async with AsyncExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kafka-compat-")))
-        if names.keys() & SCENARIOS and not (options.recorded or options.kafka):
+        if names.keys() & SCENARIOS and starts_kafka:
             try:
                 kafka = await stack.enter_async_context(running(Kafka, Options(directory, nodes=1)))
             except Unavailable as error:

@@ -6,6 +6,7 @@ A coordinator learns of an accepted proposal from the metadata, and of a rejecte
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator
 from itertools import count
 from typing import Any
@@ -16,7 +17,8 @@ from flyq.broker.groups.patterns import TopicPatterns
 from flyq.groups.classic.coordinator import ClassicCoordinator
 from flyq.groups.coordinator import GroupCoordinator
 from flyq.groups.expiry import expired, expiry_slices, sliced
-from flyq.groups.members import Moment, Output, Propose, Token
+from flyq.groups.handover import Handover
+from flyq.groups.members import Moment, Output, Propose, Token, Wait
 from flyq.groups.unused import should_keep_unused_groups
 from flyq.host.clock import Clock
 from flyq.host.tasks import reporting_failures
@@ -31,7 +33,10 @@ from flyq.model.errors import BrokerShuttingDown, FlyqError, NotAvailable, Outco
 from flyq.model.feature_levels import KAFKA_LEVEL, SHARE_GROUPS_LEVEL, UNUSED_GROUPS_LEVEL
 from flyq.model.messages import kafka_group as k
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.names import group_text
 from flyq.raft.interfaces import Applied
+
+_log = logging.getLogger("flyq.broker")
 
 TICK_SECONDS = 0.1
 EXPIRY_SECONDS = 60.0
@@ -73,6 +78,7 @@ class GroupDriver:
         self._image = image
         self.coordinator = GroupCoordinator(broker_id, image, self._moment())
         self.classic = ClassicCoordinator(broker_id, image, self._moment(), lambda: str(uuid4()).encode())
+        self.handover = Handover(self.coordinator, self.classic)
         self.patterns = TopicPatterns()
         self.commit_numbers = count()
         """Sequence numbers that order the commits of Kafka clients within one leader epoch (O9).
@@ -120,6 +126,8 @@ class GroupDriver:
         self, request: GroupHeartbeatRequest, client_id: str, host: str
     ) -> asyncio.Future[GroupHeartbeatResponse]:
         """Handle a heartbeat. The response may be delayed until the requested change appears in the metadata."""
+        if request.epoch < 0:
+            self.handover.left(request.group, request.member)
         return self._submit(
             lambda token, now: self.coordinator.heartbeat(token, request, now, client_id=client_id, host=host)
         )
@@ -165,7 +173,21 @@ class GroupDriver:
         for output in self.coordinator.take() + self.classic.take():
             self._execute_output(output)
 
+    def _wait(self, wait: Wait) -> None:
+        if self.handover.add(wait, self._moment()):
+            group = group_text(wait.group)
+            _log.warning("group %s: client %r at %s is %s", group, wait.client_id, wait.host, wait.reason)
+        self._execute_outputs()
+        self._send_delayed_responses()
+
+    def _send_delayed_responses(self) -> None:
+        for response in self.handover.take(self._clock.monotonic()):
+            self._execute_output(response)
+
     def _execute_output(self, output: Output) -> None:
+        if isinstance(output, Wait):
+            self._wait(output)
+            return
         if isinstance(output, Propose):
             # The coordinator repeats a proposal every second until it applies, so skip one that is in flight.
             if output.purpose not in self._proposals_in_flight:
@@ -230,6 +252,7 @@ class GroupDriver:
             self.coordinator.tick(self._moment())
             self.classic.tick(self._moment())
             self._execute_outputs()
+            self._send_delayed_responses()
             self._expire()
         if not self._stopped:
             self._timer = self._loop.call_later(TICK_SECONDS, self._tick)

@@ -407,7 +407,7 @@ _DECLARED = (
     ),
     ServiceOperation(
         "list_groups", o.ListGroupsRequest, o.ListGroupsResponse,
-        lambda d: _bind(group_admin.list_groups, d.cluster, d.authorizer.can_describe, GroupStateCache()),
+        lambda d: _bind(group_admin.list_groups, d.cluster, d.groups, d.authorizer.can_describe, GroupStateCache()),
         acl.FILTERED_BY_HANDLER, quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(

@@ -9,6 +9,7 @@ from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, unknown
 from flyq.cli.state.voters import current_voters, even_voters_warning
+from flyq.cli.state.waiting import waiting_text
 from flyq.model import reasons as codes
 from flyq.model.dead_letters import describe_waiting
 from flyq.model.group_lag import QUEUE_LIMIT_TEXT, is_lagging
@@ -139,6 +140,13 @@ def groups(facts: Facts) -> Iterator[Finding]:
         )
     elif facts.groups:
         yield Finding(OK, codes.COORDINATOR, "groups", f"{len(facts.groups)} have a coordinator")
+
+
+def waiting_clients(facts: Facts) -> Iterator[Finding]:
+    """Report the groups whose change of protocol has begun but not ended."""
+    for group, clients in facts.waiting_clients:
+        advice = "finish the deploy by stopping the old members, or stop the waiting clients"
+        yield Finding(WARNING, codes.GROUP_WAITING, f"group {_text(group)}", waiting_text(clients), advice)
 
 
 def _text(group: bytes) -> str:

@@ -89,6 +89,19 @@ class GroupAdmin:
         page = await self._executor.read(apis.LIST_GROUPS, o.ListGroupsRequest(active_first=True))
         return [listing.group for listing in page.groups]
 
+    async def waiting_clients(self, coordinators: Iterable[int]) -> dict[bytes, o.WaitingClients]:
+        """Return, by group, the clients that wait for the members of the other protocol to leave (O11).
+
+        Only a group's coordinator knows them. One that does not respond is left out.
+        """
+        request = o.ListGroupsRequest(waiting=True)
+        pages = await self._executor.ask_brokers(
+            lambda connection: self._executor.send(connection, apis.LIST_GROUPS, request),
+            sorted({broker for broker in coordinators if broker >= 0}),
+        )
+        listings = (listing for page in pages.values() if not isinstance(page, FlyqError) for listing in page.groups)
+        return {listing.group: listing.waiting for listing in listings if listing.waiting is not None}
+
     async def describe_groups(
         self, groups: Iterable[GroupName], *, raise_errors: bool
     ) -> dict[bytes, GroupDescription]:

@@ -41,6 +41,7 @@ from flyq.model.messages.group import (
     STATIC_PREFIX,
     GroupHeartbeatRequest,
     GroupHeartbeatResponse,
+    is_waiting,
 )
 from flyq.model.messages.share import ShareHeartbeatRequest
 
@@ -105,7 +106,13 @@ class Rejected(NamedTuple):
     error: FlyqError
 
 
-Output: TypeAlias = Send | FindCoordinator | Assigned | Revoked | Lost | Rejected
+class Waiting(NamedTuple):
+    """The member can join only once the group's classic members have left (O11). It keeps retrying."""
+
+    error: FlyqError
+
+
+Output: TypeAlias = Send | FindCoordinator | Assigned | Revoked | Lost | Rejected | Waiting
 
 _FATAL_ERRORS = (GroupFull, InvalidConfig, InvalidName, InvalidRequest, NotAuthorized, UnknownApi, WrongGroupType)
 
@@ -157,6 +164,7 @@ class GroupMember:
         self._next_heartbeat_at = now
         self._interval = RETRY_SECONDS
         self._polled_at = now
+        self._has_reported_wait = False
         self._leave_epoch = LEAVE
         self._former_ids: dict[bytes, tuple[int, float]] = {}
         """For each id that was given up: the epoch of its leave request, and when that request was last sent."""
@@ -304,6 +312,7 @@ class GroupMember:
         if response.epoch < self.epoch:
             return
         self._accepted_seq = request.seq
+        self._has_reported_wait = False
         self._apply_success(response, sent, now)
         if self.state is State.MEMBER:
             self.progress = (frozenset(request.topics or ()), response.progress or _guess_progress(response))
@@ -364,6 +373,9 @@ class GroupMember:
         # A coordinator that is cut off from the controller never learns that it was replaced.
         if isinstance(error, NotCoordinator | LeaseExpired):
             self._out.append(FindCoordinator())
+        if is_waiting(error) and self.state is State.JOINING and not self._has_reported_wait:
+            self._has_reported_wait = True
+            self._out.append(Waiting(error))
         if isinstance(error, _FATAL_ERRORS) or (self._share and "feature_level" in error.details):
             self._out.append(Rejected(error))
             # The other rejections count towards the group's join rate, so they are retried less often.

@@ -23,6 +23,7 @@ from flyq.client.group.member import (
     Revoked,
     Send,
     State,
+    Waiting,
 )
 from flyq.model.errors import FlyqError, NotAuthorized
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
@@ -55,7 +56,7 @@ class Joined(NamedTuple):
 
 
 class HeartbeatFailed(NamedTuple):
-    """The coordinator is unreachable or rejects the member. The member keeps retrying.
+    """The coordinator is unreachable, rejects the member or makes it wait. The member keeps retrying.
 
     `fatal` means that retries cannot help until the cause is removed. `Accepted` follows if it is.
     """
@@ -283,6 +284,8 @@ class Membership:
             elif isinstance(out, Rejected):
                 self._is_rejected = True
                 new_events.append(HeartbeatFailed(out.error, fatal=True))
+            elif isinstance(out, Waiting):
+                new_events.append(HeartbeatFailed(out.error))
             else:
                 requests.append(out)
         if self._member.state is State.MEMBER and self._announced_member_id != self._member.member_id:

@@ -14,7 +14,16 @@ from dataclasses import dataclass, field
 from flyq.groups.classic.checkpoint import Baseline, Checkpoint, restore
 from flyq.groups.classic.group import ClassicGroup, DelayedResponse
 from flyq.groups.coordinator import MAX_PENDING_JOINS, JoinRateLimiter
-from flyq.groups.members import PROPOSAL_RETRY_SECONDS, MemberResponse, Moment, Output, Propose, Token, printable
+from flyq.groups.members import PROPOSAL_RETRY_SECONDS, MemberResponse, Moment, Output, Propose, Token, Wait, printable
+from flyq.groups.other_protocol import (
+    FOR_INSTANCE,
+    FOR_OTHER_MEMBERS,
+    MAX_WAITING_CLIENTS,
+    WAITING_SECONDS,
+    is_consumer,
+    waiting_error,
+)
+from flyq.groups.recent import Recent
 from flyq.metadata.commands.group_commands import SetClassicGroup, StoredMember
 from flyq.metadata.controller.group_type import wrong_type_text
 from flyq.metadata.image.delta import GroupsDelta
@@ -36,6 +45,7 @@ from flyq.model.errors import (
     UnknownMember,
 )
 from flyq.model.limits import MAX_CLASSIC_MEMBER_BYTES, MAX_CLASSIC_SESSION_MS, MAX_MEMBER_ID, MIB
+from flyq.model.messages.group import OTHER_PROTOCOL
 from flyq.model.messages.kafka_group import (
     ClassicHeartbeatRequest,
     JoinGroupRequest,
@@ -76,6 +86,8 @@ class ClassicCoordinator:
         self._entries: dict[bytes, _Entry] = {}
         self._unstored_bytes: Counter[bytes] = Counter()
         self._join_limiter = JoinRateLimiter()
+        self._taken_over: Recent[tuple[bytes, bytes | None], None] = Recent(WAITING_SECONDS, MAX_WAITING_CLIENTS)
+        """The (group, instance id) of each static client that waits for the classic members to leave (O11)."""
         self._out: list[Output] = []
         self.rebalances: Counter[bytes] = Counter()
         self.metadata(image, GroupsDelta((), (), (), restored=True), moment)
@@ -102,18 +114,23 @@ class ClassicCoordinator:
             raise InvalidRequest(f"a member's metadata can have at most {MAX_CLASSIC_MEMBER_BYTES} bytes, not {size}")
         if state.share:
             raise InconsistentGroupProtocol(wrong_type_text(request.group, is_share=True))
-        if state.classic is None and len(state.members):
+        client_id, host = printable(client_id), printable(host)
+        if reason := self._reason_to_wait(request, state):
             self._check_not_replaced(request)
-            raise InconsistentGroupProtocol("the group has members that do not use the classic protocol")
+            if not is_consumer(request.protocol_type, request.protocols):
+                raise InconsistentGroupProtocol("the group has members that do not use the classic protocol")
+            response = MemberResponse(token, waiting_error(reason))
+            wait = Wait(response, reason, request.group, b"", request.instance, client_id, host, is_classic=True)
+            self._out.append(wait)
+            return
         if not request.member and not self._join_limiter.may_join(request.group, moment.now):
             raise BrokerBusy("too many members are joining; retry with backoff")
         self._reserve_unstored_bytes(request.group, size)
-        client_id = printable(client_id)
         member = StoredMember(
             request.member or self._new_member_id(request.instance or client_id.encode()),
             request.instance,
             client_id,
-            printable(host),
+            host,
             request.session_ms,
             request.rebalance_timeout_ms,
             request.protocols,
@@ -122,6 +139,12 @@ class ClassicCoordinator:
         entry.due = 0.0
         entry.group.join(token, request, member, numeric_config(state.configs, MAX_MEMBERS), moment.now)
         self._store(entry, moment)
+
+    def _reason_to_wait(self, request: JoinGroupRequest, state: GroupState) -> str | None:
+        if state.classic is None and len(state.members):
+            return FOR_OTHER_MEMBERS
+        # A replaced process that was refused a commit rejoins without its member id, like one that is rolled back.
+        return FOR_INSTANCE if (request.group, request.instance) in self._taken_over else None
 
     def sync(self, token: Token, request: SyncGroupRequest, moment: Moment) -> None:
         """Handle SyncGroup."""
@@ -153,6 +176,14 @@ class ClassicCoordinator:
         entry.group.leave([(member_id, None)], moment.now)
         return True
 
+    def replace_instance(self, group_id: bytes, instance: bytes, moment: Moment) -> None:
+        """Remove the static member whose instance id a waiting client has, and fence its process (O11)."""
+        self._taken_over.put((group_id, instance), None, moment.now)
+        entry = self._entries.get(group_id)
+        if entry is not None and entry.group.remove_static(instance, moment.now):
+            entry.due = 0.0
+            self._store(entry, moment)
+
     def check(self, group_id: bytes, moment: Moment) -> None:
         """Raise `NotCoordinator` or `LeaseExpired` unless this broker may respond to the group's members."""
         if self._image.groups is None or self._partition(group_id).coordinator != self._me:
@@ -162,15 +193,18 @@ class ClassicCoordinator:
 
     def _entry_for_request(self, request: ClassicHeartbeatRequest, moment: Moment) -> _Entry:
         self.check(request.group, moment)
+        self._check_not_replaced(request)
         if request.group not in self._entries:
-            self._check_not_replaced(request)
             raise UnknownMember
         return self._entries[request.group]
 
     def _check_not_replaced(self, request: JoinGroupRequest | ClassicHeartbeatRequest) -> None:
-        """Raise `FencedInstance` if the sender's instance id now belongs to a member that uses another protocol."""
-        holder = self._state(request.group).instances.get(request.instance or b"")
-        if request.member and holder not in (None, request.member):
+        """Raise `FencedInstance` if the sender's instance id now belongs to a client that uses another protocol."""
+        if not request.member or request.instance is None:
+            return
+        state = self._state(request.group)
+        has_other_holder = state.classic is None and request.instance in state.instances
+        if has_other_holder or (request.group, request.instance) in self._taken_over:
             raise FencedInstance
 
     def _reserve_unstored_bytes(self, group_id: bytes, size: int) -> None:
@@ -217,6 +251,8 @@ class ClassicCoordinator:
             return
         if not isinstance(error, GroupFull | InconsistentGroupProtocol | InvalidRequest):
             return
+        if OTHER_PROTOCOL in error.details:  # another join was applied first; `join` decides about the retry (O11)
+            error = waiting_error(FOR_OTHER_MEMBERS)
         affected = {member.member for member in command.members}
         self._fail(entry, lambda member: error if member in affected else RebalanceInProgress(), moment)
         before = entry.group.members
@@ -227,6 +263,7 @@ class ClassicCoordinator:
     def tick(self, moment: Moment) -> None:
         """Apply timeouts and repeat proposals. Call it about every 0.1 s."""
         now = moment.now
+        self._taken_over.expire(now)
         for entry in [e for e in self._entries.values() if now >= e.due or e.checkpoint is not None]:
             entry.due = entry.group.tick(moment.now)
             self._store(entry, moment)

@@ -158,6 +158,16 @@ class ClassicGroup:
         self._complete_join(now)
         return LeaveGroupResponse(results)
 
+    def remove_static(self, instance: bytes, now: float) -> bool:
+        """Remove the member with this instance id, which was taken over. Return False if there is none."""
+        member = self._instances.get(instance)
+        if member is None:
+            return False
+        self._remove(member, FencedInstance(), now)
+        self._start_rebalance(now)
+        self._complete_join(now)
+        return True
+
     def abort(self, error: FlyqError, now: float) -> None:
         """Fail every waiting request."""
         for member in self.members.values():

@@ -36,7 +36,7 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import MAX_MEMBER_ID
 from flyq.model.messages import kafka_group as k
-from flyq.model.messages.group import JOIN, LEAVE, GroupHeartbeatResponse
+from flyq.model.messages.group import JOIN, LEAVE, GroupHeartbeatResponse, is_waiting
 from flyq.model.messages.offset import FindCoordinatorRequest, FindCoordinatorResponse
 from flyq.model.messages.share import KafkaShareHeartbeatRequest
 from flyq.model.messages.transaction import FindTransactionCoordinatorRequest
@@ -106,7 +106,7 @@ async def join_group(call: Call, request: t.JoinGroupRequest) -> t.JoinGroupResp
     try:
         joined = await run_service(call, message, k.JoinGroupResponse)
     except FlyqError as error:
-        if not isinstance(error, MemberIdRequired):  # the first step of every join
+        if not isinstance(error, MemberIdRequired) and not is_waiting(error):  # these are normal steps of a join
             call.error_code = error.code
         member_id = text(error.details.get("member", message.member))
         return t.JoinGroupResponse(error_code=kafka_code(error, _JOIN_ERRORS), member_id=member_id)
@@ -191,7 +191,12 @@ async def _member_heartbeat(call: Call, message: k.ConsumerHeartbeatRequest) -> 
             raise
         return t.ConsumerGroupHeartbeatResponse(error_code=Code.TOPIC_AUTHORIZATION_FAILED, error_message=error.message)
     if result.error:
-        raise error_from_code(result.error, result.message)
+        refusal = error_from_code(result.error, result.message, result.details)
+        if not is_waiting(refusal):
+            raise refusal
+        # The metrics count only raised errors, and waiting is a normal step of a join.
+        code = kafka_code(refusal, _JOIN_ERRORS)
+        return t.ConsumerGroupHeartbeatResponse(error_code=code, error_message=refusal.message)
     topics = [t.TopicPartitions(call.broker.topic_uuid(key), ids) for key, ids in by_topic(result.assigned).items()]
     return t.ConsumerGroupHeartbeatResponse(
         member_id=text(message.member),

@@ -33,6 +33,7 @@ from flyq.model.errors import (
     WrongGroupType,
 )
 from flyq.model.feature_levels import KAFKA_LEVEL, UNUSED_GROUPS_LEVEL
+from flyq.model.messages.group import OTHER_PROTOCOL
 from flyq.model.names import group_text
 
 
@@ -79,7 +80,8 @@ def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision
     if group.classic is not None and group.member_count:
         # A native client (no `subscription`) gets InvalidRequest, because older versions retry on unknown error codes.
         error = InvalidRequest if command.subscription is None else InconsistentGroupProtocol
-        raise error("the group has members that use Kafka's classic protocol; stop them or use another group")
+        message = "the group has members that use Kafka's classic protocol; stop them or use another group"
+        raise error(message, {OTHER_PROTOCOL: True})
     group.classic, group.classic_index = None, 0
     existing = group.member(command.member)
     if existing is not None:

@@ -35,7 +35,7 @@ from flyq.model.errors import (
     WrongGroupType,
 )
 from flyq.model.ids import KAFKA_EARLIEST_MEMBER, KAFKA_EARLIEST_OFFSET, KAFKA_MEMBER, KAFKA_MEMBERS
-from flyq.model.messages.group import Generation
+from flyq.model.messages.group import OTHER_PROTOCOL, Generation
 
 
 def set_classic_group(image: MetadataImage, index: int, command: SetClassicGroup) -> Decision:
@@ -46,7 +46,8 @@ def set_classic_group(image: MetadataImage, index: int, command: SetClassicGroup
     if group.share:
         raise InconsistentGroupProtocol(wrong_type_text(command.group, is_share=True))
     if group.classic is None and group.member_count:
-        raise InconsistentGroupProtocol("the group has members that do not use the classic protocol")
+        message = "the group has members that do not use the classic protocol"
+        raise InconsistentGroupProtocol(message, {OTHER_PROTOCOL: True})
     if group.classic_index != command.previous:
         raise MetadataConflict(
             f"the group was changed concurrently (its Raft index is {group.classic_index}, expected {command.previous})"

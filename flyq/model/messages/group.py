@@ -9,6 +9,7 @@ from typing import Annotated, ClassVar, Literal
 
 from msgspec import Meta, Struct, field
 
+from flyq.model.errors import BrokerBusy, FlyqError
 from flyq.model.limits import (
     MAX_ASSIGNED_PARTITIONS,
     MAX_GROUP_ID,
@@ -48,6 +49,14 @@ TopicPattern = Annotated[bytes, Meta(max_length=MAX_TOPIC_PATTERN)]
 Phase = Literal["empty", "joining", "syncing", "stable"]
 
 MAX_KAFKA_MEMBER_EPOCH = 2**31 - 1
+
+OTHER_PROTOCOL = "other_protocol"
+"""A key in the details of an error that refuses a join because classic members and others exclude each other."""
+
+
+def is_waiting(error: FlyqError) -> bool:
+    """Return whether the error asks a client to wait until the members of the other protocol have left (O11)."""
+    return isinstance(error, BrokerBusy) and OTHER_PROTOCOL in error.details
 
 
 def kafka_member_epoch(epoch: int) -> int:

@@ -17,7 +17,7 @@ from flyq.kafka.errors import Code
 from flyq.kafka.tables import group_admin as a
 from flyq.kafka.tables import group_offsets as o
 from flyq.kafka.tables import groups as g
-from flyq.model.errors import GroupHasMembers, InvalidConfig, InvalidRequest, InvalidSessionTimeout
+from flyq.model.errors import GroupHasMembers, InvalidConfig, InvalidSessionTimeout
 from flyq.model.feature_levels import UNUSED_GROUPS_LEVEL
 from tests.support.cluster import TIMEOUT
 from tests.support.kafka import RawClient, kafka_broker, raw_client
@@ -118,10 +118,6 @@ async def test_native_administration_of_a_classic_group(client: flyq.Client, raw
     assert [(m.client_id, m.topics, m.assigned) for m in described.members] == [("raw", ["t"], [T0, T1])]
     with pytest.raises(GroupHasMembers):
         await client.admin.reset_group_offsets("g", {T0: 0})
-    with pytest.raises(InvalidRequest, match="classic protocol"):
-        async with client.consumer("t", group_id="g", auto_offset_reset="earliest") as consumer:
-            await asyncio.wait_for(anext(aiter(consumer)), TIMEOUT)
-    assert (await raw.call(CONSUMER_JOIN)).error_code == Code.INCONSISTENT_GROUP_PROTOCOL
     assert await client.admin.remove_group_members("g") == 1
     assert (await raw.call(g.HeartbeatRequest("g", 1, member))).error_code == Code.UNKNOWN_MEMBER_ID
 
@@ -182,7 +178,7 @@ async def test_pattern_subscription_follows_topics(client: flyq.Client, raw: Raw
     [member] = (await raw.call(a.ConsumerGroupDescribeRequest(["g"]))).groups[0].members
     assert (list(member.subscribed_topic_names), member.subscribed_topic_regex) == (["t"], "log[[:digit:]]")
     assert [topic.topic_name for topic in member.assignment.topic_partitions] == ["t", "log1"]
-    assert (await raw.call(JOIN)).error_code == Code.INCONSISTENT_GROUP_PROTOCOL
+    assert (await raw.call(replace(JOIN, protocol_type="connect"))).error_code == Code.INCONSISTENT_GROUP_PROTOCOL
     epoch = response.member_epoch
     assert [await commit(raw, 1, "m", epoch), await commit(raw, 2, "m", epoch + 9)] == [0, Code.STALE_MEMBER_EPOCH]
     assert (await raw.call(g.ConsumerGroupHeartbeatRequest("g", "m", epoch + 9))).error_code == Code.FENCED_MEMBER_EPOCH

@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from flyq.groups.classic.consumer_protocol import encode_subscription
+from flyq.groups.classic.consumer_protocol import encode_assignment, encode_subscription
 from flyq.kafka.tables import group_admin as a
 from flyq.kafka.tables import group_offsets as o
 from flyq.kafka.tables import groups as g
@@ -205,5 +205,20 @@ async def consumer(p: Probe) -> None:
     await describe(p, "848 empty", group)
 
 
+async def migration(p: Probe) -> None:
+    """Join a group whose member uses the other protocol. Only the error code of a join is comparable."""
+    topic, _ = await p.topic("migration")
+    for protocol_type in ("consumer", "connect"):
+        group, other = await new_group(p, f"from-{protocol_type}"), await new_group(p, f"to-{protocol_type}")
+        join = join_request(group, encode_subscription([topic]), protocol_type)
+        member = (await p.call(join, 3)).member_id
+        assignment = g.MemberAssignment(member, encode_assignment({topic: [0]}))
+        await p.call(g.SyncGroupRequest(group, 1, member, None, protocol_type, "p", [assignment]))
+        beat = g.ConsumerGroupHeartbeatRequest(group, "m", 0, None, None, 60_000, [topic], topic_partitions=[])
+        p.show(f"848 joins classic {protocol_type}", (await p.call(beat)).error_code)
+        await p.call(replace(beat, group_id=other))
+        p.show(f"classic {protocol_type} joins 848", (await p.call(replace(join, group_id=other), 3)).error_code)
+
+
 if __name__ == "__main__":
-    main(absent_groups, offsets, classic, static, consumer)
+    main(absent_groups, offsets, classic, static, consumer, migration)

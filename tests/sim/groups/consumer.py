@@ -14,6 +14,7 @@ from flyq.client.group.member import (
     Revoked,
     Send,
     State,
+    Waiting,
 )
 from flyq.groups.commits import CommitResult
 from flyq.metadata.commands.group_commands import Commit, CommittedOffset
@@ -113,7 +114,7 @@ class Consumer:
             self.positions.clear()
             self.revoking.clear()
         else:
-            assert isinstance(out, Rejected)
+            assert isinstance(out, Rejected | Waiting)
 
     def send(self, request: GroupHeartbeatRequest) -> None:
         """Send a heartbeat to the coordinator, or to any broker if the coordinator is unknown."""

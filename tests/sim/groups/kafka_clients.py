@@ -99,7 +99,7 @@ class ClassicClient(KafkaClient):
             self.owned = self.owned if self.cooperative else set()
             protocols = ((b"p", msgspec.json.encode(sorted(self.owned))),)
             join = k.JoinGroupRequest(
-                self.group, self.member_id, b"sim", protocols, 6_000, 20_000, self.instance, True, True
+                self.group, self.member_id, b"consumer", protocols, 6_000, 20_000, self.instance, True, True
             )
             self.send("join", join, self.joined, 10)
         else:

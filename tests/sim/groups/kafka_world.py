@@ -1,4 +1,7 @@
-"""The group simulation with a classic group, and with KIP-848 members among the native ones (O6-O9)."""
+"""The group simulation with Kafka clients (O6-O9, O11).
+
+It adds a classic group, KIP-848 members among the native ones, and a group whose clients keep changing their protocol.
+"""
 
 from __future__ import annotations
 
@@ -7,11 +10,12 @@ from typing import Any
 
 from flyq.client.group.member import State
 from flyq.groups.classic.coordinator import ClassicCoordinator
-from flyq.groups.members import MemberResponse
+from flyq.groups.handover import Handover
+from flyq.groups.members import MemberResponse, Output, Wait
 from flyq.metadata.commands.commands import SetFeatureLevel
 from flyq.metadata.commands.group_commands import CommitKafkaOffsets, KafkaCommit, KafkaOffset, SetClassicGroup
 from flyq.metadata.image.group_image import GroupState
-from flyq.model.errors import FlyqError
+from flyq.model.errors import FlyqError, InconsistentGroupProtocol, InvalidRequest
 from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.messages.kafka_group import JoinGroupResponse, SyncGroupResponse
 from tests.sim.groups.broker import UP, Broker
@@ -20,7 +24,7 @@ from tests.sim.groups.kafka_clients import ClassicClient, ConsumerClient, KafkaC
 from tests.sim.groups.oracle import Oracle, require
 from tests.sim.groups.world import World
 
-CLASSIC, MIXED = b"classic", GROUPS[0]
+CLASSIC, MIXED, CHANGING = b"classic", GROUPS[0], b"changing"
 
 
 class KafkaBroker(Broker):
@@ -31,6 +35,7 @@ class KafkaBroker(Broker):
     def coordinate(self) -> None:
         super().coordinate()
         self.classic = ClassicCoordinator(self.id, self.image, self.moment(), self.world.unique_id)
+        self.handover = Handover(self.coordinator, self.classic)
         self.commit_numbers = count()
 
     def metadata(self, delta: Any, topics: Any) -> None:
@@ -43,12 +48,24 @@ class KafkaBroker(Broker):
         super().tick(process_id)
 
     def flush(self) -> None:
-        super().flush()
-        for out in self.classic.take() if self.state == UP else ():
-            if isinstance(out, MemberResponse):
-                out.token(out.response)
-            else:
-                self.propose(out.command, lambda _, reply, command=out.command: self.applied_classic(command, reply))
+        while self.state == UP and (
+            outputs := [*self.coordinator.take(), *self.classic.take(), *self.handover.take(self.world.now)]
+        ):
+            for out in outputs:
+                self._execute(out)
+
+    def _execute(self, out: Output) -> None:
+        if isinstance(out, Wait):
+            self.world.counts["waiting join"] += 1
+            self.handover.add(out, self.moment())
+        elif isinstance(out, MemberResponse):
+            self.world.oracle.check_not_refused(out.response)
+            respond = out.token if callable(out.token) else self.responders.pop(out.token)
+            respond(out.response)
+        elif isinstance(out.command, SetClassicGroup):
+            self.propose(out.command, lambda _, reply: self.applied_classic(out.command, reply))
+        else:
+            self._propose(out)
 
     def applied_classic(self, command: SetClassicGroup, reply: Any) -> None:
         if not reply.ok:
@@ -69,6 +86,7 @@ class KafkaBroker(Broker):
             else:
                 getattr(self.classic, api)(respond, request, self.moment())
         except FlyqError as error:
+            self.world.oracle.check_not_refused(error)
             respond(error)
         self.flush()
 
@@ -90,14 +108,29 @@ class KafkaOracle(Oracle):
         self.generations: set[tuple[bytes, int]] = set()
         self.assignments: dict[tuple[bytes, int], bytes] = {}
         self.last_commit: dict[Any, tuple[int, int]] = {}
+        self.was_classic = False
 
     def committed(self, command: Any, outcome: Any) -> None:
         super().committed(command, outcome)
         if isinstance(command, SetClassicGroup) and outcome.records:
-            self._stored(outcome.before.groups.group(CLASSIC), outcome.after.groups.group(CLASSIC))
+            self._stored(outcome.before.groups.group(command.group), outcome.after.groups.group(command.group))
+        if outcome.after.groups is not None and (group := outcome.after.groups.group(CHANGING)) is not None:
+            self._one_protocol(group)
         if isinstance(command, CommitKafkaOffsets):
             for written in (written for record in outcome.records for written in record.written):
                 self._commit(command.commits[0], (written.topic_id, written.partition), outcome.before.groups)
+
+    def _one_protocol(self, group: GroupState) -> None:
+        is_classic = group.classic is not None
+        for member in group.members.values():
+            require((member.classic is not None) == is_classic, "O11: members of both protocols")
+        self.world.counts["protocol change"] += is_classic != self.was_classic
+        self.was_classic = is_classic
+
+    def check_not_refused(self, response: Any) -> None:
+        """All clients are consumers that send valid requests."""
+        code = response.code if isinstance(response, FlyqError) else getattr(response, "error", 0)
+        require(code not in (InconsistentGroupProtocol.code, InvalidRequest.code), "O11: a join is refused:", response)
 
     def _stored(self, old: GroupState | None, new: GroupState | None) -> None:
         for member_id, member in new.members.items() if new else ():
@@ -123,13 +156,13 @@ class KafkaOracle(Oracle):
 
     def check_response(self, request: Any, response: Any) -> None:
         if isinstance(response, JoinGroupResponse):
-            stored = self.world.state(CLASSIC).classic
+            stored = self.world.state(request.group).classic
             known = (response.member, response.generation.number) in self.generations
             require(
                 known or stored is None or stored.number >= response.generation.number, "O6: an unstored generation"
             )
         if isinstance(response, SyncGroupResponse):
-            stored = self.world.state(CLASSIC).classic
+            stored = self.world.state(request.group).classic
             require(
                 stored is None or (stored.number, stored.phase) != (request.generation, "syncing"),
                 "O6: an unstored assignment",
@@ -139,9 +172,8 @@ class KafkaOracle(Oracle):
 
     def _is_owner(self, client: KafkaClient) -> bool:
         """As in Kafka, a static classic member can be replaced while it is still running."""
-        replaced = (
-            client.group == CLASSIC and client.instance and client.member_id not in self.world.state(CLASSIC).members
-        )
+        is_static_classic = isinstance(client, ClassicClient) and client.instance
+        replaced = is_static_classic and client.member_id not in self.world.state(client.group).members
         return not client.dead and not replaced and self.world.now < client.session_until
 
     def check_owner(self, client: KafkaClient) -> None:
@@ -183,24 +215,66 @@ class KafkaFaults(Faults):
         super().begin()
         self.world.commit(SetFeatureLevel(KAFKA_LEVEL))
         self.weights |= {"kafka client starts": 3.0, "kafka client fails": 2.0, "consumer starts": 0.5}
+        self.weights |= {"deploy starts a client": 3.0, "deploy stops the members": 1.0}
         for _ in range(4):
             self.kafka_client_starts()
+        for _ in range(2):
+            self.deploy_starts_a_client()
 
     def _running(self) -> list[KafkaClient]:
         return [client for client in self.world.kafka_clients if not client.dead]
 
     def kafka_client_starts(self) -> None:
-        world, rng = self.world, self.world.rng
-        if len(self._running()) >= 7:
+        rng = self.world.rng
+        if sum(client.group != CHANGING for client in self._running()) >= 7:
             return
         instance = rng.choice((b"s1", b"s2", None, None, None))
         if rng.random() < 0.5:
-            client = ClassicClient(world, CLASSIC, instance)
-            client.cooperative = rng.random() < 0.5
+            self._start_classic(CLASSIC, instance)
         else:
-            client = ConsumerClient(world, MIXED, instance)
-            client.member_id = world.unique_id()
-        world.kafka_clients.append(client)
+            self._start_kip_848(MIXED, instance)
+
+    def _start_classic(self, group: bytes, instance: bytes | None) -> None:
+        client = ClassicClient(self.world, group, instance)
+        client.cooperative = self.world.rng.random() < 0.5
+        self.world.kafka_clients.append(client)
+
+    def _start_kip_848(self, group: bytes, instance: bytes | None) -> None:
+        client = ConsumerClient(self.world, group, instance)
+        client.member_id = self.world.unique_id()
+        self.world.kafka_clients.append(client)
+
+    def _deployed(self) -> list[Any]:
+        return [c for c in (*self._running(), *self.world.consumers) if c.group == CHANGING and not c.dead]
+
+    def deploy_starts_a_client(self) -> None:
+        """A classic client may have the instance id of either other kind."""
+        rng = self.world.rng
+        if len(self._deployed()) >= 4:
+            return
+        kind = rng.choice(("classic", "classic", "KIP-848", "native"))
+        if kind == "classic":
+            self._start_classic(CHANGING, rng.choice((b"s1", b"i1", None)))
+        elif kind == "KIP-848":
+            self._start_kip_848(CHANGING, rng.choice((b"s1", None)))
+        else:
+            self.start(CHANGING, ["a"], rng.choice((b"i1", None)))
+
+    def deploy_stops_the_members(self) -> None:
+        """Every client of the group's current protocol leaves or dies. Those that wait for them go on."""
+        is_classic = self.world.state(CHANGING).classic is not None
+        for client in self._deployed():
+            if isinstance(client, ClassicClient) != is_classic:
+                continue
+            if isinstance(client, KafkaClient) and self.world.rng.random() < 0.7:
+                client.leaving = True
+            else:
+                client.dead = True
+
+    def heal(self) -> None:
+        """The deploy ends too, so the clients that wait must join."""
+        self.deploy_stops_the_members()
+        super().heal()
 
     def kafka_client_fails(self) -> None:
         world, rng = self.world, self.world.rng
@@ -216,7 +290,7 @@ class KafkaFaults(Faults):
 
     def is_stable(self) -> bool:
         world = self.world
-        for group in (*GROUPS, CLASSIC):
+        for group in (*GROUPS, CLASSIC, CHANGING):
             native = [c for c in world.consumers if not c.dead and c.group == group]
             kafka = [c for c in self._running() if c.group == group]
             ids = {c.member.member_id for c in native} | {c.member_id for c in kafka}

@@ -398,7 +398,7 @@ def o5_epochs_are_not_kept() -> Patches:
     yield replay, "_trim_epochs", lambda epochs: (epochs[0],) if len(epochs) > 1 else epochs
 
 
-# -- Kafka clients (O6-O9) ------------------------------------------------------------------------------------
+# -- Kafka clients (O6-O9, O11) -------------------------------------------------------------------------------
 
 
 @mutant
@@ -498,6 +498,30 @@ def o9_commits_are_not_ordered() -> Patches:
     yield kafka_groups, "_is_superseded", lambda seq, current: False
 
 
+@mutant
+def o11_a_lost_race_is_fatal() -> Patches:
+    """O11: the controller's refusal of a join reaches the client."""
+    yield coordinator_module, "OTHER_PROTOCOL", "never set"
+    yield classic, "OTHER_PROTOCOL", "never set"
+
+
+@mutant
+def o11_a_consuming_member_is_replaced() -> Patches:
+    """O11: a waiting classic client removes the member with its instance id, although that still consumes."""
+
+    def replace_instance(self: Any, group_id: bytes, instance: bytes, moment: Any) -> None:
+        if (group := self._groups.get(group_id)) and (holder := group.state.instances.get(instance)):
+            self._evict(group_id, holder, moment)
+
+    yield GroupCoordinator, "replace_instance", replace_instance
+
+
+@mutant
+def o11_an_empty_group_keeps_its_protocol() -> Patches:
+    """O11: clients still wait after the classic members have left."""
+    yield GroupCoordinator, "_must_wait", lambda self, request: self._stored(request.group).classic is not None
+
+
 @contextmanager
 def applied(name: str) -> Iterator[None]:
     """Apply the named mutant within the block."""
@@ -512,7 +536,7 @@ def hunt(name: str, first: int, seeds: int, steps_each: int = STEPS) -> tuple[in
     with applied(name):
         for number in range(seeds):
             try:
-                run_seed(first + number, steps_each, kafka=name.startswith(("o6", "o7", "o8", "o9")))
+                run_seed(first + number, steps_each, kafka=name.startswith(("o6", "o7", "o8", "o9", "o11")))
             except AssertionError as error:
                 check_detection(error)
                 return number + 1, str(error).partition("\n")[0]

@@ -20,6 +20,13 @@ QUICK = [
     "o4_partitions_have_many_owners",
 ]
 """Mutants that a few seeds detect; `tests.sim.groups.mutants` runs them all."""
+QUICK_KAFKA = [
+    "o6_responses_are_not_held",
+    "o7_join_does_not_wait",
+    "o8_null_means_nothing_owned",
+    "o11_a_lost_race_is_fatal",
+    "o11_an_empty_group_keeps_its_protocol",
+]
 
 
 @pytest.mark.slow
@@ -35,7 +42,7 @@ def test_no_invariant_is_violated_with_kafka_clients(seed: int) -> None:
 
 
 @pytest.mark.before_release
-@pytest.mark.parametrize("name", ["o6_responses_are_not_held", "o7_join_does_not_wait", "o8_null_means_nothing_owned"])
+@pytest.mark.parametrize("name", QUICK_KAFKA)
 def test_kafka_mutant_is_detected(name: str) -> None:
     assert hunt(name, FIRST, 40, 2000) is not None
 

@@ -18,8 +18,8 @@ from flyq.client.group.membership import (
     PartitionsRevoked,
     Progress,
 )
-from flyq.model.errors import GroupFull, NotAuthorized, NotAvailable, RequestTimedOut, UnknownMember
-from flyq.model.messages.group import ASSIGNED, GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.errors import BrokerBusy, GroupFull, NotAuthorized, NotAvailable, RequestTimedOut, UnknownMember
+from flyq.model.messages.group import ASSIGNED, OTHER_PROTOCOL, GroupHeartbeatRequest, GroupHeartbeatResponse
 
 A, B = (4, 0), (4, 1)
 
@@ -54,7 +54,7 @@ class Bench:
     def respond(self, request: GroupHeartbeatRequest, epoch: int, *assigned: Any, error: Any = None) -> list[Event]:
         response = GroupHeartbeatResponse(
             seq=request.seq, leader_epoch=1, epoch=epoch, assigned=list(assigned), session_ms=10_000,
-            heartbeat_ms=3_000, error=error.code if error else 0,
+            heartbeat_ms=3_000, error=error.code if error else 0, details=error.details if error else None,
         )  # fmt: skip
         self.membership.on_response(request, response)
         return self.take_events()
@@ -85,6 +85,21 @@ def test_partitions_are_assigned_revoked_and_released() -> None:
     assert bench.sent().owned == [B]
     bench.now += 10
     assert not m.may_deliver(B, 2), "the session is over, whatever was heard since"
+
+
+def test_each_wait_for_classic_members_is_reported_once_and_outlasts_the_poll_interval() -> None:
+    bench, waiting = Bench(rebalance_timeout_ms=5_000), BrokerBusy(details={OTHER_PROTOCOL: True})
+    assert bench.respond(bench.sent(), 0, error=BrokerBusy()) == []
+    for member in (b"m1", b"m2"):
+        [event] = bench.respond(bench.sent(1), 0, error=waiting)
+        assert (type(event), type(event.error), event.fatal) == (HeartbeatFailed, BrokerBusy, False)
+        bench.membership.failed(bench.sent(1), RequestTimedOut())
+        bench.take_events()
+        for _ in range(10):
+            assert bench.respond(bench.sent(1), 0, error=waiting) == []
+        bench.membership.mark_waiting()
+        assert Joined(member) in bench.respond(bench.sent(1), 5)
+        bench.respond(bench.sent(), 0, error=UnknownMember())
 
 
 def test_an_earlier_adoption_is_not_the_present_one() -> None:
