@@ -50,7 +50,7 @@ def events() -> list[Any]:
 @pytest.fixture
 async def client(broker: Broker, events: list[Any]) -> AsyncIterator[flyq.Client]:
     """Its timeout is so long that a `start` that waited for it would fail the test."""
-    async with flyq.connect(broker.address, client_id="new", on_event=events.append, request_timeout_ms=600_000) as new:
+    async with flyq.connect(broker.address, client_id="new", on_state=events.append, request_timeout_ms=600_000) as new:
         await new.admin.create_topics({"t": {"num_partitions": 1}})
         yield new
 
