@@ -56,7 +56,7 @@ class KafkaBroker(Broker):
 
     def _execute(self, out: Output) -> None:
         if isinstance(out, Wait):
-            self.world.counts["waiting join"] += 1
+            self.world.oracle.check_wait(out, self.image.groups.group(out.group) or GroupState())
             self.handover.add(out, self.moment())
         elif isinstance(out, MemberResponse):
             self.world.oracle.check_not_refused(out.response)
@@ -126,6 +126,12 @@ class KafkaOracle(Oracle):
             require((member.classic is not None) == is_classic, "O11: members of both protocols")
         self.world.counts["protocol change"] += is_classic != self.was_classic
         self.was_classic = is_classic
+
+    def check_wait(self, wait: Wait, group: GroupState) -> None:
+        """`group` is as the coordinator knows it. The liveness check would miss a wait that ends when it expires."""
+        self.world.counts["waiting join"] += 1
+        has_others = any((member.classic is not None) != wait.is_classic for member in group.members.values())
+        require(has_others or (wait.is_classic and wait.instance is not None), "O11: a client waits for nobody")
 
     def check_not_refused(self, response: Any) -> None:
         """All clients are consumers that send valid requests."""
@@ -218,8 +224,8 @@ class KafkaFaults(Faults):
         self.weights |= {"deploy starts a client": 3.0, "deploy stops the members": 1.0}
         for _ in range(4):
             self.kafka_client_starts()
-        for _ in range(2):
-            self.deploy_starts_a_client()
+        self._start_classic(CHANGING, b"s1")  # these two race for the empty group
+        self._start_kip_848(CHANGING, self.world.rng.choice((b"s1", None)))
 
     def _running(self) -> list[KafkaClient]:
         return [client for client in self.world.kafka_clients if not client.dead]
