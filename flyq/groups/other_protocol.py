@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flyq.groups.classic.consumer_protocol import CONSUMER
 from flyq.metadata.image.group_image import GroupState
 from flyq.model.errors import BrokerBusy
-from flyq.model.messages.group import OTHER_PROTOCOL
+from flyq.model.messages.group import CONSUMER, OTHER_PROTOCOL
 
 MAX_WAITING_CLIENTS = 10_000
 """Limit on each kind of entry that a broker keeps in memory for waiting clients. Further clients wait all the same."""

@@ -11,9 +11,6 @@ from collections.abc import Collection, Mapping, Sequence
 
 from flyq.model.limits import MAX_ASSIGNED_PARTITIONS
 
-CONSUMER = b"consumer"
-"""The protocol type of groups that use these encodings."""
-
 _HEADER = struct.Struct(">hI")
 _NO_USER_DATA = struct.pack(">i", -1)
 

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Iterable
 from functools import partial
 
-from flyq.groups.classic.consumer_protocol import CONSUMER, encode_assignment, encode_subscription
+from flyq.groups.classic.consumer_protocol import encode_assignment, encode_subscription
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code, kafka_code
 from flyq.kafka.handlers.group_common import (
@@ -29,7 +29,7 @@ from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR
 from flyq.model.errors import FlyqError, UnknownGroup
 from flyq.model.messages import offset as o
 from flyq.model.messages.core import error_fields
-from flyq.model.messages.group import LEAVE_STATIC, Subscription, kafka_member_epoch
+from flyq.model.messages.group import CONSUMER, LEAVE_STATIC, Subscription, kafka_member_epoch
 from flyq.model.security import Operation, ResourceKind, resource_name
 
 _STATES = {

@@ -50,6 +50,9 @@ Phase = Literal["empty", "joining", "syncing", "stable"]
 
 MAX_KAFKA_MEMBER_EPOCH = 2**31 - 1
 
+CONSUMER = b"consumer"
+"""The protocol type of a classic group of consumers."""
+
 OTHER_PROTOCOL = "other_protocol"
 """A key in the details of an error that refuses a join because classic members and others exclude each other."""
 

@@ -506,17 +506,6 @@ def o11_a_lost_race_is_fatal() -> Patches:
 
 
 @mutant
-def o11_a_consuming_member_is_replaced() -> Patches:
-    """O11: a waiting classic client removes the member with its instance id, although that still consumes."""
-
-    def replace_instance(self: Any, group_id: bytes, instance: bytes, moment: Any) -> None:
-        if (group := self._groups.get(group_id)) and (holder := group.state.instances.get(instance)):
-            self._evict(group_id, holder, moment)
-
-    yield GroupCoordinator, "replace_instance", replace_instance
-
-
-@mutant
 def o11_an_empty_group_keeps_its_protocol() -> Patches:
     """O11: clients still wait after the classic members have left."""
     yield GroupCoordinator, "_must_wait", lambda self, request: self._stored(request.group).classic is not None

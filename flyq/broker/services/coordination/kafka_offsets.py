@@ -12,7 +12,7 @@ from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.coordination.groups import GroupDirectory
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.services.proposer import Proposer
-from flyq.groups.classic.consumer_protocol import CONSUMER, decode_subscription
+from flyq.groups.classic.consumer_protocol import decode_subscription
 from flyq.groups.commits import ENTRY_BYTES, MAX_COMMIT_BYTES_PER_COMMAND, CommitResult
 from flyq.metadata.commands.group_commands import CommitKafkaOffsets, DeleteOffsets, KafkaCommit, KafkaOffset
 from flyq.metadata.image.group_image import NO_OFFSETS, GroupState, OffsetsPartition, PartitionKey
@@ -28,6 +28,7 @@ from flyq.model.errors import (
 from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.ids import KAFKA_EARLIEST_MEMBER, KAFKA_EARLIEST_OFFSET
 from flyq.model.limits import MAX_OFFSET_METADATA
+from flyq.model.messages.group import CONSUMER
 from flyq.model.messages.kafka_group import (
     DeleteOffsetsRequest,
     KafkaCommitRequest,
