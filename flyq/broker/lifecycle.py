@@ -260,7 +260,15 @@ class BrokerCore:
         await self._partitions.start(control_plane.machine.image, lease, control_plane.machine.take_deleted_topics())
         # `join` has reported the partitions that may have lost data, so that list can be cleared on disk (B3).
         await self._partitions.context.run(self._logs.clear_lossy)
-        self._groups = Groups(control_plane, self._partitions, self._clock, settings.broker_id, self.cluster_id, lease)
+        self._groups = Groups(
+            control_plane,
+            self._partitions,
+            self._clock,
+            settings.broker_id,
+            self.cluster_id,
+            lease,
+            settings.offsets_retention_ms,
+        )
         await self._groups.start()
         self._start_services(self._groups, self._transactions)
         self._start_plugin_monitor(self._partitions, self._groups)
@@ -348,6 +356,7 @@ class BrokerCore:
             peer_calls=control_plane.calls,
             consensus_until=control_plane.consensus_until,
             max_transaction_timeout_ms=settings.max_transaction_timeout_ms,
+            offsets_retention_ms=settings.offsets_retention_ms,
             monotonic=self._clock.monotonic,
             lineage=self._lineage,
             cluster_clock=self._cluster_clock,

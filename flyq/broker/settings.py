@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from flyq.model.limits import MAX_OPEN_SEGMENT_FILES, MAX_TRANSACTION_TIMEOUT_MS, MIB
+from flyq.model.limits import MAX_OPEN_SEGMENT_FILES, MAX_TRANSACTION_TIMEOUT_MS, MIB, OFFSETS_RETENTION_MS
 from flyq.model.messages.broker import CertificateInfo
 from flyq.model.messages.core import NewTopic
 from flyq.replica.core.state import Limits
@@ -76,3 +76,4 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     volume_id: str = ""
     initial_topics: Sequence[NewTopic] = ()
     oauth: tuple[Provider, ...] = ()
+    offsets_retention_ms: int = OFFSETS_RETENTION_MS

@@ -7,12 +7,12 @@ from collections.abc import Iterable, Iterator
 from msgspec.structs import replace
 
 from flyq.metadata.commands.group_commands import ExpireOffsets
-from flyq.metadata.image.group_configs import NUMERIC_CONFIGS, RETENTION_MS
+from flyq.metadata.image.group_configs import RETENTION_MS
 from flyq.metadata.image.group_image import GroupState, OffsetsPartition
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import NO_TOMBSTONES
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
-from flyq.model.limits import MAX_COMMIT_ENTRIES
+from flyq.model.limits import MAX_COMMIT_ENTRIES, OFFSETS_RETENTION_MS
 
 TOMBSTONE_MS = 24 * 3_600_000
 """Tombstone retention: how far a reader of the log may lag and still see that an offset was deleted."""
@@ -50,7 +50,7 @@ def expired(
     partition: OffsetsPartition,
     wall_ms: int,
     *,
-    retention_ms: int = NUMERIC_CONFIGS[RETENTION_MS][0],  # [0] is the setting's default value
+    retention_ms: int = OFFSETS_RETENTION_MS,
     tombstone_ms: int = TOMBSTONE_MS,
 ) -> Iterator[ExpireOffsets]:
     """Yield the expiry commands for one partition of the offsets topic. Its coordinator proposes them.

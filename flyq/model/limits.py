@@ -192,6 +192,8 @@ MAX_INSTANCE_ID = 255
 """Bytes of a static member's instance id."""
 MAX_GROUPS_PER_REQUEST = 1_000
 """Groups that one request names."""
+OFFSETS_RETENTION_MS = 7 * 24 * 3_600_000
+"""How long an unused committed offset is kept by default, as in Kafka."""
 MAX_GROUP_MEMBERS = 1_000
 """Bounds the time to compute a group's assignment, which is done without yielding."""
 MAX_SUBSCRIBED_TOPICS = 256

@@ -9,7 +9,7 @@ from flyq.app.image.kafka_variables import NUMBER, KafkaVariables, Variable
 from flyq.kafka.config_names import BROKER, KAFKA_NAMES
 from flyq.model.config_key import Kind
 from flyq.model.kafka_ranges import adjust_setting
-from flyq.model.limits import MAX_CLASSIC_SESSION_MS
+from flyq.model.limits import MAX_CLASSIC_SESSION_MS, OFFSETS_RETENTION_MS
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, broker_defaults, field_name
 
 _BROKER_SETTINGS = {
@@ -39,6 +39,18 @@ def broker_settings(variables: KafkaVariables, warnings: list[str]) -> Iterator[
     for name, key in _BROKER_SETTINGS.items():
         if variable := variables.get(name):
             yield f"environment {variable.name}", key, _broker_value(key, variable, warnings)
+    if minutes := variables.get("offsets.retention.minutes"):
+        yield f"environment {minutes.name}", "limits.offsets_retention_ms", _offsets_retention_ms(minutes, warnings)
+
+
+def _offsets_retention_ms(minutes: Variable, warnings: list[str]) -> int:
+    """Release 0.6.0 ignored this variable, so it must neither shorten the retention nor stop the start."""
+    if NUMBER.fullmatch(minutes.value) and minutes.number() * 60_000 >= OFFSETS_RETENTION_MS:
+        return min(minutes.number(), _INT_MAX) * 60_000
+    warnings.append(
+        f"{minutes.name} can only raise the default of 7 days; to lower it, set FLYQ_LIMITS__OFFSETS_RETENTION_MS"
+    )
+    return OFFSETS_RETENTION_MS
 
 
 def _broker_value(key: str, variable: Variable, warnings: list[str]) -> int | str:

@@ -31,6 +31,7 @@ from flyq.metadata.image.records import PartitionsChanged, Record
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import BrokerShuttingDown, FlyqError, NotAvailable, OutcomeUnknown, RequestTimedOut
 from flyq.model.feature_levels import KAFKA_LEVEL, SHARE_GROUPS_LEVEL, UNUSED_GROUPS_LEVEL
+from flyq.model.limits import OFFSETS_RETENTION_MS
 from flyq.model.messages import kafka_group as k
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.model.names import group_text
@@ -69,7 +70,9 @@ class GroupDriver:
         clock: Clock,
         holds_lease: Callable[[], bool],
         propose: Callable[[bytes], Awaitable[Applied]],
+        offsets_retention_ms: int = OFFSETS_RETENTION_MS,
     ) -> None:
+        self._offsets_retention_ms = offsets_retention_ms
         self._broker_id = broker_id
         self._clock = clock
         self._holds_lease = holds_lease
@@ -268,7 +271,8 @@ class GroupDriver:
             self._to_expire = expiry_slices([p for p in groups.partitions if p.coordinator == self._broker_id])
             part = next(self._to_expire, None)
         if part is not None and (partition := groups.partitions[part[0]]).coordinator == self._broker_id:
-            for command in expired(sliced(partition, part[1]), self._clock.wall_ms()):
+            scanned = sliced(partition, part[1])
+            for command in expired(scanned, self._clock.wall_ms(), retention_ms=self._offsets_retention_ms):
                 self._spawn(self._propose_ignoring_errors(command))
 
     async def _propose_ignoring_errors(self, command: Command) -> None:

@@ -28,6 +28,7 @@ class Groups:
         broker_id: int,
         cluster_id: str,
         lease: Lease | None,
+        offsets_retention_ms: int,
     ) -> None:
         image = control_plane.machine.image
         self._control_plane = control_plane
@@ -39,6 +40,7 @@ class Groups:
             clock,
             lambda: lease is None or lease.held(clock.monotonic()),
             control_plane.consensus.propose,
+            offsets_retention_ms,
         )
         control_plane.add_listener(self._changed)
 

@@ -22,7 +22,7 @@ from flyq.host.filesystem import Buffer
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
-from flyq.model.limits import MAX_FETCH_BYTES, MAX_TRANSACTION_TIMEOUT_MS
+from flyq.model.limits import MAX_FETCH_BYTES, MAX_TRANSACTION_TIMEOUT_MS, OFFSETS_RETENTION_MS
 from flyq.model.messages.backup import Lineage
 from flyq.model.request import Peer
 from flyq.model.topic_config import TopicConfig
@@ -244,6 +244,7 @@ class ClusterContext(BrokerContext):
     consensus_until: Callable[[float], RequestConsensus] | None = None
     """Returns the consensus interface for a request with the given deadline. Call it through `within`."""
     max_transaction_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
+    offsets_retention_ms: int = OFFSETS_RETENTION_MS
     monotonic: Callable[[], float] = lambda: asyncio.get_running_loop().time()
     """The clock of leases, in seconds."""
     lineage: Lineage | None = None

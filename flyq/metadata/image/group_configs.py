@@ -8,7 +8,7 @@ from types import MappingProxyType
 
 from flyq.metadata.image.share_configs import SHARE_DEFAULTS, SHARE_NUMBERS, checked_share_text
 from flyq.model.errors import InvalidConfig
-from flyq.model.limits import MAX_GROUP_MEMBERS
+from flyq.model.limits import MAX_GROUP_MEMBERS, OFFSETS_RETENTION_MS
 from flyq.model.nearest import did_you_mean
 
 ASSIGNOR = "assignor"
@@ -21,7 +21,7 @@ NUMERIC_CONFIGS: Mapping[str, tuple[int, int, int]] = MappingProxyType(
     {
         SESSION_MS: (45_000, 1_000, 1_800_000),
         HEARTBEAT_MS: (3_000, 100, 60_000),
-        RETENTION_MS: (7 * 24 * 3_600_000, 1_000, 10 * 365 * 24 * 3_600_000),
+        RETENTION_MS: (OFFSETS_RETENTION_MS, 1_000, 10 * 365 * 24 * 3_600_000),
         MAX_MEMBERS: (MAX_GROUP_MEMBERS, 1, MAX_GROUP_MEMBERS),
     }
 )

@@ -33,7 +33,7 @@ async def test_the_expiry_of_offsets(monkeypatch):
     for number in range(20):
         cluster.ok(DeleteGroup(1, b"g%d" % number, 1))
     monkeypatch.setattr("flyq.groups.expiry.ENTRIES_PER_SLICE", 30)
-    monkeypatch.setattr(driver, "expired", lambda partition, _: scanned.append(partition) or ())
+    monkeypatch.setattr(driver, "expired", lambda partition, _, **__: scanned.append(partition) or ())
     groups = driver.GroupDriver(1, cluster.image, clock, lambda: True, None)
     clock.advance(driver.EXPIRY_SECONDS + 1)
     for _ in range(100):

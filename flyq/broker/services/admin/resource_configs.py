@@ -9,7 +9,7 @@ from contextlib import suppress
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.metadata import known_topic
 from flyq.broker.services.proposer import Proposer
-from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR, NUMERIC_CONFIGS
+from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR, NUMERIC_CONFIGS, RETENTION_MS
 from flyq.metadata.image.share_configs import SHARE_DEFAULTS
 from flyq.model.broker_config import ALL_BROKERS, BROKER_CONFIG_KEYS, UNLIMITED
 from flyq.model.errors import FlyqError
@@ -50,7 +50,8 @@ def _configs(context: ClusterContext, resource: ka.ConfigResource, defaults: boo
     image = context.image()
     if resource.kind is ResourceKind.GROUP:
         group = None if defaults or image.groups is None else image.groups.group(resource.name.encode())
-        layers = {"default": _GROUP_DEFAULTS, "group": {} if group is None else group.configs}
+        inherited = _GROUP_DEFAULTS | {RETENTION_MS: str(context.offsets_retention_ms)}
+        layers = {"default": inherited, "group": {} if group is None else group.configs}
         return {key: ConfigValue(value, name) for name, layer in layers.items() for key, value in layer.items()}
     # A broker's configuration consists of the topic defaults and its replication throttles.
     if isinstance(resource, BrokerResource):

@@ -236,6 +236,8 @@ def test_topic_defaults(text: str, field: str, value: object) -> None:
     [
         (f"KAFKA_TRANSACTION_MAX_TIMEOUT_MS={INT_MAX}", "limits.max_transaction_timeout_ms", 604_800_000, "is lowered"),
         (f"KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS={INT_MAX}", "kafka.min_session_timeout_ms", 1_800_000, "is lowered"),
+        (f"KAFKA_OFFSETS_RETENTION_MINUTES={INT_MAX}", "limits.offsets_retention_ms", INT_MAX * 60_000, ""),
+        ("KAFKA_OFFSETS_RETENTION_MINUTES=1", "limits.offsets_retention_ms", 604_800_000, "can only raise"),
         ("KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS=0", "kafka.min_session_timeout_ms", 1, "is raised"),
         (f"KAFKA_LOG_RETENTION_HOURS={INT_MAX}", "log.retention_ms", INT_MAX * 3_600_000, ""),
         (f"KAFKA_LOG_RETENTION_MINUTES=-{INT_MAX}", "log.retention_ms", -1, ""),
@@ -297,7 +299,7 @@ def test_warnings_name_what_has_no_effect_but_show_no_value() -> None:
         KAFKA_PROCESS_ROLES=broker,controller
         KAFKA_DEFAULT_REPLICATION_FACTOR=3
         KAFKA_MESSAGE_MAX_BYTES=200000000
-        KAFKA_OFFSETS_RETENTION_MINUTES=100000
+        KAFKA_NUM_IO_THREADS=2
         KAFKA_SSL_KEY_PASSWORD=secret
         KAFKA_DELETE_TOPIC_ENABLE=false
         KAFKA_LOG_CLEANER_ENABLE=true
@@ -308,7 +310,7 @@ def test_warnings_name_what_has_no_effect_but_show_no_value() -> None:
     assert "KAFKA_DEFAULT_REPLICATION_FACTOR" in replicas
     assert "PEERS" in listener and "9091" in listener
     assert "KAFKA_MESSAGE_MAX_BYTES is lowered" in size
-    assert ": KAFKA_DELETE_TOPIC_ENABLE, KAFKA_OFFSETS_RETENTION_MINUTES, KAFKA_SSL_KEY_PASSWORD;" in ignored
+    assert ": KAFKA_DELETE_TOPIC_ENABLE, KAFKA_NUM_IO_THREADS, KAFKA_SSL_KEY_PASSWORD;" in ignored
 
 
 def test_a_single_broker_may_have_any_id_without_zookeeper() -> None:
@@ -363,6 +365,13 @@ def test_a_mounted_server_properties_is_refused(volume: Path, monkeypatch: pytes
     (volume / "server.properties").write_text("listeners=SASL_SSL://:9092\n")
     with pytest.raises(ConfigError, match=r"does not read .*server\.properties"):
         container_startup(None, {"ALLOW_PLAINTEXT_LISTENER": "yes"})
+
+
+def test_confluents_file_does_not_stop_the_released_command(volume: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(container, "CONFLUENT_CONFIG_FILE", str(volume / "kafka.properties"))
+    (volume / "kafka.properties").touch()
+    warnings = container_startup(None, {"ALLOW_PLAINTEXT_LISTENER": "yes"}).warnings
+    assert any("does not read" in warning and "kafka.properties" in warning for warning in warnings)
 
 
 def test_a_member_that_lost_its_volume_does_not_start(volume: Path) -> None:
