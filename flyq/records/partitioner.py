@@ -122,7 +122,7 @@ def python_murmur2(key: bytes) -> int:
     return (state ^ state >> 15) & 0x7FFFFFFF
 
 
-def fnv1a(key: bytes) -> int:
+def python_fnv1a(key: bytes) -> int:
     """Return the unsigned 32-bit FNV-1a hash of `key`."""
     state = 0x811C9DC5
     for byte in key:
@@ -131,9 +131,10 @@ def fnv1a(key: bytes) -> int:
 
 
 if accelerator.ENABLED:
-    from flyq.records import _murmur2
+    from flyq.records import _key_hashes
 
-murmur2 = _murmur2.murmur2 if accelerator.ENABLED else python_murmur2
+murmur2 = _key_hashes.murmur2 if accelerator.ENABLED else python_murmur2
+fnv1a = _key_hashes.fnv1a if accelerator.ENABLED else python_fnv1a
 
 
 def fnv1a_absolute(key: bytes) -> int:

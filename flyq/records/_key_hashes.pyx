@@ -1,4 +1,4 @@
-"""The compiled version of `partitioner.python_murmur2`."""
+"""The compiled versions of `partitioner.python_murmur2` and `partitioner.python_fnv1a`."""
 
 from libc.stdint cimport uint8_t, uint32_t
 
@@ -16,3 +16,12 @@ def murmur2(bytes key not None):
         state *= factor
     state = (state ^ state >> 13) * factor
     return (state ^ state >> 15) & 0x7FFFFFFFU
+
+
+def fnv1a(bytes key not None):
+    cdef const uint8_t* data = key
+    cdef Py_ssize_t at
+    cdef uint32_t state = 0x811C9DC5U
+    for at in range(len(key)):
+        state = (state ^ data[at]) * 0x01000193U
+    return state
