@@ -86,9 +86,9 @@ def plan_starts(
     A group without an offset, or with one outside the log, would start at the end with Kafka's default
     `auto.offset.reset`. Offsets that FlyQ has already are therefore checked too, even if their group is not `selected`.
     """
-    in_flyq = _by_name(existing)
+    by_name = _by_name(existing)
     stored: dict[int, dict[str, dict[int, int]]] = {topic.topic_id: {} for topic in topics}
-    for name, group in in_flyq.items():
+    for name, group in by_name.items():
         for entry in group.offsets:
             if entry.topic_id in stored:
                 offsets = stored[entry.topic_id].setdefault(name, {})
@@ -98,7 +98,7 @@ def plan_starts(
     for topic in topics:
         seen = {name: group for name, group in seen_groups(topic).items() if name in selected}
         for name in {*seen, *stored[topic.topic_id], *from_start}:
-            recorded = seen.get(name, SeenGroup({}, name in in_flyq and in_flyq[name].share))
+            recorded = seen.get(name, SeenGroup({}, name in by_name and by_name[name].share))
             offsets = stored[topic.topic_id].get(name, {})
             starts += [_start(name, recorded, copy, offsets.get(copy.tp.partition)) for copy in topic.partitions]
     return sorted(starts, key=lambda start: (start.group, start.tp))
@@ -137,10 +137,10 @@ def plan_writes(
         group = groups.setdefault(start.group, SourceGroup(start.group, start.share))
         if not start.is_stored:
             group.offsets[start.tp] = SourceOffset(start.offset, start.metadata)
-    in_flyq, plans = _by_name(existing), []
+    by_name, plans = _by_name(existing), []
     for group in groups.values():
         try:
-            stored = in_flyq.get(group.name)
+            stored = by_name.get(group.name)
             plan = plan_group(group, partitions, stored, allow_unfinished_jobs=True, retention_ms=retention_ms)
             plans.append((group, plan))
         except FlyqError as error:

@@ -182,7 +182,7 @@ def _cleanup_policy(text: str) -> str:
     """Parse `cleanup.policy`, sorting its parts so that the result is canonical."""
     parts = sorted({part.strip() for part in text.split(",")}) if text.strip() else []
     if not set(parts) <= {"compact", "delete"}:
-        raise ConfigError(f"must be one of delete, compact and compact,delete, not {text[:100]!r}")
+        raise ConfigError(f"must be one of delete, compact, compact,delete and empty, not {text[:100]!r}")
     return ",".join(parts)
 
 

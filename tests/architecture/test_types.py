@@ -124,7 +124,7 @@ def test_topic_configs_list_the_accepted_choices() -> None:
             choices = re.search(r"must be one of (.*), not ", error.message)
         assert (get_origin(hints[key]) is Literal) == bool(choices), key
         if choices:
-            canonical = {normalize_config({key: value})[key] for value in get_args(hints[key])}
+            canonical = {normalize_config({key: value})[key] or "empty" for value in get_args(hints[key])}
             assert canonical == set(re.split(", | and ", choices[1])), key
 
 
