@@ -124,7 +124,7 @@ async def test_every_kafka_setting_is_accepted_at_its_default(client, raw):
         await client.admin.alter_configs("native", {"preallocate": True})
     for key in UNSTORED_KEYS:
         assert await alter(0, {key: KAFKA_DEFAULTS[key]}) == 0
-        is_tiered_limit = key.startswith(("local.retention.", "remote.copy.lag."))  # ignored with a warning
+        is_tiered_limit = key.startswith("remote.copy.lag.")  # ignored with a warning
         assert await alter(0, {key: "7"}) == (0 if is_tiered_limit else Code.INVALID_CONFIG), key
         with pytest.raises(errors.InvalidConfig):  # the state machine must agree with that of a released broker
             checked_configs({key: KAFKA_DEFAULTS[key]}, SHARE_GROUPS_LEVEL)
