@@ -55,6 +55,6 @@ def plan_broker_settings(settings: Iterable[tuple[str, str]]) -> tuple[int | Non
             reason = "new topics get FlyQ's default; change it with `flyq admin configs alter --cluster`"
         elif key == _OFFSET_RETENTION and value.isdecimal() and int(value) * 60_000 > _DEFAULT_RETENTION_MS:
             retention_ms = max(retention_ms or 0, min(int(value) * 60_000, _MAX_RETENTION_MS))
-            reason = f"only imported consumer groups get it; for others, set {RETENTION_MS} with `flyq admin groups`"
+            reason = "only imported consumer groups get it; for others, set limits.offsets_retention_ms"
         omissions.append(Omission("broker setting", f"{key}={value}", reason))
     return retention_ms, omissions
