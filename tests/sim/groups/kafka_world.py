@@ -131,7 +131,8 @@ class KafkaOracle(Oracle):
         """`group` is as the coordinator knows it. The liveness check would miss a wait that ends when it expires."""
         self.world.counts["waiting join"] += 1
         has_others = any((member.classic is not None) != wait.is_classic for member in group.members.values())
-        require(has_others or (wait.is_classic and wait.instance is not None), "O11: a client waits for nobody")
+        is_static_classic = wait.is_classic and wait.instance is not None
+        require(has_others or is_static_classic, "O11: a client waits, but no member uses the other protocol")
 
     def check_not_refused(self, response: Any) -> None:
         """All clients are consumers that send valid requests."""
