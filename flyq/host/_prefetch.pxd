@@ -9,4 +9,4 @@ cdef extern from *:
     #define PREFETCH(address)
     #endif
     """
-    void PREFETCH(const void* address)
+    void PREFETCH(const void* address) noexcept nogil

@@ -108,6 +108,7 @@ def _holes_across_epochs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _oldest_instead_of_newest(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(record_filter.KeyMap, "latest_in_body", no_op)
     monkeypatch.setattr(
         record_filter.KeyMap, "newest", lambda self, keys: [0 if key is not None else -1 for key in keys]
     )

@@ -20,7 +20,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.model.limits import KIB, MAX_HEADER_PAIRS_PER_BATCH, MIB, SMALL_BODY_BYTES
 from flyq.records.decoding import budget
-from flyq.records.decoding.bounded import open_body
+from flyq.records.decoding.bounded import open_body, small_body
 from flyq.records.formats import kafka_body
 from flyq.records.formats.body import Columns, decode_body
 from flyq.records.formats.layout import KafkaLayout, NativeLayout, RawRecord
@@ -190,6 +190,21 @@ def slice_body(header: BatchHeader, body: Buffer) -> Iterator[Slices]:
     budget_lock = budget.hold(budget.MEDIUM) if len(body) > _MAX_UNBUDGETED_BYTES else nullcontext()
     with budget_lock, closing(Slices(header, body)) as slices:
         yield slices
+
+
+def body_in_place(batch: Buffer, header: BatchHeader) -> Buffer | None:
+    """Return the uncompressed body of a CRC-verified batch, for the accelerator to read without decoding it.
+
+    Returns None if the caller must use `open_slices`: there is no accelerator, the batch needs the memory budget, or it
+    cannot be decompressed.
+    """
+    if not accelerator.ENABLED or header.record_count > SLICE_RECORDS:
+        return None
+    try:
+        body = small_body(batch, header)
+    except (CorruptBatch, UnsupportedCodec):
+        return None
+    return body if body is not None and len(body) <= SMALL_BODY_BYTES else None
 
 
 def first_timestamp(data: Buffer, offset: int) -> tuple[int | None, int]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import RecordTooLarge
 from flyq.model.limits import MAX_BATCH_BYTES
@@ -15,6 +16,9 @@ from flyq.records.formats import compression, kafka_body, kafka_compression
 from flyq.records.formats.body import Columns, encode_body
 from flyq.records.header import HEADER_SIZE, MAGIC, BatchHeader, seal
 from flyq.records.reader import plain_body
+
+if accelerator.ENABLED:
+    from flyq.records.rewriting import _rewrite
 
 _ZSTD = compression.codec_number("zstd")
 
@@ -27,13 +31,8 @@ def filter_batch(batch: Buffer, header: BatchHeader, columns: Columns, kept: Seq
     """
     base, deltas = header.base_timestamp, columns.timestamps
     times = [base] if deltas is None else [base + deltas[i] for i in kept]
-    new_header = header._replace(record_count=len(kept))
-    # Update the header's timestamps only if all are valid. Kafka records may have none (-1), and a producer can send a
-    # delta that overflows 64 bits.
-    if min(times) >= 0 and max(times) < 2**63:
-        new_header = new_header._replace(
-            base_timestamp=times[0] if header.magic == MAGIC else base, max_timestamp=max(times)
-        )
+    retimed = _retimed(header, len(kept), times[0], min(times), max(times))
+    new_header = retimed or header._replace(record_count=len(kept))
     body: Buffer
     if header.magic == MAGIC:
         times = [time - new_header.base_timestamp for time in times]
@@ -47,8 +46,37 @@ def filter_batch(batch: Buffer, header: BatchHeader, columns: Columns, kept: Seq
         )
     else:
         body = kafka_body.select_records(plain_body(batch, header), kept)
+    return _within_limit(new_header, body)
+
+
+def filter_body(header: BatchHeader, body: Buffer, kept: bytearray) -> bytearray | None:
+    """Like `filter_batch`, but let the accelerator copy the records from the result of `slices.body_in_place`.
+
+    `kept` has a byte for each record: 1 to keep it, else 0. Returns None if the batch must be decoded instead.
+    """
+    if (selected := _rewrite.select(body, header.magic, header.last_offset_delta, kept)) is None:
+        return None
+    new_body, first, smallest, largest = selected
+    base = header.base_timestamp
+    new_header = _retimed(header, kept.count(1), base + first, base + smallest, base + largest)
+    return None if new_header is None else _within_limit(new_header, new_body)
+
+
+def _retimed(header: BatchHeader, count: int, first: int, smallest: int, largest: int) -> BatchHeader | None:
+    """Return the header for `count` records with these timestamps, or None unless all timestamps are valid.
+
+    Kafka records may have none (-1), and a producer can send a delta that overflows 64 bits.
+    """
+    if smallest < 0 or largest >= 2**63:
+        return None
+    base = first if header.magic == MAGIC else header.base_timestamp
+    return header._replace(record_count=count, base_timestamp=base, max_timestamp=largest)
+
+
+def _within_limit(header: BatchHeader, body: Buffer) -> bytearray:
+    """Build a batch with the header's codec, or with zstd if it would otherwise be too large."""
     for codec in (header.codec, _ZSTD):
-        result = with_body(new_header, body, codec)
+        result = with_body(header, body, codec)
         if len(result) <= MAX_BATCH_BYTES:
             return result
     raise RecordTooLarge(

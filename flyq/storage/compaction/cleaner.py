@@ -16,7 +16,7 @@ import msgspec
 
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptBatch, NotReady, StorageFull, UnsupportedCodec
-from flyq.records.decoding.slices import Slice, open_slices
+from flyq.records.decoding.slices import Slice, body_in_place, open_slices
 from flyq.records.header import BatchHeader
 from flyq.records.markers import is_transactional_data
 from flyq.records.reader import record_offsets
@@ -169,6 +169,8 @@ class CompactionPass:
     def _map_batch(self, header: BatchHeader, batch: memoryview) -> bool:
         """Add a batch's keys to the key map, or return False if they may not fit. An undecodable batch is skipped."""
         if not header.record_count or self._is_discarded(header):
+            return True
+        if (body := body_in_place(batch, header)) is not None and self._map.put_body(header, body):
             return True
         with contextlib.suppress(CorruptBatch, UnsupportedCodec), open_slices(batch, header) as slices:
             if len(slices) > 1 and not self._map.has_room(header.record_count):

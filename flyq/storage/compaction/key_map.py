@@ -6,16 +6,27 @@ maximum load, a tenth of what a dict would need.
 Keys of up to 11 bytes are stored directly, longer ones as a salted 96-bit digest. A collision would lose a record; with
 10 million keys its probability is below 1e-15 per compaction pass. Each pass uses a new salt, so that clients cannot
 craft collisions.
+
+The methods that take a body let the accelerator read its keys in place. They use the same table as the others.
 """
 
 from __future__ import annotations
 
 import hashlib
+import operator
 from array import array
 from collections.abc import Iterable, Mapping, Sequence
+from typing import TypeAlias
 
+from flyq.host import accelerator
+from flyq.host.filesystem import Buffer
 from flyq.model.limits import MAX_RECORDS_PER_BATCH, MIN_COMPACTION_KEY_BYTES
-from flyq.records.decoding.slices import full_bytes
+from flyq.records.decoding.slices import Slice, full_bytes
+from flyq.records.header import BatchHeader
+from flyq.records.reader import record_offsets
+
+if accelerator.ENABLED:
+    from flyq.storage.compaction import _key_map
 
 DIGEST_SIZE = 12
 SLOT_SIZE = DIGEST_SIZE + 4
@@ -27,6 +38,10 @@ _LENGTH_BYTES = [bytes([length]) for length in range(DIGEST_SIZE)]
 _HALF_SALT = SALT_SIZE // 2
 assert MIN_COMPACTION_KEY_BYTES // SLOT_SIZE * 3 // 4 >= MAX_RECORDS_PER_BATCH
 
+Latest: TypeAlias = tuple[bytearray, list[tuple[int, int]]]
+"""A byte for each record, which is 1 unless the map has a later offset for its key, and the (index, offset delta) of
+the tombstones among those records."""
+
 
 def slots_for(budget: int, offsets: int) -> int:
     """Return the number of slots for a map of at most `budget` bytes that covers `offsets` offsets."""
@@ -36,7 +51,7 @@ def slots_for(budget: int, offsets: int) -> int:
 class KeyMap:
     """A key map for offsets from `base_offset` on. At most three quarters of the slots are used."""
 
-    __slots__ = ("_base", "_digests", "_hasher", "_offsets", "_slots", "_used", "capacity")
+    __slots__ = ("_base", "_digests", "_hasher", "_offsets", "_slots", "_table", "_used", "capacity")
 
     def __init__(self, base_offset: int, slots: int, salt: bytes) -> None:
         self._base = base_offset - 1  # relative offsets start at 1, because 0 marks an empty slot
@@ -47,6 +62,8 @@ class KeyMap:
         self._hasher = hashlib.blake2s(
             digest_size=DIGEST_SIZE, salt=salt[:_HALF_SALT], person=salt[_HALF_SALT:SALT_SIZE]
         )
+        if accelerator.ENABLED:
+            self._table = _key_map.KeyTable(self._digests, self._offsets, salt)
         self.capacity = slots * 3 // 4
 
     def __len__(self) -> int:
@@ -76,6 +93,38 @@ class KeyMap:
                 self._used += 1
                 digests[slot * DIGEST_SIZE : slot * DIGEST_SIZE + DIGEST_SIZE] = digest
             offsets[slot] = offset - base
+
+    def put_body(self, header: BatchHeader, body: Buffer) -> bool:
+        """Like `put`, for the result of `slices.body_in_place`.
+
+        Returns False and stores nothing if the keys may not fit, or if the batch must be decoded instead.
+        """
+        count = header.record_count
+        if not self.has_room(count):
+            return False
+        added = self._table.put(body, header.magic, count, header.last_offset_delta, header.base_offset - self._base)
+        if added < 0:
+            return False
+        self._used += added
+        return True
+
+    def latest_in_body(self, header: BatchHeader, body: Buffer) -> Latest | None:
+        """Look up the records in the result of `slices.body_in_place`. Return None if it must be decoded instead."""
+        base = header.base_offset - self._base
+        return self._table.latest(body, header.magic, header.record_count, header.last_offset_delta, base)
+
+    def latest_in_slice(self, batch_slice: Slice) -> Latest:
+        """Look up decoded records."""
+        header, columns, _ = batch_slice
+        keys, values = columns.keys, columns.values
+        if keys is None:
+            return bytearray(b"\1" * len(values)), []
+        offsets = record_offsets(header, columns)
+        latest = bytearray(map(operator.le, self.newest(keys), offsets))
+        if None not in values:
+            return latest, []
+        tombstones = (i for i, value in enumerate(values) if value is None and keys[i] is not None and latest[i])
+        return latest, [(i, offsets[i] - header.base_offset) for i in tombstones]
 
     def newest(self, keys: Sequence[bytes | None]) -> list[int]:
         """Return the latest offset of each key, or -1 for None and for keys that are not in the map."""

@@ -13,20 +13,20 @@
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable, Collection, Container, Sequence
+from collections.abc import Callable, Collection, Container
 from contextlib import ExitStack
+from itertools import compress
 from typing import NamedTuple
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.records.builder import hole_batch
-from flyq.records.decoding.slices import Slice, open_slices
+from flyq.records.decoding.slices import body_in_place, open_slices
 from flyq.records.header import BatchHeader, parse_header
 from flyq.records.markers import is_marker, is_transactional_data, without_transaction
-from flyq.records.reader import record_offsets
-from flyq.records.rewriting.rewrite import emptied_batch
+from flyq.records.rewriting.rewrite import emptied_batch, filter_body
 from flyq.records.rewriting.slice_filter import filter_slices
-from flyq.storage.compaction.key_map import KeyMap
+from flyq.storage.compaction.key_map import KeyMap, Latest
 
 _MAX_HOLE_OFFSETS = 2**31 - 1
 
@@ -131,56 +131,57 @@ class CompactionFilter:
         return [out._replace(unchanged=False) if out.base_offset == header.base_offset else out for out in written]
 
     def _filter_records(self, header: BatchHeader, batch: memoryview) -> list[OutputBatch]:
-        with ExitStack() as stack:
-            try:
-                slices = stack.enter_context(open_slices(batch, header))
-            except (CorruptBatch, UnsupportedCodec):  # the producer sent an undecodable body; keep it
-                self.records_after += header.record_count
-                return self._emit(header, batch, unchanged=True)
-            # A slice is a run of consecutive records. A large batch is decoded one slice at a time.
-            kept, first = array("i"), 0
-            for batch_slice in slices:
-                kept.extend([first + number for number in self._kept_records(batch_slice)])
-                first += batch_slice.header.record_count
-            self.records_after += len(kept)
-            if len(kept) == header.record_count:
-                return self._emit(header, batch, unchanged=True)
-            if kept:
-                filtered = filter_slices(batch, header, slices, kept)
-                # Bytes 35 to 42 of the batch header hold the maximum timestamp.
-                return self._emit(header, filtered, max_timestamp=int.from_bytes(filtered[35:43], "big"))
+        count, filtered = self._filter_in_place(header, batch) or self._filter_decoded(header, batch)
+        self.records_after += count
+        if filtered is not None:
+            # Bytes 35 to 42 of the batch header hold the maximum timestamp.
+            return self._emit(header, filtered, max_timestamp=int.from_bytes(filtered[35:43], "big"))
+        if count:
+            return self._emit(header, batch, unchanged=True)
         if self._keeps_header(header):
             return self._emit(header, emptied_batch(header))
         return self._extend_hole(header)
 
-    def _kept_records(self, batch_slice: Slice) -> Sequence[int]:
-        keys, values = batch_slice.columns.keys, batch_slice.columns.values
-        if keys is None:
-            return range(len(values))
-        offsets = record_offsets(batch_slice.header, batch_slice.columns)
-        newest = self._key_map.newest(keys)
-        kept = [i for i, offset in enumerate(offsets) if newest[i] <= offset]
-        return self._without_expired(kept, offsets, keys, values) if None in values else kept
+    def _filter_in_place(self, header: BatchHeader, batch: memoryview) -> tuple[int, bytearray | None] | None:
+        """Like `_filter_decoded`, but return None if the accelerator cannot process the batch."""
+        body = body_in_place(batch, header)
+        if body is None or (latest := self._key_map.latest_in_body(header, body)) is None:
+            return None
+        kept = self._kept_records(header, latest)
+        count = kept.count(1)
+        if count in (0, header.record_count):
+            return count, None
+        filtered = filter_body(header, body, kept)
+        return None if filtered is None else (count, filtered)
+
+    def _filter_decoded(self, header: BatchHeader, batch: memoryview) -> tuple[int, bytearray | None]:
+        """Return the number of records that are kept, and the new batch unless those are all or none."""
+        with ExitStack() as stack:
+            try:
+                slices = stack.enter_context(open_slices(batch, header))
+            except (CorruptBatch, UnsupportedCodec):  # the producer sent an undecodable body; keep it
+                return header.record_count, None
+            # A slice is a run of consecutive records. A large batch is decoded one slice at a time.
+            kept = b"".join(self._kept_records(header, self._key_map.latest_in_slice(part)) for part in slices)
+            count = kept.count(1)
+            if count in (0, header.record_count):
+                return count, None
+            return count, filter_slices(batch, header, slices, array("i", compress(range(len(kept)), kept)))
+
+    def _kept_records(self, header: BatchHeader, latest: Latest) -> bytearray:
+        """Return a byte for each record: 1 if it is the latest of its key and not an expired tombstone, else 0."""
+        kept, tombstones = latest
+        for number, delta in tombstones:
+            offset = header.base_offset + delta
+            if offset < self._tombstones_expired_below:
+                self.tombstone_horizon = max(self.tombstone_horizon, offset + 1)
+                kept[number] = 0
+            else:
+                self.last_tombstone = max(self.last_tombstone, offset)
+        return kept
 
     def _keeps_header(self, header: BatchHeader) -> bool:
         return header.base_offset in self._protected_offsets or header.producer_id in self._evicted
-
-    def _without_expired(
-        self,
-        kept: list[int],
-        offsets: Sequence[int],
-        keys: list[bytes | None],
-        values: list[bytes | None],
-    ) -> list[int]:
-        remaining = []
-        for i in kept:
-            if values[i] is None and keys[i] is not None:
-                if offsets[i] < self._tombstones_expired_below:
-                    self.tombstone_horizon = max(self.tombstone_horizon, offsets[i] + 1)
-                    continue
-                self.last_tombstone = max(self.last_tombstone, offsets[i])
-            remaining.append(i)
-        return remaining
 
     def _emit(
         self, header: BatchHeader, data: Buffer, *, unchanged: bool = False, max_timestamp: int = -1

@@ -6,6 +6,7 @@ from tests.fuzz.target import Target
 from tests.fuzz.targets import (
     applications,
     backup,
+    compaction,
     compiled,
     kafka_import,
     kafka_records,
@@ -28,6 +29,7 @@ TARGETS: tuple[Target, ...] = (
     *records.TARGETS,
     *kafka_records.TARGETS,
     *compiled.TARGETS,
+    *compaction.TARGETS,
     *protocol.TARGETS,
     *kafka_requests.TARGETS,
     *peers.TARGETS,

@@ -30,7 +30,7 @@ from flyq.records.builder import encode_batch
 from flyq.records.checks.validation import check_produced
 from flyq.records.header import HEADER_SIZE, check_batch, iter_headers
 from tests.fuzz.target import CBOR, Target, exact
-from tests.fuzz.targets import kafka_records
+from tests.fuzz.targets import compaction, kafka_records
 from tests.fuzz.targets.records import batches, seal_batches
 
 
@@ -164,5 +164,5 @@ TARGETS = (
     Target("sent_headers", round_trip_headers, [b"trace=1\nnull\n\xe9="]),
     Target("batch_run", compare_scans, [*batches(), _RUN]),
 )
-SANITIZED = (*TARGETS, *kafka_records.TARGETS)
+SANITIZED = (*TARGETS, *kafka_records.TARGETS, *compaction.TARGETS)
 """Every target that reaches compiled code. Add new ones here, and pass their buffers through `exact`."""
