@@ -41,6 +41,7 @@ from flyq.replica.disk_failure import flush_all, mark_all_untrusted, mark_untrus
 from flyq.replica.driver import FrameSender, ReplicationDriver
 from flyq.replica.liveness.disk_state import DiskWaits
 from flyq.replica.log_directories import NO_INTACT_RECORDS_ERRORS, DirectoryChangeQueue, LogDirectories, split_in_half
+from flyq.replica.maintenance.backlog_trend import BacklogTrend
 from flyq.replica.maintenance.compactor import COMPACTION_DEFAULTS, CompactionSettings, Compactor
 from flyq.replica.maintenance.housekeeping import (
     HOUSEKEEPING_SECONDS,
@@ -519,6 +520,11 @@ class PartitionManager:
         if self.driver is not None:
             await self.driver.runner.idle(partition_id)
             self.driver.runner.forget_flush(partition_id)
+
+    @property
+    def backlogs(self) -> dict[str, BacklogTrend]:
+        """The backlog of each kind of background work that must keep up with writes."""
+        return {"compaction": self.compactor.backlog, "indexing": self.indexer.backlog}
 
     async def housekeeping(self) -> None:
         """Run one round of log maintenance, and retry failed directory changes."""

@@ -26,7 +26,9 @@ from flyq.model.limits import MIB
 from flyq.model.token_bucket import Throttle
 from flyq.model.units import format_size
 from flyq.replica.context import ReplicaContext
+from flyq.replica.maintenance.backlog_trend import BacklogTrend
 from flyq.replica.maintenance.compaction_history import CompactionHistory, Pass
+from flyq.replica.maintenance.io_throttle import IoThrottle, Stopped
 from flyq.replica.partition import Partition
 from flyq.storage.compaction.backlog import CompactionBacklog
 from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PassReport
@@ -43,11 +45,8 @@ P = ParamSpec("P")
 T = TypeVar("T")
 RETRY_SECONDS = 60.0
 """Retry delay after a log's compaction has failed, for example on a full disk."""
-SLICE_SECONDS = 0.002
-"""A pass sleeps each time it has worked for this long. The value is below the 5 ms GIL switch interval, to keep the
-event loop responsive. Measured during a pass, a 1 ms timer fired every 2.6 ms with the sleeps and 6.7 ms without."""
-MAX_SLEEP_SECONDS = 0.05
-"""A pass sleeps as long as it has just worked. This caps that sleep after a large batch or a machine suspend."""
+USUAL_TIME_SHARE = 0.5
+"""The share of the time for compaction while it keeps up."""
 
 _ABANDONED_MESSAGE = (
     "compaction was abandoned because the log changed or closed, or the disk was full; it is retried in the next round"
@@ -99,6 +98,7 @@ class Compactor:
         """The number of completed passes."""
         self.history = CompactionHistory()
         self.running: RunningPass | None = None
+        self.backlog = BacklogTrend(USUAL_TIME_SHARE)
         self._context = context
         self._settings = settings
         self._throttle = Throttle(settings.bytes_per_second or None)
@@ -107,6 +107,10 @@ class Compactor:
         self._task: asyncio.Task[None] | None = None
         self._retry_at: dict[PartitionId, float] = {}
         self._planned: set[PartitionId] = set()
+        self._selected: set[PartitionId] = set()
+        """The logs that were due in the latest round. Unlike `_planned`, it keeps those that the round has finished."""
+        self._passes: dict[PartitionId, CompactionPass] = {}
+        """The pass in progress, if any."""
         self._requested: dict[PartitionId, Partition] = {}
         self._current_partition: PartitionId | None = None
         self._stopping = threading.Event()
@@ -165,6 +169,7 @@ class Compactor:
         Trimming removes the records below the log start offset from the oldest segment.
         """
         self.history.keep_only({partition.id for partition in partitions})
+        await self._observe_backlog(partitions)
         if not self._may_start_round():
             return
         now = self._loop.time()
@@ -178,8 +183,18 @@ class Compactor:
             and not partition.is_replicating_to_new_replica
         ]
         to_trim = [p async for p in Paced(partitions) if p.log.compaction.may_trim and p.id not in self._retry_at]
+        self._selected &= {partition.id for partition in compactable}
         if (compactable or to_trim) and self._may_start_round():
             self._task = start_loop("flyq-compaction", self._round, compactable, to_trim)
+
+    async def _observe_backlog(self, partitions: Collection[Partition]) -> None:
+        """Measure the dirty bytes of the logs that are due. The others wait for their strategy, not for this thread."""
+        clock, size = self._context.clock, 0
+        if due := {*self._selected, *self._retry_at, *self._requested, *self._passes}:
+            async for partition in Paced(partitions):
+                if partition.id in due and partition.config.compacts:
+                    size += partition.log.compaction.remaining_bytes(clock.wall_ms(), self._passes.get(partition.id))
+        self.backlog.observe(size, clock.monotonic())
 
     def _may_start_round(self) -> bool:
         return not self._stopping.is_set() and (self._task is None or self._task.done())
@@ -208,6 +223,7 @@ class Compactor:
             if segments:
                 candidates.append(_Candidate(ratio, partition, segments, attempts))
         self._planned = {candidate.partition.id for candidate in candidates}
+        self._selected = set(self._planned)
         try:
             for _, partition, segments, attempts in sorted(candidates, key=lambda w: -w.ratio):
                 await self._run_requested()
@@ -231,6 +247,7 @@ class Compactor:
             await self._catch_errors(partition, work)
         finally:
             self._current_partition = self.running = None
+            self._passes.clear()
 
     async def _on_demand(self, partition: Partition) -> None:
         view = await self._view(partition, self._context.clock.wall_ms())
@@ -244,7 +261,7 @@ class Compactor:
         name = f"{partition.topic}-{partition.id.partition}"
         try:
             return await work
-        except (CompactionAborted, LogClosed):
+        except (CompactionAborted, LogClosed, Stopped):
             self._failed(partition, _ABANDONED_MESSAGE)
             return None
         except StorageFailed as error:
@@ -309,6 +326,7 @@ class Compactor:
             keep_tombstones=partition.keeps_tombstones,
         )
         self.running = RunningPass(partition.id, compaction.report, started_at)
+        self._passes[partition.id] = compaction
         await self._run(compaction.build_key_map)
         rewritten = compaction.rewrite()
         while (prepared := await self._run(next, rewritten, None)) is not None:
@@ -320,25 +338,9 @@ class Compactor:
         self.history.finished(partition.id, Pass(clock.wall_ms(), seconds, compaction.report))
         _log_pass(partition, compaction, seconds)
 
-    def _pace(self, log: Log) -> Callable[[int], None]:
+    def _pace(self, log: Log) -> IoThrottle:
         """Return the throttling callback that a pass calls in its thread after every read or write."""
-        clock, throttle, stopping = self._context.clock, self._throttle, self._stopping
-        last_slept_at = clock.monotonic()
-
-        def pace(size: int) -> None:
-            nonlocal last_slept_at
-            if stopping.is_set() or log.closed:
-                raise CompactionAborted
-            now = clock.monotonic()
-            worked = min(now - last_slept_at, MAX_SLEEP_SECONDS)
-            wait = max(throttle.wait_until(now) - now, worked if worked >= SLICE_SECONDS else 0.0)
-            throttle.take(size)
-            if wait > 0:
-                if stopping.wait(wait):
-                    raise CompactionAborted
-                last_slept_at = clock.monotonic()
-
-        return pace
+        return IoThrottle(self._context.clock, log, self._stopping, self._throttle, lambda: self.backlog.time_share)
 
 
 def _strategy_fails(log: Log) -> bool:

@@ -21,7 +21,9 @@ from flyq.model.index_fields import index_fields
 from flyq.model.limits import MIB
 from flyq.model.token_bucket import Throttle
 from flyq.replica.context import ReplicaContext
-from flyq.replica.maintenance.lookups import IoThrottle, Lookups, Stopped
+from flyq.replica.maintenance.backlog_trend import BacklogTrend
+from flyq.replica.maintenance.io_throttle import IoThrottle, Stopped
+from flyq.replica.maintenance.lookups import Lookups
 from flyq.replica.partition import Partition
 from flyq.secondary.partition_index import PartitionIndex
 from flyq.storage.log.log import Log
@@ -36,8 +38,8 @@ MAX_CLEANUPS_PER_SCAN = 50
 """The maximum number of partitions without indexed fields that are checked for leftovers in `SCAN_SECONDS`."""
 TIME_SLICE_SECONDS = 0.2
 """Time spent on one log before moving to the next."""
-SLEEP_RATIO = 2.0
-"""Sleep time as a multiple of work time. Indexing competes for the GIL with produce requests, which have priority."""
+USUAL_TIME_SHARE = 1 / 3
+"""The share of the time for indexing while it keeps up. It competes for the GIL with produce requests."""
 RETRY_SECONDS = 30.0
 """Retry delay after indexing a log has failed, for example on a full disk."""
 
@@ -67,6 +69,7 @@ class Indexer:
 
     def __init__(self, context: ReplicaContext, fs: FileSystem, settings: IndexerSettings = INDEXER_DEFAULTS) -> None:
         self.lookups = Lookups(fs, context.clock)
+        self.backlog = BacklogTrend(USUAL_TIME_SHARE)
         self._context = context
         self._settings = settings
         self._throttle = Throttle(settings.bytes_per_second or None)
@@ -96,9 +99,19 @@ class Indexer:
             if self._loop.time() >= next_scan_at:
                 served = list(partitions())
                 chosen = await self._select_partitions(served)
+                self.backlog.observe(await self._unindexed_bytes(chosen), self._loop.time())
                 next_scan_at = self._loop.time() + SCAN_SECONDS * _scan_intervals(served)
             if not await self._index_due(chosen):
                 await asyncio.sleep(IDLE_SECONDS)
+
+    async def _unindexed_bytes(self, partitions: Iterable[Partition]) -> int:
+        """Sum the bytes that remain to be indexed in the partitions that did not catch up in their last turn."""
+        total = 0
+        async for partition in Paced(partitions):
+            if partition.id not in self._indexed_state and (fields := partition.config.index_secondary):
+                indexes = self.lookups.index_of(partition.log).describe(index_fields(fields))
+                total += max(index.stale_bytes for index in indexes)
+        return total
 
     async def _index_due(self, partitions: Iterable[Partition]) -> bool:
         """Index each partition that is due for one time slice, and return whether work remains."""
@@ -174,10 +187,8 @@ class Indexer:
 
     def _index_in_worker(self, log: Log, index: PartitionIndex, fields: str) -> tuple[bool, object]:
         """Index in a worker. Return whether work remains, and the log's state from before the last `index.step`."""
-        clock, io_throttle = (
-            self._context.clock,
-            IoThrottle(self._context.clock, log, self.lookups.stopping, self._throttle, SLEEP_RATIO),
-        )
+        clock = self._context.clock
+        io_throttle = IoThrottle(clock, log, self.lookups.stopping, self._throttle, lambda: self.backlog.time_share)
         for problem in index.configure(index_fields(fields)):
             _log.warning("discarding an index file, which will be rebuilt: %s", problem)
         end = clock.monotonic() + TIME_SLICE_SECONDS

@@ -17,7 +17,7 @@ from flyq.model.errors import BrokerBusy, BrokerShuttingDown, LogClosed, Storage
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField
 from flyq.model.request import Peer
-from flyq.model.token_bucket import Throttle
+from flyq.replica.maintenance.io_throttle import IoThrottle, Stopped
 from flyq.secondary.partition_index import PartitionIndex
 from flyq.secondary.search import Query, SearchResult, search
 from flyq.secondary.verification import check_field
@@ -30,55 +30,11 @@ LOOKUP_SECONDS = 2.0
 LOOKUP_THREADS = 2
 MAX_QUEUED_LOOKUPS = 64
 """The maximum number of lookups that wait for a thread. Further ones fail with `BrokerBusy`."""
-SLICE_SECONDS = 0.002
-"""How long a thread works between sleeps. Shorter than the GIL switch interval, so that the event loop waits less."""
-MAX_WORKED_SECONDS = 0.05
-"""The most work time that counts towards one sleep. `IoThrottle` sleeps in proportion to the time worked."""
 VERIFY_SECONDS = 5.0
 """Approximate time limit for one request to verify an index."""
 
 
 T = TypeVar("T")
-
-
-class Stopped(Exception):
-    """Abandons background work because the broker is stopping or the log is closed."""
-
-
-class IoThrottle:
-    """Slows down a worker thread. The thread calls this object with the number of bytes just read or written.
-
-    The call sleeps for `sleep_ratio` times the time worked, or longer if `throttle` requires it. Raises `Stopped`.
-    """
-
-    def __init__(
-        self,
-        clock: Clock,
-        log: Log,
-        stopping: threading.Event,
-        throttle: Throttle | None = None,
-        sleep_ratio: float = 1.0,
-    ) -> None:
-        self._sleep_ratio = sleep_ratio
-        self._clock = clock
-        self._log = log
-        self._stopping = stopping
-        self._throttle = throttle
-        self._last_slept_at = clock.monotonic()
-
-    def __call__(self, size: int) -> None:
-        if self._stopping.is_set() or self._log.closed:
-            raise Stopped
-        now = self._clock.monotonic()
-        worked = min(now - self._last_slept_at, MAX_WORKED_SECONDS)
-        wait = worked * self._sleep_ratio if worked >= SLICE_SECONDS else 0.0
-        if self._throttle is not None:
-            wait = max(wait, self._throttle.wait_until(now) - now)
-            self._throttle.take(size)
-        if wait > 0:
-            if self._stopping.wait(wait):
-                raise Stopped
-            self._last_slept_at = self._clock.monotonic()
 
 
 class Lookups:

@@ -19,7 +19,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
 from flyq.model.token_bucket import Throttle
 from flyq.replica.context import ReplicaContext
-from flyq.replica.maintenance.lookups import IoThrottle, Stopped
+from flyq.replica.maintenance.io_throttle import IoThrottle, Stopped
 from flyq.replica.partition import Partition
 from flyq.storage.datadir.scrub_times import ScrubTimes, SealedSegment, due, read_scrub_times, write_scrub_times
 from flyq.storage.log.log import Log
@@ -29,8 +29,8 @@ P = ParamSpec("P")
 T = TypeVar("T")
 ROUND_SECONDS = 60.0
 """How often due segments are listed and progress is saved. At most this much work is repeated after a crash."""
-SLEEP_RATIO = 4.0
-"""How long the scrubber sleeps, as a multiple of the time it worked. It is high to give other work priority."""
+TIME_SHARE = 0.2
+"""The share of the time during which the scrubber works. It is low to give other work priority."""
 
 _log = logging.getLogger("flyq.replica")
 
@@ -111,7 +111,7 @@ class Scrubber:
     async def _verify(self, partition: Partition, segment: SealedSegment) -> bool:
         """Return whether the segment was verified as intact. Errors are handled here, so other segments proceed."""
         log = partition.log
-        pace = IoThrottle(self._context.clock, log, self._stopping, self._throttle, SLEEP_RATIO)
+        pace = IoThrottle(self._context.clock, log, self._stopping, self._throttle, lambda: TIME_SHARE)
 
         def read(size: int) -> None:
             self.read_bytes += size

@@ -108,7 +108,7 @@ class CompactionPass:
 
     `budget` limits the key map's size in bytes. If the keys do not fit, the pass covers part of the dirty section and
     the next pass continues from there. `pace` is a throttling callback: it receives the number of bytes read or
-    written, and may block or raise `CompactionAborted`.
+    written, and may block, or raise to cancel the pass.
 
     Methods raise `CompactionAborted`, `CorruptLog`, `StorageFull`, `StorageFailed`, `RecordTooLarge`.
     """
@@ -121,6 +121,8 @@ class CompactionPass:
         self.end_offset = max(source.compacted_to, source.segments[0].base_offset)
         """The end of the range that this pass compacts. `build_key_map` advances it."""
         self._pace = pace
+        self._dirty_bytes = sum(segment.size for segment in source.segments if segment.next_offset > self.end_offset)
+        self._bytes_to_read = self._dirty_bytes + sum(segment.size for segment in source.segments)
         span = min(max(source.segments[-1].next_offset - self.end_offset, 0), MAX_KEY_MAP_OFFSETS - 1)
         self._map = KeyMap(self.end_offset, slots_for(budget, span), salt)
 
@@ -133,6 +135,11 @@ class CompactionPass:
     def tombstones_expired_below(self) -> int:
         """The offset below which tombstones are removed."""
         return self.source.tombstones_expired_below
+
+    @property
+    def remaining_bytes(self) -> int:
+        """The size of the dirty section, reduced by the share of the pass that is done. Any thread may read it."""
+        return self._dirty_bytes * max(self._bytes_to_read - self.report.read_bytes, 0) // (self._bytes_to_read or 1)
 
     # -- the keys -------------------------------------------------------------------------------------------
 

@@ -145,6 +145,13 @@ class LogCompaction:
             segments, view, log.config, now_ms, log.high_watermark, log.first_open_offset, log.plugin_status
         )
 
+    def remaining_bytes(self, now_ms: int, running: CompactionPass | None) -> int:
+        """Return the dirty bytes that may be compacted now, less the progress of the `running` pass. Does no I/O."""
+        start = self._log.compacted_to if running is None else running.source.segments[-1].next_offset
+        segments = self._compactable(self._segments.all, self._log.config, now_ms)
+        waiting = sum(segment.size for segment in segments if segment.next_offset > start)
+        return waiting if running is None else waiting + running.remaining_bytes
+
     def _first_timestamp(self, dirty: list[Segment], now_ms: int) -> int:
         """Return the timestamp of the first uncompacted batch.
 

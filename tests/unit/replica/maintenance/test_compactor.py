@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -24,13 +26,16 @@ from flyq.records.checks.validation import check_produced
 from flyq.records.reader import read_records
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.core.push import Pusher
+from flyq.replica.maintenance import backlog_trend, indexer
 from flyq.replica.maintenance.compactor import CompactionSettings
 from flyq.replica.manager import PartitionManager
 from flyq.replica.partition import Partition
+from flyq.secondary.partition_index import PartitionIndex
 from flyq.storage.compaction import cleaner
 from flyq.storage.datadir.disk_reserve import RESERVE_FILE, DiskReserve
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager
+from tests.support.client_transactions import until
 from tests.support.clock import ManualClock
 
 BROKER, CLUSTER = 1, "c1"
@@ -437,3 +442,67 @@ async def test_a_trim_releases_the_reserve_only_on_a_full_disk(
         await broker.round()
         assert disk_reserve.full == full
         assert (broker.directory / RESERVE_FILE).exists() != full
+
+
+def sealed_bytes(partition: Partition) -> int:
+    return sum(segment.size for segment in partition.log.segments[:-1])
+
+
+async def test_the_backlog_follows_a_running_pass(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backlog_trend, "MAX_EXCESS_BYTES", 10_000)
+    loop, mapped, resume = asyncio.get_running_loop(), asyncio.Event(), threading.Event()
+    build_key_map, shares = cleaner.CompactionPass.build_key_map, []
+
+    def pause_after_mapping(compaction: cleaner.CompactionPass) -> None:
+        build_key_map(compaction)
+        loop.call_soon_threadsafe(mapped.set)
+        resume.wait()
+        shares.append(compaction._pace._time_share())
+
+    monkeypatch.setattr(cleaner.CompactionPass, "build_key_map", pause_after_mapping)
+    async with broker.running() as manager:
+        partition, backlog = await broker.create("t"), manager.backlogs["compaction"]
+        await fill(partition, 120)
+        dirty = sealed_bytes(partition)
+        try:
+            await manager.housekeeping()
+            await mapped.wait()
+            await fill(partition, 60)
+            await manager.housekeeping()
+        finally:
+            resume.set()
+        assert backlog.size == dirty // 2 + sealed_bytes(partition) - dirty  # half of the pass's reads are done
+        await manager.compactor.idle()
+        assert shares == [pytest.approx(backlog_trend.MAX_TIME_SHARE)]
+        await broker.round()
+        await broker.round()
+        assert (backlog.size, backlog.time_share) == (0, 0.5)
+
+
+async def test_the_backlog_has_failing_logs_but_none_that_are_not_due(
+    broker: Broker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with broker.running() as manager:
+        waiting, failing = await broker.create("a", min_cleanable_dirty_ratio="1"), await broker.create("b")
+        await fill(waiting, 60)
+        await broker.round()
+        await broker.round()
+        await fill(waiting, 30)
+        await fill(failing, 60)
+        monkeypatch.setattr(cleaner.CompactionPass, "_check_disk_space", Mock(side_effect=StorageFull("no room")))
+        for _ in range(3):
+            await broker.round()
+        assert manager.backlogs["compaction"].size == sealed_bytes(failing) > 0
+
+
+async def test_the_indexing_backlog_is_what_remains_to_be_read(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("SCAN_SECONDS", "IDLE_SECONDS", "RETRY_SECONDS"):
+        monkeypatch.setattr(indexer, name, 0.01)
+    async with broker.running() as manager:
+        backlog = manager.backlogs["indexing"]
+        with monkeypatch.context() as patch:
+            patch.setattr(PartitionIndex, "step", Mock(side_effect=StorageFull("no room")))
+            partition = await broker.create("t", cleanup_policy="delete", index_secondary="key", retention_ms="-1")
+            await fill(partition, 30)
+            await until(lambda: backlog.size == partition.log.size_bytes)
+        await until(lambda: backlog.size == 0)
