@@ -201,6 +201,15 @@ groups:
           description: "Lookups and seeks are slower but correct. See flyq admin indexes describe {{ $labels.topic }}."
           runbook: docs/runbook.md#index-stale
 
+      - alert: FlyqBacklogGrowing
+        expr: max by (cluster, instance, work) (flyq_background_backlog_growing) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "On {{ $labels.instance }}, {{ $labels.work }} does not keep up with writes"
+          description: "Its backlog has been growing for ten minutes. See flyq_background_backlog_bytes."
+          runbook: docs/runbook.md#backlog-growing
+
       - alert: FlyqTopicSilent
         # The two durations add up to ten minutes. A longer range would report a new topic too early.
         expr: sum by (cluster, topic) (changes(flyq_partition_high_watermark{topic=~"name-topics-here"}[2m])) == 0

@@ -563,6 +563,7 @@ class BrokerCore:
 
     def facts(self) -> HealthFacts:
         free, total = (self._process_monitor.disk if self._process_monitor is not None else None) or (None, None)
+        backlogs = self._partitions.backlogs if self._partitions is not None else {}
         return HealthFacts(
             started=self.started,
             stopping=self.stopping,
@@ -586,6 +587,7 @@ class BrokerCore:
             slow_reads=self._control_plane is not None and self._control_plane.slow_reads(),
             failing_plugins=self._plugins.problems if self._plugins is not None else (),
             oauth_problems=self._security.oauth.problems() if self._security.oauth is not None else (),
+            growing_backlogs={work: backlog.size for work, backlog in backlogs.items() if backlog.keeps_growing},
             failing_tasks=self._task_failures.repeated(self._loop_time()),
             # `reachable`: clients on other machines can connect. `exposed`: they can do so without TLS.
             # `peers_exposed`: brokers on other machines can connect without TLS.

@@ -67,6 +67,7 @@ TRANSACTION_MARKERS = "transaction-markers"
 TRANSACTIONAL_IDS = "transactional-ids"
 COMPACTION = "compaction"
 INDEX_STALE = "index-stale"
+BACKLOG_GROWING = "backlog-growing"  # compaction or indexing does not keep up with writes
 EXPIRED_ON_ARRIVAL = "expired-on-arrival"  # batches were already older than `retention.ms` when they were produced
 MIXED_KEY_HASHES = "mixed-key-hashes"
 RISKY_CONFIG = "risky-config"

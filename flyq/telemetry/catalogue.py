@@ -290,6 +290,14 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                "`failed` increasing"),
         Metric("flyq_compaction_reclaimed_bytes_total", COUNTER, "Bytes reclaimed by compaction"),
     ),
+    "Background work": (
+        Metric("flyq_background_backlog_bytes", GAUGE, "Bytes of log that are due for `compaction` or `indexing`",
+               ("work",)),
+        Metric("flyq_background_backlog_growing", GAUGE, "1 if the backlog has been growing for about ten minutes",
+               ("work",), "above 0"),
+        Metric("flyq_background_time_ratio", GAUGE, "Share of the time that the work may use; rises with its backlog",
+               ("work",)),
+    ),
 }  # fmt: skip
 
 METRICS: dict[str, Metric] = {metric.name: metric for metrics in SECTIONS.values() for metric in metrics}

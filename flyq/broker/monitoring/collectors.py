@@ -170,3 +170,9 @@ class BrokerCollector:
         total = partitions.compactor.history.total
         yield metric_snapshot("flyq_compaction_runs_total", [(("done",), total.passes), (("failed",), total.failures)])
         yield single_snapshot("flyq_compaction_reclaimed_bytes_total", total.reclaimed_bytes)
+        backlogs = [((work,), backlog) for work, backlog in partitions.backlogs.items()]
+        yield metric_snapshot("flyq_background_backlog_bytes", [(work, it.size) for work, it in backlogs])
+        yield metric_snapshot(
+            "flyq_background_backlog_growing", [(work, int(it.keeps_growing)) for work, it in backlogs]
+        )
+        yield metric_snapshot("flyq_background_time_ratio", [(work, it.time_share) for work, it in backlogs])

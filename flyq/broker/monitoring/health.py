@@ -72,6 +72,8 @@ class HealthFacts(msgspec.Struct, frozen=True):
     """For each plugin that is missing or fails: its name, the cause and the effect."""
     oauth_problems: Sequence[str] = ()
     """A description of each identity provider whose keys the broker lacks."""
+    growing_backlogs: Mapping[str, int] = {}
+    """The kinds of background work that keep falling behind, each with its backlog in bytes."""
 
 
 def warnings(*, reachable: bool, exposed: bool, peers_exposed: bool, enforced: bool) -> list[str]:
@@ -147,6 +149,8 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
         found.append(Reason(reasons.TASK_FAILING, f"the background task {task} fails repeatedly with {error}"))
     found += _listed(reasons.PLUGIN_FAILING, facts.failing_plugins, "plugins fail")
     found += _listed(reasons.OAUTH_KEYS, facts.oauth_problems, "providers have no keys")
+    for work, size in facts.growing_backlogs.items():
+        found.append(Reason(reasons.BACKLOG_GROWING, f"the {work} backlog keeps growing, and is {format_size(size)}"))
     if facts.slow_reads:
         found.append(Reason(reasons.SLOW_READS, "reads of records that are not in the page cache hang or are slow"))
     if facts.disk_refusal:

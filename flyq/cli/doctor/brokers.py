@@ -31,6 +31,11 @@ DAY_MS = 86_400_000
 MEMORY_FILESYSTEMS = ("tmpfs", "ramfs")
 NETWORK_FILESYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "fuse.sshfs", "9p")
 _CHECK_PROCESS = "check the broker's process and log"
+_WARNING_ADVICE = {
+    codes.SLOW_LINK: "writes wait for this link: check the latency, loss and bandwidth between the two brokers",
+    codes.BACKLOG_GROWING: "raise the work's bandwidth limit, write less, or spread the partitions over more brokers",
+}
+"""The problems that a broker reports and that are only warnings."""
 
 
 def bootstrap(facts: Facts) -> Iterator[Finding]:
@@ -222,8 +227,7 @@ def _reported_problems(
     subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int
 ) -> Iterator[Finding]:
     for reason in diagnostics.reasons:
-        if reason.code == codes.SLOW_LINK:
-            advice = "writes wait for this link: check the latency, loss and bandwidth between the two brokers"
+        if advice := _WARNING_ADVICE.get(reason.code):
             yield Finding(WARNING, reason.code, subject, reason.text, advice)
         else:
             yield Finding(ERROR, reason.code, subject, reason.text, "see the runbook")

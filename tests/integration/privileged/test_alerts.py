@@ -89,6 +89,7 @@ CASES = [
         {'flyq_index_staleness_seconds{index="offset"}': (601, 15)},
         {'flyq_index_staleness_seconds{index="offset"}': (599, 0)},
     ),
+    above_zero("FlyqBacklogGrowing", 1, 'flyq_background_backlog_growing{work="compaction"}'),
     Case(
         "FlyqTopicSilent", 8,
         {'flyq_partition_high_watermark{topic="name-topics-here"}': (9, 0)},
