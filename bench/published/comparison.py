@@ -7,7 +7,7 @@ from typing import NamedTuple
 from bench.published.plan import Line
 from bench.published.results import Results
 
-_RESOURCES = ("memory", "core_share")
+_RESOURCES = ("memory", "core_share", "broker_cpu")
 
 
 class Comparison(NamedTuple):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from bench.compaction import plan as compaction
 from bench.fleet.clients import FRANZ_GO
 from bench.fleet.plan import SECURE
 from bench.headline.plan import Row, Setup
@@ -116,6 +117,14 @@ _DEFAULTS = (
     ),
     _on_both("100 producers, 120 partitions", _fleet("produce-100", Setup(3, "default", 120))),
 )
+_COMPACTION = (
+    _on_both("Broker CPU per record, 100 per batch", compaction.COMPACT, "broker_cpu"),
+    _on_both("The same with zstd", compaction.COMPACT_ZSTD, "broker_cpu"),
+    _on_both("Broker CPU per record, one per batch", compaction.COMPACT_SINGLE, "broker_cpu"),
+    _on_both("Write rate without compaction", compaction.PEAK),
+    _on_both("Write rate that compaction sustains", compaction.SUSTAINED),
+    _on_both("Another topic's delivery time, 99th percentile", compaction.DELIVERY, "p99"),
+)
 _PLAIN = (
     *map(_plain, _SMALL_CLIENTS[:3]),
     *(_plain(line)._replace(label=f"Three brokers: {line.label}") for line in _DEFAULTS),
@@ -155,6 +164,7 @@ SECTIONS = (
     Section("Many small clients", "Kafka", _SMALL_CLIENTS),
     Section("Three brokers with their defaults", "Kafka", _DEFAULTS),
     PLAIN_INSTALL,
+    Section("Compaction", "Kafka", _COMPACTION),
     Section("Work queues", "Celery", _QUEUES),
     Section("Isolated handlers", "Celery", _POOLS),
     Section("Django tasks", "Celery", _DJANGO),
@@ -190,6 +200,10 @@ STAGES = (
         Group(_rows("1n", "pipeline"), 100, warm_up=20),
         Group(_rows("1n", "copy"), 80, warm_up=8),
         Group(_rows("1n", "backlog"), 80, warm_up=35, seconds=2),
+        Group(_rows("1n", "peak"), 70, warm_up=5),
+        Group(_rows("1n", "sustained"), 380, warm_up=30, seconds=40),
+        Group(_rows("1n", "delivery"), 220, warm_up=10, seconds=15),
+        Group(_rows("1n", "compact"), 480, warm_up=10),
         Group(_rows("1n", "idle-2000-500"), 340, warm_up=15, seconds=2),
     ),
     (Group(_rows("1n", "start"), 35),),

@@ -8,6 +8,8 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 from bench import failover
+from bench.compaction import plan as compaction
+from bench.compaction.runner import CompactionRunner
 from bench.fleet import workloads as fleet
 from bench.fleet.clients import FRANZ_GO
 from bench.fleet.plan import SECURE, is_idle
@@ -75,6 +77,8 @@ class Workloads(Runner):
             return await self._measure_failover(row)
         if row.action == "paced-end-to-end":
             return await self._measure_latency(row, int(seconds * latency.RATE))
+        if row.action in compaction.ACTIONS:
+            return await self.sharing_brokers(CompactionRunner, seconds).measure_once(row)
         runner_type = TransactionRunner if row.action in BULK_ACTIONS else QueueRunner
         return await self.sharing_brokers(runner_type, seconds).measure_once(row)
 

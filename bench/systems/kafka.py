@@ -48,6 +48,7 @@ def server_properties(node: int, ports: list[tuple[int, int]], data: Path) -> di
         "share.coordinator.state.topic.min.isr": min(nodes, 2),
         "min.insync.replicas": min(nodes, 2),
         "group.initial.rebalance.delay.ms": 0,
+        "log.cleaner.backoff.ms": 1000,  # by default, an idle cleaner looks for work every 15 s
         "log.initial.task.delay.ms": 0,  # these two free a deleted topic's disk space before the next run
         "log.segment.delete.delay.ms": 100,
     }
