@@ -24,7 +24,7 @@ from flyq.records.decoding.bounded import open_body, small_body
 from flyq.records.formats import kafka_body
 from flyq.records.formats.body import Columns, decode_body
 from flyq.records.formats.layout import KafkaLayout, NativeLayout, RawRecord
-from flyq.records.header import MAGIC, BatchHeader, check_batch, iter_headers
+from flyq.records.header import CODEC_MASK, HEADER_SIZE, MAGIC, BatchHeader, check_batch, iter_headers
 from flyq.records.message import Headers, StoredRecord
 from flyq.records.reader import (
     check_decodable,
@@ -193,7 +193,7 @@ def slice_body(header: BatchHeader, body: Buffer) -> Iterator[Slices]:
 
 
 def body_in_place(batch: Buffer, header: BatchHeader) -> Buffer | None:
-    """Return the uncompressed body of a CRC-verified batch, for the accelerator to read without decoding it.
+    """Return the uncompressed body of exactly one CRC-verified batch, for the accelerator to read in place.
 
     Returns None if the caller must use `open_slices`: there is no accelerator, the batch needs the memory budget, or it
     cannot be decompressed.
@@ -201,7 +201,7 @@ def body_in_place(batch: Buffer, header: BatchHeader) -> Buffer | None:
     if not accelerator.ENABLED or header.record_count > SLICE_RECORDS:
         return None
     try:
-        body = small_body(batch, header)
+        body = small_body(batch, header) if header.attributes & CODEC_MASK else batch[HEADER_SIZE:]
     except (CorruptBatch, UnsupportedCodec):
         return None
     return body if body is not None and len(body) <= SMALL_BODY_BYTES else None

@@ -150,7 +150,8 @@ class CompactionPass:
             if segment.next_offset <= start:
                 continue
             for header, batch in self._batches(segment, max(start, segment.base_offset)):
-                if header.next_offset - start >= MAX_KEY_MAP_OFFSETS:
+                next_offset = header.next_offset
+                if next_offset - start >= MAX_KEY_MAP_OFFSETS:
                     return
                 if not self._map_batch(header, batch):
                     if not len(self._map):
@@ -159,7 +160,7 @@ class CompactionPass:
                         )
                     return
                 self.report.keys = len(self._map)
-                self.end_offset = header.next_offset
+                self.end_offset = next_offset
 
     def _is_discarded(self, header: BatchHeader) -> bool:
         """Return whether the batch is transactional and its records must be dropped.
@@ -307,16 +308,17 @@ class CompactionPass:
 
     def _batches(self, segment: Segment, start: int) -> Iterator[tuple[BatchHeader, memoryview]]:
         """Yield the verified batches whose base offset is at least `start` (S5)."""
-        check = epoch_check(self.source.epochs)
+        check, report, pace = epoch_check(self.source.epochs), self.report, self._pace
         try:
             scan_start = segment.locate(start)
             expected = segment.base_offset + scan_start.relative
             for position, fields, batch in scan(segment.file(), scan_start.position, segment.size, expected):
-                header = BatchHeader(*fields)
+                header = tuple.__new__(BatchHeader, fields)  # faster than the constructor
                 if reason := check(fields):
                     raise Damage(position, header.base_offset, reason)
-                self.report.read_bytes += len(batch)
-                self._pace(len(batch))
+                size = len(batch)
+                report.read_bytes += size
+                pace(size)
                 if segment.retired:
                     raise CompactionAborted
                 if header.base_offset >= start:

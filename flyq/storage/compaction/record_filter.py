@@ -187,7 +187,8 @@ class CompactionFilter:
         self, header: BatchHeader, data: Buffer, *, unchanged: bool = False, max_timestamp: int = -1
     ) -> list[OutputBatch]:
         timestamp = header.max_timestamp if max_timestamp < 0 else max_timestamp
-        return [*self.end(), OutputBatch(header.base_offset, header.next_offset, timestamp, data, unchanged)]
+        output = tuple.__new__(OutputBatch, (header.base_offset, header.next_offset, timestamp, data, unchanged))
+        return [output] if self._hole is None else [*self.end(), output]
 
     def _extend_hole(self, header: BatchHeader, original: bytes | None = None) -> list[OutputBatch]:
         """Add a batch's offsets to the pending hole, or start one. `original` is the batch, if it is already a hole."""
