@@ -109,8 +109,7 @@ class Compactor:
         self._planned: set[PartitionId] = set()
         self._selected: set[PartitionId] = set()
         """The logs that were due in the latest round. Unlike `_planned`, it keeps those that the round has finished."""
-        self._passes: dict[PartitionId, CompactionPass] = {}
-        """The pass in progress, if any."""
+        self._current_pass: CompactionPass | None = None
         self._requested: dict[PartitionId, Partition] = {}
         self._current_partition: PartitionId | None = None
         self._stopping = threading.Event()
@@ -190,10 +189,11 @@ class Compactor:
     async def _observe_backlog(self, partitions: Collection[Partition]) -> None:
         """Measure the dirty bytes of the logs that are due. The others wait for their strategy, not for this thread."""
         clock, size = self._context.clock, 0
-        if due := {*self._selected, *self._retry_at, *self._requested, *self._passes}:
+        if due := {*self._selected, *self._retry_at, *self._requested, self._current_partition} - {None}:
             async for partition in Paced(partitions):
                 if partition.id in due and partition.config.compacts:
-                    size += partition.log.compaction.remaining_bytes(clock.wall_ms(), self._passes.get(partition.id))
+                    running = self._current_pass if partition.id == self._current_partition else None
+                    size += partition.log.compaction.remaining_bytes(clock.wall_ms(), running)
         self.backlog.observe(size, clock.monotonic())
 
     def _may_start_round(self) -> bool:
@@ -246,8 +246,7 @@ class Compactor:
         try:
             await self._catch_errors(partition, work)
         finally:
-            self._current_partition = self.running = None
-            self._passes.clear()
+            self._current_partition = self._current_pass = self.running = None
 
     async def _on_demand(self, partition: Partition) -> None:
         view = await self._view(partition, self._context.clock.wall_ms())
@@ -326,7 +325,7 @@ class Compactor:
             keep_tombstones=partition.keeps_tombstones,
         )
         self.running = RunningPass(partition.id, compaction.report, started_at)
-        self._passes[partition.id] = compaction
+        self._current_pass = compaction
         await self._run(compaction.build_key_map)
         rewritten = compaction.rewrite()
         while (prepared := await self._run(next, rewritten, None)) is not None:

@@ -110,7 +110,7 @@ class Indexer:
         async for partition in Paced(partitions):
             if partition.id not in self._indexed_state and (fields := partition.config.index_secondary):
                 indexes = self.lookups.index_of(partition.log).describe(index_fields(fields))
-                total += max(index.stale_bytes for index in indexes)
+                total += max((index.stale_bytes for index in indexes), default=0)
         return total
 
     async def _index_due(self, partitions: Iterable[Partition]) -> bool:
