@@ -56,6 +56,14 @@ class Postings(NamedTuple):
     offsets: Sequence[Offsets]
 
 
+class EncodedBlock(NamedTuple):
+    """A block with its checksum, and what the sections `names` and `marks` need of it."""
+
+    data: bytes
+    first_term: bytes
+    marks: bytes
+
+
 class Footer(NamedTuple):
     """The footer of an index file that covers [base, next_offset).
 
@@ -147,8 +155,12 @@ def encode_marks(terms: Sequence[bytes]) -> bytes:
 def encode_block(terms: Sequence[bytes], counts: bytes, offsets: Sequence[int], base: int) -> bytes:
     """Encode a block. `offsets` has the offsets of all entries in order, and `counts` says how many each has."""
     head = _COUNT.pack(len(terms)) + bytes(map(len, terms)) + counts
-    data = head + b"".join(terms) + struct.pack(f">{len(offsets)}I", *map(sub, offsets, repeat(base)))
-    return data + _CRC.pack(crc32c(data))
+    return with_checksum(head + b"".join(terms) + struct.pack(f">{len(offsets)}I", *map(sub, offsets, repeat(base))))
+
+
+def with_checksum(body: bytes) -> bytes:
+    """Complete a block."""
+    return body + _CRC.pack(crc32c(body))
 
 
 class Block:
@@ -167,6 +179,10 @@ class Block:
         self._data = data
         if self._offsets_start + 4 * sum(self._counts) != end:
             raise ValueError("the column lengths do not match the block size")
+
+    def body(self) -> bytes:
+        """Return the block without its checksum."""
+        return bytes(self._data[: -_CRC.size])
 
     def term(self, entry: int) -> bytes:
         """Return the term of an entry."""

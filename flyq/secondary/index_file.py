@@ -118,18 +118,22 @@ class IndexFile:
             raise IndexDamaged(f"{self.path}: {error}") from None
         return offsets_in_range(sorted(set(found)), low, high)
 
-    def chunks(self) -> Iterator[Postings]:
-        """Yield the postings of each block in order. Raises `IndexDamaged`."""
+    def blocks(self) -> Iterator[Block]:
+        """Yield the verified blocks in order. Raises `IndexDamaged`."""
         mapped = self._mapped()
         try:
             for block in range(mapped.footer.blocks):
-                yield mapped.block(block).postings()
+                yield mapped.block(block)
         except ValueError as error:
             raise IndexDamaged(f"{self.path}: {error}") from None
 
+    def chunks(self) -> Iterator[Postings]:
+        """Yield the postings of each block in order. Raises `IndexDamaged`."""
+        return map(Block.postings, self.blocks())
+
     def verify(self) -> None:
         """Read every block. Raises `IndexDamaged`."""
-        for _ in self.chunks():
+        for _ in self.blocks():
             pass
 
     def remove(self) -> None:

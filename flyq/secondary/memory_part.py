@@ -98,6 +98,12 @@ class MemoryPart:
         """Return all terms and their offsets, unsorted."""
         return Postings(list(self._offsets_by_term), list(self._offsets_by_term.values()))
 
+    def unsorted_runs(self) -> Iterator[tuple[tuple[bytes, ...], tuple[Offsets, ...]]]:
+        """Yield the terms and their offsets in runs that can be sorted without holding the GIL for too long."""
+        terms, offsets = iter(self._offsets_by_term), iter(self._offsets_by_term.values())
+        while run := tuple(islice(terms, SORT_RUN_TERMS)):
+            yield run, tuple(islice(offsets, len(run)))
+
     def chunks(self, pace: Callable[[int], None]) -> Iterator[Postings]:
         """Yield the postings (terms with their offsets) in term order, in chunks.
 

@@ -20,15 +20,16 @@ from flyq.model.errors import OffsetOutOfRange
 from flyq.model.index_fields import IndexField
 from flyq.model.limits import MIB
 from flyq.records.header import iter_headers
+from flyq.secondary.blocks import blocks_of_part, merged_blocks
 from flyq.secondary.description import FieldDescription, describe
 from flyq.secondary.field_index import AnyPart, FieldIndex, matches_log
 from flyq.secondary.fields import Extractor
-from flyq.secondary.file_format import Postings
+from flyq.secondary.file_format import EncodedBlock, Postings
 from flyq.secondary.file_writer import PartSummary, write_index
 from flyq.secondary.index_directory import DIRECTORY, open_directory, path_of
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.memory_part import MAX_PART_BYTES, MemoryPart
-from flyq.secondary.merging import files_to_merge, merged_postings, merged_summary, runs_of_files
+from flyq.secondary.merging import files_to_merge, merged_summary, runs_of_files
 from flyq.secondary.part import MAX_SPAN, IndexDamaged
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.log.log import Log
@@ -280,14 +281,14 @@ class PartitionIndex:
         """Write an in-memory part to a file."""
         text = field_index.field.text
         summary = PartSummary(text, part.base, part.next_offset, part.epoch, part.records, part.terms, part.failures)
-        self._write(field_index, [part], summary, part.chunks(pace), part.build_seconds, pace)
+        self._write(field_index, [part], summary, blocks_of_part(part, pace), part.build_seconds, pace)
 
     def _write(
         self,
         field_index: FieldIndex,
         sources: Sequence[AnyPart],
         summary: PartSummary,
-        chunks: Iterable[Postings],
+        blocks: Iterable[EncodedBlock],
         build_seconds: float,
         pace: Pace,
     ) -> None:
@@ -300,7 +301,7 @@ class PartitionIndex:
         def elapsed_ms() -> int:
             return int((clock.monotonic() - started) * 1000)
 
-        write_index(self._fs, path, summary, chunks, pace, wall_ms=clock.wall_ms(), elapsed_ms=elapsed_ms)
+        write_index(self._fs, path, summary, blocks, pace, wall_ms=clock.wall_ms(), elapsed_ms=elapsed_ms)
         try:
             file = IndexFile(self._fs, self._cache, path, summary.field)
         except IndexDamaged as error:
@@ -342,7 +343,7 @@ class PartitionIndex:
                 sources = run[merge_range[0] : merge_range[1]]
                 try:
                     summary = merged_summary(field_index.field.text, sources)
-                    self._write(field_index, sources, summary, merged_postings(sources), 0.0, pace)
+                    self._write(field_index, sources, summary, merged_blocks(sources), 0.0, pace)
                 except IndexDamaged as error:
                     self._discard_damaged_files(field_index, sources, str(error))
                     return True

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from functools import partial
-from operator import methodcaller
+from operator import itemgetter, methodcaller
 from typing import Any
 from unittest.mock import patch
 
@@ -29,6 +29,8 @@ from flyq.records.batch_scan import MAX_OFFSET, python_scan_run, scan_run
 from flyq.records.builder import encode_batch
 from flyq.records.checks.validation import check_produced
 from flyq.records.header import HEADER_SIZE, check_batch, iter_headers
+from flyq.secondary import blocks
+from flyq.secondary.file_format import Block, encode_block, encode_marks, with_checksum
 from tests.fuzz.target import CBOR, Target, exact
 from tests.fuzz.targets import compaction, kafka_records
 from tests.fuzz.targets.records import batches, seal_batches
@@ -143,6 +145,37 @@ def round_trip_headers(data: bytes) -> None:
     assert decode_headers(encode_headers(headers)[0]) == headers
 
 
+def _index_pairs(body: bytes) -> list[tuple[bytes, int]]:
+    block = Block(memoryview(with_checksum(body)), 0)
+    entries = range(int.from_bytes(body[:2]))
+    return [(block.term(entry), offset) for entry in entries for offset in block.offsets(entry)]
+
+
+def merge_index_blocks(data: bytes) -> None:
+    """Merge `data` as a block without its checksum. It need not be sorted, because that is not checked."""
+    if not accelerator.ENABLED:
+        return
+    merged = list(blocks._blocks.merge([([data, data], 0), ([_INDEX_BODY], 0)]))
+    found = [pair for body, _, _ in merged for pair in _index_pairs(body)]
+    assert sorted(found) == sorted(2 * _index_pairs(data) + _index_pairs(_INDEX_BODY))
+    for body, first_term, marks in merged:
+        terms = Block(memoryview(with_checksum(body)), 0).postings().terms
+        assert (first_term, marks) == (terms[0], encode_marks(terms))
+
+
+def sort_index_terms(data: bytes) -> None:
+    if not accelerator.ENABLED:
+        return
+    terms = tuple(term[:255] for term in data.split(b" "))
+    offsets = tuple(range(number, number + 1 + sum(term[:2])) for number, term in enumerate(terms[:20]))
+    offsets += tuple(range(len(offsets), len(terms)))
+    found = [pair for body in blocks._blocks.sorted_bodies(terms, offsets, 0) for pair in _index_pairs(body)]
+    lists = [[each] if isinstance(each, int) else each for each in offsets]
+    expected = [(term, offset) for term, each in zip(terms, lists, strict=True) for offset in each]
+    assert found == sorted(expected, key=itemgetter(0))
+
+
+_INDEX_BODY = encode_block([b"", b"a", b"bc"], b"\1\1\2", [7, 5, 6, 2**32 - 1], 0)[:-4]
 _MESSAGE = encode_message(ErrorResponse(1, "é" * 300, {"a": [True, None, -300, 2**40], "b": {"c": b"bytes"}}))
 _FRAME = pack_frame(1, 7, 1, 9, b"meta", 3) + b"abc"
 _RUN = b"".join(encode_batch([n], [b"k"], [b"v" * 300 * n], [(("é", b"1"),)], base_offset=n) for n in range(4))
@@ -163,6 +196,8 @@ TARGETS = (
     Target("kafka_parts", compare_kafka_parsers, _KAFKA),
     Target("sent_headers", round_trip_headers, [b"trace=1\nnull\n\xe9="]),
     Target("batch_run", compare_scans, [*batches(), _RUN]),
+    Target("merged_index", merge_index_blocks, [_INDEX_BODY], (ValueError,)),
+    Target("sorted_index", sort_index_terms, [b"b  ab a b " + b"x" * 255, b"\1 " * 300]),
 )
 SANITIZED = (*TARGETS, *kafka_records.TARGETS, *compaction.TARGETS)
 """Every target that reaches compiled code. Add new ones here, and pass their buffers through `exact`."""

@@ -9,6 +9,7 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.model.index_fields import parse_index_field
 from flyq.records.formats.body import Columns
+from flyq.secondary.blocks import encode_blocks
 from flyq.secondary.fields import Extractor
 from flyq.secondary.file_format import FOOTER_SIZE, ROW, Block, Postings, decode_footer, encode_block
 from flyq.secondary.file_writer import PartSummary, write_index
@@ -29,7 +30,8 @@ def _index_files() -> list[bytes]:
 
 
 def _index_file_of(postings: Postings, span: PartSummary) -> bytes:
-    return written(lambda fs: write_index(fs, "d/i", span, [postings], lambda _: None, wall_ms=1, elapsed_ms=lambda: 2))
+    blocks = encode_blocks([postings], span.base)
+    return written(lambda fs: write_index(fs, "d/i", span, blocks, lambda _: None, wall_ms=1, elapsed_ms=lambda: 2))
 
 
 def _seal_index(data: bytes) -> bytes:

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from flyq.secondary.blocks import blocks_of_part
 from flyq.secondary.file_format import FOOTER_SIZE
 from flyq.secondary.file_writer import PartSummary, write_index
 from flyq.secondary.index_file import IndexFile
@@ -21,7 +22,7 @@ def written(part: MemoryPart, fs: SimFileSystem | None = None) -> tuple[SimFileS
     fs = fs or SimFileSystem(1)
     fs.make_dirs("/x")
     span = PartSummary("key", part.base, part.next_offset, part.epoch, part.records, part.terms, part.failures)
-    write_index(fs, PATH, span, part.chunks(lambda _: None), lambda _: None, wall_ms=5, elapsed_ms=lambda: 7)
+    write_index(fs, PATH, span, blocks_of_part(part, lambda _: None), lambda _: None, wall_ms=5, elapsed_ms=lambda: 7)
     return fs, IndexFile(fs, FileCache(), PATH, "key")
 
 

@@ -11,6 +11,7 @@ from flyq.host.bulk_writes import MAX_SLICE_BYTES, MIN_SLICE_BYTES, SliceSize
 from flyq.host.filesystem import write_durably, write_new
 from flyq.model.limits import GIB, KIB, MIB
 from flyq.records.builder import encode_batch
+from flyq.secondary.blocks import encode_blocks
 from flyq.secondary.file_format import Postings
 from flyq.secondary.file_writer import PartSummary, write_index
 from tests.support.journaled_logs import PARTITIONS, JournaledLogs
@@ -62,7 +63,7 @@ def compact(broker, log):
 def index(broker, log):
     postings = Postings([b"%9d" % number for number in range(9000)], list(range(9000)))
     summary = PartSummary("field", 0, 9000, 1, 9000, 9000, 0)
-    write_index(broker.fs, "/data/index", summary, [postings], id, wall_ms=NOW, elapsed_ms=int)
+    write_index(broker.fs, "/data/index", summary, encode_blocks([postings], 0), id, wall_ms=NOW, elapsed_ms=int)
 
 
 def set_aside(broker, log):
