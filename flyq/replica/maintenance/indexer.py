@@ -22,6 +22,7 @@ from flyq.model.limits import MIB
 from flyq.model.token_bucket import Throttle
 from flyq.replica.context import ReplicaContext
 from flyq.replica.maintenance.backlog_trend import BacklogTrend
+from flyq.replica.maintenance.index_memory import IndexMemory
 from flyq.replica.maintenance.io_throttle import IoThrottle, Stopped
 from flyq.replica.maintenance.lookups import Lookups
 from flyq.replica.partition import Partition
@@ -29,7 +30,7 @@ from flyq.secondary.partition_index import PartitionIndex
 from flyq.storage.log.log import Log
 
 IDLE_SECONDS = 0.25
-"""Interval for polling for new records."""
+"""Interval for polling for new records. Other changes, such as a rebuild or retention, are found by the next scan."""
 SCAN_SECONDS = 1.0
 """Interval between scans for partitions with indexed fields, for each `PARTITIONS_PER_SCAN` partitions."""
 PARTITIONS_PER_SCAN = 1_000
@@ -42,6 +43,8 @@ USUAL_TIME_SHARE = 1 / 3
 """The share of the time for indexing while it keeps up. It competes for the GIL with produce requests."""
 RETRY_SECONDS = 30.0
 """Retry delay after indexing a log has failed, for example on a full disk."""
+_DUE = -1
+"""Stands for the high watermark of a partition that must be visited even if it has no new records."""
 
 _log = logging.getLogger("flyq.replica")
 
@@ -71,7 +74,7 @@ class Indexer:
         self.lookups = Lookups(fs, context.clock)
         self.backlog = BacklogTrend(USUAL_TIME_SHARE)
         self._context = context
-        self._settings = settings
+        self._memory = IndexMemory(self.lookups.indexes, settings.memory)
         self._throttle = Throttle(settings.bytes_per_second or None)
         self._loop = asyncio.get_running_loop()
         self._pool = ThreadPoolExecutor(max_workers=1, thread_name_prefix="flyq-index")
@@ -93,7 +96,7 @@ class Indexer:
         await self.lookups.stop()
 
     async def _run(self, partitions: Callable[[], Iterable[Partition]]) -> None:
-        chosen: list[Partition] = []
+        chosen: dict[Partition, int] = {}
         next_scan_at = self._loop.time()
         while True:
             if self._loop.time() >= next_scan_at:
@@ -113,31 +116,39 @@ class Indexer:
                 total += max((index.stale_bytes for index in indexes), default=0)
         return total
 
-    async def _index_due(self, partitions: Iterable[Partition]) -> bool:
-        """Index each partition that is due for one time slice, and return whether work remains."""
+    async def _index_due(self, chosen: dict[Partition, int]) -> bool:
+        """Index each partition that is due for one time slice, and return whether work remains.
+
+        `chosen` has the high watermark at which each partition last had no work. It is skipped until that changes.
+        """
         more = False
-        for partition in partitions:
-            if self._is_due(partition):
+        for partition in [partition for partition, idle_at in chosen.items() if partition.high_watermark != idle_at]:
+            chosen[partition] = self._idle_watermark(partition)
+            if chosen[partition] == _DUE:
                 more |= await self._index_partition(partition)
         return more
 
-    async def _select_partitions(self, served: Sequence[Partition]) -> list[Partition]:
-        """Return the partitions that have indexed fields or may have leftover index files."""
+    async def _select_partitions(self, served: Sequence[Partition]) -> dict[Partition, int]:
+        """Return the partitions that have indexed fields or may have leftover index files. See `_index_due`."""
         served_ids = {partition.id for partition in served}
         self.lookups.keep_only(served_ids)
+        self._memory.keep_only(served_ids)
         for removed in self._indexed_state.keys() - served_ids:
             del self._indexed_state[removed]
         for removed in self._retry_at.keys() - served_ids:
             del self._retry_at[removed]
-        indexed: list[Partition] = []
-        unindexed: list[Partition] = []
+        indexed: dict[Partition, int] = {}
+        unindexed: dict[Partition, int] = {}
         max_cleanups = MAX_CLEANUPS_PER_SCAN * _scan_intervals(served)
         async for partition in Paced(served):
             if partition.config.index_secondary:
-                indexed.append(partition)
+                indexed[partition] = self._idle_watermark(partition)
             elif len(unindexed) < max_cleanups and self._is_due(partition):
-                unindexed.append(partition)
-        return indexed + unindexed
+                unindexed[partition] = _DUE
+        return indexed | unindexed
+
+    def _idle_watermark(self, partition: Partition) -> int:
+        return _DUE if self._is_due(partition) else partition.high_watermark
 
     def _is_due(self, partition: Partition) -> bool:
         """Return whether the partition has changed since its index last caught up, and may be indexed now."""
@@ -194,14 +205,12 @@ class Indexer:
         end = clock.monotonic() + TIME_SLICE_SECONDS
         while True:
             state = self._state_of(log, fields)
-            more = index.step(io_throttle)
-            self._bound_memory(io_throttle)
+            try:
+                more = index.step(io_throttle)
+            finally:
+                self._memory.measure(log.identity.partition_id)
+            self._memory.enforce_limit(io_throttle)
             if not more or clock.monotonic() >= end:
                 break
         index.merge(io_throttle)
         return more, state
-
-    def _bound_memory(self, io_throttle: IoThrottle) -> None:
-        """Write the largest in-memory indexes, of any partition, to disk until the rest fits the limit."""
-        while self.lookups.memory > self._settings.memory:
-            max(list(self.lookups.indexes.values()), key=lambda index: index.memory).spill(io_throttle)

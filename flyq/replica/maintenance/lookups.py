@@ -66,11 +66,6 @@ class Lookups:
         for removed in self.indexes.keys() - partitions:
             del self.indexes[removed]
 
-    @property
-    def memory(self) -> int:
-        """Bytes that all indexes hold in memory."""
-        return sum(index.memory for index in list(self.indexes.values()))
-
     async def look_up(self, log: Log, query: Query, peer: Peer) -> SearchResult:
         """Run `search`. Raises `BrokerBusy`, `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`."""
         if self._in_flight >= MAX_QUEUED_LOOKUPS + LOOKUP_THREADS:
