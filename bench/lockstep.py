@@ -28,6 +28,7 @@ from bench.headline.brokers import temporary_topic
 from bench.headline.command import positive
 from bench.headline.meter import verify
 from bench.headline.plan import Row, Setup
+from bench.lockstep_fetches import Follower
 from bench.options import Options
 from bench.process import cpu_seconds
 from bench.significance import PairedRun, compare_runs
@@ -45,6 +46,8 @@ ROWS = {
     for row in (
         Row(Setup(1, "os"), "produce-100", ""),
         Row(Setup(1, "os"), "commit-50", ""),
+        Row(Setup(1, "os"), "fetch-50", ""),
+        Row(Setup(1, "os"), "sessionless-50", ""),
         Row(Setup(3, "fsync"), "produce-100", ""),
         Row(Setup(3, "fsync", 120), "produce-100", ""),
     )
@@ -108,6 +111,37 @@ class Waves:
         return [(after - before) / len(self._clients) for before, after in pairwise(self._cpu_times)]
 
 
+class FetchWaves(Waves):
+    """In each wave, every client sends a fetch. One more request then writes a record, which answers them."""
+
+    def __init__(self, row: Row, pids: list[int], topic: str, leaders: dict[int, int]) -> None:
+        super().__init__(row, pids, topic, leaders)
+        self._has_sessions = row.action.startswith("fetch")
+        self._followers: list[Follower] = []
+
+    async def connect_writer(self, connection: RawClient) -> None:
+        await connection.call(ApiVersionsRequest("bench", "1"))
+        self._writer = connection
+
+    async def add_client(self, connections: dict[int, RawClient]) -> None:
+        await super().add_client(connections)
+        offsets = dict.fromkeys(self._leaders, 1)  # after the record of `_open_partitions`
+        self._followers.append(Follower(connections[1], self._topic, offsets, self._has_sessions))
+
+    async def run(self) -> None:
+        partition, data = self._random.randrange(len(self._leaders)), batch(_VALUE)
+        request = ProduceRequest(topic_data=[ProduceTopic(self._topic, [ProducePartition(partition, data)])])
+        with _paused(self._pids):
+            self._cpu_times.append(sum(map(cpu_seconds, self._pids)))
+            for follower in self._followers:
+                follower.send()
+            self._writer.send(request, _PRODUCE_VERSION)  # the broker serves its connections in the order of arrival
+        _check(produced(await self._writer.receive())[0])
+        self._sent[0, partition] += 1
+        for follower in self._followers:
+            await follower.receive(partition, data)
+
+
 def _check(code: int) -> None:
     if code:
         raise CannotCompare(f"a request failed with Kafka's error code {code}")
@@ -127,7 +161,7 @@ def _paused(pids: Sequence[int]) -> Iterator[None]:
                 os.kill(pid, signal.SIGCONT)
 
 
-def _use_one_core(pids: Sequence[int]) -> None:
+def use_one_core(pids: Sequence[int]) -> None:
     """Cores differ in speed from moment to moment. New threads inherit the setting."""
     core = {max(os.sched_getaffinity(0))}
     for thread in (thread for pid in pids for thread in Path(f"/proc/{pid}/task").iterdir()):
@@ -147,11 +181,14 @@ async def _prepared(row: Row, options: Options) -> AsyncIterator[Waves]:
     async with running_cluster(options._replace(nodes=row.setup.nodes, kafka_listener=True)) as brokers:
         async with temporary_topic(brokers, row.setup) as topic, AsyncExitStack() as stack:
             leaders = await _open_partitions(brokers, topic.name, row.setup.partitions)
-            waves, addresses = Waves(row, brokers.pids, topic.name, leaders), brokers.kafka_address.split(",")
+            kind = FetchWaves if row.action.startswith(("fetch", "sessionless")) else Waves
+            waves, addresses = kind(row, brokers.pids, topic.name, leaders), brokers.kafka_address.split(",")
             for _ in range(int(row.action.partition("-")[2])):
                 connections = [await stack.enter_async_context(raw_client(address)) for address in addresses]
                 await waves.add_client(dict(enumerate(connections, 1)))
-            _use_one_core(brokers.pids)
+            if isinstance(waves, FetchWaves):
+                await waves.connect_writer(await stack.enter_async_context(raw_client(addresses[0])))
+            use_one_core(brokers.pids)
             yield waves
             verify(waves.records + len(leaders), await topic.count_records())
         await brokers.kill()  # a controlled shutdown would take longer than the run

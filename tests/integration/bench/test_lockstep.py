@@ -14,7 +14,7 @@ from bench.source_tree import ROOT
 def test_each_version_runs_its_own_tree(tmp_path, capsys):
     (tree := tmp_path / "tree").mkdir()
     (tree / "flyq").symlink_to(ROOT / "flyq")
-    rows = ["1n-os-12p/produce-100", "1n-os-12p/commit-50"]
+    rows = [f"1n-os-12p/{action}" for action in ("produce-100", "commit-50", "fetch-50", "sessionless-50")]
     options = ["--runs", "1", "--waves", "2", "--directory", str(tmp_path), "--rows", *rows]
     assert lockstep.main([f"{sys.executable}:{tree}", *options]) == 0
     base, head, _, _, *table = capsys.readouterr().out.splitlines()
