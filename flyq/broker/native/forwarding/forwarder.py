@@ -366,7 +366,5 @@ def _to_partial_response(reply: Reply[Any] | None) -> PartialResponse:
 
 
 def _without_records(reply: Reply[m.FetchResponse]) -> bytes:
-    response = reply.message
-    for result in response.partitions:
-        result.size = 0
-    return encode_message(response)
+    results = [replace(result, size=0) for result in reply.message.partitions]  # other replies may share them
+    return encode_message(replace(reply.message, partitions=results))

@@ -69,7 +69,7 @@ class FetchHandler:
         self._require = require
         self._source = FetchSource(context)
         self._loop = asyncio.get_running_loop()
-        self._scheduler = FetchScheduler(self._loop, self._source.converter.sharing_reads)
+        self._scheduler = FetchScheduler(self._loop, self._source.sharing)
         self._sessions = FetchSessionCache(context.metrics, lambda: context.lease_held())
         self.converter = self._source.converter
         self.sleeping = self._scheduler.waiting

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 from msgspec.structs import asdict
 
 from flyq.broker.groups.offsets_partition import KafkaOffsetsPartition, OffsetsPartition
 from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.fetch.limits import LeftOutPartitions
-from flyq.broker.services.fetch.slots import SlotSet
+from flyq.broker.services.fetch.shared_results import Key, Results, SharedResults
+from flyq.broker.services.fetch.slots import Slot, SlotSet
 from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.broker.services.reads.converter import Converter
 from flyq.broker.services.reads.disk_reads import DiskReads
@@ -36,6 +38,13 @@ class FetchSource:
         self.converter = Converter(lambda: context.response_size_limit())
         self.left_out = LeftOutPartitions()
         self.disk_reads = DiskReads()
+        self.shared = SharedResults()
+
+    @contextmanager
+    def sharing(self) -> Iterator[None]:
+        """Return a context in which fetches share equal reads and equal results. It must not span an `await`."""
+        with self.converter.sharing_reads(), self.shared.sharing():
+            yield
 
     def response_memory_exhausted(self) -> bool:
         """Return whether slow clients have exhausted response memory, so that responses must carry no records."""
@@ -51,8 +60,8 @@ class FetchSource:
                 except FlyqError as error:
                     slot.error = error
 
-    def reply(self, slots: SlotSet) -> Reply[FetchResponse]:
-        """Build the reply from what the slots hold."""
+    def reply(self, slots: SlotSet, share_as: Key | None = None) -> Reply[FetchResponse]:
+        """Build the reply from what the slots hold. With `share_as`, other fetches may use its results."""
         reported, results, payload = slots.to_report(), [], []
         for slot in reported:
             if slot.size:  # data read before an error is valid; the next fetch reports the error
@@ -62,7 +71,18 @@ class FetchSource:
                 continue
             assert slot.partition is not None
             results.append(self.success_result(slot.wanted, slot.partition, slots.reader, slot.size, slot.aborted))
+        if share_as is not None:
+            self.shared.add(share_as, reported, Results(results, payload))
         return Reply(slots.response(reported, results), payload)
+
+    def shared_reply(self, slots: SlotSet, reported: list[Slot], known: Results) -> Reply[FetchResponse]:
+        """Build the reply from another fetch's results, and leave the slots as if they had been read."""
+        for slot, result in zip(reported, known.results, strict=True):
+            slot.watch()
+            if result.size:
+                assert slot.partition is not None
+                self._metrics.topic(slot.partition.topic).sent_bytes.value += result.size
+        return Reply(slots.response(reported, known.results), known.payload)
 
     def success_result(
         self,

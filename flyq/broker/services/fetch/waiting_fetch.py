@@ -12,6 +12,7 @@ from typing import Any
 from flyq.broker.services.fetch.limits import FetchLimits
 from flyq.broker.services.fetch.read_pass import ReadPass
 from flyq.broker.services.fetch.scheduler import Deadlines, FetchScheduler
+from flyq.broker.services.fetch.shared_results import Key, key_of
 from flyq.broker.services.fetch.slots import SlotSet
 from flyq.broker.services.fetch.source import FetchSource
 from flyq.broker.services.reads.read_pacer import ReadPacer
@@ -81,6 +82,8 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
         if self._source.response_memory_exhausted():
             self.respond_empty()
             return 0
+        if self._source.shared.is_open and self._pass is None and not self._counted:
+            return self._read_or_share()
         return self._read()
 
     def time_out(self) -> None:
@@ -97,7 +100,16 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
             self._deadlines.pop(self, None)
         self._deadlines = self._scheduler.set_timeout(self, _READ_DEADLINE_MS)  # for the passes that follow
 
-    def _read(self, rotate: bool = False) -> int:
+    def _read_or_share(self) -> int:
+        """Respond with the results of an equal fetch, or else read. Return the number of bytes."""
+        source, slots = self._source, self._slots.to_read()
+        key = key_of(self._slots, slots, self._limits)
+        if key is None or (known := source.shared.get(key)) is None:
+            return self._read(share_as=key)
+        self._settle(source.shared_reply(self._slots, slots, known))
+        return sum(map(len, known.payload))
+
+    def _read(self, rotate: bool = False, share_as: Key | None = None) -> int:
         """Start or continue a pass, and return the number of bytes read."""
         try:
             read = self._pass = self._pass or ReadPass(
@@ -107,7 +119,7 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
             blocker = read.run()
             if blocker is None:
                 self._pass = None
-                return read.total - before + self._after_pass(read)
+                return read.total - before + self._after_pass(read, share_as)
         except Exception as error:  # the client must not hang
             if self.done():
                 raise
@@ -119,9 +131,10 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
             blocker.add_done_callback(self._on_unblocked)
         return read.total - before
 
-    def _after_pass(self, read: ReadPass) -> int:
+    def _after_pass(self, read: ReadPass, share_as: Key | None) -> int:
         """Respond or sleep. Return the number of bytes that were read again."""
-        if not read.is_ready() and (
+        is_ready = read.is_ready()
+        if not is_ready and (
             not self._expired or (self._limits.awaits_disk and not read.total and self._slots.is_reading())
         ):
             if read.total:
@@ -134,7 +147,7 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
             self._slots.rewind()
             return self._read()
         else:
-            self._respond()
+            self._respond(share_as if is_ready else None)
         return 0
 
     def _on_turn(self) -> None:
@@ -151,8 +164,10 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
             self._slots.rewind()
             self._respond()
 
-    def _respond(self) -> None:
-        reply = self._source.reply(self._slots)
+    def _respond(self, share_as: Key | None = None) -> None:
+        self._settle(self._source.reply(self._slots, share_as))
+
+    def _settle(self, reply: Reply[FetchResponse]) -> None:
         self._clean_up()
         self.settle(reply)
 
