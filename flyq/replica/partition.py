@@ -264,6 +264,11 @@ class Partition:
 
     # -- reads --------------------------------------------------------------------------------------------
 
+    def check_read(self, offset: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> int:
+        """Raise the error with which `read` would refuse this position. Return the offset at which reading ends."""
+        self._check_epoch(leader_epoch)
+        return self.replica.leader.check_fetch(offset, -1, last_epoch, committed)
+
     def read(
         self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True
     ) -> ReadResult | asyncio.Future[ReadResult]:
@@ -274,8 +279,7 @@ class Partition:
         `PartitionOffline`, `OffsetOutOfRange` (details: start, end), `FencedLeaderEpoch`, `NotReady`, `LogTruncated`
         (C3), `CorruptLog` or `LogClosed`.
         """
-        self._check_epoch(leader_epoch)
-        watermark = self.replica.leader.check_fetch(offset, -1, last_epoch, committed)
+        watermark = self.check_read(offset, leader_epoch, last_epoch, committed)
         if offset >= watermark:
             return ReadResult(b"", offset, offset)
         try:
@@ -322,8 +326,7 @@ class Partition:
         self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True, peer: Peer | None = None
     ) -> list[Buffer]:
         """Read the whole batches just before offset `before`, oldest first. Raises the same errors as `read`."""
-        self._check_epoch(leader_epoch)
-        watermark = self.replica.leader.check_fetch(before, -1, -1, committed)
+        watermark = self.check_read(before, leader_epoch, -1, committed)
         return await self._from_disk(self.log.read_backwards, min(before, watermark), max_bytes, watermark, peer)
 
     def _readable_end(self, committed: bool) -> int:

@@ -143,7 +143,7 @@ class OffsetsPartition:
         The call or its future raises `OffsetOutOfRange`, `FencedLeaderEpoch`, `LogClosed`, or `NotReady` during a
         rebuild, on finding corruption, or if `offset` is not written yet.
         """
-        log, watermark = self.log, self._check_fetch(offset, leader_epoch)
+        log, watermark = self.log, self.check_read(offset, leader_epoch)
         if offset == watermark:
             return ReadResult(b"", offset, offset)
         try:
@@ -160,7 +160,7 @@ class OffsetsPartition:
         self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True
     ) -> ReadResult | asyncio.Future[ReadResult]:
         """Like `read`, but convert the batches, and the keys and values of their records, to Kafka's formats."""
-        if offset == self._check_fetch(offset, leader_epoch):
+        if offset == self.check_read(offset, leader_epoch):
             return ReadResult(b"", offset, offset)
         return asyncio.ensure_future(
             self._kafka_reader.read(lambda size: self.read(offset, size, leader_epoch, last_epoch), max_bytes)
@@ -178,7 +178,7 @@ class OffsetsPartition:
         self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True, peer: Peer | None = None
     ) -> list[Buffer]:
         """See `ServedPartition`. Raises the same errors as `read`."""
-        watermark = self._check_fetch(before, leader_epoch)
+        watermark = self.check_read(before, leader_epoch)
         try:
             return await self._context.reads.read(
                 self.topic, self.log.read_backwards, before, max_bytes, watermark, peer=peer
@@ -186,7 +186,7 @@ class OffsetsPartition:
         except CorruptLog as error:
             raise self._on_corruption(error) from error
 
-    def _check_fetch(self, offset: int, leader_epoch: int) -> int:
+    def check_read(self, offset: int, leader_epoch: int, last_epoch: int = -1, committed: bool = True) -> int:
         """Validate a fetch's offset and leader epoch, and return the high watermark."""
         self._check_available()
         if 0 <= leader_epoch < self.leader_epoch:

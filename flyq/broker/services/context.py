@@ -116,6 +116,9 @@ class ServedPartition(Protocol):
         pending: PendingWrite | None = None,
     ) -> Appended | asyncio.Future[Any]: ...
 
+    def check_read(self, offset: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> int:
+        """Raise the error with which `read` would refuse this position. Return the offset at which reading ends."""
+
     def read(
         self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True
     ) -> Read | asyncio.Future[Any]: ...

@@ -90,10 +90,14 @@ class FakePartition:
         self.high_watermark = len(self.records)
         self.watchers.advanced(self.last_stable_offset, self.high_watermark)
 
-    def read(self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> Any:
-        self.reads.append((offset, max_bytes))
+    def check_read(self, offset: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> int:
         if not self.log_start_offset <= offset <= len(self.records):
             raise OffsetOutOfRange(f"{offset}")
+        return self.last_stable_offset if committed else self.high_watermark
+
+    def read(self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> Any:
+        self.reads.append((offset, max_bytes))
+        self.check_read(offset, leader_epoch, last_epoch, committed)
         if self.cold is not None:
             cold, self.cold = self.cold, None
             return cold

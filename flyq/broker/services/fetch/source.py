@@ -51,12 +51,17 @@ class FetchSource:
         return self._context.response_size_limit() <= EXHAUSTED_THRESHOLD_BYTES
 
     def find_partitions(self, slots: SlotSet) -> None:
-        """Give each changed slot its partition or an error."""
+        """Give each changed slot its partition or an error. A slot at its partition's end needs no read."""
+        reader = slots.reader
         for slot in slots.changed:
             slot.served_to = None  # this fetch may see changes and then be cancelled
             if slot.error is None:  # otherwise authorization has failed
                 try:
-                    slot.attach(self.partition(slot.wanted))
+                    wanted = slot.wanted
+                    slot.attach(partition := self.partition(wanted))
+                    if wanted.offset == reader.end(partition):
+                        partition.check_read(wanted.offset, wanted.leader_epoch, wanted.last_epoch, reader.committed)
+                        slot.watch()
                 except FlyqError as error:
                     slot.error = error
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from flyq.broker.services.fetch.handler import FetchHandler
 from flyq.broker.services.reads.read_pacer import BATCHES_PER_ITERATION
-from flyq.model.errors import BrokerBusy, CorruptLog, OffsetOutOfRange, UnknownTopicId
+from flyq.model.errors import BrokerBusy, CorruptLog, LogTruncated, OffsetOutOfRange, UnknownTopicId
 from flyq.model.messages import core as m
 from flyq.protocol import apis
 from flyq.protocol.request import Reply
@@ -48,16 +49,23 @@ async def test_data_in_memory_is_returned_synchronously_without_a_copy(partition
     assert (result.size, result.high_watermark, result.log_start_offset) == (3, 1, 0)
 
 
-async def test_a_parked_fetch_reads_once_per_wakeup(partition: Any, fetch: Any) -> None:
+async def test_a_parked_fetch_reads_only_when_it_wakes(partition: Any, fetch: Any) -> None:
     future = fetch(wanted(), max_wait_ms=10_000)
     await turns(50)
     assert not future.done()
-    assert len(partition.reads) == 1
+    assert not partition.reads
     partition.append(b"abc")
     reply = await future
     assert b"".join(reply.payload) == b"abc"
-    assert len(partition.reads) == 2
+    assert len(partition.reads) == 1
     assert not partition.watchers
+
+
+async def test_a_fetch_at_the_end_is_still_checked(partition: Any, fetch: Any) -> None:
+    partition.check_read = Mock(side_effect=LogTruncated)
+    reply = fetch(wanted(leader_epoch=1, last_epoch=2), max_wait_ms=10_000)
+    assert reply.message.partitions[0].error == LogTruncated.code
+    partition.check_read.assert_called_once_with(0, 1, 2, True)
 
 
 async def test_fetches_that_wake_together_share_equal_reads(partition: Any, fetch: Any) -> None:
@@ -186,7 +194,7 @@ async def test_a_cancelled_fetch_leaves_no_state(partition: Any, handler: Any, f
     assert not partition.watchers and not handler.sleeping
     partition.append(b"x")
     await turns()
-    assert len(partition.reads) == 1
+    assert not partition.reads
 
 
 async def test_many_parked_fetches_read_in_turns(partition: Any, fetch: Any) -> None:
@@ -278,7 +286,7 @@ async def test_a_shared_read_hides_no_later_records(partition: Any, handler: Any
     with handler.converter.sharing_reads():
         assert not fetch(wanted(), max_wait_ms=0).payload
         partition.append(b"a")
-        assert [list(fetch(wanted()).payload) for _ in range(3)] == [[b"a"]] * 3 and len(partition.reads) == 2
+        assert [list(fetch(wanted()).payload) for _ in range(3)] == [[b"a"]] * 3 and len(partition.reads) == 1
         partition.append(b"b")
         future = fetch(wanted(), min_bytes=2, max_wait_ms=60_000)
     assert (await future).payload == [b"ab"]

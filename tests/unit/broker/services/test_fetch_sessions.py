@@ -39,9 +39,12 @@ class Partition(FakePartition):
     def last_stable_offset(self) -> int:
         return self.high_watermark if self.open_from is None else max(self.open_from, self.log_start_offset)
 
-    def read(self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> Any:
+    def check_read(self, *arguments: Any) -> int:
         if self.closed:
             raise LogClosed
+        return super().check_read(*arguments)
+
+    def read(self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> Any:
         watermark = self.high_watermark
         self.high_watermark = self.last_stable_offset if committed else watermark
         try:
