@@ -8,6 +8,7 @@ from bench.compaction import plan as compaction
 from bench.fleet.clients import FRANZ_GO
 from bench.fleet.plan import SECURE
 from bench.headline.plan import Row, Setup
+from bench.published import kafka_tools
 from bench.queues.plan import DJANGO_PREFORK, DJANGO_TASKS, ISOLATE, KAFKA_BACKLOG, PREFORK
 from bench.transactions.plan import KAFKA_COPY, KAFKA_PIPELINE, TRACKED_COPY
 
@@ -64,6 +65,12 @@ def _fleet(action: str, setup: Setup) -> Row:
     return Row(setup, action, "flyq", FRANZ_GO)
 
 
+def _tool(nodes: int, shape: str, action: str) -> Line:
+    records = "1 kB records" if shape == kafka_tools.PLAIN else "compressed JSON"
+    label = f"{'Three brokers: ' * (nodes > 1)}{action.removeprefix('tool-')} {records}"
+    return _on_both(label[0].upper() + label[1:], Row(Setup(nodes, shape=shape), action, "flyq", kafka_tools.JAVA))
+
+
 def _plain(line: Line) -> Line:
     return Line(line.label, line.row._replace(system="plain"), line.reference, line.metric)
 
@@ -99,6 +106,12 @@ _CONFLUENT = (
     _python("Produce", "produce", "confluent", _ONE),
     _python("Consume", "consume", "confluent", _ONE),
     Line("Share consumer on a backlog", Row(_QUEUE, "backlog", "flyq", "confluent"), KAFKA_BACKLOG),
+)
+_TOOLS = tuple(
+    _tool(nodes, shape, action)
+    for nodes in (1, 3)
+    for action in (kafka_tools.PRODUCE, kafka_tools.CONSUME)
+    for shape in (kafka_tools.PLAIN, kafka_tools.JSON)
 )
 _PRODUCERS, _COMMITS = "100 producers, one record at a time", "50 groups committing offsets"
 _SMALL_CLIENTS = (
@@ -161,6 +174,7 @@ SECTIONS = (
     Section("FlyQ's Python client", "Kafka", _FLYQ_CLIENT),
     Section("Copying a topic", "Kafka", _COPIES),
     Section("confluent-kafka on both brokers", "Kafka", _CONFLUENT),
+    Section("Kafka's performance tools", "Kafka", _TOOLS),
     Section("Many small clients", "Kafka", _SMALL_CLIENTS),
     Section("Three brokers with their defaults", "Kafka", _DEFAULTS),
     PLAIN_INSTALL,
@@ -197,6 +211,8 @@ STAGES = (
         Group(_rows("1n-os", "produce"), 100, warm_up=20),
         Group(_rows("1n-fsync", "produce"), 50, warm_up=8),
         Group(_rows("1n", "consume"), 95, warm_up=8),
+        Group(_rows("1n", kafka_tools.PRODUCE), 150, warm_up=15),
+        Group(_rows("1n", kafka_tools.CONSUME), 110, warm_up=8),
         Group(_rows("1n", "pipeline"), 100, warm_up=20),
         Group(_rows("1n", "copy"), 80, warm_up=8),
         Group(_rows("1n", "backlog"), 80, warm_up=35, seconds=2),
@@ -217,6 +233,8 @@ STAGES = (
         Group(_rows("3n-os", "produce"), 230, warm_up=150),
         Group(_rows("3n-fsync", "produce"), 65, warm_up=12),
         Group(_rows("3n", "consume"), 65, warm_up=8),
+        Group(_rows("3n", kafka_tools.PRODUCE), 190, warm_up=30, idle_polling=False),
+        Group(_rows("3n", kafka_tools.CONSUME), 110, warm_up=8, idle_polling=False),
     ),
     (Group(_rows("3n", "failover"), 50, optional=True),),
     (Group(_rows("3n-fsync", "produce-100"), 45, optional=True),),

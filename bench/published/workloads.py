@@ -19,6 +19,7 @@ from bench.headline.brokers import Topic, run_client, temporary_topic
 from bench.headline.meter import Sample
 from bench.headline.plan import Row
 from bench.headline.runner import Runner
+from bench.published import kafka_tools
 from bench.queues.runner import QueueRunner, QuickKafka
 from bench.systems.system import System
 from bench.transactions.plan import BULK_ACTIONS
@@ -42,6 +43,9 @@ class Workloads(Runner):
             if row.action == "consume":
                 topic = await stack.enter_async_context(temporary_topic(brokers, row.setup))
                 await self._fill(row.source, topic)
+            elif row.action == kafka_tools.CONSUME:
+                topic = await stack.enter_async_context(temporary_topic(brokers, row.setup))
+                await kafka_tools.produce(row, topic, options)
             elif row.client == FRANZ_GO and not is_idle(row):
                 topic = await stack.enter_async_context(temporary_topic(brokers, row.setup))
                 await fleet.write_input(row, topic, options)
@@ -60,13 +64,17 @@ class Workloads(Runner):
 
     async def _run_clients(self, row: Row, topic: Topic) -> Sample:
         await self._wait_until_idle()
+        if row.action == kafka_tools.PRODUCE:
+            return await kafka_tools.produce(row, topic, self._options)
+        if row.action == kafka_tools.CONSUME:
+            return await kafka_tools.consume(topic, self._options)
         if is_idle(row):
             return await fleet.measure_idle_consumers(row, topic, self._options)
         return await (fleet.measure_workload if row.client == FRANZ_GO else run_client)(row, topic, self._options)
 
     async def measure_once(self, row: Row) -> Sample:
         seconds = self._options.seconds
-        if row.action == "produce" or is_idle(row):
+        if row.action in ("produce", kafka_tools.PRODUCE) or is_idle(row):
             async with temporary_topic(await self._brokers(row.system), row.setup) as topic:
                 return await self._run_clients(row, topic)
         if row.action == "start":
