@@ -24,6 +24,7 @@ from flyq.model import cbor
 from flyq.model.errors import CorruptBatch, MalformedCbor, UnsupportedCodec
 from flyq.model.index_fields import CBOR, HEADER, JSON, KEY, IndexField
 from flyq.model.limits import KIB, MIB
+from flyq.records.decoding.keys import read_keys
 from flyq.records.decoding.slices import Slice, Slices, open_slices
 from flyq.records.formats.body import Columns
 from flyq.records.header import BatchHeader
@@ -64,6 +65,7 @@ class Extractor:
 
     def __init__(self, fields: Sequence[IndexField]) -> None:
         self.fields = tuple(fields)
+        self._needs_only_keys = [field.kind for field in fields] == [KEY]
         self._keys_and_headers = [
             (field_number, field) for field_number, field in enumerate(fields) if field.kind in (KEY, HEADER)
         ]
@@ -71,10 +73,15 @@ class Extractor:
         self._cbor = [(field_number, field.path) for field_number, field in enumerate(fields) if field.kind == CBOR]
 
     def extract_batch(self, batch: memoryview, header: BatchHeader) -> list[Extracted]:
-        """Like `extract`, for a stored batch. If it cannot be decoded, all its records count as failures."""
+        """Like `extract`, for a stored batch, but the positions of the records may be missing.
+
+        If the batch cannot be decoded, all its records count as failures.
+        """
         if header.record_count == 0:
             return [Extracted((), (), 0)] * len(self.fields)
         try:
+            if self._needs_only_keys and (keys := read_keys(batch, header)) is not None:
+                return [Extracted(keys, (), 0)]
             with open_slices(batch, header) as slices:
                 # `layout` is None if the batch was small enough to be decoded whole, as a single slice.
                 return self.extract(slices[0].columns) if slices.layout is None else self._extract_slices(slices)

@@ -7,6 +7,7 @@ from itertools import compress
 from flyq.host import accelerator
 from flyq.model.errors import CorruptBatch
 from flyq.records.builder import encode_batch
+from flyq.records.decoding.keys import read_keys
 from flyq.records.decoding.slices import Slices
 from flyq.records.header import HEADER_SIZE, MAGIC, MAGIC_KAFKA, BatchHeader, parse_header
 from flyq.records.reader import read_records
@@ -31,6 +32,8 @@ def compacted(data: bytes) -> None:
     mapped, latest = key_map.put_body(header, body), key_map.latest_in_body(header, body)
     filtered = filter_body(header, body, kept)
     assert mapped == (latest is not None)
+    keys = read_keys(bytes(HEADER_SIZE) + body, header._replace(batch_length=HEADER_SIZE + len(body)))
+    assert mapped == (keys is not None)
     if not mapped:
         assert len(key_map) == 0 and filtered is None
         return
@@ -39,6 +42,7 @@ def compacted(data: bytes) -> None:
     except CorruptBatch as error:
         raise AssertionError("the accelerator accepted a malformed body") from error
     records = list(slices.records())
+    assert keys == [record.key for record in records if record.key is not None]
     newest = {record.key: record.offset for record in records if record.key is not None}
     assert (len(key_map), key_map.newest(list(newest))) == (len(newest), list(newest.values()))
     assert latest == key_map.latest_in_slice(slices[0])

@@ -1,0 +1,3 @@
+from flyq.host.filesystem import Buffer
+
+def keys_in(body: Buffer, magic: int, count: int, last_offset_delta: int) -> list[bytes] | None: ...
