@@ -28,7 +28,7 @@ class Results(NamedTuple):
 
 def key_of(slot_set: SlotSet, slots: Sequence[Slot], limits: FetchLimits) -> Key | None:
     """Return all that a fetch's results depend on, if it has read nothing yet. None if it has an error or disk read."""
-    key: list[object] = [slot_set.reader, slot_set.incremental, limits]
+    key: list[object] = [slot_set.reader, slot_set.incremental, slot_set.partition_count(), limits]
     for slot in slots:
         if slot.error is not None or slot.disk_read is not None:
             return None
@@ -61,7 +61,6 @@ class SharedResults:
     def add(self, key: Key, slots: Sequence[Slot], results: Results) -> None:
         """Keep the results of one pass over `slots`, unless a slot is unread or has failed."""
         for slot, result in zip(slots, results.results, strict=True):
-            # Without the lease, a session reports further slots (L9).
             if not (slot.idle and result.lease) or slot.error is not None or slot.disk_read is not None:
                 return
             assert slot.partition is not None

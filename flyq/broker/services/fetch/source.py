@@ -46,6 +46,10 @@ class FetchSource:
         with self.converter.sharing_reads(), self.shared.sharing():
             yield
 
+    def may_share(self) -> bool:
+        """Return whether fetches may share results now. Without the lease, a session also reports other slots (L9)."""
+        return self.shared.is_open and self._context.lease_held()
+
     def response_memory_exhausted(self) -> bool:
         """Return whether slow clients have exhausted response memory, so that responses must carry no records."""
         return self._context.response_size_limit() <= EXHAUSTED_THRESHOLD_BYTES
@@ -76,7 +80,7 @@ class FetchSource:
                 continue
             assert slot.partition is not None
             results.append(self.success_result(slot.wanted, slot.partition, slots.reader, slot.size, slot.aborted))
-        if share_as is not None:
+        if share_as is not None and self.may_share():
             self.shared.add(share_as, reported, Results(results, payload))
         return Reply(slots.response(reported, results), payload)
 

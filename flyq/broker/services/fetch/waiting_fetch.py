@@ -82,9 +82,7 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
         if self._source.response_memory_exhausted():
             self.respond_empty()
             return 0
-        if self._source.shared.is_open and self._pass is None and not self._counted:
-            return self._read_or_share()
-        return self._read()
+        return self._read(may_share=self._pass is None and not self._counted and self._source.may_share())
 
     def time_out(self) -> None:
         """See `Sleeper`."""
@@ -100,18 +98,15 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
             self._deadlines.pop(self, None)
         self._deadlines = self._scheduler.set_timeout(self, _READ_DEADLINE_MS)  # for the passes that follow
 
-    def _read_or_share(self) -> int:
-        """Respond with the results of an equal fetch, or else read. Return the number of bytes."""
-        source, slots = self._source, self._slots.to_read()
-        key = key_of(self._slots, slots, self._limits)
-        if key is None or (known := source.shared.get(key)) is None:
-            return self._read(share_as=key)
-        self._settle(source.shared_reply(self._slots, slots, known))
-        return sum(map(len, known.payload))
-
-    def _read(self, rotate: bool = False, share_as: Key | None = None) -> int:
-        """Start or continue a pass, and return the number of bytes read."""
+    def _read(self, rotate: bool = False, may_share: bool = False) -> int:
+        """Start or continue a pass, or take the results of an equal fetch. Return the number of bytes read."""
         try:
+            share_as = None
+            if may_share:
+                share_as = key_of(self._slots, slots := self._slots.to_read(), self._limits)
+                if share_as is not None and (known := self._source.shared.get(share_as)) is not None:
+                    self._settle(self._source.shared_reply(self._slots, slots, known))
+                    return sum(map(len, known.payload))
             read = self._pass = self._pass or ReadPass(
                 self._source, self._slots, self._limits, self._peer, self._counted, rotate
             )

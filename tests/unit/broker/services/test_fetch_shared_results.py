@@ -9,10 +9,10 @@ import pytest
 
 from flyq.broker.native.forwarding.forwarder import _without_records
 from flyq.broker.services.fetch import waiting_fetch
-from flyq.model.errors import CorruptLog, NotAuthorized
+from flyq.model.errors import CorruptLog
 from flyq.model.messages import core as m
 from flyq.model.request import Reply
-from tests.unit.broker.services.test_fetch_sessions import LONG_MS, Client, Partition, at, sizes
+from tests.unit.broker.services.test_fetch_sessions import LONG_MS, Client, Partition, at, sizes, turns
 
 
 @pytest.fixture
@@ -109,13 +109,24 @@ async def test_each_fetch_reports_and_counts_corruption(world, clients, partitio
     assert world.counted("flyq_corrupt_batches_total") == {(): 3}
 
 
-async def test_a_denied_session_gets_no_records_of_an_allowed_one(clients, partitions) -> None:
-    allowed = [client.send(max_wait_ms=LONG_MS) for client in clients[:2]]
-    clients[0].deny(1)
+async def test_without_the_lease_each_session_reads_for_itself(world, clients, partitions, monkeypatch) -> None:
+    """The partitions themselves still report a lease, as those of `__consumer_offsets` do."""
+    waiting = [client.send(max_wait_ms=LONG_MS) for client in clients]
+    monkeypatch.setattr(world.logs, "lease_held", lambda: False)
     partitions[0].append(b"a")
-    denied = clients[2].send(max_wait_ms=LONG_MS)
-    assert await payloads(*allowed, denied) == [b"a", b"a", b""]
-    assert {result.error for result in denied.message.partitions} == {NotAuthorized.code}
+    await turns()
+    assert all(fetch.done() for fetch in waiting) and await payloads(*waiting) == [b"a"] * 3
+
+
+async def test_a_session_with_more_partitions_keeps_waiting_for_its_minimum(clients, partitions) -> None:
+    narrow, wide, _ = clients
+    narrow.id = narrow.epoch = wide.id = wide.epoch = 0
+    narrow.send(at(0, max_bytes=2))
+    wide.send(at(0, max_bytes=2), at(1))
+    full, waiting = (client.send(max_wait_ms=LONG_MS, min_bytes=100) for client in (narrow, wide))
+    partitions[0].append(b"ab")
+    assert await payloads(full) == [b"ab"] and not waiting.done()
+    waiting.cancel()
 
 
 async def test_no_watcher_remains(clients, partitions) -> None:
