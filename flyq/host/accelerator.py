@@ -1,7 +1,7 @@
 """Whether the accelerator, a set of optional compiled modules, is in use.
 
-Each `_name.pyx` in the package replaces per-record loops of a Python module beside it, with the same results. Either
-all of these modules are built or none is. `FLYQ_NO_EXTENSIONS=1` selects the Python implementations.
+Each `_name.pyx` in the package replaces per-record loops of a Python module beside it, with equivalent results.
+Either all of these modules are built or none is. `FLYQ_NO_EXTENSIONS=1` selects the Python implementations.
 """
 
 from __future__ import annotations

@@ -35,7 +35,7 @@ VERSION = 2
 ENTRIES_PER_BLOCK = 256
 OFFSETS_PER_ENTRY = 255
 OFFSETS_PER_BLOCK = 4_096
-"""A block ends once it has at least this many offsets."""
+"""No further entry is added to a block that has this many offsets."""
 _FOOTER = struct.Struct(">4sHHqqiIQQQQIIIIQI")
 FOOTER_SIZE = _FOOTER.size
 _CRC = struct.Struct(">I")

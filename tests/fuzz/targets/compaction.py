@@ -32,7 +32,7 @@ def compacted(data: bytes) -> None:
     mapped, latest = key_map.put_body(header, body), key_map.latest_in_body(header, body)
     filtered = filter_body(header, body, kept)
     assert mapped == (latest is not None)
-    keys = read_keys(bytes(HEADER_SIZE) + body, header._replace(batch_length=HEADER_SIZE + len(body)))
+    keys = read_keys(exact(bytes(HEADER_SIZE) + body), header)
     assert mapped == (keys is not None)
     if not mapped:
         assert len(key_map) == 0 and filtered is None
