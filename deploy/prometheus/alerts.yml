@@ -207,7 +207,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "On {{ $labels.instance }}, {{ $labels.work }} does not keep up with writes"
-          description: "Its backlog has been growing for ten minutes. See flyq_background_backlog_bytes."
+          description: "Its backlog has been growing for ten minutes or more. See flyq_background_backlog_bytes."
           runbook: docs/runbook.md#backlog-growing
 
       - alert: FlyqTopicSilent

@@ -291,9 +291,9 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
         Metric("flyq_compaction_reclaimed_bytes_total", COUNTER, "Bytes reclaimed by compaction"),
     ),
     "Background work": (
-        Metric("flyq_background_backlog_bytes", GAUGE, "Bytes of log that are due for `compaction` or `indexing`",
+        Metric("flyq_background_backlog_bytes", GAUGE, "Bytes of log by which `compaction` or `indexing` is behind",
                ("work",)),
-        Metric("flyq_background_backlog_growing", GAUGE, "1 if the backlog has been growing for about ten minutes",
+        Metric("flyq_background_backlog_growing", GAUGE, "1 if the backlog has been growing for ten minutes or more",
                ("work",), "above 0"),
         Metric("flyq_background_time_ratio", GAUGE, "Share of the time that the work may use; rises with its backlog",
                ("work",)),

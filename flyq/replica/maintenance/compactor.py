@@ -38,6 +38,7 @@ from flyq.storage.compaction.strategy import (
     CompactionView,
     segments_on_demand,
     segments_to_compact,
+    tolerated_dirty_ratio,
 )
 from flyq.storage.log.log import Log
 
@@ -107,8 +108,8 @@ class Compactor:
         self._task: asyncio.Task[None] | None = None
         self._retry_at: dict[PartitionId, float] = {}
         self._planned: set[PartitionId] = set()
-        self._selected: set[PartitionId] = set()
-        """The logs that were due in the latest round. Unlike `_planned`, it keeps those that the round has finished."""
+        self._postponed: set[PartitionId] = set()
+        """The logs whose strategy chose nothing in the latest round, although they exceeded the tolerated ratio."""
         self._current_pass: CompactionPass | None = None
         self._requested: dict[PartitionId, Partition] = {}
         self._current_partition: PartitionId | None = None
@@ -182,18 +183,16 @@ class Compactor:
             and not partition.is_replicating_to_new_replica
         ]
         to_trim = [p async for p in Paced(partitions) if p.log.compaction.may_trim and p.id not in self._retry_at]
-        self._selected &= {partition.id for partition in compactable}
         if (compactable or to_trim) and self._may_start_round():
             self._task = start_loop("flyq-compaction", self._round, compactable, to_trim)
 
     async def _observe_backlog(self, partitions: Collection[Partition]) -> None:
-        """Measure the dirty bytes of the logs that are due. The others wait for their strategy, not for this thread."""
+        """Sum the excess dirty bytes of all logs, except those that wait for their strategy."""
         clock, size = self._context.clock, 0
-        if due := {*self._selected, *self._retry_at, *self._requested, self._current_partition} - {None}:
-            async for partition in Paced(partitions):
-                if partition.id in due and partition.config.compacts:
-                    running = self._current_pass if partition.id == self._current_partition else None
-                    size += partition.log.compaction.remaining_bytes(clock.wall_ms(), running)
+        async for partition in Paced(partitions):
+            if partition.config.compacts and partition.id not in self._postponed:
+                running = self._current_pass if partition.id == self._current_partition else None
+                size += partition.log.compaction.excess_bytes(clock.wall_ms(), running)
         self.backlog.observe(size, clock.monotonic())
 
     def _may_start_round(self) -> bool:
@@ -217,13 +216,16 @@ class Compactor:
             await self._catch_errors(partition, self._trim(partition))
         await self._run_requested()
         candidates: list[_Candidate] = []
+        postponed: set[PartitionId] = set()
         for partition in partitions:
             attempts = self.history.of(partition.id).attempts
             ratio, segments = await self._catch_errors(partition, self._measure_backlog(partition)) or (0.0, 0)
             if segments:
                 candidates.append(_Candidate(ratio, partition, segments, attempts))
+            elif ratio > tolerated_dirty_ratio(partition.config):
+                postponed.add(partition.id)
         self._planned = {candidate.partition.id for candidate in candidates}
-        self._selected = set(self._planned)
+        self._postponed = postponed
         try:
             for _, partition, segments, attempts in sorted(candidates, key=lambda w: -w.ratio):
                 await self._run_requested()

@@ -112,8 +112,9 @@ class Indexer:
         total = 0
         async for partition in Paced(partitions):
             if partition.id not in self._indexed_state and (fields := partition.config.index_secondary):
-                indexes = self.lookups.index_of(partition.log).describe(index_fields(fields))
-                total += max((index.stale_bytes for index in indexes), default=0)
+                index = self.lookups.index_of(partition.log)
+                if index.fields:  # otherwise its files have not been opened yet
+                    total += max((field.stale_bytes for field in index.describe(index_fields(fields))), default=0)
         return total
 
     async def _index_due(self, chosen: dict[Partition, int]) -> bool:

@@ -35,7 +35,7 @@ _MAX_SEGMENT_OFFSETS = 2**31
 
 
 class CompactionAborted(Exception):
-    """The pass was cancelled, because its segments are no longer part of the log or the broker is stopping."""
+    """The pass was cancelled, because its segments are no longer part of the log."""
 
 
 class PassSource(msgspec.Struct, frozen=True):
@@ -122,7 +122,10 @@ class CompactionPass:
         """The end of the range that this pass compacts. `build_key_map` advances it."""
         self._pace = pace
         self._dirty_bytes = sum(segment.size for segment in source.segments if segment.next_offset > self.end_offset)
-        self._bytes_to_read = self._dirty_bytes + sum(segment.size for segment in source.segments)
+        self.clean_bytes = sum(segment.size for segment in source.segments) - self._dirty_bytes
+        """The size of the clean section when the pass started."""
+        self._mapped_bytes = self._dirty_bytes
+        """How much of the dirty section the pass covers. It is lowered if the key map fills."""
         span = min(max(source.segments[-1].next_offset - self.end_offset, 0), MAX_KEY_MAP_OFFSETS - 1)
         self._map = KeyMap(self.end_offset, slots_for(budget, span), salt)
 
@@ -139,12 +142,19 @@ class CompactionPass:
     @property
     def remaining_bytes(self) -> int:
         """The size of the dirty section, reduced by the share of the pass that is done. Any thread may read it."""
-        return self._dirty_bytes * max(self._bytes_to_read - self.report.read_bytes, 0) // (self._bytes_to_read or 1)
+        mapped = self._mapped_bytes
+        to_read = self.clean_bytes + 2 * mapped
+        return self._dirty_bytes - mapped * min(self.report.read_bytes, to_read) // (to_read or 1)
 
     # -- the keys -------------------------------------------------------------------------------------------
 
     def build_key_map(self) -> None:
         """Map the keys of the dirty section until the key map is full, and advance `end_offset` accordingly."""
+        self._map_dirty_section()
+        if self.end_offset < self.source.segments[-1].next_offset:
+            self._mapped_bytes = min(self.report.read_bytes, self._dirty_bytes)
+
+    def _map_dirty_section(self) -> None:
         start = self.end_offset
         for segment in self.source.segments:
             if segment.next_offset <= start:

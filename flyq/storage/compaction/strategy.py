@@ -129,6 +129,19 @@ def segments_on_demand(view: CompactionView) -> int:
     return len(view.segments) if view.dirty_bytes or view.tombstones_due else 0
 
 
+def tolerated_dirty_ratio(config: TopicConfig) -> float:
+    """Return the dirty ratio up to which compaction counts as keeping up.
+
+    A lower min.cleanable.dirty.ratio makes passes start earlier, but a large log may exceed it during every pass.
+    """
+    return max(config.min_cleanable_dirty_ratio, 0.5)
+
+
+def excess_dirty_bytes(clean_bytes: int, dirty_bytes: int, config: TopicConfig) -> int:
+    """Return the bytes that must become clean for a log to have the tolerated dirty ratio."""
+    return max(0, dirty_bytes - int(tolerated_dirty_ratio(config) * (clean_bytes + dirty_bytes)))
+
+
 def fits(segment: SegmentInfo, size: int, base_offset: int, max_bytes: int, max_offsets: int) -> bool:
     """Return whether all of `segment` fits into a new segment that starts at `base_offset` and has `size` bytes."""
     return size + segment.size <= max_bytes and segment.next_offset - base_offset <= max_offsets

@@ -23,7 +23,7 @@ from flyq.storage.compaction.backlog import CompactionBacklog, backlog_of
 from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PassSource, PreparedSwap
 from flyq.storage.compaction.key_map import SALT_SIZE
 from flyq.storage.compaction.mark_ages import MarkAges
-from flyq.storage.compaction.strategy import CompactionView, Marks, compactable, expired_below
+from flyq.storage.compaction.strategy import CompactionView, Marks, compactable, excess_dirty_bytes, expired_below
 from flyq.storage.files.log_types import (
     NO_TIMESTAMP,
     SegmentInfo,
@@ -145,12 +145,15 @@ class LogCompaction:
             segments, view, log.config, now_ms, log.high_watermark, log.first_open_offset, log.plugin_status
         )
 
-    def remaining_bytes(self, now_ms: int, running: CompactionPass | None) -> int:
-        """Return the dirty bytes that may be compacted now, less the progress of the `running` pass. Does no I/O."""
+    def excess_bytes(self, now_ms: int, running: CompactionPass | None) -> int:
+        """Return the log's `excess_dirty_bytes`, counting the progress of the `running` pass. Does no I/O."""
+        config = self._log.config
+        segments = self._compactable(self._segments.all, config, now_ms)
         start = self._log.compacted_to if running is None else running.source.segments[-1].next_offset
-        segments = self._compactable(self._segments.all, self._log.config, now_ms)
         waiting = sum(segment.size for segment in segments if segment.next_offset > start)
-        return waiting if running is None else waiting + running.remaining_bytes
+        if running is None:
+            return excess_dirty_bytes(sum(segment.size for segment in segments) - waiting, waiting, config)
+        return excess_dirty_bytes(running.clean_bytes, waiting + running.remaining_bytes, config)
 
     def _first_timestamp(self, dirty: list[Segment], now_ms: int) -> int:
         """Return the timestamp of the first uncompacted batch.

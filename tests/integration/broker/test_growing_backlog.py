@@ -17,7 +17,7 @@ from flyq.replica.maintenance.backlog_trend import GROWING_PERIODS, PERIOD_SECON
 async def test_a_growing_backlog_is_reported_until_it_shrinks(rig):
     trend, periods = BacklogTrend(0.5), GROWING_PERIODS + 2
     for period in range(periods):
-        trend.observe(period * GIB, period * PERIOD_SECONDS)
+        trend.observe(period * GIB, period * PERIOD_SECONDS[0])
     observe, trend.observe = trend.observe, lambda size, now: None
     rig.broker.core._partitions.compactor.backlog = trend
 
@@ -37,6 +37,10 @@ async def test_a_growing_backlog_is_reported_until_it_shrinks(rig):
     assert [(row["severity"], row["seen"]) for row in findings if row["code"] == "backlog-growing"] == [
         ("warning", "the compaction backlog keeps growing, and is 4.0 GiB")
     ]
+    command = "-m", "flyq", "admin", "cluster", "health", "-b", f"127.0.0.1:{rig.port}"
+    health = await asyncio.create_subprocess_exec(sys.executable, *command, stderr=asyncio.subprocess.PIPE)
+    assert b"the compaction backlog keeps growing" in (await health.communicate())[1]
+    assert health.returncode == 0  # a rolling restart must be able to continue
 
-    observe(GIB, periods * PERIOD_SECONDS)
+    observe(GIB, periods * PERIOD_SECONDS[0])
     assert not rig.broker.core.facts().growing_backlogs

@@ -23,8 +23,8 @@ def follow(size_at: Callable[[int], float], seconds: int = 2 * HOUR) -> Iterator
         yield second, trend
 
 
-def reported(size_at: Callable[[int], float]) -> list[int]:
-    return [second for second, trend in follow(size_at) if trend.keeps_growing]
+def reported(size_at: Callable[[int], float], seconds: int = 2 * HOUR) -> list[int]:
+    return [second for second, trend in follow(size_at, seconds) if trend.keeps_growing]
 
 
 def test_the_share_rises_with_the_backlog_up_to_a_limit() -> None:
@@ -51,12 +51,24 @@ def test_a_backlog_is_cleared_if_the_largest_share_suffices(initial: int) -> Non
 
 def test_steady_growth_is_reported_until_the_backlog_shrinks() -> None:
     seconds = reported(lambda second: (HOUR - abs(HOUR - second)) * 5 * MIB)
-    assert 8 * 60 <= seconds[0] <= 13 * 60 and HOUR <= seconds[-1] <= HOUR + 12 * 60
+    assert 8 * 60 <= seconds[0] <= 13 * 60 and HOUR <= seconds[-1] <= HOUR + 24 * 60
     assert seconds == list(range(seconds[0], seconds[-1] + 1, STEP))
 
 
 def test_growth_by_a_segment_at_a_time_is_reported() -> None:
     assert reported(lambda second: second // 900 * GIB)
+
+
+@pytest.mark.parametrize("cycle", [100, 600, 1280, HOUR])
+def test_growth_is_reported_although_the_backlog_falls_between_rounds_of_sealing(cycle: int) -> None:
+    """Evenly loaded partitions seal their segments together. Compaction removes 32 of each 40 MiB that are written."""
+    seconds = reported(lambda second: (second // cycle + 1) * cycle * 40 * MIB - second * 32 * MIB, 16 * HOUR)
+    assert {*range(14 * HOUR, 16 * HOUR, STEP)} <= {*seconds} and seconds[0] <= max(16 * cycle, 900)
+
+
+def test_the_report_ends_if_the_backlog_stays_level() -> None:
+    seconds = reported(lambda second: min(second, 900) * MIB)
+    assert seconds and seconds[-1] < 1500
 
 
 @pytest.mark.parametrize(
@@ -65,8 +77,9 @@ def test_growth_by_a_segment_at_a_time_is_reported() -> None:
         lambda second: second % 400 * 10 * MIB,
         lambda second: 0 if second < 600 else 100 * GIB - second * MIB,
         lambda second: second * 1000,
+        lambda second: 10 * GIB + (2000 - second % 2000) * 20 * MIB,
     ],
-    ids=["passes that keep up", "a rebuild", "a small backlog"],
+    ids=["passes that keep up", "a rebuild", "a small backlog", "long passes that never end"],
 )
 def test_work_that_keeps_up_is_not_reported(size_at: Callable[[int], float]) -> None:
     assert not reported(size_at)

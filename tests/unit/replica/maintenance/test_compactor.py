@@ -26,7 +26,7 @@ from flyq.records.checks.validation import check_produced
 from flyq.records.reader import read_records
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.core.push import Pusher
-from flyq.replica.maintenance import backlog_trend, indexer
+from flyq.replica.maintenance import backlog_trend, compactor, indexer
 from flyq.replica.maintenance.compactor import CompactionSettings
 from flyq.replica.manager import PartitionManager
 from flyq.replica.partition import Partition
@@ -449,7 +449,7 @@ def sealed_bytes(partition: Partition) -> int:
 
 
 async def test_the_backlog_follows_a_running_pass(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(backlog_trend, "MAX_EXCESS_BYTES", 10_000)
+    monkeypatch.setattr(backlog_trend, "MAX_EXCESS_BYTES", 1_000)
     loop, mapped, resume = asyncio.get_running_loop(), asyncio.Event(), threading.Event()
     build_key_map, shares = cleaner.CompactionPass.build_key_map, []
 
@@ -467,11 +467,12 @@ async def test_the_backlog_follows_a_running_pass(broker: Broker, monkeypatch: p
         try:
             await manager.housekeeping()
             await mapped.wait()
-            await fill(partition, 60)
+            await fill(partition, 90)
             await manager.housekeeping()
         finally:
             resume.set()
-        assert backlog.size == dirty // 2 + sealed_bytes(partition) - dirty  # half of the pass's reads are done
+        remaining = sealed_bytes(partition) - dirty // 2  # half of the pass's reads are done
+        assert backlog.size == pytest.approx(remaining / 2, abs=1)  # nothing is clean yet
         await manager.compactor.idle()
         assert shares == [pytest.approx(backlog_trend.MAX_TIME_SHARE)]
         await broker.round()
@@ -492,7 +493,30 @@ async def test_the_backlog_has_failing_logs_but_none_that_are_not_due(
         monkeypatch.setattr(cleaner.CompactionPass, "_check_disk_space", Mock(side_effect=StorageFull("no room")))
         for _ in range(3):
             await broker.round()
-        assert manager.backlogs["compaction"].size == sealed_bytes(failing) > 0
+        assert manager.backlogs["compaction"].size == pytest.approx(sealed_bytes(failing) / 2, abs=1)
+
+
+async def test_a_log_that_waits_for_its_strategy_has_no_backlog(broker: Broker, monkeypatch) -> None:
+    monkeypatch.setattr(compactor, "segments_to_compact", lambda *_: 0)
+    async with broker.running() as manager:
+        await fill(await broker.create("t"), 60)
+        await broker.round()
+        assert manager.backlogs["compaction"].size > 0
+        await broker.round()
+        assert manager.backlogs["compaction"].size == 0
+
+
+async def test_a_pass_with_a_full_key_map_leaves_the_rest_in_the_backlog(broker: Broker, monkeypatch) -> None:
+    monkeypatch.setattr(cleaner, "slots_for", lambda budget, span: 16)
+    async with broker.running():
+        partition = await broker.create("t")
+        await fill(partition, 120, keys=120)
+        dirty, compaction = sealed_bytes(partition), partition.log.compaction
+        count = len(compaction.view(0).segments)
+        running = compaction.begin_pass(count, 0, budget=0, salt=bytes(16), pace=lambda size: None)
+        running.build_key_map()
+        running.report.read_bytes = 10 * dirty
+        assert 0.8 * dirty < running.remaining_bytes < dirty
 
 
 async def test_the_indexing_backlog_is_what_remains_to_be_read(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -506,3 +530,11 @@ async def test_the_indexing_backlog_is_what_remains_to_be_read(broker: Broker, m
             await fill(partition, 30)
             await until(lambda: backlog.size == partition.log.size_bytes)
         await until(lambda: backlog.size == 0)
+
+
+async def test_an_index_whose_files_are_not_open_yet_has_no_backlog(broker: Broker, monkeypatch) -> None:
+    monkeypatch.setattr(PartitionIndex, "configure", Mock(side_effect=StorageFull("no room")))
+    async with broker.running() as manager:
+        partition = await broker.create("t", cleanup_policy="delete", index_secondary="key", retention_ms="-1")
+        await fill(partition, 30)
+        assert await manager.indexer._unindexed_bytes([partition]) == 0
