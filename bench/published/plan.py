@@ -132,10 +132,8 @@ _DEFAULTS = (
 )
 _COMPACTION = (
     _on_both("Broker CPU per record, 100 per batch", compaction.COMPACT, "broker_cpu"),
-    _on_both("The same with zstd", compaction.COMPACT_ZSTD, "broker_cpu"),
+    _on_both("Broker CPU per record, 100 per batch with zstd", compaction.COMPACT_ZSTD, "broker_cpu"),
     _on_both("Broker CPU per record, one per batch", compaction.COMPACT_SINGLE, "broker_cpu"),
-    _on_both("Write rate without compaction", compaction.PEAK),
-    _on_both("Write rate that compaction sustains", compaction.SUSTAINED),
     _on_both("Another topic's delivery time, 99th percentile", compaction.DELIVERY, "p99"),
 )
 _PLAIN = (
@@ -216,8 +214,6 @@ STAGES = (
         Group(_rows("1n", "pipeline"), 100, warm_up=20),
         Group(_rows("1n", "copy"), 80, warm_up=8),
         Group(_rows("1n", "backlog"), 80, warm_up=35, seconds=2),
-        Group(_rows("1n", "peak"), 70, warm_up=5),
-        Group(_rows("1n", "sustained"), 380, warm_up=30, seconds=40),
         Group(_rows("1n", "delivery"), 220, warm_up=10, seconds=15),
         Group(_rows("1n", "compact"), 480, warm_up=10),
         Group(_rows("1n", "idle-2000-500"), 340, warm_up=15, seconds=2),
