@@ -16,7 +16,7 @@ class Shape(NamedTuple):
 
 
 SHAPES = {"keyed": Shape(2_000_000, 100), "single": Shape(50_000, 1), "zstd": Shape(500_000, 100, "zstd")}
-BACKGROUND_RATE = 30_000
+BACKGROUND_RATE = 60_000
 """The records per second that the compacted topic receives while another topic's delivery time is measured."""
 
 COMPACT = Row(Setup(partitions=1, shape="keyed"), "compact", "flyq", "confluent")
