@@ -25,7 +25,7 @@ PRODUCE, CONSUME = "tool-produce", "tool-consume"
 PLAIN, JSON = "1kB", "json"
 """The values of `Setup.shape`: the tool's own random letters, or JSON documents that are compressed with zstd."""
 
-_RECORDS = {1: 1_000_000, 3: 500_000}
+_RECORDS = {1: 500_000, 3: 250_000}
 """By cluster size. The tools take a number of records instead of a duration."""
 _SMOKE_RECORDS = 1_000
 _RECORD_BYTES = 1_000

@@ -214,7 +214,7 @@ STAGES = (
         Group(_rows("1n", "pipeline"), 100, warm_up=20),
         Group(_rows("1n", "copy"), 80, warm_up=8),
         Group(_rows("1n", "backlog"), 80, warm_up=35, seconds=2),
-        Group(_rows("1n", "delivery"), 220, warm_up=10, seconds=15),
+        Group(_rows("1n", "delivery"), 220, warm_up=10, seconds=10),
         Group(_rows("1n", "compact"), 480, warm_up=10),
         Group(_rows("1n", "idle-2000-500"), 340, warm_up=15, seconds=2),
     ),
