@@ -19,11 +19,11 @@ from bench.compare_commits import HEADER, table_row
 from bench.compare_micro import BenchmarkResult
 from bench.flyq_cluster import FlyqCluster, running_cluster
 from bench.headline.command import positive
-from bench.lockstep import describe, use_one_core, version_options
+from bench.lockstep import comparison_parser, describe, use_one_core, version_options
 from bench.options import Options
 from bench.process import cpu_seconds
 from bench.significance import PairedRun, compare_runs
-from bench.source_tree import ROOT, CannotCompare
+from bench.source_tree import CannotCompare
 from bench.table import text_table
 from flyq import Client
 from flyq.kafka.tables.produce import ProducePartition, ProduceRequest, ProduceTopic
@@ -111,17 +111,8 @@ async def measure(workload: Workload, base: Options, head: Options) -> PairedRun
 
 
 def parse_arguments(argv: Sequence[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(
-        prog="python -m bench.indexing",
-        description="Compare the CPU time to index a key in two versions. Each is TREE, PYTHON or PYTHON:TREE.",
-    )
-    add = parser.add_argument
-    add("base", metavar="BASE", help="baseline version")
-    add("head", metavar="HEAD", nargs="?", default=str(ROOT), help="version to evaluate  [the working tree]")
-    add("--rows", nargs="+", choices=ROWS, default=list(ROWS), metavar="ROW", help=f"[{' '.join(ROWS)}]")
-    add("--runs", type=positive(int), default=3, help="runs per row, each with new brokers  [3]")
-    add("--scale", type=positive(float), default=1.0, help="a factor for the number of records  [1]")
-    add("--directory", type=Path, help="data directory  [temporary]")
+    parser = comparison_parser("bench.indexing", "the CPU time to index a key", ROWS)
+    parser.add_argument("--scale", type=positive(float), default=1.0, help="a factor for the number of records  [1]")
     return parser.parse_args(argv)
 
 

@@ -14,7 +14,7 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from itertools import pairwise
 from operator import truediv
@@ -223,18 +223,22 @@ def describe(options: Options) -> str:
     return result.stdout.strip()
 
 
-def parse_arguments(argv: Sequence[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(
-        prog="python -m bench.lockstep",
-        description="Compare the brokers' CPU time per request in two versions. Each is TREE, PYTHON or PYTHON:TREE.",
-    )
+def comparison_parser(module: str, subject: str, rows: Collection[str]) -> argparse.ArgumentParser:
+    """Return a parser with the arguments of every benchmark that compares the brokers of two versions."""
+    description = f"Compare {subject} in two versions. Each is TREE, PYTHON or PYTHON:TREE."
+    parser = argparse.ArgumentParser(prog=f"python -m {module}", description=description)
     add = parser.add_argument
     add("base", metavar="BASE", help="baseline version")
     add("head", metavar="HEAD", nargs="?", default=str(ROOT), help="version to evaluate  [the working tree]")
-    add("--rows", nargs="+", choices=ROWS, default=list(ROWS), metavar="ROW", help=f"[{' '.join(ROWS)}]")
+    add("--rows", nargs="+", choices=rows, default=list(rows), metavar="ROW", help=f"[{' '.join(rows)}]")
     add("--runs", type=positive(int), default=3, help="runs per row, each with new brokers  [3]")
-    add("--waves", type=positive(int), default=50, help="timed waves per run  [50]")
     add("--directory", type=Path, help="data directory  [temporary]")
+    return parser
+
+
+def parse_arguments(argv: Sequence[str]) -> argparse.Namespace:
+    parser = comparison_parser("bench.lockstep", "the brokers' CPU time per request", ROWS)
+    parser.add_argument("--waves", type=positive(int), default=50, help="timed waves per run  [50]")
     return parser.parse_args(argv)
 
 
