@@ -81,7 +81,7 @@ class Run:
         return sample | {"rate": min(sample["rate"], (last - first) / (ended - began))}
 
     def delivery(self) -> Sample:
-        """Write at a fixed rate until SIGTERM. Print `started` once compaction is under way."""
+        """Write at a fixed rate until SIGTERM. Print `started` once a segment has been compacted."""
         stopping, announced = threading.Event(), False
         signal.signal(signal.SIGTERM, lambda *_: stopping.set())
         rate = BACKGROUND_RATE * self._job.records / SHAPES[self._job.shape].keys
