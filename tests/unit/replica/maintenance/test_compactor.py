@@ -118,6 +118,12 @@ def held(partition: Partition) -> dict[bytes, list[int]]:
     return found
 
 
+def use_up_bandwidth(manager: PartitionManager) -> None:
+    """A low limit alone holds no pass back, because these logs are smaller than the throttle's burst."""
+    manager.compactor._throttle.wait_until(0)
+    manager.compactor._throttle.take(1 << 30)
+
+
 @pytest.fixture
 def broker(tmp_path: Path) -> Broker:
     return Broker(tmp_path)
@@ -211,15 +217,24 @@ async def test_appends_and_reads_go_on_meanwhile(broker: Broker) -> None:
 
 
 async def test_a_topic_deleted_meanwhile(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with broker.running(CompactionSettings(bytes_per_second=1)) as manager:
+    deleted, build_key_map = threading.Event(), cleaner.CompactionPass.build_key_map
+
+    def build_after_the_deletion(self: cleaner.CompactionPass) -> None:
+        deleted.wait()
+        build_key_map(self)
+
+    monkeypatch.setattr(cleaner.CompactionPass, "build_key_map", build_after_the_deletion)
+    async with broker.running() as manager:
         partition = await broker.create("t")
         await fill(partition, 200, keys=3)
-        monkeypatch.setattr("flyq.model.token_bucket.Throttle.wait_until", lambda self, now: now + 0.02)
-        await manager.housekeeping()
-        await asyncio.sleep(0)
-        broker.apply(DeleteTopic(partition.id.topic_id))
-        await manager.wait_until_removed([partition.id], 10)
-        await manager.wait_applied(10)
+        try:
+            await manager.housekeeping()
+            await until(lambda: manager.compactor.running is not None)
+            broker.apply(DeleteTopic(partition.id.topic_id))
+            await manager.wait_until_removed([partition.id], 10)
+            await manager.wait_applied(10)
+        finally:
+            deleted.set()
         await manager.compactor.idle()
         assert manager.compactor.passes == 0
     assert not broker.fatal
@@ -250,8 +265,10 @@ async def test_the_stop_does_not_wait_for_a_pass(broker: Broker) -> None:
     async with broker.running(CompactionSettings(bytes_per_second=1)) as manager:
         partition = await broker.create("t")
         await fill(partition, 120)
-        await manager.housekeeping()
         before = held(partition)
+        use_up_bandwidth(manager)
+        await manager.housekeeping()
+        await until(lambda: manager.compactor.running is not None)
     async with broker.running() as manager:
         (partition,) = manager.partitions
         assert held(partition) == before
@@ -375,8 +392,7 @@ async def test_bandwidth_use_is_reported(broker: Broker) -> None:
         assert not manager.compactor.bandwidth_is_used_up()
         partition = await broker.create("t")
         await fill(partition, 120)
-        manager.compactor._throttle.wait_until(0)
-        manager.compactor._throttle.take(1 << 30)
+        use_up_bandwidth(manager)
         assert manager.compactor.bandwidth_is_used_up()
         [outlook] = await manager.compactor.backlogs([partition])
         assert not isinstance(outlook, Exception)
