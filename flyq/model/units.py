@@ -153,6 +153,25 @@ def format_size(size: float) -> str:
     return f"{size:.1f} TiB"
 
 
+def exact_size(size: int) -> str | None:
+    """`1048576` -> `1MiB`, `5000000` -> `5MB`. Return None unless the size is under 10,000 of some unit, exactly."""
+    for unit in ("TiB", "TB", "GiB", "GB", "MiB", "MB", "KiB", "kB"):
+        amount, rest = divmod(size, _SIZE[unit.lower()])
+        if not rest and 0 < amount < 10_000:
+            return f"{amount}{unit}"
+    return None
+
+
+def exact_duration(ms: int) -> str:
+    """`864000000` -> `10d`, `5400000` -> `1h30m`. The duration must be positive."""
+    terms = []
+    for unit in ("d", "h", "m", "s", "ms"):
+        amount, ms = divmod(ms, _DURATION_MS[unit])
+        if amount:
+            terms.append(f"{amount}{unit}")
+    return "".join(terms)
+
+
 def short_seconds(seconds: float) -> str:
     """Format a duration with at most two units: `0.3 s`, `12 s`, `4 m 10 s`, `2 h 5 m`, `3 d 4 h`."""
     if seconds < 10:
