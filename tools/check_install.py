@@ -1,7 +1,7 @@
 """Check the FlyQ that is installed for this Python: `python tools/check_install.py [--pure | --core]`.
 
-The README's first Python example must run against `flyq dev`. Without `--pure`, the accelerator must load, and with
-`--core` the compiled core too.
+The README's first Python example must run against `flyq dev`, and the package must have the files of `flyq template`.
+Without `--pure`, the accelerator must load, and with `--core` the compiled core too.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import threading
 from pathlib import Path
 
 import flyq
+from flyq.cli.template import TEMPLATES, read_template
 from flyq.host import accelerator, compiled_modules
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -34,6 +35,12 @@ def check_core() -> None:
     for name in compiled_modules.MODULES:
         if not importlib.import_module(name).__file__.endswith(".so"):
             sys.exit(f"{name} is not compiled")
+
+
+def check_templates() -> None:
+    for name, template in TEMPLATES.items():
+        if read_template(name).encode() != (ROOT / "deploy" / template.path).read_bytes():
+            sys.exit(f"the template {name} differs from deploy/{template.path}")
 
 
 def run_example(directory: str) -> None:
@@ -68,6 +75,7 @@ def main() -> None:
         check_accelerator()
     if options.core:
         check_core()
+    check_templates()
     with tempfile.TemporaryDirectory(prefix="flyq-check-") as directory:
         run_example(directory)
 

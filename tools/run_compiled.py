@@ -15,6 +15,7 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -33,7 +34,10 @@ def run(*command: str | Path, **variables: str) -> None:
 
 def current_wheel() -> Path:
     """Return the compiled wheel of the working tree, building it if necessary."""
-    package = [path for path in (ROOT / "flyq").rglob("*") if path.suffix != ".so" and "__pycache__" not in path.parts]
+    build = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]
+    included = [ROOT / name for name in build["targets"]["wheel"]["only-include"]]
+    paths = [path for top in included for path in (top, *top.rglob("*"))]
+    package = [path for path in paths if path.suffix != ".so" and "__pycache__" not in path.parts]
     inputs = sorted(filter(Path.is_file, [*package, *ROOT.glob("tools/build_*.py"), ROOT / "pyproject.toml"]))
     flags = [os.environ.get(name) for name in ("CC", "CFLAGS", "LDFLAGS")]
     directory = WORK / "dist" / digest(sys.version, flags, [(path, path.read_bytes()) for path in inputs])

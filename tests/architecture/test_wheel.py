@@ -202,6 +202,7 @@ def test_the_installed_command_works(installed: Path) -> None:
     where = run(installed / "bin" / "python", "-c", "import flyq; print(flyq.__file__)").strip()
     assert Path(where).is_relative_to(installed)
     assert "segment_bytes" in run(installed / "bin" / "flyq", "config", "show")
+    assert run(installed / "bin" / "flyq", "template", "flyq.service") == (ROOT / "deploy/flyq.service").read_text()
 
 
 def test_the_package_is_typed_for_its_users(installed: Path, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-# For /etc/grafana/provisioning/dashboards/. Copy deploy/grafana/dashboards/*.json to the path below.
+# For /etc/grafana/provisioning/dashboards/. Put the dashboards (see `flyq template`) in the path below.
 apiVersion: 1
 providers:
   - name: FlyQ

@@ -1,0 +1,42 @@
+"""`flyq template` prints the files under deploy/. tests/architecture/test_wheel.py checks an installed wheel."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from flyq.cli.root import run
+from flyq.cli.template import TEMPLATES, read_template
+from flyq.program.exit_codes import USAGE
+from tests.support.commands import ROOT
+
+DASHBOARDS = sorted(path.name for path in (ROOT / "deploy/grafana/dashboards").iterdir())
+
+
+@pytest.mark.parametrize("name", TEMPLATES)
+def test_a_template_is_printed_unchanged(name: str, capsys) -> None:
+    assert run(["template", name]) == 0
+    assert capsys.readouterr() == ((ROOT / "deploy" / TEMPLATES[name].path).read_text(), "")
+
+
+def test_without_a_name_the_templates_are_listed(capsys) -> None:
+    assert run(["template"]) == 0
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["NAME", *TEMPLATES]
+
+
+@pytest.mark.parametrize("name", ["flyq.servic", "Dockerfile", "../pyproject.toml", ""])
+def test_an_unknown_name_is_refused_with_the_known_ones(name: str, capsys) -> None:
+    assert run(["template", name]) == USAGE
+    out, err = capsys.readouterr()
+    assert not out and all(known in err for known in TEMPLATES)
+
+
+@pytest.mark.parametrize("file", DASHBOARDS)
+def test_every_dashboard_is_a_template_that_works_with_any_data_source(file: str) -> None:
+    dashboard = json.loads(read_template(f"grafana-{file}"))
+    variable, *queries = dashboard["templating"]["list"]
+    queries += [each for panel in dashboard["panels"] for each in (panel, *panel["targets"])]
+    assert {query["datasource"]["uid"] for query in queries} == {"${datasource}"}
+    assert (variable["name"], variable["type"], variable["query"]) == ("datasource", "datasource", "prometheus")
+    assert "current" not in variable and "id" not in dashboard  # both would refer to another Grafana's objects
