@@ -27,7 +27,7 @@ async def _roles(context, tps):
 
 
 async def narrow_links(context, step):
-    """Limit what one broker or all of them send, and write as much as the links carry in `BURST_SECONDS`."""
+    """Limit what one broker or all of them send, and write as much as the links carry in 12 s."""
     rng, tps = step.random(), await create_topic(context, step, 3)
     nodes, rate = rng.choice([context.nodes, context.nodes, [rng.choice(context.nodes)]]), rng.choice(BYTES_PER_SECOND)
     values = [os.urandom(_RECORD_BYTES)] * (rate * BURST_SECONDS // 2 // _RECORD_BYTES)  # A leader sends each twice.

@@ -32,7 +32,7 @@ _ROUND_PAUSE_SECONDS = 1.0
 
 @contextlib.asynccontextmanager
 async def dead(context, node):
-    """kill -9, without a restart."""
+    """kill -9 a broker, without a restart."""
     await node.kill()
     yield
 
@@ -48,6 +48,21 @@ async def _injected(fault, context, node):
         node.inject_disk_fault()
     if not marker.exists():
         raise NoEffect(f"{node!r} did not write")
+
+
+def slow(context, node):
+    """Each fsync takes 5 s."""
+    return _injected(f"slow {SLOW_FLUSH_SECONDS}", context, node)
+
+
+def hung(context, node):
+    """Each fsync blocks until the fault ends."""
+    return _injected("hang", context, node)
+
+
+def disk_quota(context, node):
+    """Writes fail with EDQUOT."""
+    return _injected(f"write {errno.EDQUOT}", context, node)
 
 
 @contextlib.asynccontextmanager
@@ -70,7 +85,7 @@ async def _extra_topic(context, name, partitions):
 
 @contextlib.asynccontextmanager
 async def slow_reads(context, node):
-    """Consumers replay a topic of which every broker leads a part, and this broker reads slowly."""
+    """Consumers replay a topic of which every broker leads a part, and one broker reads slowly."""
     async with _extra_topic(context, "replayed", 2 * len(context.cluster.brokers)) as write:
         await write(os.urandom(20_000))
         async with disks.reading_slowly(context, node, SLOW_READ_SECONDS, "replayed"):
@@ -89,7 +104,10 @@ def _check_of_queued_flushes(context, node):
 
 @contextlib.asynccontextmanager
 async def flush_queue(context, node):
-    """Flushes are moderately slow, and many partitions need one at the same time. Yields a `check_stall`."""
+    """Flushes are moderately slow, and many partitions need one at the same time.
+
+    Yields a `check_stall`.
+    """
     async with _extra_topic(context, "wide", QUEUED_PARTITIONS) as write:
 
         async def keep_writing():
@@ -139,7 +157,7 @@ async def no_inodes(context, node):
 
 @contextlib.asynccontextmanager
 async def read_only(context, node):
-    """The broker exits at its next write, and is not restarted."""
+    """The file system becomes read-only. The broker exits at its next write, and is not restarted."""
     await disks.make_read_only(context, node)
     yield
     await disks.power_on(context, [node])
@@ -228,11 +246,26 @@ async def link_fault(impair, context, step, *, pair):
         await reports.expect_cleared(context, step, node)
 
 
+async def port_cut(context, step):
+    """Cut one broker's replication or Raft port from all other brokers, in one direction or both."""
+    await link_fault(links.cut, context, step, pair=False)
+
+
+async def link_cut(context, step):
+    """Cut the replication port, the Raft port or both between two brokers, in one direction or both."""
+    await link_fault(links.cut, context, step, pair=True)
+
+
+async def link_delay(context, step):
+    """Delay one broker's replication packets, Raft packets or both to another broker by 0.4 s."""
+    await link_fault(links.delay, context, step, pair=True)
+
+
 _UNPRIVILEGED = {
     "dead": dead,
-    "slow": partial(_injected, f"slow {SLOW_FLUSH_SECONDS}"),
-    "hung": partial(_injected, "hang"),
-    "disk-quota": partial(_injected, f"write {errno.EDQUOT}"),
+    "slow": slow,
+    "hung": hung,
+    "disk-quota": disk_quota,
     "slow-reads": slow_reads,
     "flush-queue": flush_queue,
 }
@@ -240,8 +273,6 @@ _PRIVILEGED = {"full": full, "no-inodes": no_inodes, "read-only": read_only, "fr
 
 FAULTS = {f"held-{name}": partial(outage, impair) for name, impair in _UNPRIVILEGED.items()}
 PRIVILEGED = {f"held-{name}": partial(outage, impair) for name, impair in _PRIVILEGED.items()}
-PRIVILEGED["held-port-cut"] = partial(link_fault, links.cut, pair=False)
-PRIVILEGED["held-link-cut"] = partial(link_fault, links.cut, pair=True)
-PRIVILEGED["held-link-delay"] = partial(link_fault, links.delay, pair=True)
+PRIVILEGED |= {"held-port-cut": port_cut, "held-link-cut": link_cut, "held-link-delay": link_delay}
 QUIET = {f"quiet-{name}": partial(outage, _UNPRIVILEGED[name], quiet=True) for name in ("dead", "hung")}
 QUIET_PRIVILEGED = {f"quiet-{name}": partial(outage, _PRIVILEGED[name], quiet=True) for name in ("full", "frozen")}

@@ -90,7 +90,7 @@ async def _stop_and_revert(context, nodes, rng):
 
 
 async def revert_one(context, step):
-    """The other brokers keep running, so every record must be served."""
+    """Revert one broker's disk to an earlier state. The other brokers keep running, so every record must be served."""
     rng = step.random()
     tps, acknowledged = await _prepare(context, step, rng)
     acknowledged |= await _write(context, tps, "late")
@@ -99,7 +99,10 @@ async def revert_one(context, step):
 
 
 async def revert_in_outage(context, step):
-    """All brokers are down, and start in a random order. If they start together, every record must be served."""
+    """Revert one broker's disk while all brokers are down, and start them in a random order.
+
+    If they start together, every record must be served.
+    """
     rng, brokers = step.random(), [*context.cluster.brokers.values()]
     tps, acknowledged = await _prepare(context, step, rng)
     acknowledged |= await _write(context, tps, "late")
@@ -113,7 +116,7 @@ async def revert_in_outage(context, step):
 
 
 async def revert_with_stale(context, step):
-    """The reverted broker forms a quorum with one that missed the late records. The intact brokers return later."""
+    """A broker with a reverted disk forms a quorum with one that missed the last records. The others return later."""
     rng, cluster, reverted = step.random(), context.cluster, context.corruption_target
     tps, acknowledged = await _prepare(context, step, rng)
     stale = rng.choice(cluster.others(reverted))
