@@ -72,6 +72,7 @@ EXPIRED_ON_ARRIVAL = "expired-on-arrival"  # batches were already older than `re
 MIXED_KEY_HASHES = "mixed-key-hashes"
 RISKY_CONFIG = "risky-config"
 RACK_PLACEMENT = "rack-placement"
+BROKER_LOSS = "broker-loss"  # losing one broker would stop the cluster or a partition
 DIAGNOSTICS_UNAVAILABLE = "not-told"  # a request got no response, or an older broker reported too little detail
 
 CODES = frozenset(value for name, value in list(globals().items()) if name.isupper() and isinstance(value, str))

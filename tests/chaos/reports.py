@@ -17,6 +17,7 @@ CLEAR_SECONDS = 90.0
 UNRELATED = frozenset({
     # The test's setup and load.
     reasons.PLAIN_TEXT, reasons.FILESYSTEM, reasons.RISKY_CONFIG, reasons.LOOP_LAG, reasons.CONSUMER_LAG,
+    reasons.BROKER_LOSS,
     # The queue workloads include jobs that always fail.
     reasons.DEAD_LETTERS,
     # Earlier faults can leave these behind.

@@ -1,4 +1,4 @@
-"""Doctor checks for addresses and brokers, without I/O.
+"""Doctor checks for brokers, without I/O.
 
 A finding's code names the problem that was checked for, so `OK` findings also have codes such as `BROKER_UNREACHABLE`.
 """
@@ -9,8 +9,10 @@ from collections.abc import Iterator
 
 from flyq.broker.monitoring.health import LOW_DISK_FRACTION
 from flyq.cli.common.output import short_seconds
-from flyq.cli.doctor.facts import BrokerFacts, Facts, Probe
+from flyq.cli.doctor.facts import BrokerFacts, Facts
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, unknown
+from flyq.cli.doctor.probes import Probe
+from flyq.cli.state.reachability import is_alive, unreachable_text
 from flyq.model import reasons as codes
 from flyq.model.disk_health import disk_reasons
 from flyq.model.feature_levels import KAFKA_LEVEL
@@ -38,46 +40,6 @@ _WARNING_ADVICE = {
 """The problems that a broker reports and that are only warnings."""
 
 
-def bootstrap(facts: Facts) -> Iterator[Finding]:
-    """Check that a broker responds at each bootstrap address."""
-    responded = [probe for probe in facts.bootstrap if probe.broker_id is not None]
-    for probe in facts.bootstrap:
-        subject = f"bootstrap {probe.address}"
-        if probe.broker_id is not None:
-            observation = f"broker {probe.broker_id} of cluster {probe.cluster_id} responded in {probe.took_ms:g} ms"
-            yield Finding(OK, codes.BOOTSTRAP_UNREACHABLE, subject, observation)
-        elif probe.error_name == "NotUpgraded":
-            # Something answered at this address, but did not upgrade the connection to the FlyQ protocol.
-            advice = "use the client port (listen.port, 7171 by default) and a host name that the broker allows"
-            yield Finding(ERROR, codes.NOT_FLYQ, subject, probe.error, advice)
-        elif probe.error_name == "AuthenticationFailed":
-            yield Finding(ERROR, codes.CERTIFICATE, subject, probe.error, "use a valid client certificate")
-        else:
-            advice = "start the broker, or check the address and firewall"
-            severity = WARNING if responded else ERROR
-            if probe.timed_out:
-                yield unknown(codes.BOOTSTRAP_UNREACHABLE, subject, probe.error, advice)._replace(severity=severity)
-            else:
-                yield Finding(severity, codes.BOOTSTRAP_UNREACHABLE, subject, probe.error, advice)
-
-
-def advertised(facts: Facts) -> Iterator[Finding]:
-    """Check that each broker is reachable from this machine at its advertised address."""
-    for probe in facts.advertised:
-        subject = f"broker {probe.expected} at {probe.address}"
-        if probe.broker_id == probe.expected:
-            yield Finding(OK, codes.ADVERTISED_UNREACHABLE, subject, f"reachable from here, in {probe.took_ms:g} ms")
-            continue
-        observation = probe.error or f"this address belongs to broker {probe.broker_id}"
-        advice = "start the broker; if it is running, set its listen.advertise to an address that clients can reach"
-        if probe.broker_id is not None:
-            advice = "two brokers advertise the same address: correct listen.advertise"
-        if probe.timed_out and facts.may_be_running(probe.expected):
-            yield unknown(codes.ADVERTISED_UNREACHABLE, subject, observation, advice)
-        else:
-            yield Finding(ERROR, codes.ADVERTISED_UNREACHABLE, subject, observation, advice)
-
-
 def listeners(facts: Facts) -> Iterator[Finding]:
     """Check that an additional listener exists on every broker."""
     registered = facts.cluster.brokers if facts.cluster else []
@@ -102,7 +64,7 @@ def cluster_ids(facts: Facts) -> Iterator[Finding]:
         advice = "these are different clusters: use the addresses of only one"
         yield Finding(ERROR, codes.CLUSTER_ID, "cluster id", observation, advice)
     elif found:
-        yield Finding(OK, codes.CLUSTER_ID, "cluster id", f"{next(iter(found))} on all brokers")
+        yield Finding(OK, codes.CLUSTER_ID, "cluster id", f"{next(iter(found))} on {_responders(facts)}")
 
 
 def versions(facts: Facts) -> Iterator[Finding]:
@@ -123,7 +85,7 @@ def versions(facts: Facts) -> Iterator[Finding]:
             observation = f"the brokers run {version}, this command is {facts.version}"
             yield Finding(INFO, codes.VERSIONS, "versions", observation, "use the same CLI version as the brokers")
         else:
-            yield Finding(OK, codes.VERSIONS, "versions", f"{version} on all brokers")
+            yield Finding(OK, codes.VERSIONS, "versions", f"{version} on {_responders(facts)}")
     if facts.cluster is not None and levels:
         max_level, cluster_level = max(levels.values()), facts.cluster.feature_level
         if behind := sorted(str(broker_id) for broker_id, level in levels.items() if level < max_level):
@@ -181,6 +143,15 @@ def _by_broker(facts: Facts) -> dict[int, Probe]:
     return {probe.broker_id: probe for probe in (*facts.bootstrap, *facts.advertised) if probe.broker_id is not None}
 
 
+def _responders(facts: Facts) -> str:
+    """Name the brokers that responded, because a finding says nothing about the others."""
+    responded = _by_broker(facts)
+    known = {*facts.brokers, *(info.broker_id for info in (facts.cluster.brokers if facts.cluster else ()))}
+    if known and known <= responded.keys():
+        return "all brokers"
+    return f"broker {abbreviate([str(broker_id) for broker_id in sorted(responded)])}"
+
+
 def brokers(facts: Facts) -> Iterator[Finding]:
     """Check each broker's fencing state and self-reported diagnostics."""
     fenced = {broker.broker_id for broker in facts.cluster.brokers if broker.fenced} if facts.cluster else set()
@@ -197,21 +168,29 @@ def brokers(facts: Facts) -> Iterator[Finding]:
     for broker_id, broker in sorted(facts.brokers.items()):
         subject = f"broker {broker_id}"
         if broker.about is None:
-            if broker.error_name == "UnknownApi":
-                advice = "upgrade the broker to this version"
-                yield Finding(
-                    INFO, codes.DIAGNOSTICS_UNAVAILABLE, subject, "the broker is too old to report diagnostics", advice
-                )
-            elif broker.timed_out and facts.may_be_running(broker_id):
-                yield unknown(codes.BROKER_UNREACHABLE, subject, broker.error, _CHECK_PROCESS)
-            else:
-                yield Finding(ERROR, codes.BROKER_UNREACHABLE, subject, broker.error, _CHECK_PROCESS)
+            yield from _without_diagnostics(facts, broker_id, broker)
             continue
         problems = [finding for check in _CHECKS for finding in check(subject, broker, broker.about, facts.now_ms)]
         yield from problems
         if not problems:
             about = broker.about
             yield Finding(OK, codes.BROKER_UNREACHABLE, subject, _summary(about))
+
+
+def _without_diagnostics(facts: Facts, broker_id: int, broker: BrokerFacts) -> Iterator[Finding]:
+    if broker.error in facts.denied:
+        return
+    subject, observation = f"broker {broker_id}", unreachable_text(facts.cluster, broker_id, broker.error)
+    if broker.error_name == "UnknownApi":
+        observation, advice = "the broker is too old to report diagnostics", "upgrade the broker to this version"
+        yield Finding(INFO, codes.DIAGNOSTICS_UNAVAILABLE, subject, observation, advice)
+    elif not is_alive(facts.cluster, broker_id):
+        yield Finding(ERROR, codes.BROKER_UNREACHABLE, subject, observation, _CHECK_PROCESS)
+    elif broker.timed_out:
+        yield unknown(codes.BROKER_UNREACHABLE, subject, observation, _CHECK_PROCESS)
+    else:
+        advice = "its disk, clock and certificates were not checked; see the finding for its address"
+        yield Finding(WARNING, codes.BROKER_UNREACHABLE, subject, observation, advice)
 
 
 def _summary(diagnostics: DescribeBrokerResponse) -> str:

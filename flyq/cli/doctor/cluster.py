@@ -8,6 +8,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, unknown
+from flyq.cli.doctor.survival import USUAL_REPLICATION_FACTOR
+from flyq.cli.state.hidden_topics import hidden_problem
+from flyq.cli.state.reachability import is_alive
 from flyq.cli.state.voters import current_voters, even_voters_warning
 from flyq.cli.state.waiting import waiting_text
 from flyq.model import reasons as codes
@@ -48,27 +51,10 @@ def raft(facts: Facts) -> Iterator[Finding]:
     if warning := even_voters_warning(voters):
         yield Finding(WARNING, codes.EVEN_VOTERS, "raft", warning, "name 1, 3 or 5 with flyq admin raft voters set")
     leaders = sorted(node for node, status in facts.raft.items() if status.role == "leader" and status.has_lease)
-    controller = facts.cluster.controller
-    if controller is not None and not leaders and (controller in facts.raft_timed_out or "raft" in facts.failed_checks):
-        observation = f"broker {controller} is named as the controller, but has not confirmed that"
-        yield unknown(codes.DIAGNOSTICS_UNAVAILABLE, "raft", observation, "check the broker's process and log")
-    elif controller is None or not leaders:
-        observation = "no controller is elected: metadata changes and leader elections are unavailable"
-        yield Finding(ERROR, codes.NO_CONTROLLER, "raft", observation, "start a majority of the voters")
+    if not leaders:
+        yield from _unconfirmed_controller(facts, facts.cluster.controller)
     unresponsive = [voter for voter in voters if voter not in facts.raft]
-    slow = [voter for voter in unresponsive if voter in facts.raft_timed_out and facts.may_be_running(voter)]
-    if slow:
-        yield unknown(codes.VOTER_MISSING, "raft", _did_not_respond(slow, voters), "start them")
-    if down := [voter for voter in unresponsive if voter not in slow]:
-        tolerated = len(voters) - len(down) - (len(voters) // 2 + 1)
-        who_did_not_respond = _did_not_respond(down, voters)
-        if tolerated < 0:
-            yield Finding(
-                ERROR, codes.QUORUM, "raft", f"{who_did_not_respond}: fewer than a majority are left", "start them"
-            )
-        else:
-            margin = "one more failure loses the quorum" if tolerated == 0 else f"{tolerated} more can fail"
-            yield Finding(WARNING, codes.VOTER_MISSING, "raft", f"{who_did_not_respond}: {margin}", "start them")
+    yield from _unresponsive_voters(facts, unresponsive, voters)
     newest = max((status.commit for status in facts.raft.values()), default=0)
     for node, status in sorted(facts.raft.items()):
         if newest - status.applied > MAX_RAFT_LAG:
@@ -83,9 +69,37 @@ def raft(facts: Facts) -> Iterator[Finding]:
         yield Finding(OK, codes.QUORUM, "raft", observation)
 
 
-def _did_not_respond(brokers: Sequence[int], voters: Sequence[int]) -> str:
-    names = f"broker{'s' if len(brokers) > 1 else ''} {', '.join(map(str, brokers))}"
-    return f"{names} (of {len(voters)} voters) did not respond"
+def _unconfirmed_controller(facts: Facts, controller: int | None) -> Iterator[Finding]:
+    if controller is None or controller in facts.raft:
+        observation = "no controller is elected: metadata changes and leader elections are unavailable"
+        yield Finding(ERROR, codes.NO_CONTROLLER, "raft", observation, "start a majority of the voters")
+    elif controller in facts.raft_timed_out or "raft" in facts.failed_checks:
+        observation = f"broker {controller} is named as the controller, but has not confirmed that"
+        yield unknown(codes.DIAGNOSTICS_UNAVAILABLE, "raft", observation, "check the broker's process and log")
+
+
+def _unresponsive_voters(facts: Facts, unresponsive: Sequence[int], voters: Sequence[int]) -> Iterator[Finding]:
+    """Only the voters that the cluster does not see alive count against the quorum."""
+    alive = [voter for voter in unresponsive if is_alive(facts.cluster, voter)]
+    denied = [voter for voter in alive if facts.failed_checks.get(f"raft of broker {voter}") in facts.denied]
+    advice = "see the findings for their addresses"
+    if slow := [voter for voter in alive if voter in facts.raft_timed_out]:
+        yield unknown(codes.VOTER_MISSING, "raft", f"{_name_voters(slow, voters)} did not respond", advice)
+    if unreachable := [voter for voter in alive if voter not in slow and voter not in denied]:
+        observation = f"{_name_voters(unreachable, voters)}: unreachable from here, but alive according to the cluster"
+        yield Finding(WARNING, codes.VOTER_MISSING, "raft", observation, advice)
+    if down := [voter for voter in unresponsive if voter not in alive]:
+        tolerated = len(voters) - len(down) - (len(voters) // 2 + 1)
+        observation = f"{_name_voters(down, voters)} did not respond"
+        if tolerated < 0:
+            yield Finding(ERROR, codes.QUORUM, "raft", f"{observation}: fewer than a majority are left", "start them")
+        else:
+            margin = "one more failure loses the quorum" if tolerated == 0 else f"{tolerated} more can fail"
+            yield Finding(WARNING, codes.VOTER_MISSING, "raft", f"{observation}: {margin}", "start them")
+
+
+def _name_voters(brokers: Sequence[int], voters: Sequence[int]) -> str:
+    return f"broker{'s' if len(brokers) > 1 else ''} {', '.join(map(str, brokers))} (of {len(voters)} voters)"
 
 
 def partitions(facts: Facts) -> Iterator[Finding]:
@@ -101,9 +115,12 @@ def partitions(facts: Facts) -> Iterator[Finding]:
         subject = f"{len(names)} partition{'' if len(names) == 1 else 's'}"
         yield Finding(_SEVERITY.get(kind, ERROR), code, subject, observation, _ADVICE.get(kind, "see the runbook"))
     cluster = facts.cluster
-    if found or cluster is None or "partitions" in facts.failed_checks:
+    if cluster is None or "partitions" in facts.failed_checks:
         return
-    if cluster.controller is not None:  # without a controller, partition state may be stale
+    if facts.hidden_topics and (hidden := hidden_problem(cluster, facts.partitions)):
+        code, observation = hidden
+        yield Finding(_SEVERITY.get(code, ERROR), code, "partitions", observation, _ADVICE[code])
+    elif not found and cluster.controller is not None:  # without a controller, partition state may be stale
         observation = f"{cluster.partitions} have a leader and all replicas in sync"
         yield Finding(OK, codes.UNDER_REPLICATED, "partitions", observation)
 
@@ -263,10 +280,11 @@ def configurations(facts: Facts) -> Iterator[Finding]:
     min_isr_one = [t.name for t in topics if _replicas(t) >= 3 and _value(t, "min.insync.replicas") == "1"]
     unflushed = [t.name for t in topics if _replicas(t) <= 2 and _value(t, "flush.policy") == "os"]
     unflushed_replicated = [t.name for t in topics if _replicas(t) >= 3 and _value(t, "flush.policy") == "os"]
-    factor = min(3, len(facts.cluster.brokers)) if facts.cluster is not None else 1
-    advice = f"run flyq admin topics alter TOPIC --replication-factor {factor}"
+    advice = f"run flyq admin topics alter TOPIC --replication-factor {USUAL_REPLICATION_FACTOR}"
+    if facts.cluster is not None and len(facts.cluster.brokers) < USUAL_REPLICATION_FACTOR:
+        advice = f"add a third broker, then {advice}"  # with two replicas, acks=all would need both brokers
     yield from _risk(WARNING, unreplicated, "replication factor 1: a disk failure loses all records", advice)
-    advice = "set min.insync.replicas=2"
+    advice = "run flyq admin configs alter TOPIC -c min.insync.replicas=2"
     yield from _risk(
         WARNING, min_isr_one, "min.insync.replicas=1: acks=all may be satisfied by a single replica", advice
     )
@@ -290,10 +308,10 @@ def _value(topic: TopicDescription, key: str) -> str:
 
 
 def failed_checks(facts: Facts) -> Iterator[Finding]:
-    """Report the checks whose requests failed. Skip brokers that already have a finding for not responding."""
+    """Report the checks whose requests failed. Skip denials and unresponsive brokers, which have findings."""
     advice = "resolve the other findings and run flyq doctor again"
     # `broker.about` holds the broker's diagnostics. It is None if the broker did not return them.
     unresponsive = tuple(f" of broker {number}" for number, broker in facts.brokers.items() if broker.about is None)
     for subject, reason in sorted(facts.failed_checks.items()):
-        if not subject.endswith(unresponsive):
+        if not subject.endswith(unresponsive) and reason not in facts.denied:
             yield Finding(WARNING, codes.DIAGNOSTICS_UNAVAILABLE, subject, f"could not be checked: {reason}", advice)

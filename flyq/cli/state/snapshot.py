@@ -13,7 +13,7 @@ from flyq.cli.common.group_names import id_text
 from flyq.cli.state.groups import split_lag_requests
 from flyq.cli.state.sample import MAX_GROUPS, Sample, SampleRequest, take_sample
 from flyq.host.children.name_pattern import NamePattern
-from flyq.model.errors import FlyqError, UsageError
+from flyq.model.errors import FlyqError, RequestTimedOut, UsageError
 from flyq.model.group_lag import backlog, lag_seconds, offsets_behind, queue_state
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.history import JobCounts
@@ -100,7 +100,7 @@ class ClusterPoller:
         """Record timestamps by topic ID, partition and offset."""
         self._skipped: dict[tuple[int, int, int], int] = {}
         """By topic ID, partition and offset: the end of the range from that offset that holds no committed records."""
-        self.unread: dict[TopicPartition, str] = {}
+        self.unread: dict[TopicPartition, FlyqError] = {}
         """Why the latest poll could not read a partition's timestamps."""
         self.unmeasured: set[bytes] = set()
         """The groups for which the latest poll lacks an offset or a timestamp because of the `MAX_` limits."""
@@ -188,11 +188,11 @@ class ClusterPoller:
         for request in split_lag_requests(_offsets(lagging, missing)):
             seconds_left = deadline - loop.time()
             if seconds_left <= 0:
-                self.unread = dict.fromkeys(request, f"not read within {seconds:g} s") | self.unread
+                self.unread = dict.fromkeys(request, RequestTimedOut(f"not read within {seconds:g} s")) | self.unread
                 continue
             for tp, found in (await group_admin.measure_lag(request, timeout=seconds_left)).items():
                 if isinstance(found, FlyqError):
-                    self.unread[tp] = found.message
+                    self.unread[tp] = found
                     continue
                 if found.next_timestamp_ms is not None:
                     self._timestamps[*ids[tp], request[tp]] = found.next_timestamp_ms

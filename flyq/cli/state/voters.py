@@ -10,6 +10,8 @@ from flyq.cli.common.output import number_list
 if TYPE_CHECKING:
     from flyq.model.messages.cluster import DescribeRaftResponse
 
+RAISE_REPLICATION = "flyq admin cluster rebalance --min-replication-factor 3 --wait"
+
 
 def current_voters(responses: Iterable[DescribeRaftResponse]) -> list[int]:
     """Return the voters according to the most up-to-date node. Others may not have seen a change yet."""

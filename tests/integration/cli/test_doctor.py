@@ -15,12 +15,14 @@ from typing import Any
 
 import pytest
 
-from flyq.cli.doctor.facts import probe
+from flyq.cli.doctor.probes import probe
+from flyq.client.admin.admin import Admin
 from flyq.host import accelerator
 from flyq.model.reasons import CODES
 from tests.support.admin_brokers import AdminBrokers
 from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.commands import Flyq
+from tests.support.timeouts import HANG_SECONDS
 
 
 def found_by(flyq: Flyq, *arguments: object, codes: tuple[int, ...] = (0, 10)) -> list[dict[str, str]]:
@@ -155,7 +157,27 @@ def look(flyq: Flyq, brokers: AdminBrokers, **options: Any) -> dict[str, str]:
     return {row["code"]: row["seen"] for row in rows if row["severity"] in ("error", "warning")}
 
 
-def test_a_broker_is_down(flyq: Flyq, brokers: AdminBrokers) -> None:
+@pytest.mark.slow
+def test_a_broker_that_has_just_stopped_is_not_called_alive(
+    flyq: Flyq, brokers: AdminBrokers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    describe_cluster = Admin.describe_cluster
+
+    async def fence_afterwards(admin: Admin) -> Any:
+        described = await describe_cluster(admin)
+        if not brokers.metadata.image.brokers[3].fenced:
+            brokers.metadata.fence(3)
+        return described
+
+    monkeypatch.setattr(Admin, "describe_cluster", fence_afterwards)
+    monkeypatch.setattr("flyq.cli.doctor.facts._QUICK_FAILURE_SECONDS", HANG_SECONDS)
+    monkeypatch.setattr("flyq.cli.doctor.facts._FENCING_SECONDS", HANG_SECONDS)
+    brokers.down(3)
+    assert look(flyq, brokers, codes=(10,))["advertised-unreachable"].startswith("down, according to the cluster")
+
+
+def test_a_broker_is_down(flyq: Flyq, brokers: AdminBrokers, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flyq.cli.doctor.facts._FENCING_SECONDS", 0)
     brokers.down(3)
     wrong = look(flyq, brokers, codes=(10,))
     assert {"advertised-unreachable", "broker-unreachable", "voter-missing"} <= set(wrong)

@@ -10,12 +10,13 @@ from typing import Any
 
 import pytest
 
+from flyq.cli.doctor import addresses, bundle
 from flyq.cli.doctor import brokers as doctor_brokers
-from flyq.cli.doctor import bundle
 from flyq.cli.doctor import cluster as doctor_cluster
 from flyq.cli.doctor.command import findings
-from flyq.cli.doctor.facts import BrokerFacts, Facts, Probe
+from flyq.cli.doctor.facts import BrokerFacts, Facts
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, by_severity
+from flyq.cli.doctor.probes import Probe
 from flyq.cli.state.snapshot import Position
 from flyq.model import reasons as codes
 from flyq.model.messages import broker as b
@@ -84,7 +85,7 @@ def test_advertised_addresses() -> None:
         Probe("h:9", expected=2, error="h:9: connection refused"),
         successful_probe(1, "h:8", expected=3),
     ]
-    first, second, third = doctor_brokers.advertised(Facts(advertised=found))
+    first, second, third = addresses.advertised(Facts(advertised=found))
     assert first.severity == OK
     assert (second.severity, second.code) == (third.severity, third.code) == (ERROR, codes.ADVERTISED_UNREACHABLE)
     assert "listen.advertise" in second.advice
