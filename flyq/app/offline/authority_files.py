@@ -10,7 +10,7 @@ import datetime
 import os
 from collections.abc import Mapping, Sequence
 
-from flyq.app.offline.new_broker import write_files
+from flyq.app.offline.new_cluster import write_files
 from flyq.app.peers import describe_certificate, read_tls_files
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import replace_as_owner

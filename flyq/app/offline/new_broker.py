@@ -8,29 +8,31 @@ from __future__ import annotations
 import datetime
 import itertools
 import os
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from flyq.app.config import BrokerConfig, is_path, load_config, read_toml
+from flyq.app.config import is_path
 from flyq.app.config_cluster import Member
-from flyq.app.config_values import host_names, is_loopback
-from flyq.app.offline.new_cluster import NewBroker, encode_toml
+from flyq.app.config_values import is_loopback
+from flyq.app.offline.config_file import ConfigFile, find_configs, find_renamed_configs, read_configs
+from flyq.app.offline.member_settings import NewBroker, member_settings, tls_files
+from flyq.app.offline.new_cluster import write_files
 from flyq.app.peers import read_tls_files
-from flyq.host.filesystem import FileSystem, write_durably
-from flyq.host.os_filesystem import write_private
+from flyq.host.filesystem import FileSystem
 from flyq.model.errors import ConfigError, UnknownBroker, UsageError
 from flyq.model.feature_levels import VOTERS_LEVEL
-from flyq.security.tls.certificates import KeyPair, is_trusted, issue_node
-from flyq.security.tls.identity import Identity
+from flyq.model.listeners import KAFKA
+from flyq.security.tls.certificates import KeyPair, is_trusted
 from flyq.storage.datadir.directory import translate_os_errors
 from flyq.storage.datadir.voters import VoterSet, write_voters
 
 if TYPE_CHECKING:
-    from flyq.model.messages.cluster import DescribeClusterResponse
+    from flyq.model.messages.cluster import BrokerDescription, DescribeClusterResponse
 
 _NOT_INHERITED = (
     "broker.rack",
     "broker.first_user",
+    "listen.host",
     "listen.advertise",
     "listen.names",
     "kafka.advertise",
@@ -39,37 +41,7 @@ _NOT_INHERITED = (
     "cluster.seeds",
     "client.",
 )
-
-
-class ConfigFile(NamedTuple):
-    """The settings of a `flyq.toml` by `section.key`, as written."""
-
-    path: str
-    values: dict[str, object]
-
-    @classmethod
-    def read(cls, path: str) -> ConfigFile:
-        """Read a configuration file. Raises `ConfigError`."""
-        return cls(os.path.abspath(path), dict(read_toml(path)))
-
-    def config(self) -> BrokerConfig:
-        """Validate the settings. Paths stay relative; see `resolve`."""
-        try:
-            return load_config(None, {}, self.values)[0]
-        except ConfigError as error:
-            reason = error.message.partition(": ")[2] if error.message.startswith("flag ") else error.message
-            raise ConfigError(f"{self.path}: {reason}") from None
-
-    def resolve(self, path: str) -> str:
-        """Return the absolute form of `path`, which is relative to the directory of this configuration file."""
-        return os.path.abspath(os.path.join(os.path.dirname(self.path), path))
-
-    def encode(self) -> bytes:
-        sections: dict[str, dict[str, object]] = {}
-        for name, value in self.values.items():
-            section, _, key = name.rpartition(".")
-            sections.setdefault(section, {})[key] = value
-        return encode_toml(sections)
+CLIENT_AUTHORITY_FILE = "client-authority.pem"
 
 
 class BrokerFiles(NamedTuple):
@@ -77,13 +49,6 @@ class BrokerFiles(NamedTuple):
 
     file: ConfigFile
     extra_files: dict[str, bytes]
-
-
-def find_configs(fs: FileSystem, directory: str) -> list[str]:
-    """Return the paths of all DIR/ID/flyq.toml files, sorted by broker id."""
-    with translate_os_errors(f"reading {directory}", directory):
-        names = sorted(filter(str.isdecimal, fs.list_dir(directory)), key=int) if fs.is_dir(directory) else []
-    return [path for name in names if fs.exists(path := f"{directory}/{name}/flyq.toml")]
 
 
 def read_authority(fs: FileSystem, directory: str) -> KeyPair:
@@ -111,10 +76,11 @@ def plan_join(
     `like` is the path of an existing broker's configuration, to use as a template. Nothing is written.
     """
     broker_id, directory = broker.member.broker_id, os.path.abspath(directory)
-    like = like or next(iter(find_configs(fs, directory)), "")
-    if not like:
+    renamed = find_renamed_configs(fs, directory, cluster.cluster_id)
+    paths = [like] if like else find_configs(fs, directory) or [file.path for file in renamed]
+    if not paths:
         raise UsageError(f"{directory} contains no ID/flyq.toml; pass an existing broker's configuration with --like")
-    template = ConfigFile.read(like)
+    template = ConfigFile.read(paths[0])
     founders, seeds = _founders_and_seeds(template, cluster)
     old = next((info for info in cluster.brokers if info.broker_id == broker_id), None)
     if replace and old is None and broker_id not in founders:
@@ -131,11 +97,27 @@ def plan_join(
         if info is not old
         for endpoint in info.endpoints.values()
     }
+    own_files = [file for file in renamed if replace and file.config().broker.id == broker_id]
+    names = [*names, *shared_names(fs, read_configs(paths, cluster.cluster_id)), *shared_names(fs, own_files)]
+    template = _with_kafka_listener(template, cluster.brokers)
     file = derive_config(
         template, directory, broker, founders.values(), used_ports, seeds=seeds, rack=rack, names=names
     )
     claim_ports(used_ports, file)
-    return with_certificates(fs, file, template, lambda: read_authority(fs, directory), now)
+    return with_certificates(fs, file, template, lambda: read_authority(fs, directory), now, names)
+
+
+def shared_names(fs: FileSystem, files: Sequence[ConfigFile]) -> list[str]:
+    """Return the additional host names that all of these brokers have, as after `cluster init --name`."""
+    return sorted(set.intersection(*(file.additional_names(fs) for file in files))) if files else []
+
+
+def _with_kafka_listener(template: ConfigFile, brokers: Sequence[BrokerDescription]) -> ConfigFile:
+    """Enable the listener if every broker has it. The template may be older than the brokers' own files."""
+    ports = [info.endpoints[KAFKA].port for info in brokers if KAFKA in info.endpoints]
+    if template.config().kafka.enabled or not ports or len(ports) < len(brokers):
+        return template
+    return ConfigFile(template.path, template.values | {"kafka.enabled": True, "kafka.port": min(ports)})
 
 
 def _founders_and_seeds(
@@ -199,48 +181,38 @@ def derive_config(
         raise UsageError(f"a broker at {member.host} could not reach the voters, which have loopback addresses")
     if not (rack.isascii() and rack.isprintable()):
         raise UsageError("a rack name must contain only printable ASCII characters")
-    values = {key: value for key, value in template.values.items() if not key.startswith(_NOT_INHERITED)}
-    values |= {
-        "broker.id": member.broker_id,
-        "broker.data_dir": "data",
-        "listen.host": member.host,
-        "listen.port": broker.client_port,
-        "cluster.brokers": list(map(str, founders)),
-        "peer.host": member.host,
-        "peer.port": member.port,
-        "peer.raft_port": member.raft_port,
-    }
+    base = {key: value for key, value in template.values.items() if not key.startswith(_NOT_INHERITED)}
     optional = {
         "broker.rack": rack,
-        "cluster.observer": member not in founders and str(member),
-        "cluster.seeds": [str(seed) for seed in seeds if seed.broker_id != member.broker_id],
-        "listen.names": list(host_names(list(names))),
-        "listen.client_authority": config.listen.client_authority and "client-authority.pem",
+        "listen.client_authority": config.listen.client_authority and CLIENT_AUTHORITY_FILE,
         "validation.folder": config.validation.folder and template.resolve(config.validation.folder),
     }
     optional |= {
         key: template.resolve(str(path))
-        for key, path in values.items()
+        for key, path in base.items()
         if path and key.startswith("oauth.") and is_path(key)
     }
-    values |= {key: value for key, value in optional.items() if value}
-    if broker.kafka_port or config.kafka.enabled:
+    base |= {"broker.data_dir": "data"} | {key: value for key, value in optional.items() if value}
+    if config.kafka.enabled and not broker.kafka_port:
         own_ports = (broker.client_port, member.port, member.raft_port)
         free = (
             port
             for port in itertools.count(config.kafka.port)
             if (member.host, port) not in used_ports and port not in own_ports
         )
-        values |= {"kafka.enabled": True, "kafka.port": broker.kafka_port or next(free)}
-    if config.listen.certificate:
-        values |= {"listen.certificate": "node.pem", "listen.key": "node.key"}
-    if config.peer.tls:
-        values |= {"peer.authority": "authority.pem", "peer.certificate": "node.pem", "peer.key": "node.key"}
+        broker = broker._replace(kafka_port=next(free))
+    client_tls = bool(config.listen.certificate)
+    values = member_settings(base, broker, founders, client_tls=client_tls, seeds=seeds, names=names)
     return ConfigFile(f"{directory}/{member.broker_id}/flyq.toml", values)
 
 
 def with_certificates(
-    fs: FileSystem, file: ConfigFile, template: ConfigFile, authority: Callable[[], KeyPair], now: datetime.datetime
+    fs: FileSystem,
+    file: ConfigFile,
+    template: ConfigFile,
+    authority: Callable[[], KeyPair],
+    now: datetime.datetime,
+    names: Sequence[str],
 ) -> BrokerFiles:
     """Return `file` with the TLS files that it needs, if any: CA certificates and a newly issued key pair."""
     config, original, extra_files = file.config(), template.config(), {}
@@ -249,27 +221,14 @@ def with_certificates(
         trusted = template.resolve(original.peer.authority)
         if config.peer.tls and fs.exists(trusted) and not is_trusted(issuer, *read_tls_files(fs, [trusted])):
             raise UsageError(f"the CA in --dir is not the cluster's CA, {trusted}")
-        hosts = dict.fromkeys((config.listen.host, "localhost", "127.0.0.1", "::1", *config.listen.names))
-        pair = issue_node(issuer, Identity(config.broker.cluster_id, config.broker.id), now, hosts)
-        extra_files = {"authority.pem": issuer.certificate, "node.pem": pair.certificate, "node.key": pair.key}
-    if original.listen.client_authority:
-        (extra_files["client-authority.pem"],) = read_tls_files(
-            fs, [template.resolve(original.listen.client_authority)]
-        )
-    return BrokerFiles(file, extra_files)
+        extra_files = tls_files(config, issuer, now, names)
+    return BrokerFiles(file, extra_files | client_authority_file(fs, template))
 
 
-def write_files(fs: FileSystem, directory: str, files: Mapping[str, bytes]) -> None:
-    """Replace each file atomically. Keys and client settings are readable by the owner only. Raises `OSError`."""
-    for name, content in files.items():
-        path = f"{directory}/{name}"
-        if name.endswith((".key", "client.toml")):
-            fs.unlink(f"{path}.tmp")
-            write_private(f"{path}.tmp", content)
-            fs.rename(f"{path}.tmp", path)
-            fs.sync_dir(directory)
-        else:
-            write_durably(fs, path, content)
+def client_authority_file(fs: FileSystem, file: ConfigFile) -> dict[str, bytes]:
+    """Return a copy of the configuration's `listen.client_authority`, if it has one, for a broker's directory."""
+    path = file.config().listen.client_authority
+    return {CLIENT_AUTHORITY_FILE: read_tls_files(fs, [file.resolve(path)])[0]} if path else {}
 
 
 def write_broker(fs: FileSystem, broker: BrokerFiles, wanted: tuple[int, ...] = ()) -> None:

@@ -18,40 +18,22 @@ from typing import NamedTuple
 
 import msgspec
 
-from flyq.app.config import DEFAULT_PORT
-from flyq.app.config_cluster import PEER_PORT, RAFT_PORT, Member, check_membership, parse_member
+from flyq.app.config import DEFAULT_PORT, load_config
+from flyq.app.config_cluster import PEER_PORT, RAFT_PORT, check_membership, parse_member
 from flyq.app.config_values import host_names, is_loopback
+from flyq.app.offline.member_settings import NewBroker, member_settings, tls_files
 from flyq.host.filesystem import FileSystem, write_durably
 from flyq.host.os_filesystem import write_private
 from flyq.model.errors import FlyqError, StorageFailed, UsageError
 from flyq.raft.store.member_store import MemberStore
 from flyq.security.authn.verifier import new_credentials, write_verifier
-from flyq.security.tls.certificates import KeyPair, create_authority, issue_node
-from flyq.security.tls.identity import Identity
+from flyq.security.tls.certificates import KeyPair, create_authority
 from flyq.storage.datadir.voters import VoterSet, write_voters
 
 FIRST_USER = "admin"
 _STAGING_DIR = ".new-cluster"
 """Files are first written to this directory, so that those left by a crash cannot be mistaken for a cluster."""
 _BROKER = re.compile(r"([0-9]{1,10})@((?:\w+://)?(?:\[[^\]]*\]|[^:]*))(?::([0-9]+))?(?::([0-9]+))?(?::([0-9]+))?")
-
-
-class NewBroker(NamedTuple):
-    member: Member
-    client_port: int
-    kafka_port: int = 0
-    """0 = no Kafka listener."""
-
-    @property
-    def client(self) -> str:
-        """The `host:port` for native clients."""
-        host = self.member.host
-        return f"[{host}]:{self.client_port}" if ":" in host else f"{host}:{self.client_port}"
-
-    @property
-    def kafka(self) -> str:
-        """The `host:port` for Kafka clients."""
-        return f"{self.client.rpartition(':')[0]}:{self.kafka_port}"
 
 
 class Plan(NamedTuple):
@@ -77,14 +59,17 @@ class Plan(NamedTuple):
         return not all(is_loopback(broker.member.host) for broker in self.brokers)
 
 
-def parse_broker(text: str) -> NewBroker:
-    """Parse `id@host[:client_port[:peer_port[:raft_port]]]`. Raises `UsageError`."""
+def parse_broker(text: str, ports: tuple[int, int, int] = (0, 0, 0)) -> NewBroker:
+    """Parse `id@host[:client_port[:peer_port[:raft_port]]]`. Raises `UsageError`.
+
+    `ports` that are not 0 take the place of the defaults.
+    """
     match = _BROKER.fullmatch(text)
     if match is None or not match[2]:
         raise UsageError(f"a broker must be id@host or id@host:client_port:peer_port:raft_port, not {text[:100]!r}")
     client, peer, raft = (
-        int(given.lstrip("0")[:6] or "0") if given else default
-        for given, default in zip(match.groups()[2:], (DEFAULT_PORT, PEER_PORT, RAFT_PORT), strict=True)
+        int(given.lstrip("0")[:6] or "0") if given else port or default
+        for given, port, default in zip(match.groups()[2:], ports, (DEFAULT_PORT, PEER_PORT, RAFT_PORT), strict=True)
     )
     if not 0 < client <= 65_535:
         raise UsageError(f"{text!r}: the port must be from 1 to 65535, not {client}")
@@ -167,7 +152,7 @@ def write_cluster(fs: FileSystem, directory: str, plan: Plan, now: datetime.date
         fs.remove_tree(staging_dir)
         fs.make_dirs(staging_dir)
         authority = create_authority(plan.cluster_id, now)
-        _write_pair(fs, f"{staging_dir}/authority.pem", f"{staging_dir}/authority.key", authority)
+        write_files(fs, staging_dir, {"authority.pem": authority.certificate, "authority.key": authority.key})
         password = secrets.token_urlsafe(24)
         first_user = write_verifier(FIRST_USER, *new_credentials(password))
         for broker in plan.brokers:
@@ -194,48 +179,46 @@ def _write_broker(
 ) -> None:
     broker_id = broker.member.broker_id
     fs.make_dirs(f"{directory}/data")
+    values = _settings(plan, broker)
     if plan.peer_tls or plan.security:
-        hosts = dict.fromkeys((broker.member.host, "localhost", "127.0.0.1", "::1", *plan.names))
-        pair = issue_node(authority, Identity(plan.cluster_id, broker_id), now, hosts)
-        write_durably(fs, f"{directory}/authority.pem", authority.certificate)
-        _write_pair(fs, f"{directory}/node.pem", f"{directory}/node.key", pair)
+        write_files(fs, directory, tls_files(load_config(None, {}, values)[0], authority, now, plan.names))
     MemberStore(fs, f"{directory}/data/raft", plan.cluster_id, broker_id).initialise()
     write_voters(fs, f"{directory}/data", VoterSet(tuple(sorted(other.member.broker_id for other in plan.brokers))))
-    write_durably(fs, f"{directory}/flyq.toml", configuration(plan, broker))
+    write_durably(fs, f"{directory}/flyq.toml", encode_settings(values))
 
 
-def configuration(plan: Plan, broker: NewBroker) -> bytes:
-    """Return the content of one broker's `flyq.toml`."""
-    member, is_network_exposed = broker.member, plan.is_network_exposed
-    peer: dict[str, object] = {"host": member.host, "port": member.port, "raft_port": member.raft_port}
-    if plan.peer_tls:
-        peer |= {"authority": "authority.pem", "certificate": "node.pem", "key": "node.key"}
-    else:
-        peer |= {"tls": False} | ({"insecure": True} if is_network_exposed else {})
-    broker_section: dict[str, object] = {"id": member.broker_id, "cluster_id": plan.cluster_id, "data_dir": "data"}
-    listen: dict[str, object] = {"host": member.host, "port": broker.client_port}
+def _settings(plan: Plan, broker: NewBroker) -> dict[str, object]:
+    base: dict[str, object] = {"broker.cluster_id": plan.cluster_id, "broker.data_dir": "data"}
     if plan.security:
-        broker_section["first_user"] = "first-user"
-        listen |= {"certificate": "node.pem", "key": "node.key"}
-    elif is_network_exposed:
-        listen["insecure"] = True
-    # With TLS, the certificate lists these host names, so `listen.names` is not needed.
-    if plan.names and not plan.security:
-        listen["names"] = plan.names
-    return encode_toml(
-        {
-            "broker": broker_section,
-            "listen": listen,
-            **({"kafka": {"enabled": True, "port": broker.kafka_port}} if broker.kafka_port else {}),
-            "cluster": {"brokers": [str(other.member) for other in plan.brokers]},
-            "peer": peer,
-        }
-    )
+        base["broker.first_user"] = "first-user"
+    elif plan.is_network_exposed:
+        base["listen.insecure"] = True
+    if not plan.peer_tls:
+        base |= {"peer.tls": False} | ({"peer.insecure": True} if plan.is_network_exposed else {})
+    founders = [other.member for other in plan.brokers]
+    return member_settings(base, broker, founders, client_tls=plan.security, names=plan.names)
 
 
-def _write_pair(fs: FileSystem, certificate: str, key: str, pair: KeyPair) -> None:
-    write_durably(fs, certificate, pair.certificate)
-    write_private(key, pair.key)
+def write_files(fs: FileSystem, directory: str, files: Mapping[str, bytes]) -> None:
+    """Replace each file atomically. Keys and credentials are readable by the owner only. Raises `OSError`."""
+    for name, content in files.items():
+        path = f"{directory}/{name}"
+        if name.endswith((".key", "client.toml", "first-user")):
+            fs.unlink(f"{path}.tmp")
+            write_private(f"{path}.tmp", content)
+            fs.rename(f"{path}.tmp", path)
+            fs.sync_dir(directory)
+        else:
+            write_durably(fs, path, content)
+
+
+def encode_settings(values: Mapping[str, object]) -> bytes:
+    """Encode settings, given by `section.key`, as TOML."""
+    sections: dict[str, dict[str, object]] = {}
+    for name, value in values.items():
+        section, _, key = name.rpartition(".")
+        sections.setdefault(section, {})[key] = value
+    return encode_toml(sections)
 
 
 def encode_toml(document: Mapping[str, Mapping[str, object]]) -> bytes:

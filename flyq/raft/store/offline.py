@@ -140,6 +140,28 @@ def recover(fs: FileSystem, directory: str, cluster_id: str, node_id: int) -> No
         standalone.close()
 
 
+def append_as_sole_voter(
+    fs: FileSystem, directory: str, cluster_id: str, node_id: int, commands: Sequence[bytes]
+) -> None:
+    """Append commands, which the node commits when it starts. Raises the errors of `MemberStore.load_member`.
+
+    The node must be alone in its cluster: no other log can then have different entries with the same index and term.
+    """
+    store: MemberStore | StandaloneStore
+    if fs.exists(f"{directory}/term"):
+        store = MemberStore(fs, directory, cluster_id, node_id, has_peers=False)
+        term = store.load_member().term
+    else:
+        store = StandaloneStore(fs, directory, cluster_id, node_id)
+        store.load(create=False)
+        term = STANDALONE_TERM
+    numbered = enumerate(commands, store.journal.end_index + 1)
+    try:
+        store.execute(AppendGroup(0, 0, tuple(Entry(at, term, KIND_COMMAND, command) for at, command in numbered)))
+    finally:
+        store.close()
+
+
 def make_member(fs: FileSystem, data_dir: str, cluster_id: str, node_id: int) -> None:
     """Turn a standalone broker's directory into a cluster member's."""
     if not fs.exists(path := f"{data_dir}/raft/term"):

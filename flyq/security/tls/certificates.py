@@ -53,12 +53,24 @@ def create_authority(cluster_id: str, now: datetime.datetime, unit: str = "") ->
     _check_cluster_id(cluster_id)
     key = ec.generate_private_key(ec.SECP256R1())
     units = [x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, unit)] if unit else []
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"FlyQ {cluster_id}"[:_MAX_COMMON_NAME]), *units])
+    name = x509.Name([_authority_name(cluster_id), *units])
     builder = _builder(name, name, key.public_key(), now, AUTHORITY_DAYS)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     builder = builder.add_extension(_usage(signs_certificates=True), critical=True)
     builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     return _pair(builder.sign(key, hashes.SHA256()), key)
+
+
+def _authority_name(cluster_id: str) -> x509.NameAttribute[str]:
+    return x509.NameAttribute(NameOID.COMMON_NAME, f"FlyQ {cluster_id}"[:_MAX_COMMON_NAME])
+
+
+def is_of_cluster(certificate: bytes, cluster_id: str) -> bool:
+    """Return whether a PEM certificate's issuer has the name that `create_authority` gives this cluster's CA."""
+    try:
+        return _authority_name(cluster_id) in list(x509.load_pem_x509_certificate(certificate).issuer)
+    except ValueError:
+        return False
 
 
 def issue_node(

@@ -105,8 +105,7 @@ async def test_a_cluster_outlives_its_founder(tmp_path: Path) -> None:
             assert await one.wait_for_exit() == 1
         finally:
             await one.kill()
-        config = cluster.directory / "client.toml"
-        config.write_text(config.read_text().replace(one.address, two.address))
+        assert f'bootstrap_servers = "{two.address},{three.address}"' in (cluster.directory / "client.toml").read_text()
         await shell(cluster, "flyq admin brokers add 4@127.0.0.1:{}:{}:{} --dir new".format(*cluster.ports))
         await cluster.start([adopt(cluster, 4)])  # at the founder's address
         await client.admin.set_voters([2, 3, 4])

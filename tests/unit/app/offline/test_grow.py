@@ -2,85 +2,30 @@
 
 from __future__ import annotations
 
-import datetime
 import itertools
-import os
 import shutil
 from pathlib import Path
 
 import pytest
 
 from flyq.app.config import load_config
+from flyq.app.offline.config_file import ConfigFile
 from flyq.app.offline.grow import Growth
-from flyq.app.offline.new_broker import ConfigFile
-from flyq.app.offline.new_cluster import make_plan, parse_broker, write_cluster
+from flyq.app.offline.new_cluster import parse_broker
 from flyq.app.peers import PeerCertificateCheck
 from flyq.broker.cluster.voter_check import VoterCheck, stored_image
 from flyq.broker.directory_lock import record_first_start
-from flyq.host import os_filesystem
 from flyq.host.clock import SystemClock
-from flyq.metadata.commands.commands import AddBroker, SetFeatureLevel, encode_command
+from flyq.metadata.commands.commands import BrokerEndpoint, RegisterBroker
 from flyq.model.errors import ConfigError, CorruptState, DataFolderLocked, UsageError
-from flyq.raft.journal_format import KIND_COMMAND, Entry
-from flyq.raft.machine_types import AppendGroup, StoreTerm
+from flyq.raft.machine_types import StoreTerm
 from flyq.raft.store.marker import Marker, encode_marker
 from flyq.raft.store.member_store import MemberStore
-from flyq.raft.store.store import StandaloneStore, check_mode, mark_standalone
+from flyq.raft.store.store import check_mode
 from flyq.raft.store.term_file import TermVote, encode_term
 from flyq.storage.datadir.directory import write_directory_meta
 from flyq.storage.datadir.voters import VoterSet, check_not_growing, read_voters, write_voters
-from tests.support.metadata_cluster import MetadataCluster
-
-FS = os_filesystem.OsFileSystem()
-NOW = datetime.datetime.now(datetime.UTC)
-
-
-class Interrupted(BaseException):
-    pass
-
-
-@pytest.fixture(autouse=True)
-def no_fsync(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(os_filesystem, "_flush", lambda *_: None)
-
-
-def address(broker: int) -> str:
-    return f"{broker}@127.0.0.1:{broker}001:{broker}002:{broker}003"
-
-
-def stopped_cluster(root: Path, voters: int, *, standalone: bool = False, observer: bool = False) -> None:
-    """Write the directories of brokers that have run: a snapshot, and one more topic in the journal."""
-    ids, metadata = list(range(1, voters + 1)), MetadataCluster(0)
-    for broker in ids:
-        metadata.register(broker, level=5)
-    if standalone:
-        (root / "1/data").mkdir(parents=True)
-        (root / "1/flyq.toml").write_text('[broker]\ndata_dir = "data"\n[log]\nretention_ms = "30d"\n')
-        mark_standalone(FS, f"{root}/1/data")
-    else:
-        write_cluster(FS, str(root), make_plan([*map(address, ids)], "c", security=False, peer_tls=not observer), NOW)
-    if observer:
-        metadata.do(SetFeatureLevel(5))
-        metadata.do(AddBroker(4))
-        metadata.register(4, level=5)
-        MemberStore(FS, f"{root}/4/data/raft", "c", 4).initialise()
-        text = (root / "1/flyq.toml").read_text().replace("= 1", "= 4")
-        (root / "4/flyq.toml").write_text(text.replace("[cluster]", '[cluster]\nobserver = "4@127.0.0.1:4002:4003"'))
-        ids.append(4)
-    snapshot = metadata.index, 1, metadata.machine.snapshot()
-    metadata.create()
-    entries = tuple(Entry(at, 1, KIND_COMMAND, encode_command(each)) for at, each in enumerate(metadata.proposed, 1))
-    for broker in ids:
-        write_directory_meta(FS, f"{root}/{broker}/data", "c", broker)
-        store = (StandaloneStore if standalone else MemberStore)(FS, f"{root}/{broker}/data/raft", "c", broker)
-        if standalone:
-            store.load(create=True)
-        else:
-            store.load_member()
-            store.execute(StoreTerm(1, 0, 1, 1))
-        store.execute(AppendGroup(2, 0, entries))
-        store.save_snapshot(*snapshot)
-        store.close()
+from tests.support.stopped_brokers import FS, NOW, address, contents, pretend_root, run_until, stopped_cluster
 
 
 def grow(root: Path, ids: list[int], *paths: Path, dry_run: bool = False) -> list[str]:
@@ -107,32 +52,6 @@ def voting(root: Path) -> dict[int, int]:
     return found
 
 
-def contents(root: Path) -> dict[Path, bytes]:
-    return {path: path.read_bytes() for path in root.rglob("*") if path.is_file() and "lock" not in path.name}
-
-
-def grow_until(step: int, root: Path, ids: list[int]) -> bool:
-    """Interrupt at one flush, rename or deletion. Return whether the command finished first."""
-    count = itertools.count()
-
-    def interrupting(function):
-        def call(*arguments, **options):
-            if next(count) >= step:
-                raise Interrupted
-            return function(*arguments, **options)
-
-        return call
-
-    with pytest.MonkeyPatch.context() as patch:
-        for owner, name in ((os_filesystem, "_flush"), (os, "rename"), (os, "replace"), (os, "unlink")):
-            patch.setattr(owner, name, interrupting(getattr(owner, name)))
-        try:
-            grow(root, ids)
-        except Interrupted:
-            return False
-    return True
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(("voters", "options"), [(1, {"standalone": True}), (1, {}), (3, {"observer": True})])
 def test_an_interruption_at_any_step_is_safe_and_can_be_resumed(tmp_path: Path, voters: int, options: dict) -> None:
@@ -140,7 +59,7 @@ def test_an_interruption_at_any_step_is_safe_and_can_be_resumed(tmp_path: Path, 
     ids, root = list(range(1, voters + 3)), tmp_path / "copy"
     for step in itertools.count():
         shutil.copytree(tmp_path / "original", root)
-        finished = grow_until(step, root, ids)
+        finished = run_until(step, lambda: grow(root, ids))
         assert set(voting(root).values()) <= {voters}, f"the founders have changed after step {step}"
         grow(root, ids)
         assert voting(root) == dict.fromkeys(ids[:voters], voters), step
@@ -271,3 +190,56 @@ def test_the_client_settings_list_all_brokers(tmp_path: Path, standalone: bool) 
     values, servers = ConfigFile.read(str(path)).values, f"127.0.0.1:{first},127.0.0.1:2001,127.0.0.1:3001"
     assert list(values.values()) == ([servers] if standalone else [f"proxy:1,{servers}", "kept"])
     assert path.stat().st_mode & 0o777 == 0o600
+
+
+def test_a_standalone_broker_keeps_files_that_have_the_usual_names(tmp_path: Path) -> None:
+    stopped_cluster(tmp_path, 1, standalone=True)
+    (tmp_path / "1/node.key").write_text("in use")
+    grow(tmp_path / "new", [1, 2, 3], tmp_path / "1/flyq.toml")
+    assert (tmp_path / "1/node.key").read_text() == "in use"
+    for path in (tmp_path / "1/flyq.toml", tmp_path / "new/1/flyq.toml"):
+        config = load_config(str(path), {}, {})[0]
+        assert (config.peer.key, config.broker.data_dir) == (f"{path.parent}/peer.key", f"{tmp_path}/1/data")
+        PeerCertificateCheck(config, FS, SystemClock()).check()
+    both = grow(tmp_path / "new", [1, 2, 3], tmp_path / "1/flyq.toml", tmp_path / "new/1/flyq.toml")
+    assert both == ["unchanged", "elsewhere", "elsewhere"]
+
+
+def test_root_leaves_the_data_and_the_key_to_their_owner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    stopped_cluster(tmp_path, 1, standalone=True)
+    given = pretend_root(monkeypatch, tmp_path / "1/data")
+    grow(tmp_path / "new", [1, 2, 3], tmp_path / "1/flyq.toml")
+    assert {f"{tmp_path}/1/{name}" for name in ("node.key", "data/voters", "data/flyq.meta", "data/raft/term")} <= given
+
+
+def kafka_broker(root: Path) -> None:
+    """Write a standalone broker that last ran with two Kafka listeners."""
+    ports = {"client": 7171, "kafka": 9093, "kafka-inner": 29092}
+    endpoints = {name: BrokerEndpoint("localhost", port) for name, port in ports.items()}
+    command = RegisterBroker(1, 2, bytes([1]) * 8, endpoints, tried=[(n, bytes([1]) * 8) for n in (1, 2)], level=5)
+    stopped_cluster(root, 1, standalone=True, prepare=lambda metadata: metadata.do(command))
+
+
+def test_a_broker_without_a_file_keeps_the_settings_of_its_variables(tmp_path: Path) -> None:
+    kafka_broker(tmp_path)
+    env = {
+        "KAFKA_ADVERTISED_LISTENERS": "PLAINTEXT://localhost:9093,INNER://kafka:29092",
+        "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "INNER:PLAINTEXT",
+        "KAFKA_LOG_RETENTION_HOURS": "1000",
+    }
+    growth = Growth(FS, [parse_broker(address(broker)) for broker in (1, 2, 3)], f"{tmp_path}/new", NOW, env=env)
+    configs = [ConfigFile.read(result.config).config() for result in growth.run([f"{tmp_path}/1/data"])]
+    assert [config.kafka.port for config in configs if config.kafka.enabled] == [9093, 9094, 9095]
+    assert {config.log.retention_ms for config in configs} == {1000 * 3_600_000}
+    assert configs[0].listeners["inner"].kafka_advertise == "kafka:29092"
+    assert growth.warnings == ["broker 1 has [listeners.inner]; add the same to the new brokers"]
+
+
+@pytest.mark.parametrize(("source", "kept"), [("data", True), ("flyq.toml", False)])
+def test_a_registered_listener_is_kept_or_reported(tmp_path: Path, source: str, kept: bool) -> None:
+    kafka_broker(tmp_path)
+    growth = Growth(FS, [parse_broker(address(broker)) for broker in (1, 2, 3)], f"{tmp_path}/new", NOW)
+    configs = [ConfigFile.read(result.config).config() for result in growth.run([f"{tmp_path}/1/{source}"])]
+    assert [config.kafka.enabled for config in configs] == [kept] * 3
+    assert ["set kafka.enabled" in warning for warning in growth.warnings] == ([False] if kept else [True, False])
+    assert "add [listeners.inner]" in growth.warnings[-1]

@@ -1,0 +1,162 @@
+"""`cluster secure` on files: what it keeps, refusals, and an interruption at every step."""
+
+from __future__ import annotations
+
+import errno
+import itertools
+import shutil
+from pathlib import Path
+
+import pytest
+from msgspec.structs import astuple
+
+from flyq.app.config import load_config
+from flyq.app.offline.client_file import ClientFile
+from flyq.app.offline.secure import SecureRequest, SecureResult, secure
+from flyq.app.offline.superuser import has_password
+from flyq.app.tls import check_tls_files
+from flyq.broker.cluster.voter_check import stored_image
+from flyq.metadata.commands.commands import SetFeatureLevel
+from flyq.metadata.commands.security_commands import AclEntry, AlterAcls, CreateUser, Scram
+from flyq.metadata.controller.security import super_users
+from flyq.model.errors import ConfigError, DataFolderLocked, UsageError
+from flyq.model.security import Operation, ResourceKind
+from flyq.raft.store.store import check_mode
+from flyq.security.authn.verifier import new_credentials
+from tests.support.metadata_cluster import MetadataCluster
+from tests.support.stopped_brokers import FS, NOW, address, contents, pretend_root, run_until, stopped_cluster
+
+pytestmark = pytest.mark.slow
+
+
+def run(root: Path, source: str = "1/flyq.toml", out: str = "new", *, dry_run: bool = False, **options) -> SecureResult:
+    request = SecureRequest(f"{root}/{source}", f"{root}/{out}", **({"address": address(1)} | options))
+    return secure(FS, request, NOW, dry_run=dry_run)
+
+
+def with_user(name: str, *acls: AclEntry):
+    def prepare(metadata: MetadataCluster) -> None:
+        metadata.do(SetFeatureLevel(5))
+        metadata.do(CreateUser(name, 1, Scram(*astuple(new_credentials("old")[0]))))
+        metadata.do(AlterAcls(add=list(acls)))
+
+    return prepare
+
+
+def assert_secured(root: Path, out: str = "new", user: str = "admin") -> None:
+    config = load_config(f"{root}/{out}/1/flyq.toml", {}, {})[0]
+    check_mode(FS, config.broker.data_dir, standalone=False)
+    check_tls_files(config, pytest.fail)
+    image, client = stored_image(FS, f"{config.broker.data_dir}/raft", "c"), ClientFile(FS, f"{root}/{out}").settings
+    assert image.topics == ("orders",) and image.security.enabled
+    assert super_users(image.security) == {f"User:{user}"}
+    assert client.user == user and has_password(image, user, client.password)
+    assert (root / out / "authority.pem").read_bytes() == (root / out / "1/authority.pem").read_bytes()
+
+
+def test_users_acls_and_the_original_configuration_stay(tmp_path: Path) -> None:
+    acl = AclEntry("User:shop", Operation.READ, ResourceKind.TOPIC, "orders")
+    stopped_cluster(tmp_path, 1, standalone=True, prepare=with_user("shop", acl))
+    original = (tmp_path / "1/flyq.toml").read_bytes()
+    assert run(tmp_path).changed
+    assert_secured(tmp_path)
+    image = stored_image(FS, f"{tmp_path}/1/data/raft", "c")
+    assert has_password(image, "shop", "old") and "User:shop" in [acl.principal for acl in image.security.acls]
+    assert (tmp_path / "1/flyq.toml").read_bytes() == original
+    with pytest.raises(ConfigError, match="cannot be started standalone"):
+        check_mode(FS, f"{tmp_path}/1/data", standalone=True)
+    before = contents(tmp_path)
+    assert [run(tmp_path, source).changed for source in ("1/flyq.toml", "new/1/flyq.toml", "1/data")] == [False] * 3
+    for options in ({"address": "1@127.0.0.2"}, {"names": ["other.test"]}, {"kafka": True}):
+        with pytest.raises(UsageError, match="already secured"):
+            run(tmp_path, **options)
+    assert contents(tmp_path) == before
+
+
+def test_an_existing_admin_is_not_changed(tmp_path: Path) -> None:
+    stopped_cluster(tmp_path, 1, standalone=True, prepare=with_user("admin"))
+    with pytest.raises(UsageError, match="--superuser"):
+        run(tmp_path)
+    run(tmp_path, superuser="root")
+    assert_secured(tmp_path, user="root")
+    assert has_password(stored_image(FS, f"{tmp_path}/1/data/raft", "c"), "admin", "old")
+
+
+def test_an_acl_that_would_lock_the_superuser_out_is_refused(tmp_path: Path) -> None:
+    deny = AclEntry("User:*", Operation.ALL, ResourceKind.ALL, "*", allow=False)
+    stopped_cluster(tmp_path, 1, standalone=True, prepare=with_user("shop", deny))
+    with pytest.raises(UsageError, match="would not be a superuser"):
+        run(tmp_path)
+    assert not (tmp_path / "new").exists()
+
+
+def test_every_listener_gets_tls_and_keeps_its_port(tmp_path: Path) -> None:
+    stopped_cluster(tmp_path, 1, standalone=True)
+    (tmp_path / "1/flyq.toml").write_text(
+        '[broker]\ndata_dir = "data"\n[listen]\nhost = "0.0.0.0"\nport = 8000\n[validation]\nfolder = "rules"\n'
+        '[kafka]\nenabled = true\nadvertise = "kafka.test"\n'
+        '[listeners.outer]\nkafka_port = 9999\nadvertise = "outer.test"\ntls = false\ninsecure = true\n'
+    )
+    config = run(tmp_path, address="1@broker.test").file.config()
+    assert (config.listen.host, config.listen.advertise) == ("0.0.0.0", "broker.test:8000")
+    assert (config.kafka.enabled, config.listen.insecure) == (True, False)
+    assert config.additional_listeners()[0].tls.certificate == config.listen.certificate == "node.pem"
+    assert config.validation.folder == f"{tmp_path}/1/rules"
+    assert_secured(tmp_path)  # fails if the certificate lacks an advertised name
+
+
+def test_refusals_and_dry_runs_change_nothing(tmp_path: Path) -> None:
+    stopped_cluster(tmp_path, 1, standalone=True)
+    stopped_cluster(tmp_path / "three", 3)
+    (tmp_path / "three/authority.key").unlink()
+    (tmp_path / "three/authority.pem").write_text("another CA")
+    before = contents(tmp_path)
+    assert run(tmp_path, dry_run=True).changed
+    for options, reason in (
+        ({"source": "three/1/flyq.toml"}, "Securing a running cluster"),
+        ({"source": "three/2/data"}, r"also has the brokers \[1, 3\]"),
+        ({"source": "three"}, "not the data directory of a broker that has run"),
+        ({"out": "three"}, "already exists"),
+        ({"address": address(2)}, "belongs to broker 1"),
+        ({"kafka_port": 1002}, "already used"),
+    ):
+        with pytest.raises(UsageError, match=reason):
+            run(tmp_path, **options)
+    lock = FS.lock_directory(f"{tmp_path}/1/data")
+    with pytest.raises(DataFolderLocked):
+        run(tmp_path)
+    lock.release()
+    assert contents(tmp_path) == before and not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize(
+    ("standalone", "error"),
+    [
+        pytest.param(True, None, id="killed"),
+        pytest.param(True, OSError(errno.ENOSPC, "full"), id="full-disk", marks=pytest.mark.before_release),
+        pytest.param(False, None, id="killed-in-place", marks=pytest.mark.before_release),
+    ],
+)
+def test_an_interruption_at_any_step_can_be_resumed(tmp_path: Path, standalone: bool, error: OSError | None) -> None:
+    stopped_cluster(tmp_path / "original", 1, standalone=standalone, prepare=with_user("shop"))
+    root, out = tmp_path / "copy", "new" if standalone else "."
+    for step in itertools.count():
+        shutil.copytree(tmp_path / "original", root)
+        finished = run_until(step, lambda: run(root, out=out), error)
+        path = root / out / "1/flyq.toml"
+        if path.exists() and "first_user" in path.read_text():
+            assert_secured(root, out)
+        run(root, out=out)
+        assert_secured(root, out)
+        if finished:
+            break
+        shutil.rmtree(root)
+    assert step > 30
+
+
+def test_root_leaves_the_data_to_its_owner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    stopped_cluster(tmp_path, 1, standalone=True)
+    given = pretend_root(monkeypatch, tmp_path / "1/data")
+    run(tmp_path)
+    assert {f"{tmp_path}/1/data/{name}" for name in ("voters", "raft/term", "raft/journal", ".lock")} <= given
+    assert not any("/new/" in path for path in given)
