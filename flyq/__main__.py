@@ -6,6 +6,8 @@ import os
 import signal
 import sys
 
+_BROKER_COMMANDS = (["dev"], ["serve"], ["kubernetes", "serve"])
+
 
 def main() -> None:
     """Run the command line; does not return."""
@@ -17,6 +19,10 @@ def main() -> None:
         from flyq.host.signals import SignalHandler
 
         SignalHandler(signal.SIGTERM, lambda: os._exit(128 + signal.SIGTERM))
+    if any(sys.argv[1 : 1 + len(command)] == command for command in _BROKER_COMMANDS):
+        from flyq.host.hangup import catch_hangups
+
+        catch_hangups()  # before the imports below and the command's own, which take a second
     from flyq.cli.root import run
     from flyq.host.standard_streams import configure_output_encoding, occupy_standard_streams
 

@@ -25,6 +25,7 @@ from flyq.model.messages import transaction as t
 from flyq.model.messages.broker import DescribeBrokerRequest
 from flyq.model.messages.compaction import DescribeCompactionRequest
 from flyq.model.messages.history import DescribeHistoryRequest
+from flyq.model.messages.log_level import DescribeLogLevelRequest
 from flyq.model.messages.managed import DescribeManagedRequest
 from flyq.model.messages.reassignment import ListReassignmentsRequest
 from flyq.model.messages.share import DescribeJobsRequest
@@ -34,11 +35,11 @@ from flyq.net.client import ClientConnection
 WRITES = frozenset(
     {
         "abort_transaction", "acknowledge_loss", "alter_acls", "alter_broker", "alter_configs", "alter_group",
-        "alter_managed", "alter_quota", "alter_reassignments", "alter_tokens", "alter_topics", "alter_users",
-        "alter_voters", "create_topics", "delete_groups", "delete_records", "delete_topics", "elect_leaders",
-        "end_transaction", "freeze_topic", "group_heartbeat", "init_producer_id", "init_transactions", "offset_commit",
-        "produce", "rebuild_indexes", "record_backup", "recover_partition", "remove_members", "reset_offsets",
-        "restore_records", "restore_revocations", "restore_topic", "rotate_password", "run_compaction",
+        "alter_log_level", "alter_managed", "alter_quota", "alter_reassignments", "alter_tokens", "alter_topics",
+        "alter_users", "alter_voters", "create_topics", "delete_groups", "delete_records", "delete_topics",
+        "elect_leaders", "end_transaction", "freeze_topic", "group_heartbeat", "init_producer_id", "init_transactions",
+        "offset_commit", "produce", "rebuild_indexes", "record_backup", "recover_partition", "remove_members",
+        "reset_offsets", "restore_records", "restore_revocations", "restore_topic", "rotate_password", "run_compaction",
         "share_acknowledge", "share_fetch", "share_heartbeat", "transfer_raft",
     }
 )  # fmt: skip
@@ -77,6 +78,7 @@ CASES: dict[str, Callable[[Subjects], m.Message]] = {
     "describe_history": lambda _: DescribeHistoryRequest(groups=True, dead_letters=True),
     "describe_indexes": lambda on: i.DescribeIndexesRequest(_refs(on)),
     "describe_jobs": lambda on: DescribeJobsRequest(QUEUE.encode(), _refs(on, LONG_TOPIC)),
+    "describe_log_level": lambda _: DescribeLogLevelRequest(),
     "describe_logs": lambda _: m.DescribeLogsRequest(),
     "describe_logs: segments": lambda _: m.DescribeLogsRequest(segments=True, details=True),
     "describe_managed": lambda _: DescribeManagedRequest(),

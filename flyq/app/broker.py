@@ -179,6 +179,11 @@ class Broker:
         """Wait for a fatal error and return it (S3). The caller must then call `stop(clean=False)`."""
         return await self.core.wait_failed()
 
+    async def reload_tls(self) -> None:
+        """Load changed TLS files now, instead of at the next periodic check. Does nothing unless `is_open`."""
+        if self.is_open:
+            await asyncio.to_thread(_certificates, self._peer_check, self._tls_by_files.values())
+
     async def __aenter__(self) -> Broker:
         await self.start()
         return self

@@ -11,7 +11,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.output import note
+from flyq.cli.hangup_watch import watch_hangups
 from flyq.host.allocator import reuse_freed_memory, use_one_heap
+from flyq.host.hangup import catch_hangups
 from flyq.host.process import raise_open_files_limit
 from flyq.host.tasks import start_loop
 from flyq.model.errors import BrokerUnreachable, FlyqError
@@ -50,10 +52,13 @@ def create_broker(config: BrokerConfig) -> Broker:
     return Broker(config)
 
 
-async def serve_until_stopped(broker: Broker, on_started: Work, before_stop: Work | None = None) -> None:
+async def serve_until_stopped(
+    broker: Broker, on_started: Work, before_stop: Work | None = None, reload: Work | None = None
+) -> None:
     """Start the broker, run `on_started`, and wait for SIGINT or SIGTERM.
 
     The first signal stops the broker cleanly, once `before_stop` has returned; a second ends the process immediately.
+    SIGHUP runs `reload`, or else stops the broker cleanly, as closing its terminal does; see `watch_hangups`.
     Raises the broker's startup error, its fatal error (S3), or the error of `on_started`.
     """
     from flyq.broker.heap import HeapFreezer
@@ -70,9 +75,13 @@ async def serve_until_stopped(broker: Broker, on_started: Work, before_stop: Wor
     for number in SIGNALS:
         loop.add_signal_handler(number, on_signal)
     freezing = start_loop("flyq-heap", HeapFreezer().run, partial(_heap_blocks, broker))
+    hangups = catch_hangups()
+    # Not `on_signal`: the end of a login session sends both SIGHUP and SIGTERM, which must not count as two requests.
+    watching = start_loop("flyq-hangup", watch_hangups, hangups, reload, stop.set)
     try:
         if not await _start(broker, stop):
             return
+        hangups.discard_closed_output()
         clean = False
         try:
             clean = await _until_stopped(broker, stop, on_started, before_stop)
@@ -80,6 +89,7 @@ async def serve_until_stopped(broker: Broker, on_started: Work, before_stop: Wor
             await broker.stop(clean=clean)
     finally:
         freezing.cancel()
+        watching.cancel()
         _restore_signals(loop)
 
 

@@ -35,11 +35,16 @@ class Loaded(NamedTuple, Generic[T]):
     digest: bytes = _NO_DIGEST
 
 
+def is_read_once(path: str) -> bool:
+    """Return whether `path` is a pipe or device, where a second read would get other content or wait forever."""
+    return os.path.exists(path) and not os.path.isfile(path)
+
+
 def digest_files(paths: Sequence[str]) -> bytes:
     """Return a value that changes with the files' content. It is constant for a pipe, which can be read only once."""
     digest = hashlib.sha256()
     for path in paths:
-        if os.path.exists(path) and not os.path.isfile(path):
+        if is_read_once(path):
             return _NO_DIGEST
         try:
             digest.update(hashlib.sha256(OsFileSystem().read_bytes(path, limit=_MAX_FILE_BYTES)).digest())

@@ -15,6 +15,7 @@ from flyq.model.messages import group as g
 from flyq.model.messages import history as h
 from flyq.model.messages import index as i
 from flyq.model.messages import log as lm
+from flyq.model.messages import log_level as ll
 from flyq.model.messages import lookup as lk
 from flyq.model.messages import managed as mg
 from flyq.model.messages import offset as o
@@ -127,6 +128,8 @@ SHARE_HEARTBEAT = _register(80, "share_heartbeat", sh.ShareHeartbeatRequest, g.G
 SHARE_FETCH = _register(81, "share_fetch", sh.ShareFetchRequest, sh.ShareFetchResponse)
 SHARE_ACKNOWLEDGE = _register(82, "share_acknowledge", sh.ShareAcknowledgeRequest, sh.ShareAcknowledgeResponse)
 DESCRIBE_JOBS = _register(83, "describe_jobs", sh.DescribeJobsRequest, sh.DescribeJobsResponse)
+DESCRIBE_LOG_LEVEL = _register(84, "describe_log_level", ll.DescribeLogLevelRequest, ll.DescribeLogLevelResponse)
+ALTER_LOG_LEVEL = _register(85, "alter_log_level", ll.AlterLogLevelRequest, ll.AlterLogLevelResponse)
 
 FIRST_OPTIONAL_KEY = 30
 """Every broker supports the APIs with keys below this. Older brokers may lack the others."""

@@ -19,6 +19,10 @@ MAX_LINE = 8_000
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 _ROOT = "flyq"
 
+settings_log = logging.getLogger(f"{_ROOT}.settings")
+"""Reports changes of a running broker's settings, whatever the log level is."""
+settings_log.setLevel(logging.INFO)
+
 
 def escape(text: str) -> str:
     """Truncate `text` to `MAX_LINE` characters and escape its control characters, so that it stays on one line."""
@@ -80,3 +84,14 @@ def setup_logging(level: str = "info", form: str = "text", stream: TextIO | None
     root.setLevel(number)
     root.propagate = False
     return handler
+
+
+def get_log_level() -> str:
+    """Return the name of the level in effect, such as `info`."""
+    return logging.getLevelName(logging.getLogger(_ROOT).getEffectiveLevel()).lower()
+
+
+def set_log_level(level: str, reason: str) -> None:
+    """Change the level for the whole process, and log that. Raises `ValueError` for an unknown level."""
+    logging.getLogger(_ROOT).setLevel(level.upper())
+    settings_log.info("the log level is %s (%s)", level, reason)

@@ -10,6 +10,7 @@ from flyq.client import tracing
 from flyq.client.handlers.child import Channel, ChildServer
 from flyq.client.serialization import RecordDeserializer
 from flyq.client.tracing.attempts import AttemptSpans
+from flyq.host.hangup import treat_hangup_as_sigterm
 from flyq.host.signals import SignalHandler
 from flyq.host.standard_streams import configure_output_encoding, write_lines_at_once
 from flyq.model.errors import FlyqError
@@ -26,6 +27,7 @@ def _serve(channel: Channel) -> None:
     # systemd signals every process of a service, but the parent decides how long a handler may continue.
     for number in (signal.SIGTERM, signal.SIGINT):
         SignalHandler(number, lambda: None)
+    treat_hangup_as_sigterm()
     configure_output_encoding()
     write_lines_at_once()
     options: WorkerOptions = channel.receive()

@@ -25,6 +25,7 @@ from flyq.client.retry import Retry
 from flyq.host.children.interpreter import interpreter_options, module_command, module_environment
 from flyq.host.clock import boot_time
 from flyq.host.daemon_executor import DaemonExecutor
+from flyq.host.hangup import has_terminal, treat_hangup_as_sigterm
 from flyq.host.signals import SignalHandler
 from flyq.host.standard_streams import flush_standard_streams
 from flyq.model.errors import BrokerUnreachable, FlyqError, HandlerFailed, UnknownTopic
@@ -43,6 +44,16 @@ _MIN_IMPORT_SECONDS = 60.0
 _EXIT_HANDLER_SECONDS = 10.0
 _LOGGED_EVENTS = frozenset({"group_joined", "group_left", "partitions_assigned", "partitions_revoked"})
 _FIRST_RECONNECT_SECONDS, _MAX_RECONNECT_SECONDS = 0.25, 5.0
+
+
+def stop_on_hangup() -> None:
+    """Treat SIGHUP as SIGTERM, except in a terminal.
+
+    There, the signal usually means that the terminal has closed. Handlers that continued would fail when they print,
+    and their records could become dead letters. If the process is killed instead, the records are delivered again.
+    """
+    if not has_terminal():
+        treat_hangup_as_sigterm()
 
 
 class WorkerProcess:
@@ -110,6 +121,7 @@ class WorkerProcess:
         self._task = loop.create_task(self._work())
         SignalHandler(signal.SIGTERM, self.stop, loop)
         SignalHandler(signal.SIGINT, self._interrupt, loop)
+        stop_on_hangup()
         await asyncio.wait([self._task])
         if not self._stopping:
             self._limit_exit()

@@ -21,7 +21,7 @@ from flyq.host.clock import boot_time
 from flyq.model.errors import FlyqError
 from flyq.program.exit_codes import FAILED, OK, exit_code_of
 from flyq.worker.options import WorkerOptions, log
-from flyq.worker.process import WorkerProcess
+from flyq.worker.process import WorkerProcess, stop_on_hangup
 from flyq.worker.replacement import exit_for_supervisor
 from flyq.worker.status import Status
 
@@ -57,6 +57,7 @@ class Supervisor:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(number, self._on_signal, number)
+        stop_on_hangup()
         async with asyncio.TaskGroup() as tasks:
             if self._reload:
                 tasks.create_task(self._watch_files())

@@ -15,6 +15,7 @@ from flyq.broker.services.admin import groups as group_admin
 from flyq.broker.services.admin.broker_configs import BrokerConfigHandlers
 from flyq.broker.services.admin.brokers import alter_broker
 from flyq.broker.services.admin.cluster_controller import ClusterController
+from flyq.broker.services.admin.log_level import alter_log_level, describe_log_level
 from flyq.broker.services.admin.reassignments import ReassignmentHandlers
 from flyq.broker.services.admin.replicas import ReplicaHandlers
 from flyq.broker.services.admin.resource_configs import describe_resource_configs
@@ -52,6 +53,7 @@ from flyq.model.messages import kafka_admin as ka
 from flyq.model.messages import kafka_cluster as kc
 from flyq.model.messages import kafka_group as kg
 from flyq.model.messages import log as lm
+from flyq.model.messages import log_level as ll
 from flyq.model.messages import lookup as lk
 from flyq.model.messages import managed as mg
 from flyq.model.messages import offset as o
@@ -336,6 +338,14 @@ _DECLARED = (
     ServiceOperation(
         "describe_history", h.DescribeHistoryRequest, h.DescribeHistoryResponse, lambda d: d.describe_history,
         acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
+    ),
+    ServiceOperation(
+        "describe_log_level", ll.DescribeLogLevelRequest, ll.DescribeLogLevelResponse, lambda d: describe_log_level,
+        acl.on_cluster(Operation.DESCRIBE_CONFIGS), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "alter_log_level", ll.AlterLogLevelRequest, ll.AlterLogLevelResponse, lambda d: alter_log_level,
+        acl.on_cluster(Operation.ALTER_CONFIGS), quotas.RATES, audit.LOG_LEVEL,
     ),
     # Backups
     ServiceOperation(

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from flyq.cli.common.offset_spec import From, OffsetSpec
+from flyq.host.hangup import treat_hangup_as_sigterm
 from flyq.model.errors import FlyqError, UsageError
 from flyq.model.ids import TopicPartition
 
@@ -62,7 +63,7 @@ def group_consumer(
 
 @asynccontextmanager
 async def until_sigterm() -> AsyncIterator[None]:
-    """Treat SIGTERM like Ctrl-C, so that the consumer commits its offsets and leaves the group."""
+    """Treat SIGTERM and SIGHUP like Ctrl-C, so that the consumer commits its offsets and leaves the group."""
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     terminated = False
 
@@ -73,6 +74,7 @@ async def until_sigterm() -> AsyncIterator[None]:
             task.cancel()
 
     loop.add_signal_handler(signal.SIGTERM, stop)
+    treat_hangup_as_sigterm()
     try:
         yield
     except asyncio.CancelledError:

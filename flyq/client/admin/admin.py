@@ -15,6 +15,7 @@ from flyq.client.admin.compaction import BrokerCompaction, CompactionAdmin, Comp
 from flyq.client.admin.executor import RequestExecutor
 from flyq.client.admin.groups import GroupAdmin, GroupDescription, GroupName
 from flyq.client.admin.indexes import BrokerIndex, IndexAdmin, IndexCheck, IndexRebuild
+from flyq.client.admin.log_level import LogLevelAdmin
 from flyq.client.admin.reassignments import Reassignment, ReassignmentAdmin
 from flyq.client.admin.security import TIMEOUT_MS, SecurityAdmin
 from flyq.client.admin.topics import BrokerLog, TopicAdmin, TopicOutcome, config_strings
@@ -46,6 +47,7 @@ from flyq.model.messages import core as m
 from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
 from flyq.model.messages import transaction as t
+from flyq.model.messages.log_level import AlterLogLevelRequest
 from flyq.model.queue_jobs import QueueJobs
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
@@ -74,6 +76,7 @@ class Admin:
         self._reassignments = ReassignmentAdmin(self._executor, self._cluster)
         self._compaction = CompactionAdmin(self._executor)
         self._indexes = IndexAdmin(self._executor)
+        self._log_level = LogLevelAdmin(self._executor)
         self._security = SecurityAdmin(self._executor)
 
     # -- topics ---------------------------------------------------------------------------------------------
@@ -958,6 +961,50 @@ class Admin:
             BrokerUnreachable: A broker did not respond.
         """
         return await self._cluster.describe_health(raise_errors=raise_errors)
+
+    async def describe_log_level(
+        self, brokers: Iterable[int] | None = None, *, raise_errors: bool = True
+    ) -> dict[int, str | FlyqError]:
+        """Ask brokers for the level of their own log messages.
+
+        Args:
+            brokers: Broker IDs, or `None` for all brokers.
+            raise_errors: If false, return the error of a broker that fails, instead of raising it.
+
+        Returns:
+            The level by broker ID.
+
+        Raises:
+            UnknownBroker: One of `brokers` is not a known broker.
+        """
+        return await self._log_level.describe(brokers, raise_errors=raise_errors)
+
+    async def set_log_level(
+        self,
+        level: str,
+        brokers: Iterable[int] | None = None,
+        *,
+        validate_only: bool = False,
+        raise_errors: bool = True,
+    ) -> dict[int, str | FlyqError]:
+        """Change the log level of brokers, until each restarts or reloads its configuration.
+
+        Args:
+            level: `debug`, `info`, `warning` or `error`.
+            brokers: Broker IDs, or `None` for all brokers.
+            validate_only: Validate the request without applying it.
+            raise_errors: If false, return the error of a broker that fails, instead of raising it.
+
+        Returns:
+            The previous level by broker ID.
+
+        Raises:
+            UnknownBroker: One of `brokers` is not a known broker. No level is changed.
+            InvalidRequest: The level is unknown.
+        """
+        return await self._log_level.alter(
+            brokers, AlterLogLevelRequest(level, validate_only), raise_errors=raise_errors
+        )
 
     async def ask_brokers(
         self, ask: Callable[[Connection], Awaitable[T]], brokers: Iterable[int] | None = None

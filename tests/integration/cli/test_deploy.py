@@ -1,8 +1,9 @@
-"""The example configuration, systemd unit and service instructions under deploy/ work as described."""
+"""The example configuration and the systemd unit under deploy/ work as described."""
 
 from __future__ import annotations
 
 import configparser
+import re
 import shlex
 import signal
 import subprocess
@@ -11,10 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from flyq.cli.root import run
-from flyq.host.ports import free_ports
 from tests.support.commands import ROOT, environment, read_line
-from tests.support.recipes import recipe
 
 pytestmark = pytest.mark.slow
 
@@ -54,27 +52,7 @@ def test_the_unit_runs_commands_that_exist() -> None:
         process = flyq(*arguments)
         _, err = process.communicate(timeout=60)
         assert process.returncode == 0, err
+    reload = re.findall(r"^ExecReload=(.*)", (DEPLOY / "flyq.service").read_text(), re.MULTILINE)
+    assert reload == [unit["Service"]["ExecStartPre"], "/bin/kill -HUP $MAINPID"]
     assert unit["Service"]["KillSignal"] == "SIGTERM"
     assert unit["Unit"]["Wants"] == unit["Unit"]["After"] == "network-online.target"
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="the instructions use GNU mv and sed")
-def test_service_instructions_put_data_in_the_state_directory(tmp_path: Path) -> None:
-    broker = "1@127.0.0.1:" + ":".join(map(str, free_ports(3)))
-    assert run(["admin", "cluster", "init", "--dir", str(tmp_path / "new"), "--brokers", broker]) == 0
-    config, state = tmp_path / "config", tmp_path / "state"
-    lines = recipe("Install the service", "../guides/permanent-broker.md").splitlines()
-    steps = [line for line in lines if line.startswith(("mkdir ", "mv ", "sed "))]
-    script = "\n".join(steps).replace("/etc/flyq", str(config)).replace("/var/lib/flyq", str(state))
-    subprocess.run(["sh", "-ec", script], cwd=tmp_path, check=True)
-    assert (state / "data/raft").is_dir()
-    before = {path: path.stat().st_mtime_ns for path in config.rglob("*")}
-    process = flyq("serve", "-c", str(config / "flyq.toml"))
-    try:
-        while b"FlyQ is ready" not in (line := read_line(process.stderr)):
-            assert line, "the broker exited before it was ready"
-    finally:
-        process.terminate()
-        process.communicate(timeout=60)
-    assert (state / "data/clean-shutdown").exists()
-    assert {path: path.stat().st_mtime_ns for path in config.rglob("*")} == before

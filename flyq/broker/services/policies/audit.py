@@ -58,6 +58,7 @@ TOKENS = AuditPolicy(
 ACLS = AuditPolicy(lambda message, image: _acl_changes(message))
 QUOTA = AuditPolicy(lambda message, image: [message.subject, *_settings(message.set_limits, message.remove_limits)])
 BROKER = AuditPolicy(lambda message, image: [f"{message.action} broker {message.broker_id}"])
+LOG_LEVEL = AuditPolicy(lambda message, image: [f"to {message.level[:100]}"])
 VOTERS = AuditPolicy(lambda message, image: [f"voters {sorted(message.voters)}"])
 REASSIGNMENTS = AuditPolicy(
     lambda message, image: [

@@ -26,6 +26,7 @@ from flyq.model.messages import group as g
 from flyq.model.messages import history as h
 from flyq.model.messages import index as i
 from flyq.model.messages import log as lm
+from flyq.model.messages import log_level as ll
 from flyq.model.messages import lookup as lk
 from flyq.model.messages import managed as mg
 from flyq.model.messages import offset as o
@@ -105,6 +106,8 @@ CASES: dict[Api, Case] = {
     apis.ACKNOWLEDGE_LOSS: Case(c.AcknowledgeLossRequest(ORDERS, 0), on_cluster(OP.CLUSTER_ACTION)),
     apis.DESCRIBE_CONFIGS: Case(c.DescribeConfigsRequest(), on_cluster(OP.DESCRIBE_CONFIGS)),
     apis.ALTER_CONFIGS: Case(c.AlterConfigsRequest(), on_cluster(OP.ALTER_CONFIGS)),
+    apis.DESCRIBE_LOG_LEVEL: Case(ll.DescribeLogLevelRequest(), on_cluster(OP.DESCRIBE_CONFIGS)),
+    apis.ALTER_LOG_LEVEL: Case(ll.AlterLogLevelRequest("info", validate_only=True), on_cluster(OP.ALTER_CONFIGS)),
     apis.DESCRIBE_RAFT: Case(c.DescribeRaftRequest(), on_cluster(OP.DESCRIBE)),
     apis.TRANSFER_RAFT: Case(c.TransferRaftRequest(), on_cluster(OP.CLUSTER_ACTION)),
     apis.EXPORT_METADATA: Case(bk.ExportMetadataRequest(), (EVERYTHING,)),
