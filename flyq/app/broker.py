@@ -10,17 +10,18 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING
 
+from flyq.app.advertised import PEER, default_advertised_host, parse_advertised
+from flyq.app.binding import BindingCheck
 from flyq.app.config import BrokerConfig
-from flyq.app.config_listeners import Listener
+from flyq.app.config_listeners import ANY_ADDRESS, Listener
 from flyq.app.config_oauth import OAuthSection
 from flyq.app.config_values import is_loopback
 from flyq.app.password_reset import signing_key_file
 from flyq.app.peers import PeerCertificateCheck, PeerSetup, create_cluster_parts, peer_setup
-from flyq.app.tls import ClientListenerTls, default_tls_files, load_listener_tls, reload_certificates
+from flyq.app.tls import ClientListenerTls, load_listener_tls, reload_certificates
 from flyq.broker.lifecycle import BrokerCore
 from flyq.broker.settings import BrokerSettings
 from flyq.gateway.app import Gateway
-from flyq.gateway.origin import split_host
 from flyq.gateway.protocol import GatewayCounts
 from flyq.host.clock import Clock, SystemClock
 from flyq.host.descriptors import descriptor_budget
@@ -28,7 +29,7 @@ from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import BrokerEndpoint
-from flyq.model.errors import ConfigError, FlyqError
+from flyq.model.errors import FlyqError
 from flyq.model.listeners import CLIENT, KAFKA, endpoint_name
 from flyq.model.messages.broker import CertificateInfo
 from flyq.model.messages.core import NewTopic
@@ -49,8 +50,6 @@ if TYPE_CHECKING:
     from flyq.kafka.listener import KafkaListener
 
 _log = logging.getLogger("flyq.broker")
-
-_ANY_ADDRESS = ("0.0.0.0", "::", "")
 
 
 class Broker:
@@ -74,6 +73,7 @@ class Broker:
         self.initial_topics: Sequence[NewTopic] = ()
         """Topics that exist before `/readyz` succeeds and Kafka clients are served. Set it before `start`."""
         self._additional = config.additional_listeners()
+        self._binding = BindingCheck(config, partial(_log.warning, "%s"))
         self._tls_by_files: dict[PortFiles, ClientListenerTls] = {}
         self._peer_check = PeerCertificateCheck(config, self._fs, self._clock)
         self._tls: ClientListenerTls | None = None
@@ -88,13 +88,8 @@ class Broker:
     @property
     def address(self) -> str:
         """The advertised `host:port` if one is configured, otherwise an address for clients on this machine."""
-        host = self._config.listen.host
-        if self._advertised is not None:
-            host = self._advertised[0]
-        elif host in _ANY_ADDRESS:
-            host = "127.0.0.1"
-        port = self._advertised[1] if self._advertised is not None and self._advertised[1] else self.port
-        return _format(host, port)
+        host, port = self._advertised or (default_advertised_host(self._config.listen.host), 0)
+        return _format(host, port or self.port)
 
     @property
     def is_open(self) -> bool:
@@ -121,6 +116,7 @@ class Broker:
         config = self._config
         for warning in config.warnings():
             _log.warning("%s", warning)
+        await asyncio.to_thread(self._binding.prepare)
         setup = await asyncio.to_thread(peer_setup, config, self._fs, self._clock)
         if setup is not None and setup.tls is not None:
             await asyncio.to_thread(self._peer_check.attach, setup.tls)
@@ -129,12 +125,13 @@ class Broker:
         self._tls_by_files = await asyncio.to_thread(
             load_listener_tls, config, self._fs, self._clock, self._peer_check, partial(_log.warning, "%s")
         )
-        self._tls = self._tls_by_files.get(default_tls_files(config))
+        self._tls = self._tls_by_files.get(config.default_tls_files())
         if self._tls_by_files or self._peer_check.paths:
             self._reload_task = start_loop(
                 "flyq-certificate", reload_certificates, self._peer_check, self._tls_by_files.values()
             )
-        cluster = None if setup is None else create_cluster_parts(config, setup)
+        on_bound = partial(self._binding.report_bound, PEER)
+        cluster = None if setup is None else create_cluster_parts(config, setup, on_bound)
         core = self._core = BrokerCore(self._fs, self._clock, self._settings(setup), cluster)
         try:
             core.registry.budget.limit = config.limits.connection_byte_budget
@@ -142,7 +139,8 @@ class Broker:
             await core.lock()
             self._gateway = self._make_gateway(core)
             await self._gateway.listen(config.listen.host, config.listen.port)
-            host, port = self._advertised or (self._default_advertised_host(), 0)
+            self._binding.report_bound(CLIENT, self._gateway.addresses[""])
+            host, port = self._advertised or (default_advertised_host(config.listen.host), 0)
             await core.start(host, port or self.port, await self._open_other_ports(core, self._gateway, host))
         except BaseException:
             await self.stop(clean=False)
@@ -229,6 +227,7 @@ class Broker:
                 catch_up_bytes_per_second=config.peer.catch_up_bytes_per_second,
             ),
             certificates=partial(_certificates, self._peer_check, self._tls_by_files.values()),
+            address_warnings=self._binding.warnings,
             # `reachable`: clients on other machines can connect.
             peers_encrypted=setup is not None and setup.tls is not None,
             reachable=not all(map(is_loopback, hosts)),
@@ -251,7 +250,7 @@ class Broker:
 
     def _make_gateway(self, core: BrokerCore) -> Gateway:
         limits = self._config.limits
-        names = [self._config.listen.host] if self._config.listen.host not in _ANY_ADDRESS else []
+        names = [self._config.listen.host] if self._config.listen.host not in ANY_ADDRESS else []
         if self._advertised is not None:
             names.append(self._advertised[0])
         connection_limit = descriptor_budget(self._config.storage.open_segment_files).connections
@@ -286,6 +285,7 @@ class Broker:
         if kafka is not None and config.kafka.enabled:
             listener = self._add_kafka_listener(kafka, gateway.counts, self._tls)
             await listener.listen(config.listen.host, config.kafka.port)
+            self._binding.report_bound(KAFKA, listener.addresses)
             port = listener.port
             host, port = parse_advertised(config.kafka.advertise, port, "kafka.advertise") or (host, port)
             self.kafka_address, endpoints[KAFKA] = _format(host, port), BrokerEndpoint(host, port)
@@ -305,13 +305,15 @@ class Broker:
         tls = None if listener.tls is None else self._tls_by_files[listener.tls]
         if listener.client is not None:
             port, advertised_host, advertised_port = listener.client
-            names = [advertised_host, *listener.names, *([] if host in _ANY_ADDRESS else [host])]
+            names = [advertised_host, *listener.names, *([] if host in ANY_ADDRESS else [host])]
             port = await gateway.add_listener(name, host, port, names, None if tls is None else tls.get_current, limits)
+            self._binding.report_bound(endpoint_name(CLIENT, name), gateway.addresses[name])
             endpoints[endpoint_name(CLIENT, name)] = BrokerEndpoint(advertised_host, advertised_port or port)
         if listener.kafka is not None and kafka is not None:
             port, advertised_host, advertised_port = listener.kafka
             opened = self._add_kafka_listener(kafka, gateway.counts, tls, name)
             await opened.listen(host, port, limits)
+            self._binding.report_bound(endpoint_name(KAFKA, name), opened.addresses)
             endpoints[endpoint_name(KAFKA, name)] = BrokerEndpoint(advertised_host, advertised_port or opened.port)
         return endpoints
 
@@ -320,7 +322,7 @@ class Broker:
 
         kafka, listen = self._config.kafka, self._config.listen
         # With no address to advertise, Kafka clients are given the address that they connected to.
-        advertise_local = listen.host in _ANY_ADDRESS and not (kafka.advertise or listen.advertise)
+        advertise_local = listen.host in ANY_ADDRESS and not (kafka.advertise or listen.advertise)
         settings = KafkaSettings(
             kafka.auto_create_topics,
             kafka.num_partitions,
@@ -339,10 +341,6 @@ class Broker:
 
         self._kafka.append(KafkaListener(broker, counts, None if tls is None else tls.get_current, name))
         return self._kafka[-1]
-
-    def _default_advertised_host(self) -> str:
-        host = self._config.listen.host
-        return "127.0.0.1" if host in _ANY_ADDRESS else host
 
 
 def _warn_of_journal(fs: FileSystem, data_dir: str) -> None:
@@ -375,16 +373,6 @@ def _certificates(peer: PeerCertificateCheck, listeners: Iterable[ClientListener
 
 def _format(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def parse_advertised(text: str, port: int, key: str = "listen.advertise") -> tuple[str, int] | None:
-    """Parse `host:port`, or `host` with `port` as the default. Return None for empty text. Raises `ConfigError`."""
-    if not text:
-        return None
-    parsed = split_host(text)
-    if parsed is None or parsed[1] == 0:
-        raise ConfigError(f"{key}: {text[:100]!r} is not host:port")
-    return parsed[0], parsed[1] or port
 
 
 def _expiry_ms(config: TopicConfig | None) -> int | None:

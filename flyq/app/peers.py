@@ -6,7 +6,7 @@ import datetime
 import logging
 import ssl
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 import msgspec
@@ -155,8 +155,8 @@ def read_tls_files(fs: FileSystem, paths: Iterable[str]) -> tuple[bytes, ...]:
     return tuple(found)
 
 
-def create_cluster_parts(config: BrokerConfig, setup: PeerSetup) -> ClusterParts:
-    """Create the transports for the peer port and the Raft port.
+def create_cluster_parts(config: BrokerConfig, setup: PeerSetup, on_bound: Callable[[list[str]], None]) -> ClusterParts:
+    """Create the transports for the peer port and the Raft port. `on_bound` receives the Raft port's IP addresses.
 
     `announce=True` makes this broker also connect to the peers that would normally connect to it, because they may not
     know its current address.
@@ -175,6 +175,7 @@ def create_cluster_parts(config: BrokerConfig, setup: PeerSetup) -> ClusterParts
         voters=voters,
         accept_unknown=True,
     )
+    raft.on_bound = on_bound
     return ClusterParts(
         voters=setup.voters,
         raft=raft,

@@ -14,9 +14,9 @@ from collections.abc import Callable, Collection
 
 import msgspec
 
+from flyq.app.advertised import Advertisement, advertisements, certificate_warnings
 from flyq.app.config import BrokerConfig
 from flyq.app.peers import PeerCertificateCheck, describe_certificate, read_tls_files
-from flyq.gateway.origin import is_among
 from flyq.host.clock import Clock, SystemClock
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
@@ -32,14 +32,28 @@ RELOAD_INTERVAL_SECONDS = 5.0
 
 
 class ClientListenerTls:
-    """A listener's reloadable TLS state. The constructor raises `ConfigError` if the files are unusable."""
+    """A listener's reloadable TLS state. The constructor raises `ConfigError` if the files are unusable.
 
-    def __init__(self, files: PortFiles, use: str, fs: FileSystem, clock: Clock, peer: PeerCertificateCheck) -> None:
+    Whenever a certificate is loaded, `warn` is called for each host that it lacks and that one of `ports` advertises.
+    """
+
+    def __init__(
+        self,
+        files: PortFiles,
+        use: str,
+        fs: FileSystem,
+        clock: Clock,
+        peer: PeerCertificateCheck,
+        ports: Collection[Advertisement],
+        warn: Callable[[str], None],
+    ) -> None:
         self._files = files
         self._use = use
         self._fs = fs
         self._clock = clock
         self._peer_check = peer
+        self._ports = ports
+        self._warn = warn
         self._lock = threading.Lock()
         self._content = read_tls_files(fs, self._files)  # the bytes of each file, with the certificate first
         self._problem = ""
@@ -80,12 +94,10 @@ class ClientListenerTls:
             raise ConfigError(f"{self._files.certificate}: {error.message}") from None
         if info.expires_ms < self._clock.wall_ms():
             _log.error("%s has expired and clients will reject it; replace it", self._files.certificate)
-        return load_port_tls(self._files, content[0]), info
-
-
-def default_tls_files(config: BrokerConfig) -> PortFiles:
-    """Return the default listener's TLS files. The paths are empty for plaintext."""
-    return PortFiles(config.listen.certificate, config.listen.key, config.listen.client_authority)
+        tls = load_port_tls(self._files, content[0])
+        for warning in certificate_warnings(self._ports, self._files, tls.names):
+            self._warn(warning)
+        return tls, info
 
 
 def load_listener_tls(
@@ -93,23 +105,14 @@ def load_listener_tls(
 ) -> dict[PortFiles, ClientListenerTls]:
     """Load each distinct set of the listeners' TLS files. Blocks. Raises `ConfigError`.
 
-    `warn` is called for each advertised host of an additional listener that its certificate does not name.
+    `warn` is called for each advertised host that its certificate does not name, also after a reload.
     """
-    loaded, default = {}, default_tls_files(config)
-    if default.certificate:
-        loaded[default] = ClientListenerTls(default, CLIENT, fs, clock, peer)
+    uses = {config.default_tls_files(): CLIENT} if config.listen.certificate else {}
     for listener in config.additional_listeners():
-        if (files := listener.tls) is None:
-            continue
-        if files not in loaded:
-            loaded[files] = ClientListenerTls(files, endpoint_name(CLIENT, listener.name), fs, clock, peer)
-        for host in listener.advertised_hosts:
-            if not is_among(host.lower().removesuffix("."), loaded[files].current.names):
-                warn(
-                    f"listeners.{listener.name} advertises {host}, which {files.certificate} does not name, so clients "
-                    "will reject the certificate; add the name with `flyq admin certificates renew --name`"
-                )
-    return loaded
+        if listener.tls is not None:
+            uses.setdefault(listener.tls, endpoint_name(CLIENT, listener.name))
+    ports = advertisements(config).values()
+    return {files: ClientListenerTls(files, use, fs, clock, peer, ports, warn) for files, use in uses.items()}
 
 
 async def reload_certificates(peer: PeerCertificateCheck, listeners: Collection[ClientListenerTls]) -> None:
@@ -139,7 +142,7 @@ def check_tls_files(config: BrokerConfig, warn: Callable[[str], None]) -> None:
     fs, clock = OsFileSystem(), SystemClock()
     peer = PeerCertificateCheck(config, fs, clock)
     additional = (path for listener in config.additional_listeners() for path in listener.tls or ())
-    paths = sorted(set(filter(None, (*peer.paths, *default_tls_files(config), *additional))))
+    paths = sorted(set(filter(None, (*peer.paths, *config.default_tls_files(), *additional))))
     if paths and not any(map(fs.exists, paths)):
         warn(f"warning: TLS files not found, so not checked; the broker needs them to start: {', '.join(paths)}")
         return

@@ -30,6 +30,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
         shutdown_seconds: How long a shutdown waits for requests in flight.
         scrubbing: Settings for the background verification of stored records.
         certificates: Returns the broker's certificates, for monitoring.
+        address_warnings: Why advertised addresses may not lead to this broker. It grows while the ports are opened.
         peers_encrypted: Connections to other brokers use TLS.
         exposed: Remote clients can connect in plain text.
         peers_exposed: Remote brokers can connect in plain text.
@@ -77,3 +78,4 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     initial_topics: Sequence[NewTopic] = ()
     oauth: tuple[Provider, ...] = ()
     offsets_retention_ms: int = OFFSETS_RETENTION_MS
+    address_warnings: Sequence[str] = ()

@@ -40,7 +40,7 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import KIB
 from flyq.model.plugin_status import PluginStatus
-from flyq.net.listen import BACKLOG, close_port, open_port
+from flyq.net.listen import BACKLOG, bound_addresses, close_port, open_port
 from flyq.net.registry import ConnectionRegistry
 from flyq.net.tls_acceptor import HandshakeLimits, HandshakeOptions, TlsAcceptor, start_tls_acceptor
 from flyq.security.authn.logins import Logins
@@ -118,6 +118,8 @@ class Gateway:
         self._server: asyncio.Server | TlsAcceptor | None = None
         self._additional_servers: list[asyncio.Server | TlsAcceptor] = []
         self.port = 0
+        self.addresses: dict[str, list[str]] = {}
+        """The IP addresses that each listener has bound. The default listener has the empty name."""
         metrics.source(self._snapshots)
 
     async def listen(self, host: str, port: int) -> None:
@@ -163,6 +165,7 @@ class Gateway:
             if tls is not None:
                 options = partial(_over_tls, tls, connection, self._logins)
                 acceptor = await start_tls_acceptor(host, port, BACKLOG, options, limits)
+                self.addresses[listener] = bound_addresses(acceptor.sockets)
                 return acceptor, acceptor.port
             server = await open_port(host, port, connection)
         except OSError as error:
@@ -170,6 +173,7 @@ class Gateway:
                 f"cannot listen on {host}:{port}: {error.strerror or error}; free the port or choose another"
                 + (f" for {section}.port" if listener else "")
             ) from None
+        self.addresses[listener] = bound_addresses(server.sockets)
         return server, _port_of(server.sockets)
 
     async def stop_accepting(self) -> None:

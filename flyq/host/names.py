@@ -11,7 +11,8 @@ import asyncio
 import os
 import socket
 import threading
-from concurrent.futures import Future
+from collections.abc import Iterable
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -35,6 +36,17 @@ async def look_up(host: str, port: int) -> list[HostAddress]:
         return _getaddrinfo(host, port, socket.AI_NUMERICHOST)  # never blocks
     except (socket.gaierror, UnicodeError):
         return await asyncio.wrap_future(_shared_lookup(host, port))
+
+
+def look_up_all(hosts: Iterable[str], timeout: float) -> dict[str, list[str]]:
+    """Return the IP addresses of the hosts that resolve within `timeout` seconds. Blocks."""
+    lookups = {host: _shared_lookup(host, 0) for host in dict.fromkeys(hosts)}
+    done, _ = wait(lookups.values(), timeout)
+    return {
+        host: [address.sockaddr[0] for address in lookup.result()]
+        for host, lookup in lookups.items()
+        if lookup in done and lookup.exception() is None
+    }
 
 
 def _shared_lookup(host: str, port: int) -> Future[list[HostAddress]]:

@@ -14,7 +14,7 @@ from flyq.kafka.connection import KafkaConnection
 from flyq.kafka.stalled_offsets import CHECK_SECONDS
 from flyq.model.errors import BrokerUnreachable
 from flyq.net.admission import ConnectionLimit
-from flyq.net.listen import BACKLOG, close_port, open_port
+from flyq.net.listen import BACKLOG, bound_addresses, close_port, open_port
 from flyq.net.tls_acceptor import HandshakeLimits, HandshakeOptions, TlsAcceptor, start_tls_acceptor
 from flyq.security.tls.port_tls import PortTls
 
@@ -40,6 +40,8 @@ class KafkaListener:
         self._tls = tls
         self._server: asyncio.Server | TlsAcceptor | None = None
         self.port = 0
+        self.addresses: list[str] = []
+        """The IP addresses that `listen` has bound."""
 
     @property
     def has_clients(self) -> bool:
@@ -60,6 +62,7 @@ class KafkaListener:
                 f"cannot listen for Kafka clients on {host}:{port}: {error.strerror or error}; free the port or "
                 f"choose another with {self._setting}"
             ) from None
+        self.addresses = bound_addresses(self._server.sockets)
         if not self._ports:  # one task serves all listeners
             self._tasks.add(start_loop("flyq-silent-producers", self._wake_silent_producers))
         self._ports[self._name] = BoundPort(host, self.port, self._tls is not None)

@@ -6,7 +6,7 @@ import asyncio
 import errno
 import logging
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from flyq.host.descriptors import descriptor_budget
 
@@ -48,6 +48,11 @@ def _has_ipv6(address: tuple[object, ...]) -> bool:
         _log.info("not listening on %s: %s", address[0], error.strerror)
         return False
     return True
+
+
+def bound_addresses(sockets: Iterable[socket.socket]) -> list[str]:
+    """Return the IP addresses of a port's listening sockets."""
+    return sorted(listening.getsockname()[0] for listening in sockets)
 
 
 async def open_port(host: str, port: int, connection: Callable[[], asyncio.BaseProtocol]) -> asyncio.Server:

@@ -100,6 +100,7 @@ class TlsAcceptor:
         self.refused = 0
         self._loop = asyncio.get_running_loop()
         self._get_options = get_options
+        self.sockets = tuple(listening)
         self.port = int(listening[0].getsockname()[1])
         self._handshakes: dict[asyncio.Task[None], float] = {}
         """The handshakes that hold a slot, oldest first, each with the end of its grace period."""

@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
-import ipaddress
 import re
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from flyq.app.config import KAFKA_PORT
 from flyq.app.config_listeners import ANY_ADDRESS, MAX_PORTS
+from flyq.app.config_values import ip_address, loopback_address
 from flyq.app.image.kafka_variables import KafkaVariables, Variable
 from flyq.model.errors import ConfigError
 
-LOOPBACK = "127.0.0.1"
-
-_LOOPBACK_NAME = re.compile(r"((.+\.)?localhost|localhost\.localdomain|127(\.[0-9]+){1,3})\.?")
-"""The names of 127.0.0.1, and the short or padded forms of a loopback address that Java accepts."""
-_IPV6_LOOPBACK_NAMES = ("ip6-localhost", "ip6-loopback", "localhost6")
 _PLAINTEXT = "PLAINTEXT"
 _SECURED = ("SSL", "SASL_PLAINTEXT", "SASL_SSL")
 _LISTENER = re.compile(r"([\w.-]+)://(\[[0-9A-Fa-f:.]+\]|[\w.-]*):([0-9]{1,5})", re.ASCII)
@@ -100,30 +95,14 @@ def _bind_host(name: str, bound: Mapping[str, _Entry], warnings: list[str]) -> s
     """Return the loopback address that a listener is restricted to, or an empty string for all interfaces."""
     if (entry := bound.get(name)) is None:
         # Kafka refuses an advertised listener that is not bound, so a misspelled name must not lift a restriction.
-        return next(filter(None, (_loopback_address(other.host) for other in bound.values())), "")
-    loopback, address = _loopback_address(entry.host), _ip_address(entry.host)
+        return next(filter(None, (loopback_address(other.host) for other in bound.values())), "")
+    loopback, address = loopback_address(entry.host), ip_address(entry.host)
     if not loopback and address is not None and not address.is_unspecified:
         warnings.append(
             f"the listener {name} of {entry.variable.name} binds all interfaces, not only {address}; to restrict "
             "it, set FLYQ_LISTEN__HOST"
         )
     return loopback
-
-
-def _loopback_address(host: str) -> str:
-    if (address := _ip_address(host)) is not None:
-        return str(address) if address.is_loopback else ""
-    if host.lower() in _IPV6_LOOPBACK_NAMES:
-        return "::1"
-    return LOOPBACK if _LOOPBACK_NAME.fullmatch(host.lower()) else ""
-
-
-def _ip_address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    try:
-        address = ipaddress.ip_address(host.strip("[]"))
-    except ValueError:
-        return None
-    return (address.ipv4_mapped or address) if isinstance(address, ipaddress.IPv6Address) else address
 
 
 def _with_bitnami_port(listeners: list[DeclaredListener], warnings: list[str]) -> list[DeclaredListener]:

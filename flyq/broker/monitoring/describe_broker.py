@@ -97,6 +97,7 @@ class BrokerDescriber:
                 expired=context.metrics.topics_with_expired_records(),
                 compiled_core=_build.COMPILED_CORE,
                 oauth=[oauth_info(provider) for provider in settings.oauth],
+                address_warnings=list(settings.address_warnings),
             ),
             (metrics,) if metrics else (),
         )

@@ -85,6 +85,7 @@ class DescribeBrokerResponse(Message):
         expired: Per topic, the records that were already older than `retention.ms` when they arrived.
         compiled_core: Whether the broker runs the compiled core instead of its source.
         oauth: The broker's `[oauth]` sections.
+        address_warnings: Why an advertised address may not lead to the addresses that the broker has bound.
     """
 
     broker_id: int
@@ -114,3 +115,4 @@ class DescribeBrokerResponse(Message):
     expired: list[ExpiredInfo] = field(default_factory=list)
     compiled_core: bool = False
     oauth: list[OAuthInfo] = field(default_factory=list)
+    address_warnings: list[str] = field(default_factory=list)

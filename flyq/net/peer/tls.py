@@ -25,7 +25,7 @@ from flyq.host.tasks import reporting_failures, start_loop
 from flyq.model.errors import ConfigError, FlyqError
 from flyq.model.limits import MAX_UNAUTHENTICATED_PEERS
 from flyq.net.dial import dial
-from flyq.net.listen import close_port, listen_addresses
+from flyq.net.listen import bound_addresses, close_port, listen_addresses
 from flyq.net.peer.control_channel import ControlChannel
 from flyq.net.peer.handshake import (
     ProbeProtocol,
@@ -113,6 +113,8 @@ class TlsTransport:
         """The removed peers whose last connection was refused with this node's hello."""
         self.on_removed: Callable[[], None] = lambda: None
         """Called when a peer that this node has dialed reports that this node was removed."""
+        self.on_bound: Callable[[list[str]], None] = lambda addresses: None
+        """Called with the IP addresses of the port once it is bound."""
         self._settings = settings
         self._refusals = Refusals(settings.name)
         self._insecure = insecure
@@ -170,6 +172,7 @@ class TlsTransport:
             )
         except OSError as error:
             raise ConfigError(f"the {name} address {self._listen} cannot be bound: {error}") from error
+        self.on_bound(bound_addresses(self._server.sockets))
 
     def set_peer(self, node_id: int, address: Address | None) -> None:
         """Add or update a peer. Both `address` and the configured address are tried: either may be outdated."""

@@ -12,7 +12,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from flyq.app.broker import Broker, parse_advertised
+from flyq.app.advertised import parse_advertised
+from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.host.filesystem import File
 from flyq.host.os_filesystem import OsFileSystem

@@ -109,3 +109,35 @@ async def test_every_certificate_in_a_secret_volume_is_renewed_without_a_restart
         while [await presented(*port) for port in ports] != second:  # noqa: ASYNC110
             await asyncio.sleep(0.02)
     assert "loaded the new peer certificate" in caplog.text
+
+
+async def test_each_port_reports_an_advertised_host_that_it_did_not_bind(secure: Any) -> None:
+    await secure.broker.stop()
+    await secure.start(
+        FLYQ_KAFKA__ENABLED="true",
+        FLYQ_KAFKA__PORT="0",
+        FLYQ_KAFKA__ADVERTISE="kafka.test",
+        FLYQ_LISTENERS__OUT__PORT="0",
+        FLYQ_LISTENERS__OUT__ADVERTISE="out.test",
+        FLYQ_LISTENERS__OUT__KAFKA_PORT="0",
+        FLYQ_LISTENERS__OUT__KAFKA_ADVERTISE="kafka-out.test",
+    )
+    async with secure.connect(secure.admin_login) as client:
+        warnings = (await client.admin.describe_brokers())[1].address_warnings
+    assert [warning.partition(", a loopback address")[0] for warning in warnings] == [
+        "kafka.advertise names kafka.test, but listen.host binds only 127.0.0.1",
+        "listeners.out.advertise names out.test, but listeners.out.host binds only 127.0.0.1",
+        "listeners.out.kafka_advertise names kafka-out.test, but listeners.out.host binds only 127.0.0.1",
+    ]
+
+
+async def test_a_reloaded_certificate_that_lacks_the_advertised_host_is_reported_once(
+    secure: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    own = KeyPair(*((secure.directory / f"authority.{kind}").read_bytes() for kind in ("pem", "key")))
+    pair = issue_node(own, Identity(secure.broker.core.cluster_id, 1), NOW, ["other.test"])
+    (secure.directory / "1/node.key").write_bytes(pair.key)
+    (secure.directory / "1/node.pem").write_bytes(pair.certificate)
+    for _ in range(2):
+        assert (await asyncio.to_thread(secure.broker._tls.describe)).names == ["other.test"]
+    assert caplog.text.count("listen advertises 127.0.0.1, which") == 1
