@@ -26,7 +26,7 @@ serve() {
 }
 "$0" -m flyq admin cluster init --dir . --brokers 1@broker-1 --kafka
 printf '[listeners.out]\\nport = 7181\\nkafka_port = 9094\\n' >> 1/flyq.toml
-"$0" -m flyq serve --check-config -c 1/flyq.toml 2> check.log
+"$0" -m flyq config check 1/flyq.toml 2> check.log
 serve named
 kill $!
 wait $!
