@@ -9,7 +9,7 @@ from aiohttp import web
 
 from flyq.gateway.upgrade import peer_of
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import FlyqError, InvalidRequest, UnknownPartition
+from flyq.model.errors import FlyqError, InvalidRequest, UnknownPartition, error_from_code
 from flyq.model.messages import core as m
 from flyq.model.messages.core import ISOLATION_LEVELS, READ_UNCOMMITTED
 from flyq.model.request import ServiceResult
@@ -61,6 +61,14 @@ class RequestDispatcher:
         if not isinstance(result, Reply) or not isinstance(result.message, api.response):
             raise FlyqError(f"{api.name} returned no response")
         return result.message, b"".join(result.payload)
+
+    async def topic(self, request: web.Request) -> m.TopicInfo:
+        """Return the metadata of the topic that the request's path names. Raises the topic's error."""
+        metadata, _ = await self(request, apis.METADATA, m.MetadataRequest(topics=[request.match_info["name"][:255]]))
+        topic = metadata.topics[0]
+        if topic.error:
+            raise error_from_code(topic.error, topic.message, topic.details)
+        return topic
 
     async def brokers(self, request: web.Request) -> list[int]:
         """Return the ids of all registered brokers, including those that are down."""

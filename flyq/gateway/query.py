@@ -25,11 +25,11 @@ PARAMETERS = {
     "/v1/topics": "after",
     "/v1/topics/{name}/groups": "after",
     "/v1/topics/{name}/indexes": "after broker",
-    "/v1/topics/{name}/lookup": "field value prefix order limit partition cursor isolation_level",
+    "/v1/topics/{name}/lookup": "field value prefix order limit partition cursor isolation_level partial",
     "/v1/topics/{name}/partitions": "after segments",
     "/v1/topics/{name}/partitions/health": _HEALTH,
     "/v1/topics/{name}/records": "from backwards partition limit key header value cut cursor isolation_level "
-    "dead_letters",
+    "dead_letters partial",
     "/v1/transactions": "after all",
 }
 """The parameters of each GET route."""

@@ -78,6 +78,9 @@ DIAGNOSTICS_UNAVAILABLE = "not-told"  # a request got no response, or an older b
 CODES = frozenset(value for name, value in list(globals().items()) if name.isupper() and isinstance(value, str))
 """All reason codes."""
 
+ONLY_NOTED = (IMPORTING, BACKLOG_GROWING)
+"""The cluster counts as healthy despite these. They can last for days, and must not hold up a rolling restart."""
+
 
 def runbook(code: str) -> str:
     return f"docs/runbook.md#{code}"

@@ -33,6 +33,8 @@ MAX_LAGGING_GROUPS = 5
 MAX_EVENTS = 1_000
 _DAY_SECONDS = 86_400
 
+_Histories = dict[int, h.DescribeHistoryResponse | FlyqError]
+
 
 class RestCluster:
     """The handlers of `/v1/cluster...`, `/v1/dead-letters`, `/v1/history` and `/v1/activity`."""
@@ -87,12 +89,11 @@ class RestCluster:
         problems += _broker_problems(cluster, responses)
         states = {(state.topic, state.partition): state for described in unhealthy for state in described}
         for (topic, partition), state in sorted(states.items()):
-            problems += [
-                (f"{topic}-{partition}", p.kind, p.reason) for p in state.problems if p.kind != codes.IMPORTING
-            ]
+            problems += [(f"{topic}-{partition}", problem.kind, problem.reason) for problem in state.problems]
         problems += _group_problems(groups)
         problems += [(f"topic {it.topic}", codes.DEAD_LETTERS, describe_waiting(it)) for it in letters if it.waiting]
         problems += _retention_problems(groups, letters) + overdue
+        problems = [problem for problem in problems if problem[1] not in codes.ONLY_NOTED]
         reasons = [
             {"what": subject, "code": code, "reason": reason, "runbook": runbook(code)}
             for subject, code, reason in fair_share(problems, lambda problem: problem[1], MAX_REASONS)
@@ -108,6 +109,7 @@ class RestCluster:
 
     async def dead_letters(self, request: web.Request) -> web.Response:
         """List the dead-letter topics, with the number of waiting letters and the age of the oldest."""
+        histories = await self._history(request, samples=False, events=False, dead_letters=True)
         rows = [
             {
                 "topic": letters.topic,
@@ -115,13 +117,14 @@ class RestCluster:
                 "oldest_seconds": letters.oldest_ms / 1000,
                 "retention_ratio": letters.retention_ratio,
             }
-            for letters in await self._dead_letters(request, True)
+            for letters in _waiting_letters(histories)
         ]
-        return json_response({"topics": rows})
+        return json_response({"topics": rows} | _unavailable_brokers(histories))
 
     async def _dead_letters(self, request: web.Request, enabled: bool) -> list[h.WaitingDeadLetters]:
-        responses = await self._history(request, samples=False, events=False, dead_letters=True) if enabled else {}
-        return merge_waiting(row for response in responses.values() for row in response.dead_letters)
+        if not enabled:
+            return []
+        return _waiting_letters(await self._history(request, samples=False, events=False, dead_letters=True))
 
     async def _overdue_transactions(
         self, request: web.Request, cluster: c.DescribeClusterResponse, enabled: bool
@@ -163,37 +166,52 @@ class RestCluster:
         ]
         return json_response({"cluster_id": cluster.cluster_id, "controller": cluster.controller, "brokers": rows})
 
-    async def _history(self, request: web.Request, **sections: Any) -> dict[int, h.DescribeHistoryResponse]:
+    async def _history(self, request: web.Request, **sections: Any) -> _Histories:
         since = 0
         if "last" in request.query:
             since = max(0, self._wall_ms() - 1000 * number(request.query["last"], "last", 1, _DAY_SECONDS))
         message = h.DescribeHistoryRequest(since, **sections)
-        responses = await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message)
-        return {broker: response for broker, response in responses.items() if not isinstance(response, FlyqError)}
+        return await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message)
 
     async def history(self, request: web.Request) -> web.Response:
         """Report the last 15 minutes of samples from each broker that responds, or only the `?last=` seconds."""
-        responses = await self._history(request, events=False)
+        histories = await self._history(request, events=False)
+        responses = _available(histories)
         brokers = [
             {"broker_id": broker, "samples": [message_to_dict(sample) for sample in response.samples]}
             for broker, response in responses.items()
         ]
         sample_ms = max((response.sample_ms for response in responses.values()), default=0)
-        return json_response({"sample_ms": sample_ms, "brokers": brokers})
+        return json_response({"sample_ms": sample_ms, "brokers": brokers} | _unavailable_brokers(histories))
 
     async def activity(self, request: web.Request) -> web.Response:
         """List recent events, newest first, with each metadata event once. Accepts `?last=` (seconds) and `?limit=`."""
         limit = number(request.query.get("limit", "200"), "limit", 1, MAX_EVENTS)
-        responses = await self._history(request, samples=False)
+        histories = await self._history(request, samples=False)
         rows: dict[Any, dict[str, Any]] = {}
-        for broker, response in responses.items():
+        for broker, response in _available(histories).items():
             for position, event in enumerate(response.events):
                 # Only metadata events have a Raft index. Every broker reports them, so merge the duplicates.
                 key = (event.index, event.text) if event.index else (broker, position, "")
                 row = rows.setdefault(key, {**message_to_dict(event), "broker_id": None if event.index else broker})
                 row["at_ms"] = min(row["at_ms"], event.at_ms)  # a broker that lagged saw the change later
         events = sorted(rows.values(), key=lambda row: -row["at_ms"])
-        return json_response({"events": events[:limit]} | _left_out(events=len(events) - limit))
+        document = {"events": events[:limit]} | _left_out(events=len(events) - limit)
+        return json_response(document | _unavailable_brokers(histories))
+
+
+def _available(histories: _Histories) -> dict[int, h.DescribeHistoryResponse]:
+    return {broker: response for broker, response in histories.items() if not isinstance(response, FlyqError)}
+
+
+def _unavailable_brokers(histories: _Histories) -> dict[str, Any]:
+    """Return the field that lists the brokers whose part of a document is missing, if there are any."""
+    rows = [{"broker_id": key, "reason": it.message} for key, it in histories.items() if isinstance(it, FlyqError)]
+    return {"unavailable_brokers": rows} if rows else {}
+
+
+def _waiting_letters(histories: _Histories) -> list[h.WaitingDeadLetters]:
+    return merge_waiting(row for response in _available(histories).values() for row in response.dead_letters)
 
 
 def _left_out(**counts: int) -> dict[str, Any]:

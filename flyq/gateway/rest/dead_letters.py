@@ -12,10 +12,11 @@ from aiohttp import web
 from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.responses import json_response
 from flyq.gateway.rest.letter_list import ListedLetter, newest_waiting, summarize
+from flyq.gateway.rest.unavailable import Unavailable
 from flyq.gateway.upgrade import peer_of
 from flyq.host.client_queue import ClientQueue
 from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, decode_settled
-from flyq.model.errors import NotAuthorized, error_from_code
+from flyq.model.errors import error_from_code
 from flyq.model.limits import KIB, MIB
 from flyq.model.messages import core as m
 from flyq.model.messages.offset import OffsetFetchRequest
@@ -60,10 +61,7 @@ class RestDeadLetters:
     async def letters(self, request: web.Request) -> web.Response:
         """Count the waiting letters by name and error, and list the newest. Accepts `?limit=` and filters."""
         limit = number(request.query.get("limit", "100"), "limit", 1, MAX_LISTED)
-        query = m.MetadataRequest([request.match_info["name"][:255]])
-        [topic] = (await self._dispatch(request, apis.METADATA, query))[0].topics
-        if topic.error:
-            raise error_from_code(topic.error, topic.message, topic.details)
+        topic = await self._dispatch.topic(request)
         scan = _Scan(
             self._dispatch, request, topic.topic_id, await settled_letters(self._dispatch, request, topic.topic_id)
         )
@@ -76,7 +74,7 @@ class RestDeadLetters:
                 "topic": topic.name,
                 **summarize(scan.letters, name, error_type, limit, self._wall_ms()),
                 "more": bool(scan.unread),
-                "unavailable": [{"partition": key, "reason": text} for key, text in sorted(scan.unavailable.items())],
+                **scan.unavailable.fields(),
             }
         )
 
@@ -89,7 +87,7 @@ class _Scan:
     ) -> None:
         self.letters: list[ListedLetter] = []
         self.unread: deque[tuple[int, range]] = deque()
-        self.unavailable: dict[int, str] = {}
+        self.unavailable = Unavailable(partial=True)
         self._dispatch = dispatch
         self._request = request
         self._topic_id = topic_id
@@ -125,8 +123,4 @@ class _Scan:
                 self.unread.append((partition, range(offsets.start, end)))
 
     def _succeeded(self, result: m.PartitionResult) -> bool:
-        if result.error == NotAuthorized.code:
-            raise NotAuthorized(result.message)
-        if result.error:
-            self.unavailable[result.partition] = result.message
-        return not result.error
+        return self.unavailable.succeeded(result.partition, result)

@@ -117,10 +117,7 @@ class RestGroups:
 
     async def topic_groups(self, request: web.Request) -> web.Response:
         """List the groups that subscribe to a topic or have offsets in it, with their lag in that topic."""
-        query = m.MetadataRequest([request.match_info["name"]])
-        topic = (await self._dispatch(request, apis.METADATA, query))[0].topics[0]
-        if topic.error:
-            raise error_from_code(topic.error, topic.message, topic.details)
+        topic = await self._dispatch.topic(request)
         page, _ = await self._dispatch(request, apis.LIST_GROUPS, o.ListGroupsRequest(_after(request)))
         if not page.groups:
             return json_response({"groups": [], "next_page": ""})

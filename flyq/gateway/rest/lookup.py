@@ -13,13 +13,13 @@ from flyq.gateway.dispatcher import RequestDispatcher, partition_of, reads_uncom
 from flyq.gateway.query import flag
 from flyq.gateway.responses import json_response
 from flyq.gateway.rest.browsing import format_record, json_size
+from flyq.gateway.rest.unavailable import Unavailable
 from flyq.gateway.upgrade import peer_of
 from flyq.host.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import CorruptBatch, InvalidRequest, error_from_code
+from flyq.model.errors import CorruptBatch, InvalidRequest
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE, MIB
-from flyq.model.messages import core as m
-from flyq.model.messages.lookup import DEFAULT_START, SEARCH_COMPLETE, LookupPartition, LookupRequest
+from flyq.model.messages.lookup import DEFAULT_START, SEARCH_COMPLETE, LookupPartition, LookupRequest, LookupResult
 from flyq.protocol import apis
 from flyq.records.decoding import budget
 from flyq.records.decoding.slices import full_bytes, open_slices
@@ -47,11 +47,16 @@ class RestLookup:
         return [web.get("/v1/topics/{name}/lookup", self.find)]
 
     async def find(self, request: web.Request) -> web.Response:
-        """`?field=&value=[&prefix=1][&order=newest|oldest][&limit=][&partition=][&cursor=][&isolation_level=]`."""
+        """Return a page of matches.
+
+        Query: `field`, `value`, `prefix=1`, `order=newest|oldest`, `limit`, `partition`, `cursor`, `isolation_level`
+        and `partial=1`, which lists the partitions that cannot be searched in `unavailable`.
+        """
         query = request.query
-        topic = await self._topic(request)
+        topic = await self._dispatch.topic(request)
         template, selected = _parse_query(query), query.get("partition")
         template.read_uncommitted = reads_uncommitted(request)
+        unavailable = Unavailable(partial=flag(query, "partial"))
         partition_ids = [part.partition for part in topic.partitions]
         if selected is not None:
             partition_ids = [partition_of(selected, topic.name, len(partition_ids))]
@@ -66,8 +71,8 @@ class RestLookup:
             async with self._queue.turn(peer_of(request)):
                 found, payload = await self._dispatch(request, apis.LOOKUP, template)
                 result = found.partitions[0]
-                if result.error:
-                    raise error_from_code(result.error, result.message, result.details)
+                if not unavailable.succeeded(partition_ids[position], result):
+                    result = LookupResult(next=SEARCH_COMPLETE)
                 matches, bytes_left = await _format_matches(result.offsets, payload, bytes_left)
             records += [{"topic": topic.name, "partition": partition_ids[position], **record} for record in matches]
             if len(matches) < len(result.offsets):
@@ -81,15 +86,9 @@ class RestLookup:
             if len(records) >= limit or bytes_left <= 0 or loop.time() >= deadline:
                 break
         cursor = f"{partition_ids[position]}:{start}" if position < len(partition_ids) else ""
-        return json_response({"records": records, "cursor": cursor})
-
-    async def _topic(self, request: web.Request) -> Any:
-        name = request.match_info["name"][:255]
-        found, _ = await self._dispatch(request, apis.METADATA, m.MetadataRequest(topics=[name]))
-        topic = found.topics[0]
-        if topic.error:
-            raise error_from_code(topic.error, topic.message, topic.details)
-        return topic
+        return json_response(
+            {"records": records, "cursor": cursor, "partition_count": len(topic.partitions), **unavailable.fields()}
+        )
 
 
 def _parse_query(query: Any) -> LookupRequest:

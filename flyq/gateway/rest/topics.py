@@ -23,6 +23,7 @@ from flyq.model.messages import cluster as c
 from flyq.model.messages import compaction as k
 from flyq.model.messages import core as m
 from flyq.model.messages import index as i
+from flyq.model.setting_text import changed_first, readable_value
 from flyq.protocol import apis
 from flyq.protocol.apis import Api, Q, R
 from flyq.protocol.request import Handler
@@ -77,8 +78,12 @@ class Rest:
         return json_response({"topics": topics, "next_page": found.next_page})
 
     async def topic(self, request: web.Request) -> web.Response:
-        """Describe a topic: its settings with their sources, and its partitions with their leaders."""
-        return json_response(message_to_dict(await self._topic(request), without=("error", "message", "details")))
+        """Describe a topic: its settings with their sources, changed ones first, and its partitions with leaders."""
+        topic = await self._topic(request)
+        topic.configs = {key: topic.configs[key] for key in changed_first(topic.configs)}
+        readable = {key: text for key, it in topic.configs.items() if (text := readable_value(key, it.value))}
+        fields = message_to_dict(topic, without=("error", "message", "details"))
+        return json_response(fields | {"readable_configs": readable})
 
     async def _topic(self, request: web.Request) -> m.TopicDescription:
         message = m.DescribeTopicsRequest(topics=[request.match_info["name"][:255]])

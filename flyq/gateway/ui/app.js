@@ -1,5 +1,6 @@
 // Routing and the layout shared by all pages.
 import { h, visibleText, setChildren } from "./dom.js";
+import { plural } from "./format.js";
 import { Live, get } from "./live.js";
 import { sessionLine, showSession } from "./session.js";
 import { errorNotice, problemCount } from "./status.js";
@@ -53,6 +54,7 @@ class Page {
     this.live = new Live(onConnectionChange);
     this.node = h("div");
     this.errors = h("div");
+    this.failures = new Map();
   }
 
   /** Add the heading, subtitle and action buttons. `this.title` and `this.sub` can be updated later. */
@@ -66,14 +68,23 @@ class Page {
   /** Call a handler whenever the response of its path changes: `{path: (response) => ...}`. */
   follow(handlers, every = 1) {
     const parts = Object.entries(handlers).map(([path, handler]) => [path, (response) => this.dispatch(path, response, handler)]);
+    for (const source of this.failures.keys()) if (typeof source === "string" && !(source in handlers)) this.setFailure(source, null);
     parts.push(["/v1/cluster/health?lag=1", (response) => this.health(response, handlers["/v1/cluster/health"])]);
     this.live.change(parts.filter(([path]) => path !== "/v1/cluster/health"), every);
   }
 
   dispatch(path, response, handler) {
-    if (response.error && !Array.isArray(response.error)) { setChildren(this.errors, errorNotice(response.error)); return; }
-    setChildren(this.errors);
+    if (response.error && !Array.isArray(response.error)) { this.setFailure(path, response.error.message); return; }
+    const missing = response.unavailable_brokers;
+    this.setFailure(path, missing && `The data of ${plural(missing.length, "broker")} is missing. Broker ${missing[0].broker_id}: ${missing[0].reason}`);
     handler(response);
+  }
+
+  /** Show or clear the error of a path or function. While there is any, no table says that it is empty. */
+  setFailure(source, message) {
+    if (message) this.failures.set(source, message); else this.failures.delete(source);
+    setChildren(this.errors, [...new Set(this.failures.values())].map(errorNotice));
+    this.node.classList.toggle("incomplete", this.failures.size > 0);
   }
 
   health(response, handler) {
@@ -84,7 +95,12 @@ class Page {
   }
 
   async run(work) {
-    try { await work(); } catch (error) { setChildren(this.errors, errorNotice(error)); }
+    try {
+      await work();
+      this.setFailure(work, null);
+    } catch (error) {
+      this.setFailure(work, error.message);
+    }
   }
 
   close() {

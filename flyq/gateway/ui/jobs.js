@@ -38,6 +38,7 @@ export class JobList {
 
   set({ jobs, total, errors }) {
     this.node.hidden = false;
+    this.table.setPartial(errors.length > 0);
     this.table.set(jobs);
     setChildren(this.limits,
       errors.length > 0 && errorNotice(`${plural(errors.length, "partition")} could not be read: ${errors[0].reason}`),

@@ -2,9 +2,10 @@
 
 export async function get(path) {
   const response = await fetch(path, { headers: { Accept: "application/json" } });
-  const body = await response.json();
-  if (body.error && !response.ok) throw Object.assign(new Error(body.error.message), { name: body.error.name });
-  return body;
+  if (response.ok) return response.json();
+  // A proxy's error page is not JSON.
+  const { error } = await response.json().catch(() => ({}));
+  throw Object.assign(new Error(error?.message ?? `The request failed with HTTP status ${response.status}.`), { name: error?.name ?? "Error" });
 }
 
 /** Fetch all pages of a list. `key` is the response field that holds the items. */

@@ -68,8 +68,9 @@ export class Table {
     this.draw();
   }
 
-  setEmptyText(text) {
-    setChildren(this.emptyNotice, text);
+  /** Say whether the rows come from an incomplete list. If so, an empty table does not claim that there are none. */
+  setPartial(isPartial) {
+    setChildren(this.emptyNotice, isPartial ? "None so far; the list is incomplete." : this.empty);
   }
 
   /** Return the range of rows to render: the visible ones, plus a margin. */

@@ -244,6 +244,7 @@ _PATHS = (
     "/v1/topics/t/records?from=@5&limit=9&partition=0,1&header=h=v&value=a&cut=1&key=k",
     "/v1/topics/t/records?backwards=1&cursor=0:3,1:2",
     "/v1/topics/t/records?from=2",
+    "/v1/topics/t/records?cursor=0:1,1-:@5&partial=1",
     "/v1/topics/t/records?from=end&backwards=1",
     "/v1/live?path=/v1/brokers&every=1",
 )

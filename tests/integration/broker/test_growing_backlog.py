@@ -22,6 +22,7 @@ async def test_a_growing_backlog_is_reported_until_it_shrinks(rig):
     rig.broker.core._partitions.compactor.backlog = trend
 
     assert [(await rig.http(path))[0] for path in ("/readyz", "/healthz")] == [200, 503]
+    assert (await rig.http("/v1/cluster/health"))[1] == {"healthy": True, "reasons": [], "counts": {}}
     metrics = dict(line.rsplit(" ", 1) for line in (await rig.http("/metrics"))[1].splitlines() if line)
     expected = {
         'flyq_health_problems{code="backlog-growing"}': 1,

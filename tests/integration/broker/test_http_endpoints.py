@@ -28,6 +28,10 @@ async def test_topics_partitions_and_brokers(rig: Any) -> None:
     ]
     _, topic = await rig.http("/v1/topics/orders")
     assert topic["configs"]["retention.ms"] == {"value": "60000", "origin": "topic"}
+    assert next(iter(topic["configs"])) == "retention.ms"
+    assert [topic["readable_configs"].get(key) for key in ("retention.ms", "segment.ms", "cleanup.policy")] == [
+        "1m", "7d", None,
+    ]  # fmt: skip
     assert topic["partitions"][1]["leader"] == 1
     _, found = await rig.http("/v1/topics/orders/partitions?segments=1")
     first, second = found["partitions"]

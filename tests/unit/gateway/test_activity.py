@@ -3,7 +3,10 @@
 import json
 from types import SimpleNamespace
 
+import pytest
+
 from flyq.gateway.rest import cluster
+from flyq.model.errors import BrokerUnreachable
 from flyq.model.messages.history import EventInfo
 
 
@@ -23,3 +26,12 @@ async def test_events_over_the_limit_are_counted():
     request = SimpleNamespace(query={"limit": "2"})
     body = json.loads((await cluster.RestCluster.activity(SimpleNamespace(_history=history), request)).body)
     assert ([event["at_ms"] for event in body["events"]], body["events_left_out"]) == ([4, 3], 3)
+
+
+@pytest.mark.parametrize("route", ["activity", "history", "dead_letters"])
+async def test_a_broker_without_a_response_is_listed(route):
+    async def history(request, **sections):
+        return {1: SimpleNamespace(events=[], samples=[], sample_ms=1, dead_letters=[]), 2: BrokerUnreachable("down")}
+
+    response = await getattr(cluster.RestCluster, route)(SimpleNamespace(_history=history), SimpleNamespace(query={}))
+    assert json.loads(response.body)["unavailable_brokers"] == [{"broker_id": 2, "reason": "down"}]

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from flyq.gateway.rest import browsing, lookup, records
 from flyq.gateway.rest.browsing import Filter, Page, PageRequest, fill_page, fill_page_backwards
+from flyq.gateway.rest.selection import MAX_PAGE_PARTITIONS
 from flyq.model.errors import OffsetOutOfRange
 from flyq.model.limits import MIB
 from flyq.model.messages import core as m
@@ -120,7 +121,8 @@ async def test_search_conditions(server: Any) -> None:
 @pytest.mark.parametrize(
     "query",
     ["limit=0", "limit=501", "limit=x", "from=-1", "from=x", "from=@x", "partition=x", "partition=0,-1", "cursor=x",
-     "cursor=9:1", "cursor=0:x", "cut=99999999", "from=" + "9" * 30],
+     "cursor=9:1", "cursor=0:x", "cut=99999999", "from=" + "9" * 30, "cursor=3-:start", "cursor=0-:x", "cursor=-:",
+     "cursor=0-:start,1:0", "partial=x"],
 )  # fmt: skip
 async def test_invalid_queries_are_named(server: Any, query: str) -> None:
     Log(server, 2, 1, 1)
@@ -130,7 +132,7 @@ async def test_invalid_queries_are_named(server: Any, query: str) -> None:
 
 @pytest.mark.parametrize(("extra", "expected"), [(0, 200), (2, 400)])
 async def test_a_cursor_with_too_many_partitions_is_refused(server: Any, extra: int, expected: int) -> None:
-    count = records.MAX_PAGE_PARTITIONS + extra
+    count = MAX_PAGE_PARTITIONS + extra
     Log(server, count, 1, 1)
     status, _ = await server.get("/v1/topics/t/records?cursor=" + ",".join(f"{n}:0" for n in range(count)))
     assert status == expected

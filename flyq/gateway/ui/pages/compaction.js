@@ -12,6 +12,7 @@ export default async function compaction(page) {
   const search = h("input", { type: "search", class: "search", placeholder: "Search topics  ( / )", "aria-label": "Search topics", on: { input: () => show() } });
   const countLabel = h("span", { class: "found" });
   const brokers = new Map();
+  let known = [];
   const truncatedBrokers = new Set();
   const table = new Table({
     label: "Compaction", key: (row) => `${row.topic_id}:${row.partition}:${row.broker}`, empty: "No compacted topics. To enable compaction: flyq admin topics alter NAME -c cleanup.policy=compact",
@@ -35,11 +36,12 @@ export default async function compaction(page) {
     const all = [...brokers.values()].flat();
     const rows = all.filter((row) => row.topic.toLowerCase().includes(word)).sort((a, b) => a.topic.localeCompare(b.topic) || a.partition - b.partition || a.broker - b.broker);
     setChildren(countLabel, plural(rows.length, "replica"), truncatedBrokers.size > 0 && " (list truncated)");
+    table.setPartial(truncatedBrokers.size > 0 || brokers.size < known.length);
     table.set(rows);
   }
   page.cleanups.push(() => table.close());
   page.node.append(h("div", { class: "tools" }, search, countLabel), table.node);
-  const { brokers: known } = await get("/v1/brokers");
+  ({ brokers: known } = await get("/v1/brokers"));
   page.follow(Object.fromEntries(known.map(({ broker_id: id }) => [`/v1/compaction?compacted=1&broker=${id}`, (response) => {
     if (response.next_page) truncatedBrokers.add(id); else truncatedBrokers.delete(id);
     brokers.set(id, response.partitions.map((row) => ({ ...row, broker: id })));

@@ -25,6 +25,7 @@ export default function groups(page) {
     setChildren(countLabel, `${rows.length === all.length ? "" : `${count(rows.length)} of `}${plural(all.length, "group")}${more ? " (list truncated to the most active)" : ""}`);
     queueSection.hidden = !rows.some((row) => row.queue);
     queues.set(rows.filter((row) => row.queue));
+    table.setPartial(more);
     table.set(rows.filter((row) => !row.queue));
   }
   page.cleanups.push(() => { table.close(); queues.close(); });

@@ -71,6 +71,7 @@ export default function letters(page) {
       unavailable.length > 0 && errorNotice(`${plural(unavailable.length, "partition")} could not be read: ${unavailable[0].reason}`),
       more && h("p", { class: "quiet" }, "Only the newest letters are counted. To search all of them, run ", h("code", {}, flyq("dead-letters list", topic))),
       response.failure_types > response.failures.length && h("p", { class: "quiet" }, `The ${response.failures.length} most frequent of ${count(response.failure_types)} errors are shown.`));
+    for (const each of [errors, table]) each.setPartial(partial);
     errors.set(response.failures);
     list.hidden = !waiting;
     const addressed = rows.every((row) => row.group);

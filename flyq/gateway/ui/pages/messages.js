@@ -4,12 +4,16 @@ import { h, setChildren, pageUrl } from "../dom.js";
 import { formatTime, count, plural } from "../format.js";
 import { get } from "../live.js";
 import { letterState, loadRecord, preview, recordDetails } from "../record.js";
+import { Search } from "../search.js";
 import { notice, errorNotice } from "../status.js";
 import { Table } from "../table.js";
 import { topicPicker } from "./topics.js";
 
 const PAGE_SIZE = 50;
 const PREVIEW_BYTES = 400;
+/** After this time a search pauses until the user continues it. */
+const SEARCH_MS = 10_000;
+const LIVE_PAUSE_MS = 1000;
 const START_MODES = { newest: "Newest first", start: "From the start", offset: "From an offset", time: "From a time", index: "By index" };
 const chosen = { form: "" };
 
@@ -41,10 +45,10 @@ class QueryForm {
     const given = (name, value = "") => query.get(name) ?? value;
     const indexes = (info.configs["index.secondary"]?.value ?? "").split(",").map((item) => item.trim()).filter(Boolean);
     const partitions = info.partitions.map((item) => item.partition);
-    const fewPartitions = partitions.length <= 64;
     this.topic = topic;
+    this.partitionCount = partitions.length;
     this.show = h("select", {}, options(Object.entries(START_MODES).filter(([name]) => name !== "index" || indexes.length), given("show", query.has("from") ? "offset" : "newest")));
-    this.partition = h("select", {}, options([...(fewPartitions ? [["", "All"]] : []), ...partitions.map((item) => [item, item])], given("partition")));
+    this.partition = h("select", {}, options([["", "All"], ...partitions.map((item) => [item, item])], given("partition")));
     this.offset = h("input", { type: "number", min: 0, step: 1, value: given("from", "0") });
     this.time = h("input", { type: "datetime-local", step: 1, value: given("time", localDateTime(Date.now() - 600_000)) });
     this.index = h("select", {}, options(indexes.map((item) => [item, item]), given("field")));
@@ -76,21 +80,23 @@ class QueryForm {
       field("Show", this.show), field("Partition", this.partition), parts, this.filters, special, h("button", { class: "button main", type: "submit" }, "Show"), more);
   }
 
-  /** The request URL; `cursor` comes from the previous page. */
-  path(cursor = "", limit = PAGE_SIZE) {
-    const query = new URLSearchParams();
+  /** Return a search for the current values. Later edits of the form do not affect it. */
+  search() {
+    const path = `/v1/topics/${encodeURIComponent(this.topic)}/${this.kind === "index" ? "lookup" : "records"}`;
+    const partition = this.partition.value === "" ? null : Number(this.partition.value);
+    return new Search({ path, parameters: this.parameters(), partition }, this.partitionCount, PAGE_SIZE);
+  }
+
+  parameters() {
+    const query = new URLSearchParams({ limit: PAGE_SIZE });
     const set = (name, value) => value !== "" && query.set(name, value);
-    const base = `/v1/topics/${encodeURIComponent(this.topic)}`;
-    set("partition", this.partition.value);
-    set("limit", limit);
-    set("cursor", cursor);
     if (this.kind === "index") {
       const text = this.found.value;
       const prefix = text.endsWith("*") && !text.endsWith("\\*");
       set("field", this.index.value);
       query.set("value", prefix ? text.slice(0, -1) : text.replace(/\\\*$/, "*"));
       if (prefix) query.set("prefix", "1");
-      return `${base}/lookup?${query}`;
+      return query;
     }
     set("dead_letters", 1);
     set("cut", PREVIEW_BYTES);
@@ -98,8 +104,8 @@ class QueryForm {
     set("header", this.header.value);
     set("value", this.value.value);
     if (this.backwards) query.set("backwards", "1");
-    else if (!cursor) query.set("from", { start: "start", offset: this.offset.value || "0", time: `@${new Date(this.time.value).getTime()}` }[this.kind]);
-    return `${base}/records?${query}`;
+    else query.set("from", { start: "start", offset: this.offset.value || "0", time: `@${new Date(this.time.value).getTime()}` }[this.kind]);
+    return query;
   }
 
   /** Return the command that prints the `shown` records, then notes on how it differs. `ranges` has each partition's offsets. */
@@ -156,8 +162,6 @@ class Records {
     line?.classList.add("open");
   }
 
-  add(records) { this.body.append(...records.map((record) => this.line(record))); }
-
   /** Replace the displayed records, reusing the rows of those that remain. */
   replaceRows(records) {
     const existing = new Map([...this.body.children].map((line) => [line.dataset.version, line]));
@@ -172,6 +176,26 @@ class Records {
     const next = { ArrowDown: line.nextElementSibling, ArrowUp: line.previousElementSibling }[event.key];
     if (next) { event.preventDefault(); next.querySelector("button").focus(); }
   }
+}
+
+function progress({ ranges }) {
+  const searched = ranges.filter((range) => range.remaining === 0).length;
+  const remaining = ranges.reduce((sum, range) => sum + (range.remaining ?? 0), 0);
+  const atLeast = ranges.some((range) => range.remaining === null) ? "at least " : "";
+  return `Searched to the end in ${count(searched)} of ${plural(ranges.length, "partition")}${remaining ? `; ${atLeast}${plural(remaining, "offset")} to go` : ""}.`;
+}
+
+/** Describe the result. Only a search that has read everything can say that nothing matches. */
+function outcome(search, suffix) {
+  const shown = search.records.length;
+  if (search.isUnfinished || search.unavailable.length > 0) return notice(`${shown ? plural(shown, "record") : "No matches"} so far${suffix}. ${progress(search)}`);
+  if (!shown) return notice(`No matching records${suffix}.`);
+  return h("p", { class: "quiet" }, plural(shown, "record"), suffix || (!search.hasMore && " (end of results)"));
+}
+
+function unavailableNotice({ unavailable }) {
+  const [first] = unavailable;
+  return first && errorNotice(`${plural(unavailable.length, "partition")} could not be searched. Partition ${first.partition}: ${first.failure}`);
 }
 
 export default async function messages(page) {
@@ -191,55 +215,84 @@ export default async function messages(page) {
   });
   const split = h("div", { class: "split" }, records.node, side);
   const status = h("div", { "aria-live": "polite" });
-  const more = h("button", { type: "button", class: "button", hidden: true, on: { click: () => load(true) } }, "More");
+  const more = h("button", { type: "button", class: "button", hidden: true, on: { click: () => { if (!search.isUnfinished) search.wanted += PAGE_SIZE; resume(); } } });
+  const retry = h("button", { type: "button", class: "button", hidden: true, on: { click: () => { search.retry(); resume(); } } }, "Retry these partitions");
   const live = h("button", { type: "button", class: "button", "aria-pressed": "false", title: "Show records as they arrive", on: { click: () => follow(live.getAttribute("aria-pressed") !== "true") } }, "Live");
   const commandPanel = h("div", {});
   const details = h("details", { on: { toggle: () => showCommand() } }, h("summary", {}, "Equivalent command"), commandPanel);
-  let cursor = "";
-  let ranges = [];
+  let search = null;
   let loadId = 0;
+  page.cleanups.push(() => { loadId += 1; });
 
   /** Update the equivalent command, if its panel is open. */
   function showCommand() {
     if (!details.open) return;
-    const [text, ...notes] = queryForm.command(records.body.children.length, ranges);
+    const [text, ...notes] = queryForm.command(records.body.children.length, search.ranges);
     setChildren(commandPanel, h("div", { class: "command" }, h("code", {}, text)), notes.some(Boolean) && h("p", { class: "quiet" }, notes));
   }
 
-  async function load(nextPage = false) {
+  /** Hide the buttons and cancel the running search. Return a function that tells whether the next one is cancelled. */
+  function begin() {
     const thisLoad = ++loadId;
-    if (!nextPage) { cursor = ""; records.body.replaceChildren(); close(); queryForm.saveInUrl(); }
+    more.hidden = retry.hidden = true;
     setChildren(status, notice("Loading"));
-    more.hidden = true;
-    try {
-      const response = await get(queryForm.path(cursor));
-      if (thisLoad !== loadId) return;
-      ({ cursor, partitions: ranges = [] } = response);
-      records.add(response.records);
-      showCommand();
-      more.hidden = !(response.more ?? cursor);
-      const shown = records.body.children.length;
-      setChildren(more, queryForm.backwards ? "Older" : "More");
-      setChildren(status, shown ? h("p", { class: "quiet" }, plural(shown, "record"), more.hidden ? " (end of results)" : "") : notice(more.hidden ? "No matching records." : "No matches yet. Load more to continue the search."));
-    } catch (error) { if (thisLoad === loadId) setChildren(status, errorNotice(error)); }
+    return () => thisLoad !== loadId;
+  }
+
+  function showRecords() {
+    records.replaceRows(search.records);
+    showCommand();
+  }
+
+  function showOutcome(error, suffix = "") {
+    showRecords();
+    setChildren(status, error && errorNotice(error), unavailableNotice(search), outcome(search, suffix));
+  }
+
+  function load() {
+    search = queryForm.search();
+    records.replaceRows([]);
+    close();
+    queryForm.saveInUrl();
+    return resume();
+  }
+
+  async function resume() {
+    const isCancelled = begin();
+    const onProgress = () => { showRecords(); setChildren(status, notice(`Loading. ${progress(search)}`)); };
+    const error = await search.run(SEARCH_MS, isCancelled, onProgress).catch((failure) => failure);
+    if (isCancelled()) return;
+    showOutcome(error);
+    setChildren(more, search.isUnfinished ? "Continue the search" : search.backwards ? "Older" : "More");
+    more.hidden = !search.hasMore;
+    retry.hidden = !search.unavailable.length;
+  }
+
+  /** Repeat the search for the newest records. The pause grows with its duration, which limits the load of a wide topic. */
+  async function tail() {
+    const isCancelled = begin();
+    for (let next = queryForm.search(); !isCancelled(); next = next.again()) {
+      const began = performance.now();
+      if (!document.hidden) {
+        const error = await next.run(0, isCancelled).catch((failure) => failure);
+        if (isCancelled()) return;
+        search = next;
+        showOutcome(error, ", updated live");
+      }
+      await new Promise((resolve) => { setTimeout(resolve, Math.max(LIVE_PAUSE_MS, 2 * (performance.now() - began))); });
+    }
   }
 
   function follow(on) {
     live.setAttribute("aria-pressed", String(on));
-    if (!on) { page.follow({}); load(); return; }
-    loadId += 1;
+    if (!on) { load(); return; }
     queryForm.show.value = "newest";
     queryForm.show.dispatchEvent(new Event("change"));
-    more.hidden = true;
-    page.follow({ [queryForm.path("", PAGE_SIZE)]: (response) => {
-      records.replaceRows(response.records);
-      showCommand();
-      setChildren(status, h("p", { class: "quiet" }, `The newest ${PAGE_SIZE} records, updated live.`));
-    } });
+    tail();
   }
 
   const run = () => (live.getAttribute("aria-pressed") === "true" ? follow(queryForm.kind === "newest") : load());
-  page.node.append(queryForm.form(run, live), split, status, more, details);
+  page.node.append(queryForm.form(run, live), split, status, more, " ", retry, details);
   page.follow({});
   await load();
 }

@@ -47,6 +47,7 @@ export default async function overview(page) {
       setChildren(healthTitle, problems === null ? response.error.message : problems ? `${plural(problems, "problem needs", "problems need")} attention` : "Everything is healthy");
       reasons.set(problems === null ? { reasons: [], counts: {} } : response);
       lagging.hidden = !response.lagging;
+      groups.setPartial(Boolean(response.offsets_left_out));
       groups.set(response.lagging ?? []);
       setChildren(unmeasured, response.offsets_left_out ? `The lag of ${plural(response.offsets_left_out, "committed offset")} is not measured; groups in use come first.` : "");
     },

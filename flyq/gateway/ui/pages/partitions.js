@@ -11,7 +11,7 @@ export default async function partitions(page) {
   const slot = h("div");
   let table = null;
   let brokers = "";
-  let rows = [];
+  let rows = null;
   let debounceTimer = 0;
   let lastSummary = null;
   const { tools, load } = topicPicker(page, (found) => { rows = found; table?.set(rows); });
@@ -30,7 +30,7 @@ export default async function partitions(page) {
       onVisibleRows: (visibleRows) => { clearTimeout(debounceTimer); debounceTimer = setTimeout(() => follow(visibleRows), debounceTimer ? 120 : 0); },
     });
     setChildren(slot, table.node);
-    table.set(rows);
+    if (rows) table.set(rows);
   }
 
   function follow(visibleRows) {

@@ -45,6 +45,7 @@ async function details(node, entry) {
       get(`${path}/indexes?${entry.leader === null ? "" : `broker=${entry.leader}`}${from}`),
     ]);
     const log = logs.partitions.find((row) => row.partition === entry.partition);
+    if (log?.error) throw new Error(log.error.message);
     const segments = new Table({ label: "Segments", columns: SEGMENTS, key: (row) => row.base_offset });
     const indexTable = new Table({ label: "Indexes", columns: INDEXES, key: (row) => row.kind });
     segments.set([...(log?.segments ?? [])].reverse().slice(0, MAX_SEGMENTS));
@@ -141,17 +142,17 @@ export default async function topic(page) {
         table.set(rows);
       },
       [`${path}/partitions?${after}`]: (response) => {
-        for (const log of response.partitions) logs.set(log.partition, log);
+        for (const log of response.partitions) if (log.error) logs.delete(log.partition); else logs.set(log.partition, log);
         table.draw();
         setChildren(page.sub, [plural(rows.length, "partition"), ...(logs.size >= rows.length ? [plural(sum((log) => Math.max(0, log.watermarks.high - log.watermarks.low)), "offset"), bytes(sum((log) => log.size))] : [])].join(" · "));
       },
     });
   }
-  const { configs, partitions } = await get(path);
+  const { configs, readable_configs: readable, partitions } = await get(path);
   rows.push(...partitions.map((entry) => ({ topic: name, followers: [], problems: [], high_watermark: -1, ...entry })));
   table.set(rows);
   const entries = Object.entries(configs);
   const overridden = entries.filter(([, entry]) => entry.origin !== "default");
-  const line = ([key, entry]) => [h("code", {}, key), [entry.value || "–", entry.origin !== "default" && h("span", { class: "quiet" }, ` (${entry.origin})`)]];
+  const line = ([key, entry]) => [h("code", {}, key), [entry.value || "–", key in readable && ` (${readable[key]})`, entry.origin !== "default" && h("span", { class: "quiet" }, ` · ${entry.origin}`)]];
   setChildren(settings, overridden.length ? definitionList(overridden.map(line)) : h("p", { class: "quiet" }, "All settings have their defaults."), h("details", {}, h("summary", {}, "All settings"), definitionList(entries.map(line))));
 }

@@ -43,7 +43,10 @@ export function topicPicker(page, onFilter, { problems = false } = {}) {
 /** A status badge from a topic's counts of leaderless and under-replicated partitions. */
 export const summary = ([leaderless, underReplicated]) => (leaderless ? state("bad", `${count(leaderless)} without leader`) : underReplicated ? state("warn", `${count(underReplicated)} under-replicated`) : state("ok", "in sync"));
 
-/** Offset range, size and write rate of topics. Compaction leaves gaps, so the range is not a record count. */
+/**
+ * Offset range, size and write rate of topics. Compaction leaves gaps, so the range is not a record count.
+ * They are unknown while a partition is unavailable.
+ */
 class Sizes {
   constructor() { this.known = new Map(); }
 
@@ -57,6 +60,7 @@ class Sizes {
       sum.size += entry.size;
       sums.set(entry.topic, sum);
     }
+    for (const { topic } of partitions.filter((entry) => entry.error)) { sums.delete(topic); this.known.delete(topic); }
     for (const [topic, sum] of sums) {
       const before = this.known.get(topic);
       const written = before ? Math.max(0, sum.end - before.end) / (now - before.at) * 1000 : null;

@@ -59,6 +59,7 @@ export default function transactions(page) {
     const word = search.value.trim().toLowerCase();
     const rows = all.filter((row) => [row.transactional_id, ...row.partitions.map(partitionName)].some((text) => text.toLowerCase().includes(word)));
     setChildren(countLabel, `${rows.length === all.length ? "" : `${count(rows.length)} of `}${plural(all.length, "transaction")}${more ? " (list truncated)" : ""}`);
+    table.setPartial(more);
     table.set(rows);
     setChildren(panel, selected && details(all.find((row) => row.path === selected)));
   }

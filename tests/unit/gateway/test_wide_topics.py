@@ -1,0 +1,115 @@
+"""Records over HTTP from topics with many partitions, and from topics with partitions that cannot be read."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from flyq.gateway.rest import records
+from flyq.gateway.rest.selection import MAX_PAGE_PARTITIONS, Selection
+from flyq.model.errors import FlyqError, NotAuthorized, NotAvailable
+from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC
+from flyq.model.messages import core as m
+from flyq.model.messages.lookup import LookupResponse, LookupResult
+from flyq.protocol import apis
+from flyq.protocol.apis import Api
+from flyq.protocol.request import Reply, Request
+from tests.unit.gateway.test_records import START_MS, Log, read, read_all
+
+WIDE = MAX_PAGE_PARTITIONS + 2
+
+
+@pytest.mark.parametrize(
+    ("query", "offsets"),
+    [
+        ({}, [0, 1]),
+        ({"backwards": 1}, [1, 0]),
+        ({"from": 1}, [1]),
+        ({"from": f"@{START_MS + 1}"}, [1]),
+        ({"from": "end"}, []),
+    ],
+)
+async def test_the_cursor_alone_leads_through_a_wide_topic(server: Any, query: Any, offsets: list[int]) -> None:
+    Log(server, WIDE, 1, 2)
+    pages = [await read(server, limit=100, **query)]
+    while pages[-1]["more"]:
+        pages.append(await read(server, limit=100, backwards=query.get("backwards", 0), cursor=pages[-1]["cursor"]))
+    found = [(record["partition"], record["offset"]) for page in pages for record in page["records"]]
+    assert sorted(found, key=lambda it: it[0]) == [(p, offset) for p in range(WIDE) for offset in offsets]
+    assert {(len(page["partitions"]), page["partition_count"]) for page in pages} == {(64, WIDE), (2, WIDE)}
+
+    status, body = await server.get(f"/v1/topics/t/records?cursor={pages[-1]['cursor']}")
+    assert status == 400 and b"to follow new records" in body
+
+
+async def test_a_search_reaches_the_last_partition(server: Any) -> None:
+    Log(server, WIDE, 1, 1)
+    assert await read_all(server, value=f"p{WIDE - 1}-") == [(WIDE - 1, 0)]
+
+
+def test_the_cursor_of_the_widest_topic_is_short_and_keeps_a_relative_time() -> None:
+    selection = Selection.of({"from": "@1h"}, "t", MAX_PARTITIONS_PER_TOPIC, START_MS)
+    seen = list(selection.partitions)
+    while selection.next_partition != MAX_PARTITIONS_PER_TOPIC:
+        offsets = dict.fromkeys(selection.partitions, 2**63 - 1)
+        assert len(selection.cursor(offsets, finished=False)) < 2_000
+        selection = Selection.of({"cursor": selection.cursor(offsets, finished=True)}, "t", MAX_PARTITIONS_PER_TOPIC, 0)
+        seen += selection.partitions
+    assert (seen, selection.timestamp) == (list(range(MAX_PARTITIONS_PER_TOPIC)), START_MS - 3_600_000)
+
+
+async def test_too_many_selected_partitions_are_refused(server: Any) -> None:
+    Log(server, WIDE, 1, 1)
+    assert (await server.get("/v1/topics/t/records?partition=" + ",".join(map(str, range(WIDE)))))[0] == 400
+
+
+async def test_a_page_says_that_its_time_ran_out(server: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    Log(server, 2, 1, 1)
+    for seconds, timed_out in ((0, True), (3_600, False)):
+        monkeypatch.setattr(records, "_PAGE_SECONDS", seconds)
+        page = await read(server)
+        assert (page["timed_out"], page["more"]) == (timed_out, timed_out)
+
+
+def fail_partition_1(server: Any, api: Api[Any, Any], error: type[FlyqError]) -> None:
+    log = Log(server, 3, 1, 1)
+
+    def respond(request: Request[Any]) -> Reply:
+        if request.api is apis.LOOKUP:
+            reply = Reply(LookupResponse([LookupResult(offsets=[0])]), log.batches[0])
+        else:
+            reply = log.respond(request)
+        if request.api is api:
+            results: list[m.PartitionResult] = reply.message.partitions
+            for query, result in zip(request.message.partitions, results, strict=True):
+                if query.partition == 1:
+                    result.error, result.message = error.code, "the reason"
+        return reply
+
+    server.respond = respond
+
+
+FAILURES = pytest.mark.parametrize(
+    ("api", "path"),
+    [(apis.LIST_OFFSETS, "records?"), (apis.FETCH, "records?"), (apis.LOOKUP, "lookup?field=key&value=k0&")],
+    ids=["offsets", "fetch", "lookup"],
+)
+
+
+@FAILURES
+async def test_an_unavailable_partition_is_skipped_only_on_request(server: Any, api: Api[Any, Any], path: str) -> None:
+    fail_partition_1(server, api, NotAvailable)
+    assert (await server.get(f"/v1/topics/t/{path}"))[0] == 503
+    pages = [json.loads((await server.get(f"/v1/topics/t/{path}partial=1"))[1])]
+    while pages[-1].get("more", pages[-1]["cursor"]):
+        pages.append(json.loads((await server.get(f"/v1/topics/t/{path}partial=1&cursor={pages[-1]['cursor']}"))[1]))
+    assert sorted(record["partition"] for page in pages for record in page["records"]) == [0, 2]
+    assert [row for page in pages for row in page["unavailable"]] == [{"partition": 1, "reason": "the reason"}]
+
+
+@FAILURES
+async def test_a_refusal_is_never_a_partial_result(server: Any, api: Api[Any, Any], path: str) -> None:
+    fail_partition_1(server, api, NotAuthorized)
+    assert (await server.get(f"/v1/topics/t/{path}partial=1"))[0] == 403
