@@ -36,7 +36,7 @@ def each_broker(facts: Facts) -> Iterator[Finding]:
         yield Finding(OK, codes.BROKER_LOSS, subject, "the quorum survives, and no partition loses reads or writes")
     else:
         observation = "the quorum survives; whether all partitions do is unknown, because some topics were not checked"
-        yield Finding(INFO, codes.BROKER_LOSS, subject, observation, f"see {codes.DIAGNOSTICS_UNAVAILABLE}")
+        yield Finding(INFO, codes.BROKER_LOSS, subject, observation, "resolve the not-told findings")
 
 
 def _may_be_intended(cluster: DescribeClusterResponse, impact: Impact) -> bool:

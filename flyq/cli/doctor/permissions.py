@@ -18,13 +18,18 @@ _OTHER_CREDENTIALS = "pass --config with an administrator's client.toml"
 def not_permitted(facts: Facts) -> Iterator[Finding]:
     """Report each missing permission once, with the checks that need it."""
     for denial, checks in sorted(facts.denied.items()):
-        advice = _OTHER_CREDENTIALS
-        if found := _MISSING_ACL.fullmatch(denial):
-            resource = f"--topic {shlex.quote(found['topic'])}" if found["topic"] else "--cluster"
-            advice += f", or run flyq admin acls create {shlex.quote(found['principal'])} -o {found['operation']}"
-            advice += f" {resource}"
         observation = f"not permitted: {denial}; not checked: {', '.join(sorted(checks))}"
-        yield Finding(WARNING, codes.DIAGNOSTICS_UNAVAILABLE, "permissions", observation, advice)
+        if "cluster" in checks:
+            observation += "; so it is unknown whether the cluster is healthy, or survives the loss of a broker"
+        yield Finding(WARNING, codes.DIAGNOSTICS_UNAVAILABLE, "permissions", observation, _advice(denial))
     if facts.hidden_topics:
         observation = f"not permitted: {facts.hidden_topics} topic(s) were not checked, for lack of describe on them"
         yield Finding(INFO, codes.DIAGNOSTICS_UNAVAILABLE, "permissions", observation, _OTHER_CREDENTIALS)
+
+
+def _advice(denial: str) -> str:
+    if not (found := _MISSING_ACL.fullmatch(denial)):
+        return f"correct the credentials, or {_OTHER_CREDENTIALS}"
+    resource = f"--topic {shlex.quote(found['topic'])}" if found["topic"] else "--cluster"
+    acl = f"{shlex.quote(found['principal'])} -o {found['operation']} {resource}"
+    return f"{_OTHER_CREDENTIALS}, or run flyq admin acls create {acl}"

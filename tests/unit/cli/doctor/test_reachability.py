@@ -119,7 +119,7 @@ def test_a_missing_permission_is_reported_once(denial: str, command: str) -> Non
     facts.record_failure("cluster", NotAuthorized(denial))
     facts.record_failure("diagnostics", NotAuthorized(denial), 1)
     [finding] = [finding for finding in findings(facts) if finding.is_problem]
-    assert finding.seen == f"not permitted: {denial}; not checked: cluster, diagnostics"
+    assert finding.seen.startswith(f"not permitted: {denial}; not checked: cluster, diagnostics; so it is unknown")
     assert finding.advice.partition(", or run ")[2] == command
 
 
