@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flyq.cli.admin.voters import RAISE_REPLICATION
 from flyq.cli.common.output import note
+from flyq.cli.state.voters import RAISE_REPLICATION
 from flyq.model.errors import FlyqError
 from flyq.model.listeners import CLIENT
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import ERROR, OK, WARNING, Finding, unknown
+from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, unknown
 from flyq.cli.doctor.probes import Cause, Probe
 from flyq.cli.state.reachability import is_alive, is_down, unreachable_text
 from flyq.model import reasons as codes
@@ -64,6 +64,15 @@ def advertised(facts: Facts) -> Iterator[Finding]:
             yield unknown(codes.ADVERTISED_UNREACHABLE, subject, observation, advice)
         else:
             yield Finding(ERROR, codes.ADVERTISED_UNREACHABLE, subject, observation, advice)
+
+
+def bindings(facts: Facts) -> Iterator[Finding]:
+    """Report the brokers' warnings about what they have bound, which a probe from their own machine cannot find."""
+    severity = WARNING if len(facts.brokers) > 1 else INFO  # a single broker may be meant only for its own machine
+    for broker_id, broker in sorted(facts.brokers.items()):
+        for warning in broker.about.address_warnings if broker.about is not None else ():
+            advice = "see docs/operations/listeners.md#address-checks"
+            yield Finding(severity, codes.ADVERTISED_UNREACHABLE, f"addresses of broker {broker_id}", warning, advice)
 
 
 def _advice_for_cause(probe: Probe) -> str:

@@ -80,7 +80,21 @@ def test_a_broker_that_is_down_but_not_fenced_yet(brokers: AdminBrokers, admin_j
     assert found["healthy"] is False
     [reason] = found["reasons"]
     assert reason["what"] == "broker 3"
-    assert "127.0.0.1:" in reason["reason"]
+    assert reason["reason"].startswith("unreachable from here, but the cluster sees it alive: 127.0.0.1:")
+
+
+def test_unhealthy_partitions_of_hidden_topics(
+    brokers: AdminBrokers, admin_json: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def nothing_visible(*arguments: Any, **options: Any) -> list[Any]:
+        return []
+
+    for listing in ("list_topics", "describe_partitions"):
+        monkeypatch.setattr(f"flyq.client.admin.admin.Admin.{listing}", nothing_visible)
+    assert admin_json("cluster", "health")["healthy"]
+    brokers.metadata.fence(3)
+    reason = admin_json("cluster", "health", code=10)["reasons"][-1]
+    assert reason["reason"] == "4 partition(s) of topics that you may not describe are under-replicated"
 
 
 def test_a_fenced_broker_and_its_impact(brokers: AdminBrokers, admin_json: Any, admin: Admin) -> None:

@@ -10,13 +10,13 @@ import pytest
 from flyq.cli.doctor import probes
 from flyq.cli.doctor.command import findings
 from flyq.cli.doctor.facts import BrokerFacts, Facts
-from flyq.cli.doctor.finding import ERROR, WARNING, Finding
+from flyq.cli.doctor.finding import ERROR, INFO, WARNING, Finding
 from flyq.cli.doctor.probes import Cause, Probe
 from flyq.client.cluster.bootstrap import Address
 from flyq.model import reasons as codes
 from flyq.model.errors import NotAuthorized
 from tests.support.closed_port import CLOSED_ADDRESS
-from tests.unit.cli.doctor.test_command import at, cluster, node, partition, successful_probe
+from tests.unit.cli.doctor.test_command import about, at, cluster, node, partition, successful_probe
 
 
 def without(*brokers: int, fenced: bool = False, controller: int | None = 1, **failure: Any) -> Facts:
@@ -85,6 +85,14 @@ def test_a_loopback_address_is_the_cause_only_from_another_machine(same_machine:
     facts = without(3, cause=Cause.REFUSED, loopback=True)
     facts.bootstrap[0].loopback = same_machine
     assert ("loopback" in problems(facts)[codes.ADVERTISED_UNREACHABLE].seen) != same_machine
+
+
+@pytest.mark.parametrize(("count", "severity"), [(1, INFO), (3, WARNING)])
+def test_a_broker_that_listens_only_on_loopback(count: int, severity: str) -> None:
+    facts = Facts(brokers={n: BrokerFacts(about()) for n in range(1, count + 1)})
+    facts.brokers[1].about.address_warnings = ["only 127.0.1.1"]
+    [finding] = [finding for finding in findings(facts) if finding.code == codes.ADVERTISED_UNREACHABLE]
+    assert (finding.severity, finding.what, finding.seen) == (severity, "addresses of broker 1", "only 127.0.1.1")
 
 
 def test_nothing_is_said_about_the_version_of_an_unreachable_broker() -> None:
