@@ -14,7 +14,7 @@ import pytest
 from flyq.app.offline.new_cluster import make_plan, write_cluster
 from flyq.host import os_filesystem
 from flyq.metadata.commands.commands import AddBroker, SetFeatureLevel, encode_command
-from flyq.model.errors import StorageFull
+from flyq.model.errors import StorageFailed, StorageFull
 from flyq.raft.journal_format import KIND_COMMAND, Entry
 from flyq.raft.machine_types import AppendGroup, StoreTerm
 from flyq.raft.store.member_store import MemberStore
@@ -101,7 +101,7 @@ def run_until(step: int, command: Callable[[], object], error: BaseException | N
             patch.setattr(owner, name, interrupting(getattr(owner, name)))
         try:
             command()
-        except (Interrupted, StorageFull):
+        except (Interrupted, StorageFull, StorageFailed):
             return False
     return True
 

@@ -58,7 +58,8 @@ def check_mode(fs: FileSystem, data_dir: str, *, standalone: bool) -> None:
     if standalone and member:
         raise ConfigError(
             f"{data_dir} belongs to a member of a cluster and cannot be started standalone; nothing was changed. "
-            "Start it with the cluster's configuration, which sets cluster.brokers"
+            "Start it with the cluster's configuration, which sets cluster.brokers. `flyq admin cluster secure` "
+            "writes that to DIR/ID/flyq.toml; if that command was interrupted, run it again"
         )
     if standalone:
         return

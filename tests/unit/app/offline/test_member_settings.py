@@ -17,6 +17,8 @@ from flyq.model.messages.cluster import BrokerDescription, DescribeClusterRespon
 from flyq.security.tls.certificates import host_names, issuer_of
 from tests.support.stopped_brokers import FS, NOW, stopped_cluster
 
+pytestmark = pytest.mark.slow
+
 NAMES = ("flyq.test",)
 BROKERS = [f"{number}@10.0.0.{number}" for number in (1, 2, 3)]
 HISTORY = ("cluster.brokers", "cluster.observer", "cluster.seeds", "broker.data_dir", "broker.first_user")
@@ -151,6 +153,19 @@ def test_the_old_address_of_a_replaced_broker_does_not_return(tmp_path: Path) ->
     join(tmp_path, running(1, 2, 3, voters=3, fenced=1), "1@10.0.0.9", replace=True)
     join(tmp_path, running(1, 2, 3, voters=3, fenced=1), "4@10.0.0.4")
     assert "10.0.0.1:" not in (tmp_path / "client.toml").read_text()
+
+
+@pytest.mark.parametrize("way", ["secure", "grow"])
+def test_the_directory_is_enough_to_add_brokers_from_another_machine(tmp_path: Path, way: str) -> None:
+    path = plain_broker(tmp_path, 'host = "10.0.0.1"\ncertificate = "a"\nkey = "b"\nclient_authority = "clients.pem"')
+    (tmp_path / "1/clients.pem").write_text("the clients' CA")
+    if way == "secure":
+        secure(FS, SecureRequest(path, f"{tmp_path}/new", BROKERS[0]), NOW)
+    else:
+        Growth(FS, [*map(parse_broker, BROKERS)], f"{tmp_path}/new", NOW).run([path])
+    (tmp_path / "1").rename(tmp_path / "unreachable")
+    join((tmp_path / "new").rename(tmp_path / "moved"), running(1), "4@10.0.0.4")
+    assert (tmp_path / "moved/4/client-authority.pem").read_text() == "the clients' CA"
 
 
 def test_the_advice_leads_to_three_voters_and_replicas() -> None:
