@@ -61,7 +61,7 @@ def require_yaml_value(mapping: Mapping[str, object], key: str, name: str) -> No
 
 def yaml_text(document: Mapping[str, Any]) -> str:
     """Format a document of JSON values."""
-    return str(yaml.dump(json.loads(json.dumps(document)), Dumper=_Dumper, sort_keys=False))
+    return str(yaml.dump(json.loads(json.dumps(document)), Dumper=_Dumper, sort_keys=False, allow_unicode=True))
 
 
 class _Dumper(yaml.SafeDumper):

@@ -8,6 +8,7 @@ import random
 import signal
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -330,3 +331,17 @@ def test_records_by_index(flyq: Flyq) -> None:
     unknown = flyq("consume", name, "--where", "json.m=3")
     assert unknown.code != 0 and "is indexed by key, json:n, header:h" in unknown.err
     assert flyq("consume", name, "--where", "key=1", "-o", "start").code == 2
+
+
+@pytest.mark.slow
+def test_keys_from_json_fields(flyq: Flyq, topic: str) -> None:
+    keys = [*map(str, range(8)), "é"]
+    lines = [f'{{"c": {{"id": {key if key.isdigit() else json.dumps(key)}}},  "n": 1.0}}' for key in keys]
+    saved = "\ufeff" + "\r\n".join([*lines, "", '{"c": 1}', *lines])
+    done = flyq("produce", topic, "--key-field", "c.id", stdin=saved.encode())
+    assert done.code == 3
+    assert "line 11 has no field 'c.id'" in done.err and "9 earlier record(s) were written" in done.err
+    delimited = "".join(f"{key}|{line}\n" for key, line in zip(keys, lines, strict=True)) + "\n"
+    assert flyq("produce", topic, "-K", "|", stdin=delimited.encode()) == (0, b"", "")
+    records = Counter(flyq("consume", topic, "-o", "start", "-e", "-f", "%p %k %v\n").out.split(b"\n")[:-1])
+    assert list(records.values()) == [2] * len(keys)

@@ -15,6 +15,7 @@ from msgspec.structs import astuple
 from flyq.cli.admin.acls import literal_star_warnings
 from flyq.cli.admin.apply.file import DesiredState, Mistakes, TopicEntry, entry_name, managed_configs
 from flyq.cli.admin.apply.managed import Entry
+from flyq.cli.common.typed_names import as_typed
 from flyq.client.backup.set_aside import is_kept_copy
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.messages.security import UserChange
@@ -46,6 +47,11 @@ class Change(NamedTuple):
     kind: str
     name: str
     details: tuple[str, ...] = ()
+
+    @property
+    def title(self) -> str:
+        """The kind and the name, for people. `name` is the stored form, which scripts read in JSON."""
+        return f"{self.kind} {as_typed(self.name)}".rstrip()
 
 
 class Update(NamedTuple):
@@ -146,7 +152,7 @@ class _Planner:
 
     def _pruned(self, section: str, unlisted: Collection[Any]) -> list[Any]:
         if section in self._prune:
-            if kept := sorted(str(name) for name in unlisted if not self._may_prune(section, name)):
+            if kept := sorted(as_typed(str(name)) for name in unlisted if not self._may_prune(section, name)):
                 names = ", ".join(kept[:_MAX_SHOWN_NAMES]) + (", ..." if len(kept) > _MAX_SHOWN_NAMES else "")
                 self.plan.warnings.append(
                     f"{section}: {len(kept)} unmanaged or of another owner, so not pruned: {names}"
@@ -276,7 +282,7 @@ class _Planner:
         if self._cluster.acls_enforced:
             self._check_lockout((current - set(plan.removed_acls)) | desired.acls.keys())
             denials = (acl for acl in plan.added_acls if not acl.allow and acl.principal == EVERY_USER)
-            plan.warnings += [f"`{acl}` also applies to you and all other superusers" for acl in denials]
+            plan.warnings += [f"`{as_typed(str(acl))}` also applies to you and all other superusers" for acl in denials]
         elif plan.added_acls:
             plan.warnings.append("this cluster does not enforce ACLs; see `flyq admin acls enforce`")
 
@@ -286,7 +292,11 @@ class _Planner:
             decision = decide(view, self._principal, *need)
             if not decision.allowed:
                 entry = self._desired.acls.get(decision.rule, "acls") if decision.rule else "acls"
-                fix = f"remove `{decision.rule}`" if decision.rule else "allow it all operations on everything"
+                fix = (
+                    f"remove `{as_typed(str(decision.rule))}`"
+                    if decision.rule
+                    else "allow it all operations on everything"
+                )
                 self._mistakes.add(entry, f"this would lock you out: {self._principal} must stay a superuser; {fix}")
                 return
 
