@@ -24,9 +24,10 @@ def main() -> None:
 
         catch_hangups()  # before the imports below and the command's own, which take a second
     from flyq.cli.root import run
-    from flyq.host.standard_streams import configure_output_encoding, occupy_standard_streams
+    from flyq.host.standard_streams import complete_short_writes, configure_output_encoding, occupy_standard_streams
 
     occupy_standard_streams()  # opens the null device for any closed standard stream
+    complete_short_writes()
     configure_output_encoding()
     sys.exit(run(sys.argv[1:]))
 

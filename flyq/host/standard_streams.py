@@ -1,11 +1,29 @@
-"""Handles standard streams that are closed or not UTF-8."""
+"""Handles standard streams that are closed, unbuffered or not UTF-8."""
 
 from __future__ import annotations
 
+import errno
 import io
 import os
 import sys
 from contextlib import suppress
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
+
+
+class _WholeWrites(io.FileIO):
+    """An unbuffered file whose `write` takes all of the data or raises, like that of a buffered file."""
+
+    def write(self, data: ReadableBuffer, /) -> int:
+        whole = rest = memoryview(data).cast("B")
+        while rest:
+            written: int | None = super().write(rest)
+            if written is None:
+                raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN))
+            rest = rest[written:]
+        return len(whole)
 
 
 def occupy_standard_streams() -> None:
@@ -21,6 +39,14 @@ def occupy_standard_streams() -> None:
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - stays open until exit
+
+
+def complete_short_writes() -> None:
+    """With `PYTHONUNBUFFERED`, standard output would drop the rest of a write that a signal or a full disk ends."""
+    stream = sys.stdout
+    if isinstance(stream, io.TextIOWrapper) and isinstance(stream.buffer, io.FileIO):
+        file = _WholeWrites(stream.fileno(), "w", closefd=False)
+        sys.stdout = io.TextIOWrapper(file, stream.encoding, stream.errors, write_through=True)
 
 
 def configure_output_encoding() -> None:
