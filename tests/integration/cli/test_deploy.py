@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import configparser
-import re
 import shlex
 import signal
 import subprocess
@@ -40,7 +39,7 @@ def test_the_example_configuration_starts_a_broker_that_stops_as_systemd_expects
 
 
 def test_the_unit_runs_commands_that_exist() -> None:
-    unit = configparser.RawConfigParser(strict=False)
+    unit = configparser.RawConfigParser()
     unit.optionxform = str  # type: ignore[assignment,method-assign]
     unit.read(DEPLOY / "flyq.service")
     for key in ("ExecStartPre", "ExecStart"):
@@ -52,7 +51,7 @@ def test_the_unit_runs_commands_that_exist() -> None:
         process = flyq(*arguments)
         _, err = process.communicate(timeout=60)
         assert process.returncode == 0, err
-    reload = re.findall(r"^ExecReload=(.*)", (DEPLOY / "flyq.service").read_text(), re.MULTILINE)
-    assert reload == [unit["Service"]["ExecStartPre"], "/bin/kill -HUP $MAINPID"]
+    check_and_signal = unit["Service"]["ExecStartPre"] + " && kill -HUP ${MAINPID}"
+    assert shlex.split(unit["Service"]["ExecReload"]) == ["/bin/sh", "-c", check_and_signal]
     assert unit["Service"]["KillSignal"] == "SIGTERM"
     assert unit["Unit"]["Wants"] == unit["Unit"]["After"] == "network-online.target"
