@@ -57,7 +57,7 @@ def catch_hangups() -> Hangups:
 
 def treat_hangup_as_sigterm() -> None:
     """If SIGHUP would kill this process, turn the first one into SIGTERM. A closing terminal can send two."""
-    if signal.getsignal(signal.SIGHUP) is not signal.SIG_DFL or os.getpid() == 1:  # PID 1 has no default actions
+    if not _hangup_kills():
         return
     is_first = True
 
@@ -68,6 +68,25 @@ def treat_hangup_as_sigterm() -> None:
             signal.raise_signal(signal.SIGTERM)
 
     SignalHandler(signal.SIGHUP, on_signal)
+
+
+def before_fatal_hangup(callback: Callable[[], object]) -> None:
+    """If SIGHUP would kill this process, let it call `callback` first."""
+    if not _hangup_kills():
+        return
+
+    def on_signal() -> None:
+        try:
+            callback()
+        finally:
+            signal.signal(signal.SIGHUP, signal.SIG_DFL)
+            signal.raise_signal(signal.SIGHUP)
+
+    SignalHandler(signal.SIGHUP, on_signal)
+
+
+def _hangup_kills() -> bool:
+    return signal.getsignal(signal.SIGHUP) is signal.SIG_DFL and os.getpid() != 1  # PID 1 has no default actions
 
 
 def has_terminal() -> bool:

@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from flyq.host.children.process_group import describe_exit, reap_orphans
 from flyq.host.clock import boot_time
+from flyq.host.hangup import before_fatal_hangup
 from flyq.model.errors import FlyqError
 from flyq.program.exit_codes import FAILED, OK, exit_code_of
 from flyq.worker.options import WorkerOptions, log
@@ -58,6 +59,8 @@ class Supervisor:
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(number, self._on_signal, number)
         stop_on_hangup()
+        # The children have sessions of their own, so a closing terminal signals only this process.
+        before_fatal_hangup(lambda: self._signal_children(signal.SIGKILL))
         async with asyncio.TaskGroup() as tasks:
             if self._reload:
                 tasks.create_task(self._watch_files())

@@ -6,6 +6,7 @@ import contextlib
 import os
 import pty
 import re
+import select
 import signal
 import subprocess
 import sys
@@ -17,7 +18,9 @@ from typing import IO
 import pytest
 
 from flyq import sync
+from flyq.testing import FlyqBroker
 from tests.support.commands import START_SECONDS, environment, read_line, start, stop
+from tests.support.pidfd import pidfd_open
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc and runs setsid")]
 
@@ -65,7 +68,7 @@ def in_terminal(*command: str, **variables: str) -> Iterator[tuple[subprocess.Po
     with open(leader, "rb", buffering=0) as terminal:
         streams = dict.fromkeys(("stdin", "stdout", "stderr"), follower)
         # With buffering, output that could not be written would make Python exit with code 120.
-        env = environment(PYTHONUNBUFFERED="", **variables)
+        env = environment(**{"PYTHONUNBUFFERED": "", **variables})
         process = subprocess.Popen(["setsid", "--ctty", *command], env=env, **streams)
         os.close(follower)
         with killed_at_the_end(process):
@@ -164,3 +167,41 @@ def test_sighup_stops_a_consumer_a_worker_and_a_development_broker_cleanly(tmp_p
                 [described] = client.admin.describe_groups([group]).values()
                 assert not described.members
         assert stop(broker, signal.SIGHUP)[0] == 0
+
+
+def test_a_consumer_commits_nothing_that_its_closed_terminal_did_not_take(flyq_broker: FlyqBroker) -> None:
+    """Without Python's buffer, the signal makes the blocked write return early instead of failing."""
+    flyq_broker.create_topic("orders")
+    with sync.connect(flyq_broker.bootstrap_servers) as client:
+        with client.producer(batch_size=1 << 20) as producer:
+            producer.send_many("orders", [b"order".ljust(200_000) for _ in range(2)])
+        command = flyq_command("consume", "orders", "-o", "start", "-g", "shop", "-b", flyq_broker.bootstrap_servers)
+        with in_terminal(*command, PYTHONUNBUFFERED="1") as (consumer, terminal):
+            output = b""
+            while b"order  " not in output:
+                output += terminal.read(16)
+            terminal.close()
+            consumer.wait(START_SECONDS)
+        successor = client.consumer("orders", group_id="shop", auto_offset_reset="earliest")
+        with successor, sync.timeout(START_SECONDS):
+            assert successor.getone().offset == 0
+
+
+def test_the_processes_of_a_worker_end_with_its_terminal(flyq_broker: FlyqBroker, tmp_path: Path) -> None:
+    """A handler that continued would fail to print, and its record would become a dead letter."""
+    source = "import os, time\n\ndef handle(record):\n    print('handling in', os.getpid())\n    time.sleep(600)\n"
+    (tmp_path / "application.py").write_text(source)
+    flyq_broker.create_topic("orders")
+    with sync.connect(flyq_broker.bootstrap_servers) as client, client.producer() as producer:
+        producer.send("orders", b"first")
+    options = ["--topic", "orders", "--group", "shop", "--auto-offset-reset", "earliest"]
+    options += ["--processes", "2", "--shutdown-timeout", "10m"]
+    command = flyq_command("worker", "application:handle", *options, "-b", flyq_broker.bootstrap_servers)
+    with in_terminal("env", f"--chdir={tmp_path}", *command) as (worker, terminal):
+        pid = int(re.findall(r"handling in (\d+)", read_until(terminal, "handling in"))[0])
+        with open(pidfd_open(pid), "rb", buffering=0) as child:
+            terminal.close()
+            if not select.select([child], [], [], START_SECONDS)[0]:
+                os.kill(pid, signal.SIGKILL)
+                pytest.fail("the handler's process still runs")
+        assert worker.wait(START_SECONDS) == -signal.SIGHUP
