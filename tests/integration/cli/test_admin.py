@@ -33,13 +33,12 @@ def test_topic_lifecycle(flyq: Flyq, topic: str) -> None:
     [row] = document(flyq, "admin", "topics", "list", name)["topics"]
     assert row | {"topic_id": 0} == {
         "name": name, "topic_id": 0, "internal": False, "partitions": 2, "replication_factor": 1, "leaderless": 0,
-        "size_bytes": 0,
     }  # fmt: skip
     [described] = document(flyq, "admin", "topics", "describe", name)["topics"]
     assert described["configs"]["retention.ms"] == {"value": "604800000", "origin": "topic"}
     assert described["configs"]["segment.bytes"]["origin"] == "default"
     assert [set(part) for part in described["partitions"]] == [
-        {"partition", "leader", "leader_epoch", "replicas", "isr", "data_loss_possible", "size_bytes"}
+        {"partition", "leader", "leader_epoch", "replicas", "isr", "data_loss_possible"}
     ] * 2
     altered = flyq(
         "admin", "topics", "alter", name, "--remove", "retention.ms", "-c", "segment.bytes=1MiB", "-p", 4, "-y"

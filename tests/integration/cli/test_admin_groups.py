@@ -139,7 +139,7 @@ def test_ids_of_any_bytes(flyq: Flyq, filled: str, group: str) -> None:
     assert made.code == 0, made.err
     assert b"\x1b" not in made.out
     [row] = document(flyq, "list", shown)["groups"]
-    assert row == {"group": shown, "state": "empty", "members": 0, "partitions": 3, "coordinator": 1, "lag_records": 30}
+    assert row == {"group": shown, "state": "empty", "members": 0, "partitions": 3, "coordinator": 1}
     assert described(flyq, shown)["group"] == shown
     assert shown.encode() in flyq("admin", "groups", "list").out
     assert flyq("admin", "groups", "delete", shown, "-y").out == f"{shown}: deleted\n".encode()

@@ -1,4 +1,4 @@
-"""Sizes, lag, units and typed names: shown to people, added to JSON, and absent from piped tables."""
+"""Sizes, lag, units and typed names: shown to people, and to scripts only with `--wide`."""
 
 from __future__ import annotations
 
@@ -48,14 +48,15 @@ def commit(address: str, offsets: dict[str, dict[TopicPartition, int]]) -> None:
 def test_sizes(flyq: Flyq, address: str, topic: str) -> None:
     flyq("produce", topic, "x" * 2000, "-p", 1)
     size = sum(log["size"] for log in document(flyq, "partitions", "describe", topic)["partitions"])
-    assert document(flyq, "topics", "list", topic)["topics"][0]["size_bytes"] == size > 2000
-    [described] = document(flyq, "topics", "describe", topic)["topics"]
+    assert document(flyq, "topics", "list", topic, "--wide")["topics"][0]["size_bytes"] == size > 2000
+    [described] = document(flyq, "topics", "describe", topic, "--wide")["topics"]
     assert (described["size_bytes"], [part["size_bytes"] for part in described["partitions"]]) == (size, [0, size, 0])
     header, row = ["TOPIC", "PARTITIONS", "REPLICAS", "LEADERLESS"], [topic, "3", "1", "0"]
     assert cells(flyq, "topics", "list", topic) == [header, row]
     assert cells(flyq, "topics", "list", topic, "--wide") == [[*header, "SIZE"], [*row, "2.0", "KiB"]]
     shown = on_terminal("admin", "topics", "describe", topic, "-b", address, "--timeout", "60s")
     assert b"2.0 KiB in one replica of each" in shown
+    assert b"size_bytes" not in on_terminal("admin", "topics", "list", topic, "--format", "json", "-b", address)
     assert b"KiB" not in flyq("admin", "topics", "describe", topic).out
 
 
@@ -80,7 +81,7 @@ def test_lag(flyq: Flyq, address: str, topic: str) -> None:
     commit(address, {"lag-a": {first: 3, second: 0}, "lag-b": {first: 10}, "lag-c": {first: 99, second: 9}})
     flyq("admin", "groups", "alter", "lag-d", "-c", "max.members=9")
     listing = ("groups", "list", "-r", "lag-.")
-    assert [row["lag_records"] for row in document(flyq, *listing)["groups"]] == [13, 0, 1, None]
+    assert [row["lag_records"] for row in document(flyq, *listing, "--wide")["groups"]] == [13, 0, 1, None]
     wide = cells(flyq, *listing, "--wide")
     assert [row[-1] for row in wide] == ["LAG", "13", "0", "1", "-"]
     assert cells(flyq, *listing) == [row[:-1] for row in wide]
@@ -94,7 +95,7 @@ def test_lag_among_transaction_markers_is_that_of_describe(flyq: Flyq, address: 
     asyncio.run(write())
     commit(address, {f"at-{offset:02}": {TopicPartition("markers", 0): offset} for offset in range(END + 1)})
     listed, described = (
-        [row["lag_records"] for row in document(flyq, "groups", command, "-r", "at-..")["groups"]]
+        [row["lag_records"] for row in document(flyq, "groups", command, "-r", "at-..", "--wide")["groups"]]
         for command in ("list", "describe")
     )
     assert listed == described
@@ -115,8 +116,12 @@ def test_requests_do_not_grow_with_topics_or_groups(flyq: Flyq, address: str, mo
         return request(self, connection, api, *arguments, **options)
 
     monkeypatch.setattr(Cluster, "request", counting)
-    assert [row["size_bytes"] > 0 for row in document(flyq, "topics", "list", *names)["topics"]].count(True) == 1
-    assert [row["lag_records"] for row in document(flyq, "groups", "list", *names)["groups"]] == [*range(12, 0, -1)]
+    assert [row["size_bytes"] > 0 for row in document(flyq, "topics", "list", *names, "--wide")["topics"]].count(
+        True
+    ) == 1
+    assert [row["lag_records"] for row in document(flyq, "groups", "list", *names, "--wide")["groups"]] == [
+        *range(12, 0, -1)
+    ]
     assert [sent[name] for name in ("describe_logs", "describe_groups", "list_offsets", "fetch")] == [1, 1, 2, 1]
     assert sent["metadata"] < len(names)
 
@@ -124,7 +129,7 @@ def test_requests_do_not_grow_with_topics_or_groups(flyq: Flyq, address: str, mo
 def test_a_size_without_its_leader_is_unknown(flyq: Flyq, topic: str, monkeypatch: pytest.MonkeyPatch) -> None:
     leader_logs = ClusterAdmin.leader_logs
     monkeypatch.setattr(ClusterAdmin, "leader_logs", lambda self, states: leader_logs(self, list(states)[1:]))
-    [described] = document(flyq, "topics", "describe", topic)["topics"]
+    [described] = document(flyq, "topics", "describe", topic, "--wide")["topics"]
     assert (described["size_bytes"], [part["size_bytes"] for part in described["partitions"]]) == (None, [None, 0, 0])
     listed = flyq("admin", "topics", "list", topic, "--wide")
     assert (listed.code, listed.out.split()[-1]) == (0, b"-")
@@ -164,8 +169,8 @@ def test_lag_with_few_permissions(flyq: Flyq, address: str, topic: str, monkeypa
     assert flyq("admin", "acls", "enforce", "on", "-y").code == 0
     try:
         monkeypatch.setenv("FLYQ_CLIENT__USER", "viewer")
-        assert [row["lag_records"] for row in document(flyq, "groups", "list")["groups"]] == [4, None]
-        assert document(flyq, "topics", "list")["topics"][0]["size_bytes"] > 0
+        assert [row["lag_records"] for row in document(flyq, "groups", "list", "--wide")["groups"]] == [4, None]
+        assert document(flyq, "topics", "list", "--wide")["topics"][0]["size_bytes"] > 0
     finally:
         monkeypatch.setenv("FLYQ_CLIENT__USER", "root")
         assert flyq("admin", "acls", "enforce", "off", "-y").code == 0
