@@ -1,4 +1,7 @@
-"""Change DIR/client.toml. The operator's comments and other settings stay, as do the file's mode and owner."""
+"""Change DIR/client.toml. The operator's comments and other settings stay, as do the file's mode and owner.
+
+The exception is a file that gains a password, which becomes private.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +71,9 @@ class ClientFile:
         directory, name = os.path.split(self.path)
         with translate_os_errors(f"writing {self.path}", directory):
             if self.changed and self.exists:
-                replace_as_owner(os.path.realpath(self.path), self._text.encode(), like=self.path)
+                before, after = (self._values(text).get("client.password") for text in (self._stored, self._text))
+                mode = None if before == after else 0o600
+                replace_as_owner(os.path.realpath(self.path), self._text.encode(), like=self.path, mode=mode)
             elif self.changed:
                 write_files(self._fs, directory, {name: self._text.encode()})
 

@@ -34,7 +34,12 @@ from flyq.app.offline.new_broker import (
     read_authority,
 )
 from flyq.app.offline.new_cluster import FIRST_USER, parse_broker, write_files
-from flyq.app.offline.standalone import listener_warnings, restore_data_owner, settings_without_file
+from flyq.app.offline.standalone import (
+    listener_warnings,
+    loopback_advertised,
+    restore_data_owner,
+    settings_without_file,
+)
 from flyq.app.offline.superuser import has_password, superuser_commands
 from flyq.broker.cluster.voter_check import stored_image, stored_voters
 from flyq.host.filesystem import FileSystem
@@ -88,6 +93,7 @@ def secure(fs: FileSystem, request: SecureRequest, now: datetime.datetime, *, dr
         claim_ports({}, file)
         client = ClientFile(fs, request.directory)
         if _is_finished(fs, request, stopped, file):
+            _check_login(request, client)
             return SecureResult(ConfigFile.read(file.path), False, [])
         authority = _authority(fs, request.directory, stopped, client, now)
         password = _password(request.superuser, stopped.image, client)
@@ -166,6 +172,9 @@ def _secured_config(request: SecureRequest, stopped: _Stopped, broker: NewBroker
         base["listen.client_authority"] = CLIENT_AUTHORITY_FILE
     if is_loopback(listen.host):
         base.pop("listen.host", None)
+        if not is_loopback(broker.member.host):  # the broker stops listening there
+            for key in loopback_advertised(stopped.file.config()):
+                del base[key]
     return ConfigFile(moved.path, member_settings(base, broker, [broker.member], client_tls=True))
 
 
@@ -190,6 +199,14 @@ def _is_finished(fs: FileSystem, request: SecureRequest, stopped: _Stopped, file
             "certificates renew --name`"
         )
     return True
+
+
+def _check_login(request: SecureRequest, client: ClientFile) -> None:
+    if not client.exists or request.superuser not in (FIRST_USER, client.settings.user):
+        raise UsageError(
+            f"the broker is already secured, so this command creates no user, and {client.path} has no login for "
+            f"{request.superuser}; if a password is lost, start the broker and use `flyq admin users reset-password`"
+        )
 
 
 def _is_same_file(one: ConfigFile, other: ConfigFile) -> bool:
@@ -229,6 +246,8 @@ def _warnings(stopped: _Stopped, file: ConfigFile) -> list[str]:
     warnings = list(listener_warnings(stopped.image, file.config(), file.path))
     if certificate := stopped.file.config().listen.certificate:
         warnings.append(f"node.pem takes the place of {certificate}, so clients must trust authority.pem")
+    if stopped.file.config().cluster.brokers and not _is_same_file(file, stopped.file):
+        warnings.append(f"{stopped.file.path} would still start the broker as before; replace it with {file.path}")
     if stopped.image.security.allows_anonymous:
         warnings.append("an ACL allows clients that do not log in; see `flyq admin acls list`")
     return warnings

@@ -57,6 +57,11 @@ def listener_warnings(image: MetadataImage, config: BrokerConfig, path: str) -> 
         yield f"the broker last ran with the listener {name}, which {path} lacks; add [listeners.{name}] to keep it"
     if is_loopback(config.cluster.entry(config.broker.id).host):
         return
-    for key, address in (("listen.advertise", config.listen.advertise), ("kafka.advertise", config.kafka.advertise)):
-        if address and is_loopback(parse_address(address)[0]):
-            yield f"{key} is {address}, which clients on other machines cannot reach; change it in {path}"
+    for key, address in loopback_advertised(config).items():
+        yield f"{key} is {address}, which clients on other machines cannot reach; change it in {path}"
+
+
+def loopback_advertised(config: BrokerConfig) -> dict[str, str]:
+    """Return the default listener's advertised addresses that are on loopback, by setting."""
+    advertised = {"listen.advertise": config.listen.advertise, "kafka.advertise": config.kafka.advertise}
+    return {key: address for key, address in advertised.items() if address and is_loopback(parse_address(address)[0])}

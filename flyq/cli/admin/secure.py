@@ -59,7 +59,7 @@ def secure(
     Writes the files that init would have written to DIR, and keeps all records, offsets, users and ACLs. CONFIG is the
     broker's flyq.toml, or its data directory if it has none. The data stays where it is.
 
-    From then on, the broker starts only with DIR/ID/flyq.toml, which has the settings of CONFIG. It can grow without
+    From then on, start the broker with DIR/ID/flyq.toml, which has the settings of CONFIG. It can grow without
     stopping: see flyq admin brokers add.
 
     This cannot be undone. If the command is interrupted, run it again.
@@ -98,5 +98,6 @@ def _print_result(result: SecureResult, directory: str, form: str, *, dry_run: b
         return
     note(f"start the broker with flyq serve -c {path}")
     note(f"for a service, copy the files in {os.path.dirname(path)} over its configuration, and give them to its user")
+    note(f"the data stays in {result.file.resolve(config.broker.data_dir)}; if you move it, change broker.data_dir")
     note(f"commands use --config {directory}/client.toml; applications need a user, ACLs and {directory}/authority.pem")
     note("one broker does not survive the loss of its machine; add two with flyq admin brokers add")

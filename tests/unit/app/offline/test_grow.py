@@ -243,3 +243,19 @@ def test_a_registered_listener_is_kept_or_reported(tmp_path: Path, source: str, 
     assert [config.kafka.enabled for config in configs] == [kept] * 3
     assert ["set kafka.enabled" in warning for warning in growth.warnings] == ([False] if kept else [True, False])
     assert "add [listeners.inner]" in growth.warnings[-1]
+
+
+def test_the_copy_in_the_directory_has_no_client_secret(tmp_path: Path) -> None:
+    stopped_cluster(tmp_path, 1, standalone=True)
+    with (tmp_path / "1/flyq.toml").open("a") as file:
+        file.write('[client]\nuser = "ann"\npassword = "secret"\n')
+    grow(tmp_path / "new", [1, 2, 3], tmp_path / "1/flyq.toml")
+    assert "secret" in (tmp_path / "1/flyq.toml").read_text()
+    assert '"secret"' not in (tmp_path / "new/1/flyq.toml").read_text()
+
+
+def test_root_gives_a_configuration_that_it_creates_to_the_datas_owner(tmp_path: Path, monkeypatch) -> None:
+    stopped_cluster(tmp_path, 1, standalone=True)
+    given = pretend_root(monkeypatch, tmp_path / "1/data")
+    grow(tmp_path / "new", [1, 2, 3], tmp_path / "1/data")
+    assert f"{tmp_path}/new/1/flyq.toml" in given

@@ -160,3 +160,37 @@ def test_root_leaves_the_data_to_its_owner(tmp_path: Path, monkeypatch: pytest.M
     run(tmp_path)
     assert {f"{tmp_path}/1/data/{name}" for name in ("voters", "raft/term", "raft/journal", ".lock")} <= given
     assert not any("/new/" in path for path in given)
+
+
+def test_a_client_file_that_gains_the_password_becomes_private(tmp_path: Path) -> None:
+    stopped_cluster(tmp_path, 1)
+    (tmp_path / "client.toml").chmod(0o644)
+    assert not run(tmp_path, out=".").warnings
+    assert (tmp_path / "client.toml").stat().st_mode & 0o777 == 0o600
+
+
+def test_a_members_configuration_that_stays_without_tls_is_reported(tmp_path: Path) -> None:
+    stopped_cluster(tmp_path, 1)
+    [warning] = run(tmp_path).warnings
+    assert f"{tmp_path}/1/flyq.toml would still start the broker" in warning
+
+
+def test_a_broker_that_leaves_loopback_stops_advertising_it(tmp_path: Path) -> None:
+    stopped_cluster(tmp_path, 1, standalone=True)
+    (tmp_path / "1/flyq.toml").write_text(
+        '[broker]\ndata_dir = "data"\n[listen]\nadvertise = "localhost"\n'
+        '[kafka]\nenabled = true\nadvertise = "127.0.0.1:9092"\n'
+    )
+    result = run(tmp_path, address="1@broker.test")
+    assert (result.file.config().kafka.advertise, result.warnings) == ("", [])
+    assert ClientFile(FS, f"{tmp_path}/new").servers == ["broker.test:7171"]
+
+
+def test_a_second_run_does_not_claim_to_have_created_a_superuser(tmp_path: Path) -> None:
+    stopped_cluster(tmp_path, 1, standalone=True)
+    run(tmp_path)
+    with pytest.raises(UsageError, match=r"already secured.*reset-password"):
+        run(tmp_path, superuser="second")
+    (tmp_path / "new/client.toml").unlink()
+    with pytest.raises(UsageError, match=r"already secured.*reset-password"):
+        run(tmp_path)
