@@ -20,7 +20,8 @@ from tests.support.cluster import Node, ProcessCluster
 
 _NUMBERS = itertools.count()
 _CLONE_NEWNET = 0x40000000
-HUB_HOST = "10.77.0.254"
+_SUBNET = "10.77.0"
+HUB_HOST = f"{_SUBNET}.254"
 _DROP = "10"
 """Priority of the drop rules. They are evaluated before the rule for local delivery."""
 
@@ -54,12 +55,14 @@ def inside(namespace: str) -> Iterator[None]:
 
 
 class Network:
-    """A context manager that creates the hub and `size` namespaces with addresses from 10.77.0.1 up."""
+    """A context manager that creates the hub and `size` namespaces with addresses from `subnet`.1 up."""
 
-    def __init__(self, size: int) -> None:
+    def __init__(self, size: int, subnet: str = _SUBNET) -> None:
+        self.subnet = subnet
+        self.hub_host = f"{subnet}.254"
         self.prefix = f"fq{os.getpid()}-{next(_NUMBERS)}"
         self.hub = f"{self.prefix}-hub"
-        self.hosts = {number: f"10.77.0.{number}" for number in range(1, size + 1)}
+        self.hosts = {number: f"{self.subnet}.{number}" for number in range(1, size + 1)}
         self.names = {number: f"{self.prefix}-{number}" for number in self.hosts}
         self._dropped: set[tuple[int, int]] = set()
 
@@ -67,7 +70,7 @@ class Network:
         try:
             self._make(self.hub)
             ip("-n", self.hub, "link", "add", "br0", "type", "bridge")
-            ip("-n", self.hub, "addr", "add", f"{HUB_HOST}/24", "dev", "br0")
+            ip("-n", self.hub, "addr", "add", f"{self.hub_host}/24", "dev", "br0")
             ip("-n", self.hub, "link", "set", "br0", "up")
             for number, name in self.names.items():
                 self._attach(name, number)
@@ -95,9 +98,11 @@ class Network:
     def _attach(self, name: str, number: int) -> None:
         self._make(name)
         port = f"port{number}"
-        ip("link", "add", "eth0", "netns", name, "type", "veth", "peer", "name", port, "netns", self.hub)
+        # A fixed hardware address keeps the neighbors' ARP caches valid if the host is created again.
+        device = ("eth0", "address", f"02:00:00:00:00:{number:02x}", "netns", name)
+        ip("link", "add", *device, "type", "veth", "peer", "name", port, "netns", self.hub)
         ip("-n", self.hub, "link", "set", port, "master", "br0", "up")
-        ip("-n", name, "addr", "add", f"10.77.0.{number}/24", "dev", "eth0")
+        ip("-n", name, "addr", "add", f"{self.subnet}.{number}/24", "dev", "eth0")
         ip("-n", name, "link", "set", "eth0", "up")
 
     @contextlib.contextmanager
@@ -108,6 +113,8 @@ class Network:
             self._attach(name, number)
             yield name
         finally:
+            # The kernel frees a namespace and its links only later, and the port's name would stay in use until then.
+            ip("-n", self.hub, "link", "del", f"port{number}", check=False)
             ip("netns", "del", name, check=False)
 
     def close(self) -> None:
@@ -127,7 +134,7 @@ class Network:
             return
         self._dropped.add((source, target))
         name = self.hub if target == 0 else self.names[target]
-        host = HUB_HOST if source == 0 else self.hosts[source]
+        host = self.hub_host if source == 0 else self.hosts[source]
         device = "br0" if target == 0 else "eth0"
         ip("-n", name, "rule", "add", "pref", _DROP, "iif", device, "from", host, "blackhole")
 

@@ -1,0 +1,284 @@
+"""The manual's commands lead from one plain broker to a restored cluster, and no acknowledged record is lost.
+
+Each block of commands runs unchanged, on the machine and as the user that the text before it names. The machines have
+the manual's addresses, real systemd and sshd, and the wheel instead of a checkout. The substitutions are:
+
+- pip has no index. FlyQ's dependencies are already installed, on `PYTHONPATH`.
+- `install-flyq.sh` runs `venv` and `pip`, which are slow, only for the first broker. Later machines get a copy of the
+  result, and run the rest of the script.
+- Services log to files instead of the journal.
+- The application runs on the admin machine, except while the broker serves only its own.
+- `flyq doctor` may exit with 10, because it also warns about a slow test machine. Its findings are checked instead.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import shlex
+import subprocess
+import textwrap
+import time
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from tests.support import numbered_orders
+from tests.support.commands import ROOT
+from tests.support.distributions import distributions
+from tests.support.loop_disk import require_privileges
+from tests.support.machines import TIMEOUT, USER, Machine, build_image
+from tests.support.netns import Network
+
+pytestmark = pytest.mark.privileged
+
+GUIDE, DEPLOY = "guides/permanent-broker.md", "operations/deploy.md"
+SCALING, BACKUP = "operations/scaling.md", "operations/backup.md"
+BLOCK = re.compile(r"^ *```(\w+)\n(.*?)^ *```\n", re.MULTILINE | re.DOTALL)
+HEADING = re.compile(r"^##+ (.*)\n", re.MULTILINE)
+ADMIN = 100
+"""The last part of the admin machine's address."""
+
+
+def blocks(page: str, heading: str, language: str = "sh") -> list[tuple[str, str]]:
+    """Return the code blocks of a section, each after the paragraph that introduces it."""
+    parts = HEADING.split((ROOT / "docs" / page).read_text())
+    parts = BLOCK.split(parts[parts.index(heading) + 1])
+    found = zip(parts[:-1:3], parts[1::3], parts[2::3], strict=True)
+    return [
+        (" ".join(prose.strip().split("\n\n")[-1].split()), textwrap.dedent(code))
+        for prose, kind, code in found
+        if kind == language
+    ]
+
+
+class Site:
+    """The machines, and an operator who follows the manual on them."""
+
+    def __init__(self, directory: Path, network: Network, wheel: Path) -> None:
+        self._directory, self._network = directory, network
+        self.machines: dict[int, Machine] = {}
+        self.followed: set[tuple[str, str]] = set()
+        build_image(directory / "image", "fast")
+        self._wheel = wheel
+
+    def boot(self, *numbers: int) -> None:
+        for number in numbers:
+            machine = Machine(self._directory, self._directory / "image", self._network, number)
+            if number == ADMIN:
+                machine.write(f"/home/{USER}/{self._wheel.name}", self._wheel.read_bytes())
+            first, self.machines[number] = self.machines.get(1), machine
+            if first is not None:
+                subprocess.run(["cp", "-al", first.root / "opt/flyq", machine.root / "opt"], check=True)
+
+    def close(self) -> None:
+        with contextlib.ExitStack() as stack:
+            for machine in self.machines.values():
+                stack.callback(machine.destroy)
+                print(machine.log("flyq"))
+
+    def in_admin_shell(self, script: str) -> str:
+        [(_, opening)] = blocks(GUIDE, "The admin shell")
+        return opening + re.sub(r"(?m)^flyq doctor.*", r"\g<0> || [ $? = 10 ]", script)
+
+    def admin(self, script: str) -> str:
+        return self.machines[ADMIN].run(USER, self.in_admin_shell(script))
+
+    def follow(self, page: str, heading: str, its_machine: int | None = None) -> None:
+        """Run the commands of a section."""
+        self.followed.add((page, heading))
+        steps = blocks(page, heading)
+        assert steps, heading
+        for text, code in steps:
+            print(f"{time.strftime('%X')} {text}\n{code}")
+            print(self._run(text, code, its_machine)[-2000:])
+
+    def _run(self, text: str, code: str, its_machine: int | None) -> str:
+        # The shell would ignore a failure on the left of `&&`.
+        checked = re.sub(r"(?m)^(?!until ).* && .*", r"\g<0> || exit", code)
+        if saved := re.search(r"Save it as `~/(\S+)`:$", text):
+            self.machines[ADMIN].write(f"/home/{USER}/{saved[1]}", code.encode())
+            return ""
+        if place := re.search(r"[Oo]n (?:10\.0\.0\.(\d+)|its machine), as root, in (`/root`|any directory):$", text):
+            return self.machines[int(place[1] or its_machine)].run("root", checked)
+        if "On the admin machine, as your own user, in the directory that has the wheel" in text:
+            return self.machines[ADMIN].run(USER, checked)
+        assert re.search(r"[Ii]n the \[?admin shell", text), f"the manual does not say where to run this:\n{code}"
+        return self.admin(checked)
+
+
+class Application:
+    """Writes numbers to `orders` in the background, and checks that the acknowledged ones can be read."""
+
+    def __init__(self, site: Site, directory: Path) -> None:
+        self._site, self._output = site, directory / "acknowledged"
+        self._process: subprocess.Popen[bytes] | None = None
+        self._secured = False
+        self._lost: set[str] = set()
+
+    def start(self, *, secured: bool = True) -> None:
+        self.stop()
+        self._secured = secured
+        source = shlex.quote(Path(numbered_orders.__file__).read_text())
+        if secured:
+            script = self._site.in_admin_shell(f"python -c {source} shop/client.toml")
+            command = self._site.machines[ADMIN].command(USER, script)
+        else:
+            command = self._site.machines[1].command("root", f"/opt/flyq/bin/python -c {source}")
+        with self._output.open("ab") as output:
+            self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output)
+        self._wait_for_writes()
+
+    def stop(self) -> None:
+        if self._process is not None:
+            self._process.communicate(timeout=TIMEOUT)
+            self._process = None
+
+    def acknowledged(self) -> set[str]:
+        return set(self._output.read_text().split("\n")[:-1]) - self._lost
+
+    def expect_only(self, backed_up: set[str]) -> None:
+        """Accept the loss of the records that were acknowledged after a backup began."""
+        self._lost = self.acknowledged() - backed_up
+
+    def _wait_for_writes(self) -> None:
+        """Wait until every partition has acknowledged another record."""
+        before, deadline = self.acknowledged(), time.monotonic() + TIMEOUT
+        while len({line.split()[0] for line in self.acknowledged() - before}) < 3:
+            assert self._process.poll() is None, "a write failed"
+            assert time.monotonic() < deadline
+            time.sleep(0.05)
+
+    def check(self) -> None:
+        """Check that writes succeed, and that each acknowledged record is at its offset, once and in order."""
+        self._wait_for_writes()
+        acknowledged = self.acknowledged()
+        command = r"flyq consume orders -o start -e -f 'record %p %o %v\n'"
+        if self._secured:
+            output = self._site.admin(f"{command} --config shop/client.toml")
+        else:
+            output = self._site.machines[1].run("root", command)
+        lines = re.findall(r"(?m)^record (.*)", output)
+        assert acknowledged - set(lines) == set()
+        records = [line.split() for line in lines]
+        assert [value for _, _, value in records].count("first") == 1
+        for partition in "012":
+            numbers = [int(value) for found, _, value in records if found == partition and value.isdigit()]
+            assert numbers == sorted(set(numbers))
+
+
+@pytest.fixture
+def site(tmp_path, build_once):
+    require_privileges("ip", "nsenter", "unshare", "setpriv", "ssh", "openssl")
+    [wheel] = distributions(build_once).glob("*.whl")
+    with Network(0, "10.0.0") as network, contextlib.closing(Site(tmp_path, network, wheel)) as site:
+        yield site
+
+
+@pytest.fixture
+def application(site, tmp_path):
+    application = Application(site, tmp_path)
+    yield application
+    application.stop()
+
+
+def start_plain(site: Site, application: Application) -> None:
+    site.boot(ADMIN, 1)
+    site.follow(GUIDE, "Prepare the machines")
+    site.follow(GUIDE, "Install the service")
+    site.follow(GUIDE, "Start a plain broker")
+    site.admin("sed -i '/python3 -m venv /d; /pip install /d' install-flyq.sh")
+    application.start(secured=False)
+
+
+def secure(site: Site, application: Application) -> None:
+    site.follow(GUIDE, "Secure the broker")
+    assert not list(site.machines[1].root.rglob("authority.key"))
+    site.follow(GUIDE, "Give an application access")
+    site.follow(GUIDE, "The application's client.toml")
+    [(_, shown)] = blocks(GUIDE, "The application's client.toml", "toml")
+    written = tomllib.loads(site.admin("cat shop/client.toml"))["client"]
+    assert written == tomllib.loads(shown)["client"] | {"password": site.admin("cat shop/password").strip()}
+    site.admin("if FLYQ_CLIENT__PASSWORD=wrong flyq consume orders -e --config shop/client.toml; then exit 1; fi")
+    application.start()
+    site.follow(GUIDE, "Change settings and stop")
+
+
+def grow(site: Site, application: Application) -> None:
+    site.boot(2, 3)
+    site.follow(DEPLOY, "Starting a broker")
+    site.follow(SCALING, "Growing to three brokers")
+    site.follow(SCALING, "Changing the voters")
+    assert_survives_each_loss(site)
+    site.follow(GUIDE, "The application's client.toml")
+
+
+def assert_survives_each_loss(site: Site) -> None:
+    """A stall of the test machine can take a replica out of the ISR for a moment, so this waits for the finding."""
+    deadline = time.monotonic() + TIMEOUT
+    while True:
+        findings = json.loads(site.admin("flyq doctor --format json"))["findings"]
+        found = [(finding["severity"], finding["what"]) for finding in findings if finding["code"] == "broker-loss"]
+        if found == [("ok", "loss of broker 1 or 2 or 3")]:
+            return
+        assert time.monotonic() < deadline, findings
+
+
+def renew(site: Site, application: Application) -> None:
+    def serials() -> list[str]:
+        return site.admin("for id in 1 2 3; do openssl x509 -noout -serial -in new/$id/node.pem; done").split()
+
+    old = serials()
+    site.follow(DEPLOY, "Renewing a certificate")
+    for number, serial in enumerate(serials(), start=1):
+        assert serial not in old
+        presented = f"openssl s_client -connect 10.0.0.{number}:7171 | openssl x509 -noout -serial"
+        site.admin(f'until [ "$({presented})" = {serial} ]; do sleep 0.5; done')
+
+    show_process = "systemctl show --property=MainPID flyq"
+    before = site.machines[1].run("root", f"{show_process}; systemctl reload flyq")
+    application.check()
+    assert site.machines[1].run("root", show_process) == before
+
+
+def replace(site: Site, application: Application) -> None:
+    site.machines[1].destroy()
+    site.boot(9)
+    application.check()
+    site.admin("until flyq admin brokers list | grep '^ *1 .* fenced '; do sleep 1; done")
+    site.follow(SCALING, "Replacing a broker")
+    assert_survives_each_loss(site)
+    site.follow(GUIDE, "The application's client.toml")
+    assert "10.0.0.9:7171" in site.admin("cat shop/client.toml")
+
+
+def back_up_and_restore(site: Site, application: Application) -> None:
+    backed_up = application.acknowledged()
+    site.follow(BACKUP, "Create a backup")
+    application.check()
+    application.stop()
+    application.expect_only(backed_up)
+
+    site.machines[9].destroy()
+    for number in (2, 3):
+        site.follow(SCALING, "Clearing a machine", number)
+    site.boot(1)
+    (_, set_aside), (_, take_over) = blocks(BACKUP, "Disaster recovery")
+    site.admin(set_aside)
+    site.follow(DEPLOY, "On separate machines")
+    site.follow(BACKUP, "Restore a cluster")
+    site.follow(GUIDE, "The application's client.toml")
+    application.start()
+    site.admin(take_over)
+    assert_survives_each_loss(site)
+
+
+def test_from_one_plain_broker_to_a_restored_cluster(site, application):
+    for stage in (start_plain, secure, grow, renew, replace, back_up_and_restore):
+        stage(site, application)
+        application.check()
+
+    sections = set(HEADING.findall((ROOT / "docs" / GUIDE).read_text())) - {"The admin shell"}
+    assert sections == {heading for page, heading in site.followed if page == GUIDE}
