@@ -33,7 +33,9 @@ def each_broker(facts: Facts) -> Iterator[Finding]:
         return
     subject = f"loss of broker {' or '.join(map(str, survivable))}"
     if facts.has_all_topics:
-        yield Finding(OK, codes.BROKER_LOSS, subject, "the quorum survives, and no partition loses reads or writes")
+        yield Finding(
+            OK, codes.BROKER_LOSS, subject, "the quorum survives, and no available partition loses reads or writes"
+        )
     else:
         observation = "the quorum survives; whether all partitions do is unknown, because some topics were not checked"
         yield Finding(INFO, codes.BROKER_LOSS, subject, observation, "resolve the not-told findings")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from flyq.model import reasons as codes
@@ -10,10 +10,14 @@ from flyq.model import reasons as codes
 if TYPE_CHECKING:
     from flyq.client.admin.admin import Admin
     from flyq.model.messages.cluster import DescribeClusterResponse, PartitionDescription
+    from flyq.model.messages.core import TopicDescription, TopicInfo
 
 
-async def count_hidden_topics(admin: Admin, cluster: DescribeClusterResponse, visible: int) -> int:
-    """Count the hidden topics, given how many a listing returned after `cluster` was described. Raises `FlyqError`."""
+async def count_hidden_topics(
+    admin: Admin, cluster: DescribeClusterResponse, listed: Iterable[TopicInfo | TopicDescription]
+) -> int:
+    """Count the hidden topics, given a listing that was made after `cluster` was described. Raises `FlyqError`."""
+    visible = sum(not topic.internal for topic in listed)  # as the cluster counts them
     if visible >= cluster.topics:
         return 0
     # A topic may have been deleted between the two requests.
