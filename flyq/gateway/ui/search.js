@@ -99,6 +99,8 @@ export class Search {
     if (this.isLookup) this.advanceLookup(source, response); else this.advance(response);
     for (const { partition, reason } of response.unavailable) Object.assign(this.states.get(partition), { remaining: null, failure: reason });
     Object.assign(source, { cursor: response.cursor, requests: source.requests + 1, more: response.more ?? response.cursor !== "", timedOut: response.timed_out });
+    // Only the latest response counts: one that timed out may have omitted partitions with earlier records.
+    source.lastRank = -Infinity;
     for (const record of response.records) {
       // A rank never falls within a partition, so its records stay in offset order whatever their timestamps.
       const state = this.states.get(record.partition);

@@ -109,6 +109,13 @@ async def test_an_unavailable_partition_is_skipped_only_on_request(server: Any, 
     assert [row for page in pages for row in page["unavailable"]] == [{"partition": 1, "reason": "the reason"}]
 
 
+async def test_a_cursor_survives_while_all_its_partitions_are_unavailable(server: Any) -> None:
+    """An empty cursor would make the next request start again."""
+    fail_partition_1(server, apis.LIST_OFFSETS, NotAvailable)
+    page = json.loads((await server.get("/v1/topics/t/records?partial=1&cursor=1:1"))[1])
+    assert (page["cursor"], page["more"], len(page["unavailable"])) == ("1:1", False, 1)
+
+
 @FAILURES
 async def test_a_refusal_is_never_a_partial_result(server: Any, api: Api[Any, Any], path: str) -> None:
     fail_partition_1(server, api, NotAuthorized)
