@@ -53,6 +53,17 @@ _ETC = {
 }
 
 
+@contextlib.contextmanager
+def memory_disk(directory: Path) -> Iterator[Path]:
+    """Yield `directory` with a tmpfs, which creates and deletes the machines' many files much faster than a disk."""
+    directory.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", directory], check=True)
+    try:
+        yield directory
+    finally:
+        subprocess.run(["umount", "--lazy", directory], check=True)
+
+
 def build_image(directory: Path, extra: str) -> None:
     """Fill `directory` with the files that machines share, including FlyQ's dependencies with this extra."""
     debian.require_packages("sshd")

@@ -6,9 +6,9 @@ the manual's addresses, real systemd and sshd, and the wheel instead of a checko
 - pip has no index. FlyQ's dependencies are already installed, on `PYTHONPATH`.
 - `install-flyq.sh` runs `venv` and `pip`, which are slow, only for the first broker. Later machines get a copy of the
   result, and run the rest of the script.
-- Services log to files instead of the journal.
+- The machines' files are in memory, and services log to files instead of the journal.
 - The application runs on the admin machine, except while the broker serves only its own.
-- `flyq doctor` may exit with 10, because it also warns about a slow test machine. Its findings are checked instead.
+- `flyq doctor` may exit with 10, because it also warns about that file system. Its findings are checked instead.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from tests.support import numbered_orders
 from tests.support.commands import ROOT
 from tests.support.distributions import distributions
 from tests.support.loop_disk import require_privileges
-from tests.support.machines import TIMEOUT, USER, Machine, build_image
+from tests.support.machines import TIMEOUT, USER, Machine, build_image, memory_disk
 from tests.support.netns import Network
 
 pytestmark = pytest.mark.privileged
@@ -173,7 +173,11 @@ class Application:
 def site(tmp_path, build_once):
     require_privileges("ip", "nsenter", "unshare", "setpriv", "ssh", "openssl")
     [wheel] = distributions(build_once).glob("*.whl")
-    with Network(0, "10.0.0") as network, contextlib.closing(Site(tmp_path, network, wheel)) as site:
+    with (
+        memory_disk(tmp_path / "machines") as directory,
+        Network(0, "10.0.0") as network,
+        contextlib.closing(Site(directory, network, wheel)) as site,
+    ):
         yield site
 
 
