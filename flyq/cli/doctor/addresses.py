@@ -51,7 +51,7 @@ def advertised(facts: Facts) -> Iterator[Finding]:
         error = probe.error or f"this address belongs to broker {probe.broker_id}"
         alive = is_alive(facts.cluster, probe.expected)
         if is_down(facts.cluster, probe.expected) and probe.broker_id is None:
-            advice = "start the broker"
+            advice = "start the broker; if its machine is lost, use flyq admin brokers replace"
         elif probe.loopback and is_remote:
             error, advice = f"{error}; it is a loopback address, which only the broker's machine can use", _ADVERTISE
         elif probe.broker_id is not None:

@@ -47,7 +47,7 @@ def test_brokers_that_the_cluster_sees_alive_are_no_outage(brokers: tuple[int, .
 def test_a_fenced_broker_is_down() -> None:
     found = problems(without(3, fenced=True))
     assert found[codes.BROKER_UNREACHABLE].seen.startswith("down, ")
-    assert found[codes.ADVERTISED_UNREACHABLE].advice == "start the broker"
+    assert found[codes.ADVERTISED_UNREACHABLE].advice.startswith("start the broker; if its machine is lost")
     assert "one more failure loses the quorum" in found[codes.VOTER_MISSING].seen
 
 
