@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from flyq.model import reasons as codes
+from flyq.model.names import is_internal
 
 if TYPE_CHECKING:
     from flyq.client.admin.admin import Admin
@@ -17,7 +18,7 @@ async def count_hidden_topics(
     admin: Admin, cluster: DescribeClusterResponse, listed: Iterable[TopicInfo | TopicDescription]
 ) -> int:
     """Count the hidden topics, given a listing that was made after `cluster` was described. Raises `FlyqError`."""
-    visible = sum(not topic.internal for topic in listed)  # as the cluster counts them
+    visible = sum(not is_internal(topic.name) for topic in listed)  # as the cluster counts them
     if visible >= cluster.topics:
         return 0
     # A topic may have been deleted between the two requests.
