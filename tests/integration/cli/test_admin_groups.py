@@ -178,7 +178,8 @@ def test_deleting(flyq: Flyq, filled: str, group: str) -> None:
 
 
 def test_members_and_their_lag(flyq: Flyq, spawn: Spawn, filled: str, group: str, address: str) -> None:
-    assert flyq("admin", "groups", "reset-offsets", group, filled, "--to-earliest", "-y").code == 0
+    # A member commits its first output only once that is read, so there must be none before both have partitions.
+    assert flyq("admin", "groups", "reset-offsets", group, filled, "--to-latest", "-y").code == 0
     with sync.connect(address) as client:
         client.admin.alter_group(group, {"heartbeat.interval.ms": 100})  # members notice each other quickly
     consumers = [
@@ -192,7 +193,7 @@ def test_members_and_their_lag(flyq: Flyq, spawn: Spawn, filled: str, group: str
         return found if sorted(owned) == [1, 2] and found["lag_records"] == 0 else None
 
     until("the group", lambda: flyq("admin", "groups", "describe", group).code == 0)
-    until("two members without lag", shared)  # one of them may have read it all
+    until("two members without lag", shared)
     for partition in range(3):
         flyq("produce", filled, "x", "-p", partition)
     for consumer in consumers:
