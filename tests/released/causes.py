@@ -52,7 +52,7 @@ class Causes:
         if not isinstance(error, AttributeError):
             return None
         if error.name:
-            return self._attribute(error.obj, error.name)
+            return self._attribute(error.obj, error.name) or _patched_in(frame, error.name)
         if frame.f_globals.get("__name__") in _PATCHERS and {"target", "name"} <= frame.f_locals.keys():
             return self._attribute(frame.f_locals["target"], frame.f_locals["name"])
         return None
@@ -80,6 +80,16 @@ def bypassed_interface(test: Callable[..., object]) -> str | None:
         if name := _private_name(node, test.__globals__) or _patched_name(node, test.__globals__):
             return name
     return None
+
+
+def _patched_in(frame: FrameType, attribute: str) -> str | None:
+    """Return the part of FlyQ with this name that the frame's function patches, as after reading it for a wrapper."""
+    try:
+        source = inspect.getsource(frame)
+    except OSError:
+        return None
+    patched = (_patched_name(node, frame.f_globals) for node in _nodes(source))
+    return next((name for name in patched if name and name.endswith(f".{attribute}")), None)
 
 
 def _nodes(source: str) -> Iterator[ast.AST]:

@@ -12,6 +12,7 @@ from unittest import mock
 import pytest
 
 import flyq
+from flyq.client import api
 from flyq.gateway import authenticator
 from tests.compat.versions import RELEASES
 from tests.released import expected, suites, tree
@@ -96,6 +97,21 @@ def cause(code, module="tests.test_old"):
 )
 def test_a_missing_internal_name_leaves_a_test_out(code, name):
     assert cause(code) == name
+
+
+def test_a_helper_that_reads_a_name_to_patch_it_needs_internals():
+    def wrap(monkeypatch):
+        monkeypatch.setattr(api, "gone", api.gone)
+
+    def use(monkeypatch):
+        monkeypatch.setattr(api, "Client", api.gone)
+
+    found = []
+    for helper in (wrap, use):
+        with pytest.raises(AttributeError) as raised:
+            helper(pytest.MonkeyPatch())
+        found.append(Causes(Path("/tree"), PUBLIC, {}).missing_internal(raised.value))
+    assert found == ["api.gone", None]
 
 
 def test_a_name_that_flyq_itself_misses_is_a_failure():
