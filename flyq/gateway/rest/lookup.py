@@ -87,7 +87,7 @@ class RestLookup:
                 break
         cursor = f"{partition_ids[position]}:{start}" if position < len(partition_ids) else ""
         return json_response(
-            {"records": records, "cursor": cursor, "partition_count": len(topic.partitions), **unavailable.fields()}
+            {"records": records, "cursor": cursor, **unavailable.fields(partition_count=len(topic.partitions))}
         )
 
 

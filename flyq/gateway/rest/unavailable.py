@@ -33,7 +33,10 @@ class Unavailable:
             self.add(partition, error_from_code(result.error, result.message, result.details))
         return not result.error
 
-    def fields(self) -> dict[str, Any]:
-        """Return the response's `unavailable` field, which only a response that may be partial has."""
+    def fields(self, **progress: object) -> dict[str, Any]:
+        """Return the fields that only a response that may be partial has: `unavailable` and those of `progress`.
+
+        Other pages must not gain fields, because older brokers would refuse them as the body of a POST.
+        """
         rows = [{"partition": partition, "reason": reason} for partition, reason in sorted(self._reasons.items())]
-        return {"unavailable": rows} if self._partial else {}
+        return {"unavailable": rows, **progress} if self._partial else {}

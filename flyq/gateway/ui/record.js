@@ -65,8 +65,8 @@ export function command(text) {
 
 /** Fetch the whole record of a table row. */
 export async function loadRecord(topic, { partition, offset }) {
-  const { records: [found], timed_out: timedOut } = await get(`/v1/topics/${encodeURIComponent(topic)}/records?partition=${partition}&from=${offset}&limit=1&dead_letters=1`);
-  if (!found && timedOut) throw new Error("The broker did not read this record in time. Select it again.");
+  const { records: [found], more } = await get(`/v1/topics/${encodeURIComponent(topic)}/records?partition=${partition}&from=${offset}&limit=1&dead_letters=1`);
+  if (!found && more) throw new Error("The broker did not read this record in time. Select it again.");
   if (found?.offset !== offset) throw new Error("This record was removed by retention or compaction.");
   return found;
 }

@@ -38,7 +38,9 @@ async def test_the_cursor_alone_leads_through_a_wide_topic(server: Any, query: A
         pages.append(await read(server, limit=100, backwards=query.get("backwards", 0), cursor=pages[-1]["cursor"]))
     found = [(record["partition"], record["offset"]) for page in pages for record in page["records"]]
     assert sorted(found, key=lambda it: it[0]) == [(p, offset) for p in range(WIDE) for offset in offsets]
-    assert {(len(page["partitions"]), page["partition_count"]) for page in pages} == {(64, WIDE), (2, WIDE)}
+    assert {len(page["partitions"]) for page in pages} == {64, 2}
+    assert list(pages[0]) == ["topic", "partitions", "records", "cursor", "more"]
+    assert (await read(server, partial=1))["partition_count"] == WIDE
 
     status, body = await server.get(f"/v1/topics/t/records?cursor={pages[-1]['cursor']}")
     assert status == 400 and b"to follow new records" in body
@@ -69,7 +71,7 @@ async def test_a_page_says_that_its_time_ran_out(server: Any, monkeypatch: pytes
     Log(server, 2, 1, 1)
     for seconds, timed_out in ((0, True), (3_600, False)):
         monkeypatch.setattr(records, "_PAGE_SECONDS", seconds)
-        page = await read(server)
+        page = await read(server, partial=1)
         assert (page["timed_out"], page["more"]) == (timed_out, timed_out)
 
 
