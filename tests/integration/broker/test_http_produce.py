@@ -58,7 +58,7 @@ async def test_records_are_stored_exactly_and_can_be_copied(rig: Any) -> None:
     await post(rig, (await rig.http("/v1/topics/t/records"))[1], "copy")
     assert (await rig.fetch("copy"))[1] == records
     assert (await post(rig, (await rig.http("/v1/topics/t/records?partial=1"))[1], "copy"))[0] == 200
-    assert 'flyq_requests_total{api="produce",error="0"} 5' in (await rig.http("/metrics"))[1]
+    assert 'flyq_requests_total{api="produce",error="0"} 6' in (await rig.http("/metrics"))[1]
 
 
 async def test_records_that_are_expired_on_arrival_cause_a_warning(rig: Any) -> None:
