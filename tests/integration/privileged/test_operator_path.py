@@ -32,7 +32,7 @@ from tests.support.loop_disk import require_privileges
 from tests.support.machines import TIMEOUT, USER, Machine, build_image, memory_disk
 from tests.support.netns import Network
 
-pytestmark = pytest.mark.privileged
+pytestmark = [pytest.mark.privileged, pytest.mark.before_release]
 
 GUIDE, DEPLOY = "guides/permanent-broker.md", "operations/deploy.md"
 SCALING, BACKUP = "operations/scaling.md", "operations/backup.md"
