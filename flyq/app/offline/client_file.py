@@ -1,4 +1,4 @@
-"""Change DIR/client.toml. The operator's comments and other settings stay, as do the file's mode and owner.
+"""Change DIR/client.toml. The operator's comments and other settings stay, as do its encoding, mode and owner.
 
 The exception is a file that gains a password, which becomes private.
 """
@@ -11,12 +11,13 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from flyq.app.config import ClientSection, load_settings, parse_toml
+from flyq.app.config import DEFAULT_PORT, ClientSection, load_settings, parse_toml
 from flyq.app.offline.new_cluster import write_files
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import replace_as_owner
-from flyq.model.errors import ConfigError
-from flyq.model.inputs.text import decode_text
+from flyq.model.errors import ConfigError, UsageError
+from flyq.model.inputs.addresses import parse_address
+from flyq.model.inputs.text import decode_text, encode_like
 from flyq.storage.datadir.directory import translate_os_errors
 
 _SERVERS = "bootstrap_servers"
@@ -33,8 +34,8 @@ class ClientFile:
         self._fs, self.path = fs, f"{directory}/client.toml"
         self.exists = fs.exists(self.path)
         with translate_os_errors(f"reading {self.path}", directory):
-            self._stored = decode_text(fs.read_bytes(self.path), self.path) if self.exists else ""
-        self._text = self._stored
+            self._content = fs.read_bytes(self.path) if self.exists else b""
+        self._text = self._stored = decode_text(self._content, self.path)
 
     @property
     def changed(self) -> bool:
@@ -48,15 +49,21 @@ class ClientFile:
 
     @property
     def servers(self) -> list[str]:
-        """The bootstrap servers that the file lists."""
-        is_set = f"client.{_SERVERS}" in self._values(self._text)
-        return self.settings.bootstrap_servers.replace(",", " ").split() if is_set else []
+        """The bootstrap servers that the file lists. Raises `ConfigError` if any of its settings is invalid."""
+        servers = self.settings.bootstrap_servers.replace(",", " ").split()
+        return servers if f"client.{_SERVERS}" in self._values(self._text) else []
+
+    def lists_any(self, addresses: Iterable[str]) -> bool:
+        """Whether one of `addresses` is a bootstrap server."""
+        return not set(map(_normalized, addresses)).isdisjoint(map(_normalized, self.servers))
 
     def list_servers(self, current: Sequence[str], former: Collection[str] = ()) -> None:
         """Add the `current` addresses and drop the `former` ones. Other entries, such as a proxy, stay."""
         listed = self.servers
-        kept = [address for address in listed if address in current or address not in former]
-        if (wanted := kept + [address for address in dict.fromkeys(current) if address not in kept]) != listed:
+        dropped = set(map(_normalized, former)).difference(map(_normalized, current))
+        kept = [address for address in listed if _normalized(address) not in dropped]
+        added = [address for address in dict.fromkeys(current) if not self.lists_any([address])]
+        if (wanted := kept + added) != listed:
             self.set({_SERVERS: ",".join(wanted)})
 
     def set(self, values: Mapping[str, str]) -> None:
@@ -73,7 +80,8 @@ class ClientFile:
             if self.changed and self.exists:
                 before, after = (self._values(text).get("client.password") for text in (self._stored, self._text))
                 mode = None if before == after else 0o600
-                replace_as_owner(os.path.realpath(self.path), self._text.encode(), like=self.path, mode=mode)
+                content = encode_like(self._content, self._text)
+                replace_as_owner(os.path.realpath(self.path), content, like=self.path, mode=mode)
             elif self.changed:
                 write_files(self._fs, directory, {name: self._text.encode()})
 
@@ -90,6 +98,15 @@ class ClientFile:
         raise ConfigError(f"{key} cannot be set in {self.path}; write the settings under a [client] header")
 
 
+def _normalized(address: str) -> tuple[str, int]:
+    """Return the same value for all spellings of an address, such as `Broker-1` and `broker-1:7171`."""
+    try:
+        host, port = parse_address(address)
+    except UsageError:
+        return address, 0
+    return host.lower(), port or DEFAULT_PORT
+
+
 def _edits(text: str, key: str, value: str) -> Iterator[str]:
     """Yield texts that may have `key` set. A match can be in a comment or a string, so the caller parses each."""
     encoded, newline = msgspec.json.encode(value).decode(), "\r\n" if "\r\n" in text else "\n"
@@ -104,3 +121,4 @@ def _edits(text: str, key: str, value: str) -> Iterator[str]:
     for header in _HEADER.finditer(ended):
         yield ended[: header.end()] + assignment + ended[header.end() :]
     yield f"{ended}[client]{newline}{assignment}"
+    yield f"client.{assignment}{text}"  # dotted keys rule out a header

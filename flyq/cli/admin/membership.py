@@ -37,7 +37,7 @@ def update_client_file(directory: str, cluster: DescribeClusterResponse, broker_
         files += find_renamed_configs(fs, directory, cluster.cluster_id)
         former = {file.client_address() for file in files if file.config().broker.id == broker_id}
         former |= {registered.pop(broker_id)} if broker_id in registered else set()
-        if not client.exists or (not address and former.isdisjoint(client.servers)):
+        if not client.exists or (not address and not client.lists_any(former)):
             return
         client.list_servers([*registered.values(), *filter(None, [address])], former)
         client.write()

@@ -1,4 +1,4 @@
-"""Decoding of text files that users write: UTF-8, or the Unicode encoding that a byte order mark names."""
+"""Encodings of text files that users write: UTF-8, or the Unicode encoding that a byte order mark names."""
 
 from __future__ import annotations
 
@@ -65,3 +65,9 @@ def decode_text(data: bytes, source: str) -> str:
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise UsageError(f"line {line} of {source} is not valid UTF-8; save it as UTF-8") from None
+
+
+def encode_like(original: bytes, text: str) -> bytes:
+    """Encode a file's new `text` with the encoding and byte order mark of its `original` content."""
+    mark = next(filter(original.startswith, _ENCODINGS), b"")
+    return mark + text.encode(_ENCODINGS.get(mark, "UTF-8"))
