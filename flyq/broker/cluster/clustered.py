@@ -191,6 +191,8 @@ class ClusterControlPlane(ControlPlane):
         self._parts.raft.on_removed = lambda: context.on_failure(removal_error(self._broker_id))
         await super().start()
         self._started = True
+        if self._lacks_data():
+            _log.warning("%s", _describe_missing_data(context.data_dir))
         self.add_listener(self._metadata_changed)
         self._update_peers(self.machine.image)
         if self._voter_check.confirmed:
@@ -227,6 +229,16 @@ class ClusterControlPlane(ControlPlane):
                 f"{journal} is missing and no other voter has the metadata; {RESTORE_ADVICE}. If the cluster has an "
                 f"observer, use `flyq admin raft recover` there instead, and then create the empty file {accept_path}"
             )
+
+    def _lacks_data(self) -> bool:
+        """Whether a voter runs on an empty directory that no command has prepared.
+
+        That is not an error, because a broker that lost its disk starts in the same way.
+        """
+        if not self._started or self._observer or self._voter_check.confirmed:
+            return False
+        status = self._node.status()
+        return not (status.full_member or status.last_index)
 
     async def _request_rejoin_entries(self) -> None:
         """A rejoin ends with a new entry (V7), which a leader of a release up to 0.3.0 does not append by itself."""
@@ -353,6 +365,8 @@ class ClusterControlPlane(ControlPlane):
                 f"no quorum: this broker is connected to {total - len(disconnected)} of {total} other "
                 f"brokers (unreachable: {', '.join(map(str, disconnected))})"
             )
+        if self._lacks_data():  # anonymous clients see these reasons, so only the log has the directory's path
+            reasons.append(_describe_missing_data("broker.data_dir"))
         # A voter is not a full member while it rejoins Raft, and does not vote until it has finished (RF18).
         if self._started and not self._observer and not self._node.status().full_member:
             reasons.append(
@@ -425,3 +439,12 @@ class ClusterControlPlane(ControlPlane):
         finally:
             await self._parts.control.stop()
             await self._parts.network.stop()
+
+
+def _describe_missing_data(directory: str) -> str:
+    return (
+        f"{directory} has none of the cluster's data. If the disk was lost, the broker fetches the data once other "
+        "voters have a controller. If only the configuration was copied here, the data is still at this path on the "
+        "original machine (`cluster secure` and `cluster grow` do not move it): start the broker there instead, or "
+        "stop it and replace this directory with that one"
+    )

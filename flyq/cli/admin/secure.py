@@ -98,6 +98,7 @@ def _print_result(result: SecureResult, directory: str, form: str, *, dry_run: b
         return
     note(f"start the broker with flyq serve -c {path}")
     note(f"for a service, copy the files in {os.path.dirname(path)} over its configuration, and give them to its user")
-    note(f"the data stays in {result.file.resolve(config.broker.data_dir)}; if you move it, change broker.data_dir")
+    data_dir = result.file.resolve(config.broker.data_dir)
+    note(f"the data stays in {data_dir} on this machine, and the broker needs it; if it moves, change broker.data_dir")
     note(f"commands use --config {directory}/client.toml; applications need a user, ACLs and {directory}/authority.pem")
     note("one broker does not survive the loss of its machine; add two with flyq admin brokers add")
