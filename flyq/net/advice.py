@@ -12,6 +12,15 @@ class Advice(NamedTuple):
     authority: str
     login: str
 
+    def for_unknown_authority(self, file: str) -> str:
+        """Return the fix for a broker's certificate from an untrusted CA. `file` is the client's CA file, if any."""
+        if not file:
+            return self.authority
+        return (
+            f"{file} lacks the CA of the broker's certificate: if the cluster's CA was replaced, update this file; "
+            "otherwise check that the file and the address belong to the same cluster"
+        )
+
     def reword(self, message: str, other: Advice) -> str:
         """Replace this advice in a message with the `other` one."""
         for old, new in zip(self, other, strict=True):

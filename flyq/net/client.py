@@ -38,6 +38,7 @@ from flyq.protocol.assembler import ByteBudget, Frame, FrameAssembler
 from flyq.protocol.codec import decode_error, decode_response, encode_message, error_of
 from flyq.protocol.frame import Kind
 from flyq.protocol.throttling import NO_THROTTLING, Throttling
+from flyq.security.tls.port_tls import trusted_file
 from flyq.version import __version__
 
 UPGRADE_PATH = "/v1/binary"
@@ -153,7 +154,7 @@ class ClientConnection(FrameConnection):
             may_be_refusal = (is_tls_1_2 and isinstance(error, ConnectionResetError)) or "ALERT" in str(error)
             if ssl and may_be_refusal and (refusal := await certificate_refusal(address, ssl, error)):
                 raise refusal from None
-            reason, details = _describe_failure(error, ssl is not None, timeout, advice)
+            reason, details = _describe_failure(error, ssl, timeout, advice)
         raise BrokerUnreachable(f"{address}: {reason}", {"host": host, "port": port, **details})
 
     async def _explain_silent_close(self, error: ConnectionLost, ssl: SSLContext | None) -> FlyqError:
@@ -456,7 +457,9 @@ def _fail_call(future: asyncio.Future[Response], on_done: OnDone | None, error: 
         future.add_done_callback(on_done)
 
 
-def _describe_failure(error: OSError, uses_tls: bool, timeout: float, advice: Advice) -> tuple[str, dict[str, bool]]:
+def _describe_failure(
+    error: OSError, ssl: SSLContext | None, timeout: float, advice: Advice
+) -> tuple[str, dict[str, bool]]:
     """Return why a connection could not be opened, and the details of the error to raise."""
     if isinstance(error, TimeoutError):
         return f"no response within {timeout:g} s while connecting", {"timed_out": True}
@@ -465,12 +468,12 @@ def _describe_failure(error: OSError, uses_tls: bool, timeout: float, advice: Ad
     if isinstance(error, SSLCertVerificationError):
         reason = f"certificate verification failed: {error.verify_message.rstrip('.')}"
         if error.verify_code in _UNKNOWN_ISSUER_CODES:
-            reason += f"; {advice.authority}"
+            reason += f"; {advice.for_unknown_authority(trusted_file(ssl) if ssl else '')}"
         return reason, {"certificate_rejected": True}
     if isinstance(error, SSLError):
         return f"TLS handshake failed ({error.reason or error}); check that this port uses TLS", {}
     reason = error.strerror or str(error) or "closed by the broker during the TLS handshake"
-    if uses_tls and isinstance(error, ConnectionResetError):
+    if ssl and isinstance(error, ConnectionResetError):
         reason += "; unless the broker is overloaded, check that this port uses TLS and is not a Kafka port"
     return reason, {}
 

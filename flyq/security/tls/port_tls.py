@@ -132,6 +132,12 @@ def _load_again(original: ssl.SSLContext, files: _ClientFiles) -> ssl.SSLContext
     return context
 
 
+def trusted_file(context: ssl.SSLContext) -> str:
+    """Return the CA file of a context from `client_tls`, or "" if it has none or is another context."""
+    files = _CLIENT_FILES.get(context)
+    return files.authority if files else ""
+
+
 def client_certificate(context: ssl.SSLContext) -> ClientCertificate | None:
     """Read the certificate file of a context from `client_tls`. Return None if there is none or it is unreadable."""
     files = _CLIENT_FILES.get(context)

@@ -9,12 +9,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from flyq.client.cluster.login import Login
 from flyq.model.errors import AuthenticationFailed, BrokerUnreachable
 from flyq.model.messages import core as m
 from flyq.model.security import Acl, Operation, ResourceKind
+from flyq.program.runtime import Target
 from flyq.protocol import apis
 from flyq.security.tls.certificates import NODE_DAYS, KeyPair, create_authority, issue_node
 from flyq.security.tls.identity import Identity
@@ -140,3 +142,16 @@ async def test_a_client_certificate_determines_the_principal(secure: Any, tmp_pa
         assert (await secure.http("/v1/topics", context=shown["known"]))[0] == 401
     with pytest.raises(AuthenticationFailed):
         await secure.open(Login("shop", "x"))
+
+
+async def test_an_outdated_ca_file_is_named(secure: Any, tmp_path: Path) -> None:
+    outdated = tmp_path / "outdated.pem"
+    outdated.write_bytes(create_authority(secure.broker.core.cluster_id, NOW).certificate)
+    settings = msgspec.structs.replace(secure.client_settings, authority=str(outdated))
+    for connect in (lambda: secure.connect(ssl=str(outdated)), Target(settings).connect):
+        with pytest.raises(BrokerUnreachable) as raised:
+            async with connect():
+                pass
+        message = raised.value.message
+        assert f"{outdated} lacks the CA of the broker's certificate" in message and "was replaced" in message
+        assert "cluster's CA file" not in message
