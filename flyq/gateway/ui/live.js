@@ -1,7 +1,10 @@
 // REST requests and live updates: one stream per page, closed while the page is hidden.
 
-export async function get(path) {
-  const response = await fetch(path, { headers: { Accept: "application/json" } });
+/** The most paths that the broker accepts in one stream. */
+const MAX_STREAMED_PATHS = 8;
+
+export async function get(path, signal = null) {
+  const response = await fetch(path, { headers: { Accept: "application/json" }, signal });
   if (response.ok) return response.json();
   // A proxy's error page is not JSON.
   const { error } = await response.json().catch(() => ({}));
@@ -20,11 +23,27 @@ export async function getAll(path, key, maxItems = 100_000) {
   return found;
 }
 
-/** A server-sent event stream. `change` replaces its subscriptions, given as `[[path, handler], ...]`. */
+/** Until `signal` aborts, request a path repeatedly, and pass each changed response or error on as a stream would. */
+async function poll(path, handler, seconds, signal) {
+  for (let last = ""; !signal.aborted;) {
+    const response = await get(path, signal).catch(({ name, message }) => ({ error: { name, message } }));
+    if (signal.aborted) return;
+    const text = JSON.stringify(response);
+    if (text !== last) handler(response);
+    last = text;
+    await new Promise((resolve) => { setTimeout(resolve, seconds * 1000); });
+  }
+}
+
+/**
+ * A server-sent event stream. `change` replaces its subscriptions, given as `[[path, handler], ...]`. Those that do not
+ * fit are polled, because a browser allows only six connections to a broker, and further streams would occupy them.
+ */
 export class Live {
   constructor(onConnectionChange) {
     this.onConnectionChange = onConnectionChange;
     this.source = null;
+    this.polling = null;
     this.reconnectTimer = 0;
     this.subscriptions = [];
     this.interval = 1;
@@ -40,12 +59,16 @@ export class Live {
 
   open() {
     clearTimeout(this.reconnectTimer);
+    this.polling?.abort();
     if (!this.subscriptions.length || document.hidden) return;
+    this.polling = new AbortController();
+    for (const [path, handler] of this.subscriptions.slice(MAX_STREAMED_PATHS)) poll(path, handler, this.interval, this.polling.signal);
+    const streamed = this.subscriptions.slice(0, MAX_STREAMED_PATHS);
     const previous = this.source;
-    const query = new URLSearchParams(this.subscriptions.map(([path]) => ["path", path]));
+    const query = new URLSearchParams(streamed.map(([path]) => ["path", path]));
     const source = new EventSource(`/v1/live?${query}&every=${this.interval}`);
     this.source = source;
-    this.subscriptions.forEach(([, handler], index) => {
+    streamed.forEach(([, handler], index) => {
       source.addEventListener(String(index), (event) => {
         if (this.source === source) handler(JSON.parse(event.data));
       });
@@ -61,6 +84,7 @@ export class Live {
 
   close() {
     clearTimeout(this.reconnectTimer);
+    this.polling?.abort();
     this.source?.close();
     this.source = null;
   }

@@ -1,0 +1,77 @@
+"""The dashboard's scripts in a browser, with some responses replaced by those of a larger or slower cluster."""
+
+import json
+
+import pytest
+
+from flyq.gateway.rest.live import MAX_PATHS
+from tests.integration.privileged import test_dashboard
+from tests.integration.privileged.test_dashboard import need_browser, show
+from tests.support.cluster import ProcessCluster
+
+pytestmark = [pytest.mark.privileged, pytest.mark.before_release]
+browser = test_dashboard.browser
+
+LIST_BROKERS = """(ids) => {
+  const original = window.fetch;
+  const brokers = ids.map((id) => ({ broker_id: id }));
+  window.polls = [];
+  window.fetch = (path, options) => {
+    if (path === "/v1/brokers") return Promise.resolve(Response.json({ brokers }));
+    if (path.startsWith("/v1/compaction")) window.polls.push(options.signal);
+    return original(path, options);
+  };
+}"""
+
+SEARCH = """async (responses, wanted) => {
+  const { Search } = await import("/ui/search.js");
+  const original = window.fetch;
+  window.fetch = async (path, options) => {
+    return path.startsWith("/records") ? Response.json(responses.shift()) : original(path, options);
+  };
+  const search = new Search({ path: "/records", parameters: new URLSearchParams(), partition: null }, 2, wanted);
+  await search.run(Infinity, () => false);
+  return search.records.map((record) => record.timestamp);
+}"""
+
+
+@pytest.fixture
+async def cluster(tmp_path):
+    need_browser()
+    async with ProcessCluster(tmp_path / "cluster", 1, shim=False) as made:
+        yield made
+
+
+async def test_a_page_follows_more_paths_than_a_stream_allows(cluster, browser):
+    admin = (await cluster.client()).admin
+    absent = list(range(101, 101 + MAX_PATHS))
+    for topic, brokers in (("streamed", [1, *absent]), ("polled", [*absent, 1])):
+        await show(browser, cluster, "topics", "Topics")
+        await browser.evaluate(f"({LIST_BROKERS})({brokers})")
+        await browser.evaluate("location.hash = '#/compaction'")
+        # The errors for the absent brokers show that the first responses have arrived.
+        await browser.until("document.querySelector('[role=alert]')")
+        await admin.create_topics({topic: {"num_partitions": 1, "configs": {"cleanup.policy": "compact"}}})
+        await browser.until(f"document.querySelector('main').innerText.includes('{topic}-0')")
+
+    await browser.evaluate("location.hash = '#/topics'")
+    await browser.until("window.polls.every((signal) => signal.aborted)")
+
+
+def response(partition, timestamps, *, timed_out=False):
+    return {
+        "records": [{"partition": partition, "timestamp": timestamp} for timestamp in timestamps],
+        "partitions": [{"partition": number, "low": 0, "high": 100} for number in (0, 1)],
+        "partition_count": 2,
+        "cursor": "0:0,1:0",
+        "more": True,
+        "timed_out": timed_out,
+        "unavailable": [],
+    }
+
+
+async def test_a_search_leaves_no_gap_after_a_timeout(cluster, browser):
+    """The first response omits partition 1, whose records are older and need two more responses."""
+    responses = [response(0, [50, 60, 70], timed_out=True), response(1, [10]), response(1, [20, 30])]
+    await show(browser, cluster, "topics", "Topics")
+    assert await browser.evaluate(f"({SEARCH})({json.dumps(responses)}, 3)") == [10, 20, 30]
