@@ -37,6 +37,8 @@ HELLO_GRACE_SECONDS = 1.0
 """How long a new connection is safe from eviction."""
 HANDSHAKE_GRACE_SECONDS = 5.0
 """The same, from its ClientHello. If slow clients were evicted sooner, a storm of them would complete no handshake."""
+PLAINTEXT_LOG_SECONDS = 60.0
+"""A port logs at most one client without TLS in this time, because such clients retry endlessly."""
 _SLOT_POLL_SECONDS = 0.02
 _DROPS_PER_TURN = 32
 """Connections that are closed without a handshake in one event loop iteration."""
@@ -111,6 +113,7 @@ class TlsAcceptor:
         self._rate_limiter = limits.rate_limiter
         self._share = limits.share
         self._queue_advanced = asyncio.Event()
+        self._next_plaintext_log = self._loop.time()
         self._accepting = [self._start_accepting(sock) for sock in listening]
 
     def close(self) -> None:
@@ -235,7 +238,19 @@ class TlsAcceptor:
         if start.startswith(_HANDSHAKE_RECORD):
             size = int.from_bytes(start[3:], "big")
             await self._wait_for_bytes(accepted, _RECORD_HEADER + min(size, _MAX_RECORD))
+        elif len(start) == _RECORD_HEADER:
+            self._log_plaintext(accepted)
         accepted.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+
+    def _log_plaintext(self, accepted: socket.socket) -> None:
+        """Log a client that does not use TLS. A Kafka client reports only that the connection was closed."""
+        if (now := self._loop.time()) >= self._next_plaintext_log:
+            self._next_plaintext_log = now + PLAINTEXT_LOG_SECONDS
+            _log.info(
+                "connection from %s closed: port %d requires TLS, but the client does not use it",
+                _address_of(accepted),
+                self.port,
+            )
 
     async def _wait_for_bytes(self, accepted: socket.socket, size: int) -> None:
         """Wait until `size` bytes can be read or the stream has ended."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import socket
 import ssl
 import sys
@@ -107,6 +108,28 @@ async def test_a_refused_client_is_disconnected(port: Port, monkeypatch: pytest.
     acceptor = port.start()
     await until(lambda: port.started and sum(has_closed(client.fileno()) for client in clients) == 1)
     assert (port.started, acceptor.refused) == (1, 1)
+
+
+async def test_clients_without_tls_are_logged_once_in_an_interval(
+    port: Port, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(tls_acceptor, "PLAINTEXT_LOG_SECONDS", 600)
+    monkeypatch.setattr(tls_acceptor, "silent_seconds", lambda _: 0)  # a slow machine must not cause a refusal
+    caplog.set_level(logging.INFO, "flyq.net")
+    acceptor, probe = port.start(), port.connect(b"")
+    port.connect()
+    await until(lambda: len(acceptor._handshakes) == 2)
+    probe.close()
+    await until(lambda: acceptor.failed == 1 and port.started)
+    assert caplog.messages == []
+
+    kafka_request = b"\x00\x00\x00\x0a\x00\x12\x00\x00\x00\x00\x00\x01\xff\xff"
+    first = port.connect(kafka_request)
+    await until(lambda: acceptor.failed == 2)
+    port.connect(b"GET / HTTP/1.1\r\n\r\n")
+    await until(lambda: acceptor.failed == 3)
+    [message] = caplog.messages
+    assert f"from 127.0.0.1:{first.getsockname()[1]} closed: port {acceptor.port} requires TLS" in message
 
 
 async def test_a_slow_handshake_outlasts_a_newer_silent_connection(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
