@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, settings
 
 from flyq.host import ports
 from flyq.testing import pytest_plugin
-from tests.support import collection, compiled, once, skips, time_limit
+from tests.support import collection, compiled, once, skips, time_limit, unclosed
 from tests.support.failures import FailurePrinter
 from tests.support.port_rotation import PortRotation
 from tests.support.seed import SEED
@@ -64,6 +64,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(once)
     config.pluginmanager.register(skips)
     config.pluginmanager.register(time_limit)
+    config.pluginmanager.register(unclosed)
     if not config.pluginmanager.is_registered(pytest_plugin):  # the installed FlyQ may lack the entry point
         config.pluginmanager.register(pytest_plugin)
 

@@ -6,6 +6,7 @@ import asyncio
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
@@ -67,8 +68,8 @@ def test_a_timeout_applies_while_another_thread_connects(frozen: sync.Client) ->
 
 @pytest.mark.parametrize(("broker", "outcomes"), [("frozen", {"not written"}), ("silent", {"not written", "unknown"})])
 def test_the_delivery_timeout_bounds_a_send(request: pytest.FixtureRequest, broker: str, outcomes: set[str]) -> None:
-    producer = request.getfixturevalue(broker).producer(delivery_timeout_ms=200)
-    for _ in range(2):
-        with pytest.raises(e.DeliveryTimeout) as caught, sync.timeout(HANG_SECONDS):
-            producer.send_and_wait("t", b"v")
-        assert caught.value.details["outcome"] in outcomes
+    with closing(request.getfixturevalue(broker).producer(delivery_timeout_ms=200)) as producer:
+        for _ in range(2):
+            with pytest.raises(e.DeliveryTimeout) as caught, sync.timeout(HANG_SECONDS):
+                producer.send_and_wait("t", b"v")
+            assert caught.value.details["outcome"] in outcomes
