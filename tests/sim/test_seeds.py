@@ -22,10 +22,10 @@ SIMULATIONS = {
 }
 
 
-@pytest.mark.parametrize("half", [0, pytest.param(1, marks=pytest.mark.before_release)])
+@pytest.mark.parametrize("quarter", [0, *(pytest.param(n, marks=pytest.mark.before_release) for n in (1, 2, 3))])
 @pytest.mark.parametrize("name", SIMULATIONS)
-def test_no_invariant_is_violated(name: str, half: int) -> None:
+def test_no_invariant_is_violated(name: str, quarter: int) -> None:
     """A run raises if it violates an invariant."""
     run_seed, count = SIMULATIONS[name]
-    for seed in range(FIRST + half, FIRST + count, 2):
+    for seed in range(FIRST + quarter, FIRST + count, 4):
         run_seed(seed)

@@ -12,6 +12,9 @@ FIRST = (
     ONE_AT_A_TIME[0],
     "tests/sim/test_seeds.py",
     "tests/architecture/test_wheel.py",
+    "tests/containers/test_compose.py",
+    "tests/integration/cluster/test_backup.py",
+    "tests/compat/test_secure.py",
     "tests/compat/test_lowest_versions.py",
     "tests/integration/testing/test_examples.py",
 )
