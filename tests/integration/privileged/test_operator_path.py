@@ -202,6 +202,7 @@ def secure(site: Site, application: Application) -> None:
     assert not list(site.machines[1].root.rglob("authority.key"))
     site.follow(GUIDE, "Give an application access")
     site.follow(GUIDE, "The application's client.toml")
+    site.follow(GUIDE, "Try the login")
     [(_, shown)] = blocks(GUIDE, "The application's client.toml", "toml")
     written = tomllib.loads(site.admin("cat shop/client.toml"))["client"]
     assert written == tomllib.loads(shown)["client"] | {"password": site.admin("cat shop/password").strip()}
