@@ -98,13 +98,15 @@ def serve_requests(serving, program, arguments, **options):
 
 @pytest.fixture(scope="module")
 def uwsgi():
-    """uWSGI embeds Python, so it is built for this one."""
+    """uWSGI embeds Python, so it is built for this one. The profile omits OpenSSL, whose version may differ."""
     if os.environ.get("FLYQ_TEST_PRIVILEGED") != "1":
         pytest.skip("downloads and builds uWSGI: set FLYQ_TEST_PRIVILEGED=1 to allow that")
     prefix = conda.CACHE / UWSGI.replace("==", "-")
     if not (prefix / "bin/uwsgi").exists():
-        command = [sys.executable, "-m", "pip", "install", "--quiet", "--target", prefix, UWSGI]
-        subprocess.run(command, env=environment(APPEND_CFLAGS="-O0 -g0"), check=True, timeout=600)
+        # pip would reuse a wheel that was built for another installation of this Python version.
+        command = [sys.executable, "-m", "pip", "install", "--quiet", "--no-cache-dir", "--target", prefix, UWSGI]
+        env = environment(UWSGI_PROFILE="pyonly", APPEND_CFLAGS="-O0 -g0")
+        subprocess.run(command, env=env, check=True, timeout=600)
     return prefix / "bin/uwsgi"
 
 
