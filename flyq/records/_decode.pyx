@@ -11,54 +11,39 @@ from cpython.object cimport PyObject
 from cpython.ref cimport Py_INCREF
 from cpython.tuple cimport PyTuple_New, PyTuple_SET_ITEM
 from cpython.unicode cimport PyUnicode_DecodeUTF8
-from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp
 
 from flyq.host._prefetch cimport PREFETCH
-
-from fastcrc.crc32 import iscsi
 
 from flyq.model import limits
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.records.formats.compression import decompress
 
+include "_batches.pxi"
+
 cdef extern from "Python.h":
-    Py_buffer* PyMemoryView_GET_BUFFER(object)
-    object PyMemoryView_FromObject(object)
-    bint PyBuffer_IsContiguous(Py_buffer*, char)
     void PyObject_GC_UnTrack(void*)
 
 cdef enum:
-    HEADER_SIZE = 61
-    CRC_FROM = 21
     BYTES = 2  # CBOR major types
     TEXT = 3
     ARRAY = 4
     CBOR_NULL = 0xF6
+    MISLABELED = 1
     CACHED_NAMES = 16
-    SMALL_BATCH = 512
     CACHE_LINE = 64
     RECORDS_AHEAD = 3
     MIN_COST = 1024  # the least that one decompression counts towards `max_decompressed`, for its fixed cost
 
-cdef object crc32c = iscsi
-cdef int64_t MAX_BATCH_BYTES = limits.MAX_BATCH_BYTES
+cdef enum:  # in Kafka's numbering
+    UNCOMPRESSED, GZIP, SNAPPY, LZ4, ZSTD
+
+cdef object run_type, new_tuple = tuple.__new__
 cdef int64_t MAX_RECORDS = limits.MAX_RECORDS_PER_BATCH
 cdef int64_t MAX_HEADERS = limits.MAX_HEADERS_PER_RECORD
 cdef int64_t MAX_PAIRS = limits.MAX_HEADER_PAIRS_PER_BATCH
 cdef int64_t ADDABLE = (<int64_t>1) << 62  # values below this magnitude can be added without overflow
-
-# The bytes from `at` up to, but not including, `end`. Reading advances `at`.
-cdef struct Span:
-    const uint8_t* at  # NULL represents a CBOR null
-    const uint8_t* end
-
-# The batch header fields that decoding needs. `delta` is the last offset delta, and `timestamp` the base timestamp.
-cdef struct Header:
-    int64_t offset, size, timestamp
-    int32_t epoch, delta, count
-    uint32_t crc
-    uint8_t magic, codec
 
 # One validated record. Its spans point into the batch body.
 cdef struct Entry:
@@ -67,65 +52,63 @@ cdef struct Entry:
     int32_t epoch
 
 
-cdef inline uint32_t be32(const uint8_t* p) noexcept:
-    return <uint32_t>p[0] << 24 | <uint32_t>p[1] << 16 | <uint32_t>p[2] << 8 | p[3]
-
-
 cdef inline uint32_t le32(const uint8_t* p) noexcept:
     return <uint32_t>p[3] << 24 | <uint32_t>p[2] << 16 | <uint32_t>p[1] << 8 | p[0]
 
 
-cdef object pin(data, Span* span):
-    """Point `span` at the bytes of `data`. The span is valid while the returned view exists."""
-    view = PyMemoryView_FromObject(data)
-    cdef Py_buffer* buffer = PyMemoryView_GET_BUFFER(view)
-    if buffer.ndim != 1 or buffer.itemsize != 1 or not PyBuffer_IsContiguous(buffer, b"C"):
-        raise TypeError("expected a contiguous buffer of bytes")
-    span.at = <const uint8_t*>buffer.buf
-    span.end = span.at + buffer.len
-    return view
+cdef inline bint has_bytes(Span s, int at, const char* expected, int size) noexcept:
+    return s.end - s.at >= at + size and memcmp(s.at + at, expected, size) == 0
 
 
-cdef inline bint read_header(const uint8_t* p, const uint8_t* end, Header* h) noexcept:
-    """Return whether a whole batch with a valid header starts at `p`."""
-    if end - p < HEADER_SIZE:
+cdef inline bint has_invalid_start(int codec, Span body) noexcept:
+    """See `kafka_compression.has_invalid_start`."""
+    if codec == UNCOMPRESSED:
+        return body.at == body.end or body.at[0] & 1
+    if codec == SNAPPY:
+        return has_bytes(body, 4, b"\x28\xb5\x2f\xfd", 4)
+    if codec > ZSTD or has_bytes(body, 1, b"\x2a\x4d\x18", 3):
         return False
-    h.offset = <int64_t>(<uint64_t>be32(p) << 32 | be32(p + 4))
-    h.size = <int64_t>be32(p + 8) + 12
-    h.epoch = <int32_t>be32(p + 12)
-    h.magic = p[16]
-    h.crc = be32(p + 17)
-    h.codec = p[22] & 7
-    h.delta = <int32_t>be32(p + 23)
-    h.timestamp = <int64_t>(<uint64_t>be32(p + 27) << 32 | be32(p + 31))
-    h.count = <int32_t>be32(p + 57)
-    if h.offset < 0 or h.delta < 0 or h.count < 0 or h.magic not in (2, 3):
-        return False
-    return HEADER_SIZE <= h.size <= MAX_BATCH_BYTES and h.size <= end - p
+    if codec == GZIP:
+        return not has_bytes(body, 0, b"\x1f\x8b\x08", 3)
+    if codec == LZ4:
+        return not has_bytes(body, 0, b"\x04\x22\x4d\x18", 4)
+    return not has_bytes(body, 0, b"\x28\xb5\x2f\xfd", 4)
 
 
-cdef inline bint crc_matches(view, const uint8_t* start, Py_ssize_t at, Header* h) except -1:
-    if h.size <= SMALL_BATCH:  # copying is cheaper than slicing a view
-        covered = PyBytes_FromStringAndSize(<const char*>start + at + CRC_FROM, h.size - CRC_FROM)
-    else:
-        covered = view[at + CRC_FROM : at + h.size]
-    return <uint32_t>crc32c(covered) == h.crc
+def set_run_type(kind):
+    """Set the result type of `scan_run`. Importing it here would be circular."""
+    global run_type
+    run_type = kind
 
 
-def scan_run(data, int64_t offset, int64_t limit, int64_t epoch, bint check_crc):
+def scan_run(
+    data, offset=None, int64_t limit=INT64_MAX, epoch=None, bint check_crc=False, int64_t max_batches=INT64_MAX,
+    int stop_at=0,
+):
     """See `batch_scan.python_scan_run`."""
     cdef Span span
     cdef Header h
-    cdef Py_ssize_t at = 0
+    cdef int64_t next_offset = offset or 0, leader_epoch = epoch or 0, batches = 0, records = 0, max_timestamp = -1
+    cdef int formats = 0, attributes = 0
     view = pin(data, &span)
-    while read_header(span.at + at, span.end, &h):
-        if h.offset != offset or h.epoch != epoch or offset >= limit or h.delta >= limit - offset:
+    cdef const uint8_t* at = span.at
+    while batches < max_batches and read_header(at, span.end, &h):
+        if h.offset >= limit or h.delta >= limit - h.offset or h.attributes & stop_at:
             break
-        if check_crc and not crc_matches(view, span.at, at, &h):
+        if (offset is not None and h.offset != next_offset) or (epoch is not None and h.epoch != leader_epoch):
             break
+        if check_crc and not crc_matches(at, &h):
+            break
+        if h.magic == 2 and h.count and has_invalid_start(h.codec, Span(at + HEADER_SIZE, at + h.size)):
+            formats |= MISLABELED
         at += h.size
-        offset += <int64_t>h.delta + 1
-    return at, offset
+        next_offset = h.offset + h.delta + 1
+        batches += 1
+        records += h.count
+        formats |= 1 << h.magic
+        attributes |= h.attributes
+        max_timestamp = max(max_timestamp, h.max_timestamp)
+    return new_tuple(run_type, (at - span.at, next_offset, batches, records, formats, attributes, max_timestamp))
 
 
 cdef inline bint read_null(Span* s) noexcept:
@@ -228,7 +211,7 @@ cdef class RecordSequence:
                 if body.end - body.at < 4 or be32(body.at) > max_decompressed:
                     break
                 max_decompressed -= max(<int64_t>be32(body.at), <int64_t>MIN_COST)
-            if check_crc and not crc_matches(view, span.at, at, &h):
+            if check_crc and not crc_matches(span.at + at, &h):
                 break
             try:
                 if h.count and h.codec:

@@ -47,7 +47,7 @@ def leading_batches(data: memoryview, offset: int, *, below: int = MAX_OFFSET, c
     position, last_epoch = 0, -1
     while len(data) - position >= HEADER_SIZE:
         epoch = parse_header(data, position).leader_epoch
-        size, offset = scan_run(data[position:], offset, below, epoch, check_crc)
+        size, offset = scan_run(data[position:], offset, below, epoch, check_crc)[:2]
         if not size:
             break
         position, last_epoch = position + size, epoch

@@ -655,7 +655,7 @@ class FetchState:
         size, next_offset = header.size, header.next_offset
         if size < remaining and next_offset < MAX_OFFSET:
             rest = data[start + size : start + _RUN_BYTES]
-            more, next_offset = scan_run(rest, next_offset, MAX_OFFSET, header.leader_epoch, False)
+            more, next_offset = scan_run(rest, next_offset, MAX_OFFSET, header.leader_epoch)[:2]
             size += more
         run = data[start : start + size]
         # Copy the batches unless they are most of the response: a slice would keep the whole response in memory.

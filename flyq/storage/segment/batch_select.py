@@ -8,7 +8,7 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_READ_BATCHES
 from flyq.records.batch_scan import scan_run
-from flyq.records.header import CRC_FROM, HEADER, HEADER_SIZE, MAGIC, MAGIC_KAFKA, PREFIX_SIZE, count_batches
+from flyq.records.header import CRC_FROM, HEADER, HEADER_SIZE, MAGIC, MAGIC_KAFKA, PREFIX_SIZE
 from flyq.storage.segment.epochs import UNKNOWN_EPOCH, LeaderEpochCache
 from flyq.storage.segment.scan import BASE_OFFSET, CRC, EPOCH, F_MAGIC, LAST_OFFSET_DELTA, LENGTH, Damage, Fields
 
@@ -43,8 +43,8 @@ def select(
     """
     available, cursor, start, first = len(data), 0, -1, expected
     epoch, epoch_end = UNKNOWN_EPOCH, -1
-    problem, skipped, capped = "", 0, False
-    while available - cursor >= HEADER_SIZE:
+    problem, skipped, selected = "", 0, 0
+    while available - cursor >= HEADER_SIZE and selected < MAX_READ_BATCHES:
         fields = _unpack(data, cursor)
         size = fields[LENGTH] + PREFIX_SIZE
         next_offset = expected + fields[LAST_OFFSET_DELTA] + 1
@@ -66,10 +66,6 @@ def select(
             break
         if start < 0:
             start, first = cursor, expected
-            if limit - first > MAX_READ_BATCHES and max_bytes > MAX_READ_BATCHES * HEADER_SIZE:
-                count, counted_bytes = count_batches(data[start : start + max_bytes], MAX_READ_BATCHES)
-                if capped := count == MAX_READ_BATCHES and counted_bytes < max_bytes:
-                    max_bytes = counted_bytes
         elif cursor + size - start > max_bytes:
             break
         if cursor + size > available:
@@ -82,14 +78,17 @@ def select(
         if problem:
             break
         cursor += size
+        selected += 1
         expected = next_offset
         if cursor < available and cursor - start < max_bytes and expected < limit:
             # Fast path: verify the following batches of the same leader epoch in one call, checksums included.
-            size, expected = scan_run(
-                data[cursor : start + max_bytes], expected, min(limit, epoch_end), fields[EPOCH], True
-            )
-            cursor += size
+            following = data[cursor : start + max_bytes]
+            run = scan_run(following, expected, min(limit, epoch_end), fields[EPOCH], True, MAX_READ_BATCHES - selected)
+            cursor += run.size
+            selected += run.batches
+            expected = run.next_offset
     if cursor > start >= 0:
+        capped = selected == MAX_READ_BATCHES and expected < limit and cursor - start < max_bytes
         return Selection(start, cursor, first, expected, 0, capped)  # the next read reports any later damage
     if problem:
         raise Damage(position + cursor, expected, problem)
