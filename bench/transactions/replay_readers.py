@@ -41,6 +41,7 @@ class Replay(NamedTuple):
     partitions: int
     ranges: list[range]
     seconds: float
+    formats: tuple[int, ...] = ALL_FORMATS
 
 
 class Progress(NamedTuple):
@@ -79,7 +80,7 @@ async def _read_range(
 async def _native(replay: Replay, offsets: range) -> Progress:
     async def fetch(connection: ClientConnection, positions: Positions) -> list[tuple[int, Buffer]]:
         wanted = [m.FetchPartition(replay.topic_id, partition, offset) for partition, offset in positions.items()]
-        request = m.FetchRequest(wanted, formats=ALL_FORMATS, read_uncommitted=not replay.committed)
+        request = m.FetchRequest(wanted, formats=replay.formats, read_uncommitted=not replay.committed)
         response, payload = await connection.start_call(apis.FETCH, request)
         assert isinstance(response, m.FetchResponse)
         found: list[tuple[int, Buffer]] = []

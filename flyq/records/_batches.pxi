@@ -2,6 +2,7 @@
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.string cimport memcmp
 
 from fastcrc.crc32 import iscsi
 
@@ -18,6 +19,9 @@ cdef enum:
     HEADER_SIZE = 61
     CRC_FROM = 21
     SMALL_BATCH = 512
+
+cdef enum:  # in Kafka's numbering
+    UNCOMPRESSED, GZIP, SNAPPY, LZ4, ZSTD
 
 cdef object crc32c = iscsi
 cdef int64_t MAX_BATCH_BYTES = limits.MAX_BATCH_BYTES
@@ -87,3 +91,26 @@ cdef inline int64_t checksum(const uint8_t* batch, int64_t size) except -1:
 
 cdef inline bint crc_matches(const uint8_t* batch, const Header* h) except -1:
     return checksum(batch, h.size) == h.crc
+
+
+cdef inline bint has_bytes(Span s, int at, const char* expected, int size) noexcept:
+    return s.end - s.at >= at + size and memcmp(s.at + at, expected, size) == 0
+
+
+cdef inline bint has_invalid_start(int codec, Span body) noexcept:
+    """See `kafka_compression.has_invalid_start`."""
+    if codec == UNCOMPRESSED:
+        return body.at == body.end or body.at[0] & 1
+    if codec == SNAPPY:
+        return has_bytes(body, 4, b"\x28\xb5\x2f\xfd", 4)
+    if codec > ZSTD or has_bytes(body, 1, b"\x2a\x4d\x18", 3):
+        return False
+    if codec == GZIP:
+        return not has_bytes(body, 0, b"\x1f\x8b\x08", 3)
+    if codec == LZ4:
+        return not has_bytes(body, 0, b"\x04\x22\x4d\x18", 4)
+    return not has_bytes(body, 0, b"\x28\xb5\x2f\xfd", 4)
+
+
+cdef inline bint is_mislabeled(const uint8_t* batch, const Header* h) noexcept:
+    return h.magic == 2 and h.count and has_invalid_start(h.codec, Span(batch + HEADER_SIZE, batch + h.size))

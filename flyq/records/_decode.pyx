@@ -36,9 +36,6 @@ cdef enum:
     RECORDS_AHEAD = 3
     MIN_COST = 1024  # the least that one decompression counts towards `max_decompressed`, for its fixed cost
 
-cdef enum:  # in Kafka's numbering
-    UNCOMPRESSED, GZIP, SNAPPY, LZ4, ZSTD
-
 cdef object run_type, new_tuple = tuple.__new__
 cdef int64_t MAX_RECORDS = limits.MAX_RECORDS_PER_BATCH
 cdef int64_t MAX_HEADERS = limits.MAX_HEADERS_PER_RECORD
@@ -54,25 +51,6 @@ cdef struct Entry:
 
 cdef inline uint32_t le32(const uint8_t* p) noexcept:
     return <uint32_t>p[3] << 24 | <uint32_t>p[2] << 16 | <uint32_t>p[1] << 8 | p[0]
-
-
-cdef inline bint has_bytes(Span s, int at, const char* expected, int size) noexcept:
-    return s.end - s.at >= at + size and memcmp(s.at + at, expected, size) == 0
-
-
-cdef inline bint has_invalid_start(int codec, Span body) noexcept:
-    """See `kafka_compression.has_invalid_start`."""
-    if codec == UNCOMPRESSED:
-        return body.at == body.end or body.at[0] & 1
-    if codec == SNAPPY:
-        return has_bytes(body, 4, b"\x28\xb5\x2f\xfd", 4)
-    if codec > ZSTD or has_bytes(body, 1, b"\x2a\x4d\x18", 3):
-        return False
-    if codec == GZIP:
-        return not has_bytes(body, 0, b"\x1f\x8b\x08", 3)
-    if codec == LZ4:
-        return not has_bytes(body, 0, b"\x04\x22\x4d\x18", 4)
-    return not has_bytes(body, 0, b"\x28\xb5\x2f\xfd", 4)
 
 
 def set_run_type(kind):
@@ -99,7 +77,7 @@ def scan_run(
             break
         if check_crc and not crc_matches(at, &h):
             break
-        if h.magic == 2 and h.count and has_invalid_start(h.codec, Span(at + HEADER_SIZE, at + h.size)):
+        if is_mislabeled(at, &h):
             formats |= MISLABELED
         at += h.size
         next_offset = h.offset + h.delta + 1

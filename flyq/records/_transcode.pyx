@@ -7,15 +7,19 @@ returns None for a body that is malformed or exceeds a limit; the caller's Pytho
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize
-from libc.stdint cimport INT32_MAX, INT64_MIN, int32_t, int64_t, uint8_t, uint32_t, uint64_t
+from cpython.mem cimport PyMem_Free, PyMem_Malloc
+from libc.stdint cimport INT32_MAX, INT64_MAX, INT64_MIN, int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memmove, memset
 
+include "_batches.pxi"
 include "_body.pxi"
 
 cdef enum:
     # The most bytes that a record grows by in magic 2: 5 for its length, 1 for attributes, 2 for the timestamp,
     # 3 for the offset, 1 for a null key and 1 for the header count.
     MAX_RECORD_GROWTH = 13
+    HOLE = 1 << 8
+    MAX_RUN_BYTES = 32 * 1024  # limits the time for which one call holds the GIL
     RELEASE_GIL_BYTES = 256 * 1024  # for a smaller body, reacquiring the GIL costs more than the work
     SCAN_RELEASE_GIL_BYTES = 4 * 1024 * 1024  # higher, because a scan skips keys and values
 
@@ -62,41 +66,60 @@ cdef bint write_columns(Reader reader, int64_t count, int64_t last, Writer* colu
     return reader.at == reader.end
 
 
+cdef int64_t measure_native(Reader reader, int64_t count, int64_t last, Writer* columns) noexcept nogil:
+    """Return the size of the magic 3 body, or -1, and set the size of each column: 0 if it is null."""
+    cdef bint[5] present
+    cdef int64_t size = 1
+    cdef int column
+    memset(columns, 0, COLUMNS * sizeof(Writer))
+    memset(present, 0, sizeof(present))
+    if not write_columns(reader, count, last, columns, present):
+        return -1
+    for column in range(COLUMNS):
+        if not present[column]:
+            columns[column].size = 0
+        size += max(columns[column].size, 1)
+    return size
+
+
+cdef bint write_native(Reader reader, int64_t count, int64_t last, Writer* columns, uint8_t* at) noexcept nogil:
+    """Write the body that `measure_native` has measured."""
+    cdef bint[5] present
+    cdef int64_t size
+    cdef int column
+    memset(present, 0, sizeof(present))
+    at[0] = CBOR_ARRAY << 5 | COLUMNS
+    at += 1
+    for column in range(COLUMNS):
+        at[0] = CBOR_NULL
+        size = columns[column].size
+        columns[column] = Writer(at, 0, size)
+        at += max(size, 1)
+    return write_columns(reader, count, last, columns, present)
+
+
 def to_native(const uint8_t[::1] body not None, int32_t count, int32_t last_offset_delta, uint8_t reserve):
     """Return the magic 3 form of a magic 2 body."""
     if not (body.shape[0] and 0 < count <= MAX_RECORDS):
         return None
     cdef Reader reader = Reader(&body[0], &body[0] + body.shape[0], False)
     cdef Writer[5] columns
-    cdef bint[5] present
     cdef bint valid, large = body.shape[0] >= RELEASE_GIL_BYTES
-    cdef int64_t size = reserve + 1
-    cdef int column
-    memset(columns, 0, sizeof(columns))
-    memset(present, 0, sizeof(present))
+    cdef int64_t size
     if large:
         with nogil:
-            valid = write_columns(reader, count, last_offset_delta, columns, present)
+            size = measure_native(reader, count, last_offset_delta, columns)
     else:
-        valid = write_columns(reader, count, last_offset_delta, columns, present)
-    if not valid:
+        size = measure_native(reader, count, last_offset_delta, columns)
+    if size < 0:
         return None
-    for column in range(COLUMNS):
-        size += columns[column].size if present[column] else 1
-    result = PyByteArray_FromStringAndSize(NULL, size)
+    result = PyByteArray_FromStringAndSize(NULL, reserve + size)
     cdef uint8_t* at = <uint8_t*>PyByteArray_AS_STRING(result) + reserve
-    at[0] = CBOR_ARRAY << 5 | COLUMNS
-    at += 1
-    for column in range(COLUMNS):
-        at[0] = CBOR_NULL
-        size = columns[column].size if present[column] else 0
-        columns[column] = Writer(at, 0, size)
-        at += max(size, 1)
     if large:
         with nogil:
-            valid = write_columns(reader, count, last_offset_delta, columns, present)
+            valid = write_native(reader, count, last_offset_delta, columns, at)
     else:
-        valid = write_columns(reader, count, last_offset_delta, columns, present)
+        valid = write_native(reader, count, last_offset_delta, columns, at)
     return result if valid else None
 
 
@@ -162,6 +185,62 @@ def to_kafka(const uint8_t[::1] body not None, int32_t count, int32_t last_offse
         return None
     del result[size:]
     return result
+
+
+cdef int64_t convert_body(Reader body, const Header* h, uint8_t* out, int64_t room) noexcept:
+    """Write a body in the other format. Return its size, or -1 if it is malformed or needs more than `room`."""
+    cdef Writer[5] columns
+    if not h.count:
+        return 0
+    if h.count > min(MAX_RECORDS, body.end - body.at):
+        return -1
+    if h.magic == 3:
+        return write_records(body, h.count, h.delta, Writer(out, 0, room))
+    cdef int64_t size = measure_native(body, h.count, h.delta, columns)
+    return size if 0 <= size <= room and write_native(body, h.count, h.delta, columns, out) else -1
+
+
+cdef int64_t put_batch(const uint8_t* batch, const Header* h, int magic, uint8_t* out, int64_t room) except -1:
+    """Write an uncompressed batch in the format `magic`. Return its size, or 0 if it is malformed or does not fit."""
+    cdef Reader body = Reader(batch + HEADER_SIZE, batch + h.size, False)
+    if h.magic == magic:
+        if h.size > room or is_mislabeled(batch, h):
+            return 0
+        memcpy(out, batch, h.size)
+        return h.size
+    if room < HEADER_SIZE:
+        return 0
+    cdef int64_t size = HEADER_SIZE + convert_body(body, h, out + HEADER_SIZE, room - HEADER_SIZE)
+    if size < HEADER_SIZE:
+        return 0
+    memcpy(out, batch, HEADER_SIZE)
+    put_be32(out + 8, size - 12)
+    out[16], out[21] = magic, (h.attributes & ~HOLE) >> 8
+    put_be32(out + 17, checksum(out, size))
+    return size
+
+
+def convert_run(data, int magic, int64_t max_batch_bytes, int64_t max_bytes):
+    """See `conversion.convert_run`. Returns the stored size, next offset, output and size of the converted bodies."""
+    cdef Span span
+    cdef Header h
+    cdef int64_t size, written = 0, next_offset = 0, plain_size = 0, room = min(max_bytes, MAX_RUN_BYTES)
+    view = pin(data, &span)
+    cdef const uint8_t* at = span.at
+    cdef uint8_t* out = <uint8_t*>PyMem_Malloc(MAX_RUN_BYTES)
+    if out == NULL:
+        raise MemoryError
+    try:
+        while read_header(at, span.end, &h) and h.size <= max_batch_bytes and h.delta < INT64_MAX - h.offset:
+            size = 0 if h.codec else put_batch(at, &h, magic, out + written, room - written)
+            if not size:
+                break
+            if h.magic != magic and h.count:
+                plain_size += h.size - HEADER_SIZE
+            at, written, next_offset = at + h.size, written + size, h.offset + h.delta + 1
+        return (at - span.at, next_offset, <bytes>out[:written], plain_size) if written else None
+    finally:
+        PyMem_Free(out)
 
 
 cdef inline int64_t read_int(Reader* reader) noexcept nogil:

@@ -27,7 +27,6 @@ assert HEADER.size == HEADER_SIZE
 _PREFIX = struct.Struct(">qi")
 PREFIX_SIZE: Final = 12
 """The size of base_offset and batch_length, which are enough to find the end of a batch."""
-_unpack_length = struct.Struct(">8xI").unpack_from
 _OFFSET = struct.Struct(">q")
 _EPOCH = struct.Struct(">i")
 _EPOCH_AT = 12
@@ -193,13 +192,3 @@ def iter_headers(data: Buffer, start: int = 0, end: int | None = None) -> Iterat
             return
         yield start, header
         start += size
-
-
-def count_batches(data: Buffer, limit: int) -> tuple[int, int]:
-    """Count up to `limit` batches at the start of `data`, by their length fields alone. Return (count, size)."""
-    position, last = 0, len(data) - HEADER_SIZE
-    for count in range(limit):
-        if position > last:
-            return count, position
-        position += _unpack_length(data, position)[0] + PREFIX_SIZE
-    return limit, position

@@ -14,6 +14,7 @@ from typing import NamedTuple, TypeAlias
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.host.filesystem import Buffer
+from flyq.records.batch_scan import run_size, run_within, scan_run
 from flyq.records.header import (
     CONTROL,
     CRC_FROM,
@@ -25,7 +26,7 @@ from flyq.records.header import (
     PREFIX_SIZE,
     TRANSACTIONAL,
     BatchHeader,
-    iter_headers,
+    parse_header,
 )
 from flyq.records.markers import commits
 
@@ -42,6 +43,8 @@ set to refuse a response that exceeds `fetch.max.bytes` by 512 bytes."""
 _CONTROL_RECORDS = [struct.pack(">4sB2xhB6xx", b"\x20\0\0\0", 8, commit, 12) for commit in (False, True)]
 """Kafka's control records, for an abort and a commit. The key holds the type. Lengths are zigzag varints: 16 bytes of
 record, 4 of key and 6 of value. Versions, coordinator epoch and header count are 0."""
+_MIN_RUN_BATCHES = 4
+"""Scanning a shorter run costs more than visiting its batches."""
 _pack_through_crc = struct.Struct(">qiibI").pack
 _pack_after_crc = struct.Struct(">hiqqqhii").pack
 _unpack_length_and_attributes = struct.Struct(">8xI9xh").unpack_from
@@ -65,9 +68,7 @@ def with_holes(data: Buffer, is_aborted: IsAborted, magic: int = MAGIC) -> Buffe
     pieces: list[Buffer] = []
     copied = 0
     first: BatchHeader | None = None  # the first batch that the latest hole replaces
-    for position, header in iter_headers(view):
-        if not header.attributes & CONTROL and not (is_aborted and is_aborted(header)):
-            continue
+    for position, header in _hidden_batches(view, is_aborted):
         if (
             first is not None
             and position == copied
@@ -90,32 +91,55 @@ def with_control_batches(data: Buffer, is_aborted: IsAborted, max_bytes: int) ->
     to fit into `max_bytes`, together with its `aborted_transactions`. It always has at least one batch.
     """
     pieces: list[Buffer] = []
-    next_offset = size = 0
-    entry_bytes = ABORTED_ENTRY_BYTES if is_aborted else 0
-    for piece, end, aborts in _for_kafka(memoryview(data), is_aborted):
-        size += len(piece) + entry_bytes * aborts
-        if pieces and size > max_bytes:
+    room, entry_bytes = max_bytes, ABORTED_ENTRY_BYTES if is_aborted else 0
+    for piece, aborts in _for_kafka(memoryview(data), is_aborted):
+        room -= entry_bytes * aborts
+        if len(piece) > room:
+            size = run_within(piece, room).size
+            if size <= room or not pieces:
+                pieces.append(piece[:size])
             break
         pieces.append(piece)
-        next_offset = end
-    return Visible(pieces[0] if len(pieces) == 1 else b"".join(pieces), next_offset)
+        room -= len(piece)
+    return Visible(pieces[0] if len(pieces) == 1 else b"".join(pieces), scan_run(pieces[-1]).next_offset)
 
 
-def _for_kafka(view: memoryview, is_aborted: IsAborted) -> Iterator[tuple[Buffer, int, bool]]:
-    """Yield each batch to send, the offset after it, and whether it is an abort control batch."""
-    dropped: BatchHeader | None = None
-    for position, header in iter_headers(view):
-        dropped = None
+def _for_kafka(view: memoryview, is_aborted: IsAborted) -> Iterator[tuple[Buffer, bool]]:
+    """Yield each run of batches to send, and whether it is an abort control batch."""
+    copied = 0
+    for position, header in _hidden_batches(view, is_aborted):
+        if position > copied:
+            yield view[copied:position], False
+        copied = position + header.size
         if header.attributes & CONTROL:
             commit = commits(header)
-            yield control_batch(header, commit=commit), header.next_offset, not commit
-        elif is_aborted and is_aborted(header):
-            dropped = header
-        else:
-            yield view[position : position + header.size], header.next_offset, False
-    if dropped is not None:
-        # Without a record at the end, the client would fetch the dropped batches again.
-        yield control_batch(dropped), dropped.next_offset, True
+            yield control_batch(header, commit=commit), not commit
+        elif copied == len(view):
+            # Without a record at the end, the client would fetch the dropped batches again.
+            yield control_batch(header), True
+    if copied < len(view):
+        yield view[copied:], False
+
+
+def _hidden_batches(view: memoryview, is_aborted: IsAborted) -> Iterator[tuple[int, BatchHeader]]:
+    """Yield the position and header of each marker and aborted batch."""
+    for position in _positions_with(view, CONTROL | TRANSACTIONAL if is_aborted else CONTROL):
+        header = parse_header(view, position)
+        if header.attributes & CONTROL or (is_aborted and is_aborted(header)):
+            yield position, header
+
+
+def _positions_with(view: memoryview, flags: int) -> Iterator[int]:
+    """Yield the position of each batch that has one of the attribute bits `flags`."""
+    position, end, skipped = 0, len(view), 0
+    while position < end:
+        length, attributes = _unpack_length_and_attributes(view, position)
+        if attributes & flags:
+            skipped = 0
+            yield position
+        elif (skipped := skipped + 1) >= _MIN_RUN_BATCHES:
+            position += run_size(view[position + PREFIX_SIZE + length :], flags)
+        position += PREFIX_SIZE + length
 
 
 def control_batch(header: BatchHeader, *, commit: bool = False) -> bytes:
@@ -136,15 +160,12 @@ def aborted_transactions(data: Buffer) -> list[bytes]:
     listed offset to its next abort marker. The aborted batches are already gone, so each transaction is listed as
     starting at its marker, and no client can drop anything for it.
     """
-    entries = []
-    position, end = 0, len(data)
-    while position < end:
-        length, attributes = _unpack_length_and_attributes(data, position)
-        stop = position + PREFIX_SIZE + length
-        if attributes & CONTROL and data[position + HEADER_SIZE : stop] == _CONTROL_RECORDS[False]:
+    entries, abort = [], _CONTROL_RECORDS[False]
+    for position in _positions_with(memoryview(data), CONTROL):
+        body = position + HEADER_SIZE
+        if data[body : body + len(abort)] == abort:
             offset, producer_id = _unpack_offset_and_producer(data, position)
             entries.append(_ABORTED_ENTRY.pack(producer_id, offset))
-        position = stop
     return entries
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import struct
 from array import array
 from bisect import bisect_right
 from contextlib import ExitStack
@@ -12,6 +11,7 @@ from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.model.limits import (
+    KIB,
     MAX_BATCH_BYTES,
     MAX_DECOMPRESSED_BYTES,
     MAX_HEADERS_PER_RECORD,
@@ -19,6 +19,7 @@ from flyq.model.limits import (
     MIB,
     SMALL_BODY_BYTES,
 )
+from flyq.records.batch_scan import FLYQ_FORMAT, KAFKA_FORMAT, scan_run
 from flyq.records.decoding import budget
 from flyq.records.decoding.bounded import build_batch, open_body
 from flyq.records.decoding.slices import SLICE_RECORDS, Slices, open_slices
@@ -28,13 +29,10 @@ from flyq.records.formats.compression import NONE
 from flyq.records.formats.kafka_compression import has_invalid_start
 from flyq.records.formats.layout import RawRecord, kafka_pieces, native_pieces
 from flyq.records.header import (
-    ALL_FORMATS,
-    CODEC_MASK,
     HEADER_SIZE,
     HOLE,
     MAGIC,
     MAGIC_KAFKA,
-    PREFIX_SIZE,
     BatchHeader,
     parse_header,
     seal,
@@ -49,11 +47,12 @@ RUN_BYTES = 8 * MIB
 
 A batch can grow a lot when it is split, because its parts compress worse than the whole.
 """
-_LENGTH_MAGIC_ATTRIBUTES = struct.Struct(">8xI4xb4xh").unpack_from
+SMALL_BATCH_BYTES = 2 * KIB
+"""Up to this size, converting an uncompressed batch in a run costs less than finding it in a cache."""
 
 
 class Part(NamedTuple):
-    """One converted batch and its approximate uncompressed size, or the `error` for offsets that did not convert."""
+    """Converted batches and their approximate uncompressed size, or the `error` for offsets that did not convert."""
 
     base_offset: int
     next_offset: int
@@ -71,18 +70,8 @@ def needs_conversion(data: Buffer, formats: tuple[int, ...]) -> bool:
     """
     if MAGIC in formats and MAGIC_KAFKA in formats:
         return False
-    position, last = 0, len(data) - HEADER_SIZE
-    while position <= last:
-        length, magic, attributes = _LENGTH_MAGIC_ATTRIBUTES(data, position)
-        if magic not in formats and magic in ALL_FORMATS:
-            return True
-        # The first byte clears an ordinary uncompressed batch, without the cost of parsing its header.
-        if magic == MAGIC_KAFKA and (attributes & CODEC_MASK or position == last or data[position + HEADER_SIZE] & 1):
-            batch = memoryview(data)[position : position + length + PREFIX_SIZE]
-            if is_mislabeled(batch, parse_header(batch)):
-                return True
-        position += length + PREFIX_SIZE
-    return False
+    readable = FLYQ_FORMAT if MAGIC in formats else KAFKA_FORMAT if MAGIC_KAFKA in formats else 0
+    return bool(scan_run(data).formats & ~readable)
 
 
 def is_mislabeled(batch: memoryview, header: BatchHeader) -> bool:
@@ -92,6 +81,18 @@ def is_mislabeled(batch: memoryview, header: BatchHeader) -> bool:
     """
     is_kafka = header.magic == MAGIC_KAFKA and header.record_count > 0
     return is_kafka and has_invalid_start(header.codec, batch[HEADER_SIZE:])
+
+
+def convert_run(data: memoryview, magic: int, max_bytes: int) -> tuple[int, Part] | None:
+    """Give leading CRC-verified batches the format `magic`, with the same result as `convert` for each of them.
+
+    Returns their stored size and one part of at most `max_bytes`. The run ends at a batch that is compressed, malformed
+    or larger than `SMALL_BATCH_BYTES`. Returns None if the run is empty, or without the accelerator.
+    """
+    if not accelerator.ENABLED or (run := _transcode.convert_run(data, magic, SMALL_BATCH_BYTES, max_bytes)) is None:
+        return None
+    size, next_offset, converted, plain_size = run
+    return size, Part(parse_header(data).base_offset, next_offset, converted, "", plain_size)
 
 
 def convert(

@@ -13,7 +13,8 @@ from collections import deque
 from typing import Final
 
 from flyq.model.limits import MAX_READ_BATCHES, MIB
-from flyq.records.header import HEADER_SIZE, count_batches
+from flyq.records.batch_scan import count_batches
+from flyq.records.header import HEADER_SIZE
 from flyq.replica.core.messages import MAX_ENTRIES, PartitionAck, PartitionPush, PeerFrame
 
 HEARTBEAT_SECONDS: Final = 0.1
@@ -102,7 +103,7 @@ class Link:
         while pushes or acks or not result:
             count = size = batches = 0
             for push in pushes[:MAX_ENTRIES]:
-                batches += count_batches(push.data, MAX_READ_BATCHES)[0]
+                batches += count_batches(push.data, MAX_READ_BATCHES)
                 if count and (size + push.size > FRAME_BYTES or batches > FRAME_BATCHES):
                     break
                 size += push.size

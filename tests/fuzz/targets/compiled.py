@@ -26,14 +26,16 @@ from flyq.protocol.assembler import ByteBudget, FrameAssembler
 from flyq.protocol.codec import decode_message, encode_message
 from flyq.protocol.frame import pack_frame
 from flyq.records.batch_scan import MAX_OFFSET, python_scan_run, scan_run
-from flyq.records.builder import encode_batch
+from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.checks.validation import check_produced
-from flyq.records.header import HEADER_SIZE, check_batch, iter_headers
+from flyq.records.header import HEADER_SIZE, check_batch, iter_headers, parse_header
+from flyq.records.rewriting.conversion import Part, convert, convert_run, is_mislabeled
 from flyq.secondary import blocks
 from flyq.secondary.file_format import Block, encode_block, encode_marks, with_checksum
 from tests.fuzz.target import CBOR, Target, exact
 from tests.fuzz.targets import compaction, kafka_records
 from tests.fuzz.targets.records import batches, seal_batches
+from tests.support.kafka.batches import CODECS, kafka_batch, sample
 
 
 def consume(read_run: Callable[..., Any], data: memoryview, offset: int, limit: int, check_crcs: bool) -> list[Any]:
@@ -65,6 +67,27 @@ def compare_scans(data: bytes) -> None:
     for limit, check_crc in ((MAX_OFFSET, False), (MAX_OFFSET, True), (3, False)):
         arguments = (exact(data), offset, limit, epoch, check_crc)
         assert scan_run(*arguments) == python_scan_run(*arguments)
+    for options in ({}, {"max_batches": 2}, {"stop_at": 0xFFF0}):
+        assert scan_run(exact(data), **options) == python_scan_run(exact(data), **options)
+
+
+def compare_run_conversion(data: bytes, max_bytes: int = 700) -> int:
+    """Compare `convert_run` with converting each batch in Python. Return the size that it converts to both formats."""
+    sizes = []
+    for magic in (2, 3):
+        size, run = convert_run(exact(data), magic, max_bytes) or (0, None)
+        sizes.append(size)
+        parts = []
+        with patch.object(accelerator, "ENABLED", False):
+            for position, header in iter_headers(data[:size]):
+                batch = memoryview(data)[position : position + header.size]
+                assert not is_mislabeled(batch, header)
+                kept = Part(header.base_offset, header.next_offset, batch)
+                parts += [kept] if header.magic == magic else convert(batch, header, magic)
+        if run is not None:
+            assert len(run.data) <= max_bytes
+            assert run[:3] == (parts[0].base_offset, parts[-1].next_offset, b"".join(part.data for part in parts))
+    return min(sizes)
 
 
 def result_or_error(function: Callable[..., object], *arguments: object) -> str:
@@ -179,6 +202,7 @@ _INDEX_BODY = encode_block([b"", b"a", b"bc"], b"\1\1\2", [7, 5, 6, 2**32 - 1], 
 _MESSAGE = encode_message(ErrorResponse(1, "é" * 300, {"a": [True, None, -300, 2**40], "b": {"c": b"bytes"}}))
 _FRAME = pack_frame(1, 7, 1, 9, b"meta", 3) + b"abc"
 _RUN = b"".join(encode_batch([n], [b"k"], [b"v" * 300 * n], [(("é", b"1"),)], base_offset=n) for n in range(4))
+_MIXED_RUN = kafka_batch(sample(1)) + _RUN[: parse_header(_RUN).size] + hole_batch(1, 9, 0) + kafka_batch(sample(4))
 _BATCH = bytes(encode_batch([1], [b"k"], [b"v"], producer=(7, 1, 2)))
 _PRODUCE = ProduceRequest("id", topic_data=[ProduceTopic("é", [ProducePartition(n, _BATCH * n) for n in range(3)])])
 _KAFKA = [encode(_PRODUCE, 8, False), encode(_PRODUCE, 9, True), b"\0\0\0\x0b\0\0\0\x09corr\0\1c" * 2, b"\1\5\2ab"]
@@ -195,7 +219,8 @@ TARGETS = (
     Target("produced_batch", compare_produced, [*batches(), _BATCH], seal=seal_batches),
     Target("kafka_parts", compare_kafka_parsers, _KAFKA),
     Target("sent_headers", round_trip_headers, [b"trace=1\nnull\n\xe9="]),
-    Target("batch_run", compare_scans, [*batches(), _RUN]),
+    Target("batch_run", compare_scans, [*batches(), _RUN, *(kafka_batch(sample(2), name) for name in CODECS)]),
+    Target("converted_run", compare_run_conversion, [_MIXED_RUN, _RUN]),
     Target("merged_index", merge_index_blocks, [_INDEX_BODY], (ValueError,)),
     Target("sorted_index", sort_index_terms, [b"b  ab a b " + b"x" * 255, b"\1 " * 300]),
 )

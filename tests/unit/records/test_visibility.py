@@ -113,3 +113,24 @@ def test_kafka_python_decodes_a_control_batch(commit: bool) -> None:
     assert batch.validate_crc() and batch.is_control_batch and batch.is_transactional
     assert (batch.producer_id, batch.producer_epoch) == (GOOD, 3)
     assert [(r.offset, r.timestamp, r.key, r.value) for r in batch] == [(9, 1000, bytes([0, 0, 0, commit]), bytes(6))]
+
+
+@pytest.mark.parametrize("plain", [1, 3, 4, 5, 20])
+def test_transactions_are_found_between_runs_of_plain_batches(plain: int) -> None:
+    def run(start):
+        return b"".join(changed(data(offset, GOOD), attributes=0) for offset in range(start, start + plain))
+
+    log = run(0) + data(plain, BAD) + run(plain + 1) + marker(2 * plain + 1, BAD) + run(2 * plain + 2)
+    records = ["data"] * plain
+    assert [kind for kind, *_ in summary(with_holes(log, is_aborted))] == [*records, "hole"] * 2 + records
+    whole = with_control_batches(log, is_aborted, 1 << 20).data
+    assert [kind for kind, *_ in summary(whole)] == [*records, *records, "control", *records]
+    assert aborted_transactions(whole) == [struct.pack(">qq", BAD, 2 * plain + 1)]
+
+    previous = None
+    for position, header in iter_headers(whole):
+        expected = whole[: position + header.size], header.next_offset
+        limit = len(expected[0]) + 17 * len(aborted_transactions(expected[0]))
+        assert with_control_batches(log, is_aborted, limit) == expected
+        assert with_control_batches(log, is_aborted, limit - 1) == (previous or expected)
+        previous = expected

@@ -17,7 +17,8 @@ from flyq.model.errors import BrokerShuttingDown, FlyqError
 from flyq.model.limits import MAX_READ_BATCHES, MIB
 from flyq.model.messages.core import NO_EPOCH
 from flyq.model.request import Peer
-from flyq.records.header import count_batches, iter_headers
+from flyq.records.batch_scan import count_batches
+from flyq.records.header import iter_headers
 from flyq.records.isolation.visibility import ABORTED_ENTRY_BYTES
 
 MAX_SLOW_READS = 2
@@ -254,7 +255,7 @@ class ReadPass:
         # Hidden batches cannot be counted, so with transactions it is enough that another such read would fit.
         if slot.partition.log.has_transactions and len(read.data) <= self._room(slot):
             return True
-        return count_batches(read.data, MAX_READ_BATCHES)[0] == MAX_READ_BATCHES
+        return count_batches(read.data, MAX_READ_BATCHES) == MAX_READ_BATCHES
 
     def _count_conversion(self, slot: Slot, plain_size: int) -> bool:
         """Return whether the response may have these converted records."""

@@ -2,8 +2,9 @@
 
 Cheap conversions run on the event loop, within a time budget per loop iteration. The others run in dedicated threads,
 so that they delay neither the loop nor the broker's other workers. A fetch that must wait for a thread drops its data,
-and reads it again once a thread is free. Readers of the same batches share the results through an LRU cache. A large
-batch may be converted into several smaller batches; each batch of a result is a `Part`.
+and reads it again once a thread is free. Readers of the same batches share the results through an LRU cache, except
+that a fetch converts runs of small batches again. A large batch may be converted into several smaller batches. Each
+batch or run of a result is a `Part`.
 
 Decompressing a big batch needs one of the two locks of the memory budget, `budget.MEDIUM` or `budget.LARGE`. Instead of
 waiting for that lock, `budget.attempt` aborts the conversion and returns the lock (a `budget.BudgetLock`), and the
@@ -34,9 +35,17 @@ from flyq.model.errors import BrokerBusy, CorruptLog, InvalidRequest
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
 from flyq.model.request import Peer
+from flyq.records.batch_scan import scan_run
 from flyq.records.decoding import budget
-from flyq.records.header import ALL_FORMATS, BatchHeader, iter_headers
-from flyq.records.rewriting.conversion import Part, convert, is_mislabeled, needs_conversion
+from flyq.records.header import ALL_FORMATS, CODEC_MASK, BatchHeader, iter_headers, parse_header
+from flyq.records.rewriting.conversion import (
+    SMALL_BATCH_BYTES,
+    Part,
+    convert,
+    convert_run,
+    is_mislabeled,
+    needs_conversion,
+)
 from flyq.secondary.search import Query, SearchResult
 
 RESPONSE_BYTES = 4 * MIB if accelerator.ENABLED else MIB
@@ -55,7 +64,8 @@ _MAX_WAITING_BYTES = 32 * MIB
 
 # Estimated costs in nanoseconds.
 _INLINE_BUDGET = 500_000
-_BATCH_COST = 10_000
+_PART_COST = 10_000
+_BATCH_COST = 400 if accelerator.ENABLED else _PART_COST
 _BYTE_COST = 2 if accelerator.ENABLED else 200
 
 _Key: TypeAlias = tuple[PartitionId, int, int, int]
@@ -254,11 +264,11 @@ class Converter:
         return await self._run_keeping_input(result.batches, work, peer)
 
     def _fits_inline(self, data: Buffer) -> bool:
-        cost = self._inline_cost + len(data) * _BYTE_COST
-        for _, header in iter_headers(data):
-            cost += _BATCH_COST
-            if header.codec or cost > _INLINE_BUDGET:  # the cost of a compressed batch is unknown
-                return False
+        run = scan_run(data, max_batches=_INLINE_BUDGET // _BATCH_COST + 1)
+        parts = min(run.batches, 1 + 2 * (run.size // SMALL_BATCH_BYTES))  # a run may follow each larger batch
+        cost = self._inline_cost + len(data) * _BYTE_COST + max(parts * _PART_COST, run.batches * _BATCH_COST)
+        if cost > _INLINE_BUDGET or run.attributes & CODEC_MASK:  # the cost of a compressed batch is unknown
+            return False
         if not self._inline_cost:
             asyncio.get_running_loop().call_soon(self._reset_inline_cost)
         self._inline_cost = cost
@@ -319,10 +329,26 @@ class Converter:
     def _convert_forwards(
         self, partition: PartitionId, formats: tuple[int, ...], offset: int, data: Buffer, max_bytes: int
     ) -> ConvertedRead:
-        parts = self._parts(partition, _batches([data]), formats, offset)
-        selected = _leading_parts((part for part in parts if part.next_offset > offset), max_bytes)
+        selected = _leading_parts(self._parts_and_runs(partition, data, formats, offset, max_bytes), max_bytes)
         combined = selected[0].data if len(selected) == 1 else b"".join([part.data for part in selected])
         return ConvertedRead(combined, selected[-1].next_offset, sum([part.plain_size for part in selected]))
+
+    def _parts_and_runs(
+        self, partition: PartitionId, data: Buffer, formats: tuple[int, ...], start: int, max_bytes: int
+    ) -> Iterator[Part]:
+        """Like `_parts`, but combine small batches as far as the output fits into `max_bytes`."""
+        rest, magic = memoryview(data), _output_format(formats)
+        while len(rest):
+            parts: Iterable[Part]
+            if (run := convert_run(rest, magic, max_bytes)) is not None:
+                size, parts = run[0], [run[1]]
+            else:
+                header = parse_header(rest)
+                size, parts = header.size, self._parts_of(partition, header, rest[: header.size], magic, start)
+            for part in parts:
+                max_bytes -= len(part.data)
+                yield part
+            rest = rest[size:]
 
     def _parts(
         self,
@@ -334,22 +360,39 @@ class Converter:
         descending: bool = False,
     ) -> Iterator[Part]:
         """Convert batches as they are consumed, beginning with the part that has offset `start`."""
-        magic = next((magic for magic in ALL_FORMATS if magic in formats), None)
-        if magic is None:
-            raise InvalidRequest(f"formats must include 2 or 3, got {list(formats)}")
+        magic = _output_format(formats)
         for header, batch in batches:
-            if header.magic in formats:
-                error = "the body is not in the format that its header names" if is_mislabeled(batch, header) else ""
-                yield Part(header.base_offset, header.next_offset, batch, error)
-                continue
-            cursor = min(start, header.last_offset) if descending else max(start, header.base_offset)
-            while header.base_offset <= cursor < header.next_offset:
-                parts = self._cache.convert(partition, batch, header, magic, cursor, descending)
-                if descending:
-                    yield from [part for part in reversed(parts) if part.base_offset <= cursor]
-                else:
-                    yield from [part for part in parts if part.next_offset > cursor]
-                cursor = parts[0].base_offset - 1 if descending else parts[-1].next_offset
+            yield from self._parts_of(partition, header, batch, magic, start, descending)
+
+    def _parts_of(
+        self,
+        partition: PartitionId,
+        header: BatchHeader,
+        batch: memoryview,
+        magic: int,
+        start: int,
+        descending: bool = False,
+    ) -> Iterator[Part]:
+        if header.magic == magic:
+            error = "the body is not in the format that its header names" if is_mislabeled(batch, header) else ""
+            yield Part(header.base_offset, header.next_offset, batch, error)
+            return
+        cursor = min(start, header.last_offset) if descending else max(start, header.base_offset)
+        while header.base_offset <= cursor < header.next_offset:
+            parts = self._cache.convert(partition, batch, header, magic, cursor, descending)
+            if descending:
+                yield from [part for part in reversed(parts) if part.base_offset <= cursor]
+            else:
+                yield from [part for part in parts if part.next_offset > cursor]
+            cursor = parts[0].base_offset - 1 if descending else parts[-1].next_offset
+
+
+def _output_format(formats: tuple[int, ...]) -> int:
+    """Return the format of a client that needs conversion, and so reads only one."""
+    magic = next((magic for magic in ALL_FORMATS if magic in formats), None)
+    if magic is None:
+        raise InvalidRequest(f"formats must include 2 or 3, got {list(formats)}")
+    return magic
 
 
 async def _run_large(work: Callable[[], _T]) -> _T:

@@ -10,7 +10,7 @@ from flyq.broker.services.context import Read, ServedPartition
 from flyq.broker.services.reads.visible_reads import Reader
 from flyq.model.errors import BrokerBusy
 from flyq.model.limits import MIB
-from flyq.records.header import iter_headers
+from flyq.records.batch_scan import run_within
 from flyq.records.isolation.visibility import Visible
 from flyq.replica.follower_view import FollowerView
 
@@ -44,11 +44,8 @@ class DiskRead:
         """Return the batches that fit into `max_bytes`, but at least one. Raises the read's error."""
         read: Read = self.future.result()
         if max_bytes < min(self._max_bytes, len(read.data)):
-            next_offset = 0
-            for position, header in iter_headers(read.data):
-                if position and position + header.size > max_bytes:
-                    return Visible(memoryview(read.data)[:position], next_offset)
-                next_offset = header.next_offset
+            run = run_within(read.data, max_bytes)
+            return Visible(memoryview(read.data)[: run.size], run.next_offset)
         return read
 
 

@@ -19,7 +19,8 @@ from flyq.model.errors import NotReady
 from flyq.model.limits import MAX_READ_BATCHES
 from flyq.model.messages.core import NO_EPOCH
 from flyq.model.request import Peer
-from flyq.records.header import ALL_FORMATS, MAGIC, MAGIC_KAFKA, count_batches
+from flyq.records.batch_scan import count_batches
+from flyq.records.header import ALL_FORMATS, MAGIC, MAGIC_KAFKA
 from flyq.records.isolation.visibility import Visible, aborted_transactions, with_control_batches, with_holes
 from flyq.replica.follower_view import FollowerView
 from flyq.storage.log.log import Log
@@ -100,7 +101,7 @@ def visible_part(pacer: ReadPacer, read: Read, log: Log, reader: Reader, max_byt
     """Filter a read for `reader`, and charge its batches to `pacer`."""
     if not len(read.data):
         return read
-    pacer.charge(count_batches(read.data, MAX_READ_BATCHES)[0])
+    pacer.charge(count_batches(read.data, MAX_READ_BATCHES))
     if not log.has_transactions:
         return read
     if reader.kafka:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from flyq.broker.services.fetch.handler import FetchHandler
 from flyq.broker.services.reads import converter
+from flyq.host import accelerator
 from flyq.model.errors import BrokerBusy, CorruptLog
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
@@ -52,7 +53,7 @@ def offsets(reply: Reply) -> list[int]:
 
 
 async def test_a_small_batch_is_converted_at_once_and_shared(handler: FetchHandler, partition: Any) -> None:
-    partition.append(batch(0))
+    partition.append(batch(0, conversion.SMALL_BATCH_BYTES if accelerator.ENABLED else 200))  # too large for a run
     assert offsets(fetch(handler)) == [0]
     assert fetch(handler).payload[0] is fetch(handler).payload[0]
 
@@ -222,3 +223,24 @@ async def test_busy_partitions_take_turns_at_conversion(handler, make_partition)
         make_partition(1, number).append(*[batch(offset, MIB, "zstd") for offset in range(5)])
     replies = [(await fetch(handler, 3)).message for _ in range(3)]
     assert [[result.partition for result in reply.partitions if result.size] for reply in replies] == [[0], [1], [2]]
+
+
+@pytest.mark.parametrize("max_bytes", [1, 700, 3000, 40_000, MIB])
+async def test_runs_are_converted_like_single_batches(handler, partition, monkeypatch, max_bytes):
+    others = {
+        3: batch(3, codec="zstd"),
+        5: bytes(hole_batch(5, 5, 0)),
+        7: batch(7, 3000),
+        9: bytes(encode_batch([1], None, [b"v"], base_offset=9)),
+        190: changed(batch(190), b"\0malformed"),
+    }
+    partition.append(*[others.get(offset) or batch(offset) for offset in range(200)])
+
+    async def read():
+        request = FetchRequest([FetchPartition(1, 0, 0, max_bytes)])
+        return await settled(handler.fetch(ServiceRequest(Peer("127.0.0.1:1"), request)))
+
+    in_runs = await read()
+    monkeypatch.setattr(converter, "convert_run", lambda *_: None)
+    assert b"".join(in_runs.payload) == b"".join((await read()).payload)
+    assert (offsets(in_runs)[-1] == 189) == (max_bytes == MIB)

@@ -13,8 +13,9 @@ from flyq.model.errors import NotReady
 from flyq.model.messages import core as m
 from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.records.builder import encode_batch
-from flyq.records.header import ALL_FORMATS, MAGIC_KAFKA, iter_headers
+from flyq.records.header import ALL_FORMATS, MAGIC_KAFKA, TRANSACTIONAL, iter_headers
 from tests.support.brokers.fake_partition import FakePartition
+from tests.support.kafka.batches import changed
 from tests.support.timeouts import HANG_SECONDS
 
 pytestmark = pytest.mark.slow
@@ -39,7 +40,8 @@ class Partition(FakePartition):
     async def fill(self):
         for offset in range(RECORDS):
             value = bytes(self._rng.choice([1, 50, 600]))
-            self.append(bytes(encode_batch([1], None, [value], base_offset=offset)))
+            batch = encode_batch([1], None, [value], base_offset=offset)
+            self.append(changed(batch, attributes=TRANSACTIONAL if self.aborted else 0))
             await asyncio.sleep(self._rng.choice([0, 0.002]))
             if self._rng.random() < 0.2:
                 self.leader_epoch += 1
