@@ -4,6 +4,8 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcmp
 
+from flyq.host._crc cimport crc_by_instruction, has_crc_instruction
+
 from fastcrc.crc32 import iscsi
 
 from flyq.model import limits
@@ -19,10 +21,12 @@ cdef enum:
     HEADER_SIZE = 61
     CRC_FROM = 21
     SMALL_BATCH = 512
+    MAX_INSTRUCTION_BYTES = 2048  # above this, the vector code of fastcrc is faster
 
 cdef enum:  # in Kafka's numbering
     UNCOMPRESSED, GZIP, SNAPPY, LZ4, ZSTD
 
+cdef bint HAS_CRC_INSTRUCTION = has_crc_instruction()
 cdef object crc32c = iscsi
 cdef int64_t MAX_BATCH_BYTES = limits.MAX_BATCH_BYTES
 
@@ -84,6 +88,8 @@ cdef inline bint read_header(const uint8_t* p, const uint8_t* end, Header* h) no
 
 
 cdef inline int64_t checksum(const uint8_t* batch, int64_t size) except -1:
+    if HAS_CRC_INSTRUCTION and size <= MAX_INSTRUCTION_BYTES:
+        return crc_by_instruction(batch + CRC_FROM, size - CRC_FROM)
     if size <= SMALL_BATCH:  # copying is cheaper than making a view
         return crc32c(PyBytes_FromStringAndSize(<const char*>batch + CRC_FROM, size - CRC_FROM))
     return crc32c(PyMemoryView_FromMemory(<char*>batch + CRC_FROM, size - CRC_FROM, PyBUF_READ))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from functools import reduce
 from operator import or_
 
@@ -90,3 +91,12 @@ def test_a_converted_run_equals_its_converted_batches(batches, refused, max_byte
 def test_a_size_limit_admits_at_least_one_batch():
     data, size = b"".join(consecutive([NATIVE[0]] * 3)), len(NATIVE[0])
     assert [run_within(data, limit).batches for limit in (-1, 0, 2 * size - 1, 2 * size, 9 * size)] == [1, 1, 1, 2, 3]
+
+
+def test_checksums_are_verified_at_every_size_and_alignment():
+    for size in [*range(1, 20), *range(445, 460), *range(1980, 1995)]:
+        batch = changed(NATIVE[0], random.Random(size).randbytes(size))
+        data = memoryview(bytearray(size % 7) + batch)[size % 7 :]
+        assert scan_run(data, check_crc=True).size == len(batch)
+        data[-1] ^= 1
+        assert scan_run(data, check_crc=True).size == 0
