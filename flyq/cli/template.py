@@ -27,6 +27,8 @@ class Template(NamedTuple):
 TEMPLATES = {
     "flyq.service": Template("flyq.service", "systemd unit for a broker"),
     "flyq.toml": Template("flyq.toml", "configuration of a standalone broker for local clients"),
+    "install-flyq.sh": Template("install-flyq.sh", "installs FlyQ and its unit over SSH"),
+    "start-broker.sh": Template("start-broker.sh", "copies and starts a new broker over SSH"),
     "nginx.conf": Template("nginx.conf", "nginx in front of one broker"),
     "prometheus.yml": Template("prometheus/prometheus.yml", "Prometheus configuration for a cluster"),
     "alerts.yml": Template("prometheus/alerts.yml", "Prometheus alert rules"),
@@ -43,7 +45,7 @@ TEMPLATES = {
 @click.command(epilog=EXIT_CODES)
 @click.argument("name", type=click.Choice(tuple(TEMPLATES)), required=False, metavar="[NAME]")
 def template(name: str | None) -> None:
-    """Print a file for systemd, nginx, Prometheus or Grafana, or a broker's configuration.
+    """Print a file for systemd, nginx, Prometheus or Grafana, or a broker's configuration or setup script.
 
     Without NAME, list the files. For example:
 

@@ -268,13 +268,13 @@ def _certificates(
     for problem in dict.fromkeys(
         certificate.problem for certificate in diagnostics.certificates if certificate.problem
     ):
-        advice = "replace the files and run flyq config check before restarting (docs/operations/deploy.md)"
+        advice = "replace the files and run flyq config check before restarting (docs/operations/certificates.md)"
         yield Finding(ERROR, codes.CERTIFICATE, subject, problem, advice)
     for certificate in diagnostics.certificates:
         remaining_ms = certificate.expires_ms - now_ms
         if remaining_ms < CERTIFICATE_WARNING_DAYS * DAY_MS:
             when = f"expires in {max(0, remaining_ms) // DAY_MS} days" if remaining_ms > 0 else "has expired"
-            advice = "run flyq admin certificates renew (docs/operations/deploy.md)"
+            advice = "run flyq admin certificates renew (docs/operations/certificates.md)"
             severity = WARNING if remaining_ms > 0 else ERROR
             yield Finding(severity, codes.CERTIFICATE, subject, f"its {certificate.use} certificate {when}", advice)
     if diagnostics.exposed:

@@ -15,7 +15,7 @@ RECENT_MS = 3_600_000
 """The warning ends when a topic has received no expired record for this long."""
 
 _RENEWAL = {
-    "client certificate": "run flyq admin certificates renew (docs/operations/deploy.md)",
+    "client certificate": "run flyq admin certificates renew (docs/operations/certificates.md)",
     "token": "create a new token with flyq admin tokens create",
     "password": "it is the previous password of a rotation; use the new one",
 }

@@ -1,7 +1,8 @@
 """The manual's commands lead from one plain broker to a restored cluster, and no acknowledged record is lost.
 
-Each block of commands runs unchanged, on the machine and as the user that the text before it names. The machines have
-the manual's addresses, real systemd and sshd, and the wheel instead of a checkout. The substitutions are:
+Each block of commands runs unchanged, on the machine and as the user that the text before it names, or else in the
+admin shell. The machines have the manual's addresses, real systemd and sshd, and the wheel instead of a checkout.
+The substitutions are:
 
 - pip has no index. FlyQ's dependencies are already installed, on `PYTHONPATH`.
 - `install-flyq.sh` runs `venv` and `pip`, which are slow, only for the first broker. Later machines get a copy of the
@@ -91,6 +92,7 @@ class Site:
         self.followed.add((page, heading))
         steps = blocks(page, heading)
         assert steps, heading
+        assert "admin shell" in (ROOT / "docs" / page).read_text(), f"{page} does not say where its commands run"
         for text, code in steps:
             print(f"{time.strftime('%X')} {text}\n{code}")
             print(self._run(text, code, its_machine)[-2000:])
@@ -98,14 +100,11 @@ class Site:
     def _run(self, text: str, code: str, its_machine: int | None) -> str:
         # The shell would ignore a failure on the left of `&&`.
         checked = re.sub(r"(?m)^(?!until ).* && .*", r"\g<0> || exit", code)
-        if saved := re.search(r"Save it as `~/(\S+)`:$", text):
-            self.machines[ADMIN].write(f"/home/{USER}/{saved[1]}", code.encode())
-            return ""
         if place := re.search(r"[Oo]n (?:10\.0\.0\.(\d+)|its machine), as root, in (`/root`|any directory):$", text):
             return self.machines[int(place[1] or its_machine)].run("root", checked)
         if "On the admin machine, as your own user, in the directory that has the wheel" in text:
             return self.machines[ADMIN].run(USER, checked)
-        assert re.search(r"[Ii]n the \[?admin shell", text), f"the manual does not say where to run this:\n{code}"
+        assert "as root" not in text, f"the manual does not say where root runs this:\n{code}"
         return self.admin(checked)
 
 
@@ -191,7 +190,7 @@ def application(site, tmp_path):
 def start_plain(site: Site, application: Application) -> None:
     site.boot(ADMIN, 1)
     site.follow(GUIDE, "Prepare the machines")
-    site.follow(GUIDE, "Install the service")
+    site.follow(GUIDE, "Save the scripts")
     site.follow(GUIDE, "Start a plain broker")
     site.admin("sed -i '/python3 -m venv /d; /pip install /d' install-flyq.sh")
     application.start(secured=False)
@@ -213,9 +212,7 @@ def secure(site: Site, application: Application) -> None:
 
 def grow(site: Site, application: Application) -> None:
     site.boot(2, 3)
-    site.follow(DEPLOY, "Starting a broker")
-    site.follow(SCALING, "Growing to three brokers")
-    site.follow(SCALING, "Changing the voters")
+    site.follow(GUIDE, "Grow to three brokers")
     assert_survives_each_loss(site)
     site.follow(GUIDE, "The application's client.toml")
 
@@ -236,7 +233,7 @@ def renew(site: Site, application: Application) -> None:
         return site.admin("for id in 1 2 3; do openssl x509 -noout -serial -in new/$id/node.pem; done").split()
 
     old = serials()
-    site.follow(DEPLOY, "Renewing a certificate")
+    site.follow("operations/certificates.md", "Renewing a certificate")
     for number, serial in enumerate(serials(), start=1):
         assert serial not in old
         presented = f"openssl s_client -connect 10.0.0.{number}:7171 | openssl x509 -noout -serial"
@@ -257,6 +254,10 @@ def replace(site: Site, application: Application) -> None:
     assert_survives_each_loss(site)
     site.follow(GUIDE, "The application's client.toml")
     assert "10.0.0.9:7171" in site.admin("cat shop/client.toml")
+
+
+def first_backup(site: Site, application: Application) -> None:
+    site.follow(GUIDE, "Take the first backup")
 
 
 def back_up_and_restore(site: Site, application: Application) -> None:
@@ -281,7 +282,7 @@ def back_up_and_restore(site: Site, application: Application) -> None:
 
 
 def test_from_one_plain_broker_to_a_restored_cluster(site, application):
-    for stage in (start_plain, secure, grow, renew, replace, back_up_and_restore):
+    for stage in (start_plain, secure, grow, renew, replace, first_backup, back_up_and_restore):
         stage(site, application)
         application.check()
 

@@ -1,4 +1,4 @@
-"""Builds FlyQ's image by the offline procedure in docs/operations/deploy.md.
+"""Builds FlyQ's image by the offline procedure in docs/reference/image.md.
 
 The build uses a directory of wheels and a base image unpacked from Debian's packages.
 """

@@ -3,7 +3,7 @@
 from tests.support.commands import ROOT
 
 
-def recipe(heading: str, page: str = "deploy.md") -> str:
+def recipe(heading: str, page: str) -> str:
     """Return the first `sh` block after a heading of a page in docs/operations."""
     section = (ROOT / "docs/operations" / page).read_text().split(f"# {heading}\n")[1]
     return section.split("```sh\n")[1].split("```")[0]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import subprocess
 
 import pytest
 
@@ -30,6 +31,26 @@ def test_an_unknown_name_is_refused_with_the_known_ones(name: str, capsys) -> No
     assert run(["template", name]) == USAGE
     out, err = capsys.readouterr()
     assert not out and all(known in err for known in TEMPLATES)
+
+
+@pytest.mark.parametrize(
+    ("command", "files", "error"),
+    [
+        ("install-flyq.sh", ["flyq-1.whl"], "usage:"),
+        ("install-flyq.sh host", [], "exactly one flyq-*.whl"),
+        ("install-flyq.sh host", ["flyq-1.whl", "flyq-2.whl"], "exactly one flyq-*.whl"),
+        ("start-broker.sh host", [], "usage:"),
+        ("start-broker.sh 2 host", [], "new/2/data is missing"),
+    ],
+)
+def test_a_script_names_a_mistake_before_it_connects(command: str, files: list[str], error: str, tmp_path) -> None:
+    name, *arguments = command.split()
+    for file in files:
+        (tmp_path / file).touch()
+    script = ["/bin/sh", "-c", read_template(name), name, *arguments]
+    without_ssh = {"PATH": str(tmp_path)}
+    done = subprocess.run(script, cwd=tmp_path, env=without_ssh, capture_output=True, text=True, check=False)
+    assert done.returncode == USAGE and error in done.stderr
 
 
 @pytest.mark.parametrize("file", DASHBOARDS)
