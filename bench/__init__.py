@@ -1,1 +1,1 @@
-"""FlyQ's benchmarks; see docs/internals/benchmarking.md."""
+"""FlyQ's benchmarks; see bench/README.md."""

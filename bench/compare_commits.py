@@ -1,6 +1,6 @@
 """Compare the speed of the working tree with a commit: `python -m bench.compare_commits BASE`.
 
-The micro-benchmarks alternate between the two versions; see "Two versions" in docs/internals/benchmarking.md.
+The micro-benchmarks alternate between the two versions; see "Two versions" in bench/README.md.
 """
 
 from __future__ import annotations

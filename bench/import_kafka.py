@@ -1,7 +1,7 @@
 """Compare `flyq admin import-kafka` with MirrorMaker 2: `python -m bench.import_kafka`. Needs Java and Maven.
 
 They take turns copying a topic of random 1 KiB records from one Kafka broker to a new FlyQ broker. MirrorMaker has the
-settings of docs/guides/kafka.md and one task per core. The total time starts at launch, and ends when the importer has
+settings of the migration guide and one task per core. The total time starts at launch, and ends when the importer has
 finished or MirrorMaker's last record has arrived. The rate leaves out the time before the first record arrives.
 """
 
@@ -37,7 +37,7 @@ from flyq.model.units import parse_size
 
 MIRROR_MAKER_VERSION = "3.9.1"
 MEMORY_TARGET_MIB = 200
-_GUIDE = Path(__file__).parents[1] / "docs/guides/kafka.md"
+_GUIDE = Path(__file__).parents[1] / "docs/guides/migrate-from-kafka.md"
 _POLL_SECONDS = 0.25
 _STALL_SECONDS = 180
 _HEADER = ("partitions", "tool", "total s", "MiB/s", "CPU s", "peak MiB")

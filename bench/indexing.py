@@ -1,6 +1,6 @@
 """A broker's CPU time to index a record's key, for two versions: `python -m bench.indexing BASE [HEAD]`.
 
-See "CPU time to index" in docs/internals/benchmarking.md.
+See "CPU time to index" in bench/README.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The brokers' CPU time per request at a fixed batch shape, for two versions: `python -m bench.lockstep BASE [HEAD]`.
 
-See "CPU time per request" in docs/internals/benchmarking.md.
+See "CPU time per request" in bench/README.md.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from bench.stats import percentile
 from flyq.version import __version__
 
 _PACKAGES = ("uvloop", "cbor2", "msgspec", "fastcrc", "aiohttp", "cramjam")
-_MEASURED_CODE = ("flyq", "bench", "pyproject.toml", "tools/build_*.py", ":!bench/results")
+_MEASURED_CODE = ("flyq", "bench", "pyproject.toml", "tools/build_*.py", ":!bench/results", ":!bench/README.md")
 
 
 def describe_machine(directory: Path) -> dict[str, Any]:

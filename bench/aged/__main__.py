@@ -1,6 +1,6 @@
 """Measure a cluster with a long history against one with a tenth of it: `make bench-aged`.
 
-See "An aged cluster" in docs/internals/benchmarking.md. Exits with 1 if a target is missed.
+See "An aged cluster" in bench/README.md. Exits with 1 if a target is missed.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Many small clients on FlyQ and Kafka; see docs/internals/benchmarking.md."""
+"""Many small clients on FlyQ and Kafka; see bench/README.md."""

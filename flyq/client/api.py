@@ -624,7 +624,7 @@ def connect(
 
     Args:
         bootstrap: `"host:port"`, a comma-separated string or a list. One reachable broker is enough.
-        client_id: A name for this client in broker logs.
+        client_id: A name for this client in `flyq admin clients list`, in groups and for quotas.
         rack: The client's rack or zone. With `broker.follower_reads`, consumers read from the replicas there.
         request_timeout_ms: The time limit for one request.
         connect_timeout_ms: The time limit for connecting to one host.

@@ -59,7 +59,7 @@ def named_commands(page):
 
 
 def test_commands_in_the_manual_exist():
-    pages = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/*.md")]
+    pages = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/*.md"), ROOT / "bench/README.md"]
     found = [(page, text) for page in pages for text in named_commands(page.read_text())]
     assert len(found) > 300
     assert [(str(page.relative_to(ROOT)), text, why) for page, text in found if (why := problem(text))] == []

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.interpreted
 
 ROOT = Path(__file__).parents[2]
 DIRECTORIES = ("flyq", "tests", "bench", "tools", "deploy")
-DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+DOCUMENTS = sorted([*ROOT.glob("*.md"), ROOT / "bench/README.md", *(ROOT / "docs").rglob("*.md")])
 INTERNALS = sorted((ROOT / "docs" / "internals").glob("*.md"))
 SOURCES = sorted(
     path

@@ -235,11 +235,11 @@ def test_row(name: str, tmp_path: Path) -> None:
     Scenario().play(script)
 
 
-TEST_REFERENCE = re.compile(r"`(tests/[\w/.]+\.py)::(\w+)(?:\[([^\]`]+)\])?`")
+TEST_REFERENCE = re.compile(r"(tests/[\w/.]+\.py)::(\w+)(?:\[([^\]]+)\])?")
 
 
 def documented_tests() -> list[tuple[str, str, str]]:
-    """Return (file, test, parameter) for every test that the document names."""
+    """Return (file, test, parameter) for every test that the document's comments name."""
     return TEST_REFERENCE.findall((ROOT / "docs" / "reference" / "guarantees.md").read_text())
 
 

@@ -116,7 +116,7 @@ async def test_skip_corrupt_skips_only_the_malformed_record(client, registry, so
 
 
 async def test_the_guide(client, registry, capsys):
-    guide = (Path(__file__).parents[3] / "docs/guides/kafka.md").read_text()
+    guide = (Path(__file__).parents[3] / "docs/guides/schema-registry.md").read_text()
     [source] = [block for block in re.findall(r"```python\n(.*?)```", guide, re.DOTALL) if "Avro" in block]
     source, count = re.subn("http://localhost:8080", registry.url, source)
     assert count == 1
