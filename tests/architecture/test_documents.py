@@ -18,7 +18,8 @@ from flyq.storage.segment.index_strategy import INDEX_STRATEGIES
 from flyq.storage.segment.retention import RETENTION_STRATEGIES
 from flyq.storage.segment.segment import DELETED_SUFFIX, SEGMENT_SUFFIXES
 from flyq.storage.segment.torn_tail import SAVED_TAIL_SUFFIX
-from tools.write_docs import FILES, PARTS, commands, plain_links, replaced, runbook
+from tools import json_fields
+from tools.write_docs import FILES, PARTS, command_help, commands, plain_links, replaced, runbook
 
 pytestmark = pytest.mark.interpreted
 
@@ -67,6 +68,15 @@ def test_every_command_is_documented() -> None:
     assert sorted(["flyq", *re.findall(r"^#+ (flyq [a-z0-9 -]+)$", text, re.MULTILINE)]) == sorted(names)
 
 
+def test_json_fields_are_listed_only_for_commands_that_exist() -> None:
+    assert {f"flyq {name}" for name in json_fields.DOCUMENTS} <= {command.name for command in commands()}
+
+
+def test_a_page_lists_the_same_json_fields_once() -> None:
+    page = command_help("flyq admin acls")
+    assert page.count("`added`, `removed`.") == page.count("as for `create`.") == 1
+
+
 def test_a_command_shows_its_arguments() -> None:
     texts = {command.name: command.text for command in commands()}
     assert "\nArguments: GROUP [TOPIC]...\n" in texts["flyq admin groups reset-offsets"]
@@ -98,6 +108,12 @@ def test_link_targets_exist(document: Path) -> None:
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)
 def test_documents_have_no_todo_markers(document: Path) -> None:
     assert not re.search(r"\b(TODO|FIXME|XXX|TBD)\b", document.read_text())
+
+
+@pytest.mark.parametrize("document", sorted(ROOT.glob("*.md")), ids=lambda path: path.name)
+def test_prose_in_the_root_is_wrapped_to_120_columns(document: Path) -> None:
+    prose = re.sub(r"(?ms)^ *```.*?^ *```|^<!-- begin: .*?^<!-- end: ", "", document.read_text())
+    assert [line for line in prose.splitlines() if len(line) > 120 and not line.lstrip().startswith("|")] == []
 
 
 def test_every_strategy_and_every_group_of_plug_ins_is_documented() -> None:

@@ -1,4 +1,4 @@
-"""The JSON documents have the keys that docs/reference/cli.md promises."""
+"""The JSON documents have the keys that the commands' reference pages promise."""
 
 from __future__ import annotations
 
