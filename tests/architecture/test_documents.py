@@ -9,6 +9,7 @@ import click
 import pytest
 
 from flyq.cli.common.options import dry_run_option
+from flyq.cli.root import root
 from flyq.groups.assignors import ASSIGNORS
 from flyq.metadata.image.group_configs import GROUP_CONFIG_KEYS
 from flyq.storage.compaction.strategy import COMPACTION_STRATEGIES
@@ -19,7 +20,7 @@ from flyq.storage.segment.retention import RETENTION_STRATEGIES
 from flyq.storage.segment.segment import DELETED_SUFFIX, SEGMENT_SUFFIXES
 from flyq.storage.segment.torn_tail import SAVED_TAIL_SUFFIX
 from tools import json_fields
-from tools.write_docs import FILES, PARTS, command_help, commands, plain_links, replaced, runbook
+from tools.write_docs import FILES, PARTS, command_help, commands, contexts, plain_links, replaced, runbook
 
 pytestmark = pytest.mark.interpreted
 
@@ -68,8 +69,13 @@ def test_every_command_is_documented() -> None:
     assert sorted(["flyq", *re.findall(r"^#+ (flyq [a-z0-9 -]+)$", text, re.MULTILINE)]) == sorted(names)
 
 
-def test_json_fields_are_listed_only_for_commands_that_exist() -> None:
-    assert {f"flyq {name}" for name in json_fields.DOCUMENTS} <= {command.name for command in commands()}
+def test_exactly_the_commands_that_print_json_have_their_fields_listed() -> None:
+    names = {
+        ctx.command_path.removeprefix("flyq ")
+        for ctx in contexts(root, "flyq")
+        if any("--format" in param.opts for param in ctx.command.params)
+    }
+    assert names - {"admin export"} == set(json_fields.DOCUMENTS)  # `export` writes a file for `apply`
 
 
 def test_a_page_lists_the_same_json_fields_once() -> None:
