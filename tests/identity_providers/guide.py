@@ -14,12 +14,13 @@ from tests.support.clusters.cluster import ProcessCluster
 from tests.support.commands import ROOT, environment
 
 ISSUER = "https://sso.example/realms/main"
+_PAGES = ("docs/guides/oauth.md", "docs/guides/dashboard-sign-on.md")
 _BLOCK = re.compile(r"^ *```\w+\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 
 
 def example(containing: str, replacements: Mapping[str, str] | None = None) -> str:
     """Return the only code block that contains a text, with real values in place of the guide's."""
-    blocks = _BLOCK.findall((ROOT / "docs/guides/oauth.md").read_text())
+    blocks = _BLOCK.findall("".join((ROOT / page).read_text() for page in _PAGES))
     [block] = [textwrap.dedent(block) for block in blocks if containing in block]
     if not replacements:
         return block

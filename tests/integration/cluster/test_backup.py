@@ -65,13 +65,13 @@ async def test_backup_and_restore(tmp_path, monkeypatch):
         await target.admin.create_user("operator", PASSWORD)
         await target.admin.alter_acls([everything("operator")])
         login = f"export FLYQ_CLIENT__USER=operator FLYQ_CLIENT__PASSWORD='{PASSWORD}'\n"
-        output = await shell(new, login + recipe("Restore a cluster", "backup.md"))
+        output = await shell(new, login + recipe("2. Restore the backup", "backup.md"))
         assert "from 3 to 1, with an effective min.insync.replicas of 1" in output
         assert "user admin already exists" in output
         assert "would lock you out" in output
         assert await contents(target) == expected
         await target.admin.delete_topics(["orders"])
-        command = recipe("Restore some topics", "backup.md").strip() + " --format json 2>/dev/null"
+        command = recipe("Restore a topic", "backup.md").strip() + " --format json 2>/dev/null"
         assert json.loads(await shell(new, login + command))["added"]["groups"] == 1
         async with new.connect("ann", PASSWORD) as ann, ann.consumer("orders", group_id="billing") as consumer:
             assert (await anext(aiter(consumer))).offset == 7

@@ -270,13 +270,12 @@ def back_up_and_restore(site: Site, application: Application) -> None:
     for number in (2, 3):
         site.follow(SCALING, "Clearing a machine", number)
     site.boot(1)
-    (_, set_aside), (_, take_over) = blocks(BACKUP, "Disaster recovery")
-    site.admin(set_aside)
+    site.follow(BACKUP, "1. Create a new cluster")
     site.follow(DEPLOY, "On separate machines")
-    site.follow(BACKUP, "Restore a cluster")
+    site.follow(BACKUP, "2. Restore the backup")
     site.follow(GUIDE, "The application's client.toml")
     application.start()
-    site.admin(take_over)
+    site.follow(BACKUP, "4. Take over the backups")
     assert_survives_each_loss(site)
 
 

@@ -26,11 +26,12 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.slow
 
 GUIDE = (ROOT / "docs/guides/oauth.md").read_text()
+REFERENCE = (ROOT / "docs/reference/oauth.md").read_text()
 SECRET = "a+b/c~d=="
 
 
 class Format(NamedTuple):
-    """A provider's URLs, the parameters that it requires, and its claims. The guide's placeholders serve as values."""
+    """A provider's URLs, the parameters that it requires, and its claims. The table's placeholders serve as values."""
 
     issuer: str
     token_url: str
@@ -93,7 +94,7 @@ FORMATS = {
 
 def table() -> dict[str, list[str]]:
     """Return each provider's settings for brokers and for clients, as TOML."""
-    section = GUIDE.partition("## Other providers")[2].partition("\n## ")[0]
+    section = REFERENCE.partition("## Other providers")[2].partition("\n## ")[0]
     rows = [line.split("|") for line in section.splitlines() if line.startswith("|")][2:]
     return {row[1].strip(): ["\n".join(re.findall("`(.+?)`", cell)) for cell in row[2:4]] for row in rows}
 
