@@ -1,4 +1,4 @@
-"""CRC-32C with the instruction of x86-64 processors. For a small batch, calling fastcrc costs ten times as much."""
+"""CRC-32C with the instruction of x86-64 processors. For a small batch, calling fastcrc costs several times as much."""
 
 from libc.stdint cimport uint8_t, uint32_t
 
