@@ -14,7 +14,7 @@ from tests.support.timeouts import HANG_SECONDS
 pytestmark = pytest.mark.slow
 
 GUIDE = (ROOT / "docs/guides/batch-jobs.md").read_text()
-FILE, LOAD, ANALYZE, COMMAND, COPY = re.findall(r"```\w+\n(.*?)```", GUIDE, re.DOTALL)
+FILE, LOAD, LOAD_CSV, ANALYZE, COMMAND, COPY = re.findall(r"```\w+\n(.*?)```", GUIDE, re.DOTALL)
 
 
 def test_the_guide(address, flyq, tmp_path):
@@ -35,3 +35,9 @@ def test_the_guide(address, flyq, tmp_path):
     with closing(sqlite3.connect(tmp_path / "clicks.db")) as db:
         rows = sorted(db.execute("SELECT user, page FROM clicks"))
     assert rows == [("ada", "/cart"), ("ada", "/home"), ("bob", "/home")]
+
+
+def test_loading_csv_lines(flyq, shell, tmp_path):
+    (tmp_path / "clicks.csv").write_bytes(b"user,page\r\nada,/home\r\n")
+    subprocess.run(["sh", "-c", LOAD_CSV], cwd=tmp_path, env=shell, timeout=HANG_SECONDS, check=True)
+    assert flyq("consume", "raw-clicks", "-o", "start", "-e").out == b"ada,/home\n"
