@@ -79,8 +79,10 @@ def target_voters(
     The wanted number of voters on wanted pods is kept, unless only another choice survives the loss of any rack.
     A new choice takes a majority from the first pods, so that a stopped cluster can start again with fewer pods.
     """
-    if rollout is None or _is_stopping(release, rollout):
+    if rollout is None:
         return voters
+    if _is_stopping(release, rollout):
+        return _voters_for_fewer_pods(image, release, rollout, voters)
     count, unfit = rollout.voters or release.voters, {*image.fenced, *image.roster.draining} - {*voters}
     fit = [
         broker
@@ -100,6 +102,17 @@ def target_voters(
     is_valid = len(voters) == count and {*voters} <= {*fit}
     is_safer = _depends_on_a_rack(voters, racks) and not _depends_on_a_rack(best, racks)
     return best if len(best) == count and (is_safer or not is_valid) else voters
+
+
+def _voters_for_fewer_pods(
+    image: MetadataImage, release: Release, rollout: Rollout, voters: Collection[int]
+) -> tuple[int, ...]:
+    """Return the `voters` with the fewest changes that give the remaining pods a majority, if they are enough."""
+    count, unfit = rollout.voters or release.voters, {*image.fenced, *image.roster.draining}
+    remaining = [it for it in _own_brokers(image, release) if ordinal_of(it) < rollout.replicas and it not in unfit]
+    majority = sorted(remaining, key=lambda broker: broker not in voters)[: count // 2 + 1]
+    chosen = choose_voters({}, sorted(voters, key=lambda it: (it in unfit, ordinal_of(it))), count, keep=majority)
+    return tuple(chosen if len(majority) > count // 2 and len(chosen) == count else voters)
 
 
 def _depends_on_a_rack(voters: Collection[int], racks: Racks) -> bool:
@@ -140,8 +153,11 @@ def reason_to_stay(
     `stale` has the brokers whose old addresses may still be cached. Pods that are deleted together do not block each
     other: a waiting broker keeps serving, and the StatefulSet replaces each pod that has stopped.
     """
-    if rollout is None or _is_stopping(pod.release, rollout):
+    if rollout is None:
         return ""
+    if _is_stopping(pod.release, rollout):
+        is_moving = {*_voters_for_fewer_pods(image, pod.release, rollout, voters)} != {*voters}
+        return "the remaining pods do not have a majority of the votes yet" if is_moving else ""
     if broker_id in surplus_brokers(image, pod.release, rollout):
         count = sum(1 for _ in _partitions(image, broker_id))
         if (needed := max((len(p.original) for p in _partitions(image, broker_id)), default=0)) > rollout.replicas:

@@ -188,6 +188,32 @@ def test_a_surplus_broker_names_a_replication_factor_that_blocks_the_scale_down(
     ],
 )
 def test_voters_are_in_distinct_zones_and_a_valid_choice_is_kept(zones, replicas, level, voters, expected) -> None:
+    assert target_voters(in_zones(zones, level).image, RELEASE, Rollout(replicas, "r", 3), voters) == expected
+
+
+@pytest.mark.parametrize(
+    ("zones", "replicas", "count", "voters", "expected"),
+    [
+        ("aabc", 2, 3, (1, 3, 4), (1, 2, 3)),
+        ("aabc", 2, 3, (1, 2, 3, 4), (1, 2, 3)),  # half-way
+        ("aabc", 2, 3, (1, 2, 3), (1, 2, 3)),
+        ("abac", 2, 3, (1, 2, 4), (1, 2, 4)),
+        ("aaBc", 2, 3, (1, 3, 4), (1, 2, 4)),
+        ("aAbc", 2, 3, (1, 3, 4), (1, 3, 4)),  # the remaining pods cannot form a majority
+        ("aabc", 1, 3, (1, 3, 4), (1, 3, 4)),
+        ("aabc", 0, 3, (1, 3, 4), (1, 3, 4)),
+        ("aaab-c", 3, 5, (1, 2, 4, 5, 6), (1, 2, 3, 4, 5)),
+        ("aaab-c", 4, 5, (1, 2, 4, 5, 6), (1, 2, 4, 5, 6)),
+    ],
+)
+def test_fewer_pods_than_voters_get_a_majority_before_the_others_stop(zones, replicas, count, voters, expected) -> None:
+    image, rollout, last = in_zones(zones, 12).image, Rollout(replicas, "r", count), len(zones)
+    assert target_voters(image, RELEASE, rollout, voters) == expected
+    assert bool(reason_to_stay(image, voters, Pod(RELEASE, last - 1), last, rollout)) == (voters != expected)
+    assert surplus_brokers(image, RELEASE, rollout) == []
+
+
+def in_zones(zones: str, level: int) -> MetadataCluster:
     cluster = MetadataCluster(0)
     for ordinal, zone in enumerate(zones):
         if zone == "-":
@@ -196,4 +222,4 @@ def test_voters_are_in_distinct_zones_and_a_valid_choice_is_kept(zones, replicas
         cluster.do(RegisterBroker(ordinal + 1, 1, bytes(8), endpoints, zone.strip().lower() or None, level=level))
         if zone.isupper():
             cluster.fence(ordinal + 1)
-    assert target_voters(cluster.image, RELEASE, Rollout(replicas, "r", 3), voters) == expected
+    return cluster
