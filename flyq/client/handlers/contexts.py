@@ -13,6 +13,8 @@ from contextvars import Context, ContextVar, copy_context
 from functools import lru_cache, partial
 from typing import Any, Literal
 
+from flyq.client.events import log
+
 ContextScope = Literal["call", "thread", "shared"]
 RunInContext = Callable[[Callable[[], Any]], Any]
 
@@ -131,5 +133,12 @@ def _in_new_flask_context(variable: ContextVar[Any], function: Callable[[], Any]
         finally:
             variable.set(context)  # the handler may have pushed a context without popping it
             for name, value in inherited.items():
-                if hasattr(type(value), "close") and vars(context.g).get(name) is value:
+                if vars(context.g).get(name) is not value:
+                    _warn_once_of_change(name)
+                elif hasattr(type(value), "close"):
                     delattr(context.g, name)  # a teardown function must not close the caller's object
+
+
+@lru_cache
+def _warn_once_of_change(name: str) -> None:
+    log.warning("a handler has replaced Flask's g.%s; its caller sees that only with context_scope='shared'", name)

@@ -8,6 +8,7 @@ import threading
 from concurrent.futures import Executor, ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from contextvars import ContextVar
+from uuid import uuid4
 
 import flask
 import pytest
@@ -218,3 +219,11 @@ def test_using_the_connection_of_the_caller_names_the_option(flyq_broker, caplog
     with flask.Flask("shop").app_context(), closing(sqlite3.connect(":memory:")) as flask.g.db:
         assert run_to_end(flyq_broker, "group", lambda _: flask.g.db)
     assert "g.db only with context_scope='shared'" in caplog.text
+
+
+def test_replacing_a_value_of_the_caller_warns(flyq_broker, caplog):
+    name = f"count_{uuid4().hex}"  # a process warns once for each name
+    with flask.Flask("shop").app_context():
+        setattr(flask.g, name, 0)
+        assert run_to_end(flyq_broker, "group", lambda _: setattr(flask.g, name, 1), concurrency=2) == []
+    assert 1 <= caplog.text.count(f"g.{name}") <= 2  # both threads may be the first
