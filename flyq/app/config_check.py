@@ -12,6 +12,7 @@ from flyq.app.config import BrokerConfig, is_path
 from flyq.app.tls import check_tls_files, tls_paths
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
+from flyq.host.pipes import is_stream
 from flyq.model.errors import ConfigError
 from flyq.model.limits import MIB
 from flyq.security.tls.port_tls import client_tls
@@ -70,6 +71,8 @@ def file_warnings(paths: Mapping[str, str]) -> Iterator[str]:
 
 
 def _read(fs: FileSystem, key: str, path: str) -> None:
+    if is_stream(path):  # reading could block, or take a secret from the program that needs it
+        return
     if key.endswith("folder"):
         fs.list_dir(path)
     elif not fs.read_bytes(path, limit=16 * MIB).strip():

@@ -1,4 +1,4 @@
-"""The state of a pipe, as seen from its writing end."""
+"""Recognizes pipes, and reads their state from the writing end."""
 
 from __future__ import annotations
 
@@ -16,6 +16,12 @@ def is_pipe(stream: IO[Any]) -> bool:
         return stat.S_ISFIFO(os.fstat(stream.fileno()).st_mode)
     except (OSError, ValueError):
         return False
+
+
+def is_stream(path: str) -> bool:
+    """Return whether `path` names a pipe or a device such as a terminal. Raises `OSError`."""
+    mode = os.stat(path).st_mode
+    return stat.S_ISFIFO(mode) or stat.S_ISCHR(mode)
 
 
 def unread_bytes(pipe: IO[Any]) -> int:

@@ -131,11 +131,18 @@ def client_tls(authority: str = "", certificate: str = "", key: str = "") -> ssl
 
 
 def _call_and_record(context: ssl.SSLContext, name: str, files: _ClientFiles, /, *args: Any, **kwargs: Any) -> None:
-    before = set(context.get_ca_certs(binary_form=True))
+    before = _authorities(context)
     getattr(type(context), name)(context, *args, **kwargs)
-    files.added_authorities.update(set(context.get_ca_certs(binary_form=True)) - before)
+    files.added_authorities.update(_authorities(context) - before)
     call = (name, (), {}) if name == "load_cert_chain" else (name, args, kwargs)  # keep no passphrase
     files.calls.append(call)
+
+
+def _authorities(context: ssl.SSLContext) -> set[bytes]:
+    try:
+        return set(context.get_ca_certs(binary_form=True))
+    except RuntimeError:  # after `truststore.inject_into_ssl()`, a context cannot list them
+        return set()
 
 
 def reloading_tls(context: ssl.SSLContext) -> Reloading[ssl.SSLContext]:

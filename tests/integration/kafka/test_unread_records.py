@@ -102,7 +102,9 @@ async def test_a_total_stays_a_number_and_counts_the_unknown_partitions(tmp_path
                 assert document.get("groups", [document])[0]["unknown_partitions"] == 1
             for command in ("admin groups list --wide", "top --once"):
                 with start(*command.split(), "-b", broker.address) as process:
-                    assert b"the lag of g is a minimum" in b"".join(await asyncio.to_thread(process.communicate))
+                    output, errors = await asyncio.to_thread(process.communicate)
+                assert b"the lag of g is a minimum" in errors
+                assert b"minimum" not in output
 
 
 async def test_the_lag_survives_the_loss_of_the_coordinator_and_a_leader(tmp_path):
