@@ -25,6 +25,7 @@ MISLABELED: Final = 1
 
 _unpack = struct.Struct(">qiibIHi8xq14xi").unpack_from
 _unpack_length_and_attributes = struct.Struct(">8xI9xH").unpack_from
+_unpack_length_magic_attributes = struct.Struct(">8xI4xb4xH").unpack_from
 
 
 class Run(NamedTuple):
@@ -131,6 +132,23 @@ def _skip(data: Buffer, limit: int, stop_at: int) -> tuple[int, int]:
             return count, position
         position += length + PREFIX_SIZE
     return limit, position
+
+
+def formats_in(data: Buffer) -> int:
+    """Return `Run.formats` for the verified batches in `data`."""
+    if accelerator.ENABLED:
+        return scan_run(data).formats
+    formats, position, last = 0, 0, len(data) - HEADER_SIZE
+    while position <= last:  # like `_skip`, this avoids the cost of a full scan
+        length, magic, attributes = _unpack_length_magic_attributes(data, position)
+        if magic == MAGIC:
+            formats |= FLYQ_FORMAT
+        elif magic != MAGIC_KAFKA or attributes & CODEC_MASK or position == last or data[position + HEADER_SIZE] & 1:
+            formats |= python_scan_run(memoryview(data)[position:], max_batches=1).formats
+        else:
+            formats |= KAFKA_FORMAT
+        position += length + PREFIX_SIZE
+    return formats
 
 
 def run_within(data: Buffer, max_bytes: int) -> Run:

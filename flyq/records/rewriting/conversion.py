@@ -19,7 +19,7 @@ from flyq.model.limits import (
     MIB,
     SMALL_BODY_BYTES,
 )
-from flyq.records.batch_scan import FLYQ_FORMAT, KAFKA_FORMAT, scan_run
+from flyq.records.batch_scan import FLYQ_FORMAT, KAFKA_FORMAT, formats_in
 from flyq.records.decoding import budget
 from flyq.records.decoding.bounded import build_batch, open_body
 from flyq.records.decoding.slices import SLICE_RECORDS, Slices, open_slices
@@ -71,7 +71,7 @@ def needs_conversion(data: Buffer, formats: tuple[int, ...]) -> bool:
     if MAGIC in formats and MAGIC_KAFKA in formats:
         return False
     readable = FLYQ_FORMAT if MAGIC in formats else KAFKA_FORMAT if MAGIC_KAFKA in formats else 0
-    return bool(scan_run(data).formats & ~readable)
+    return bool(formats_in(data) & ~readable)
 
 
 def is_mislabeled(batch: memoryview, header: BatchHeader) -> bool:
