@@ -200,10 +200,13 @@ MUTANTS = {
         compact=True,
         trap="absent_follower",
     ),
-    "t10_native_readers_get_aborted_batches": Mutant([Edit(visibility.with_holes, "is_aborted(header)", "False")]),
-    "t10_kafka_readers_get_aborted_batches": Mutant([Edit(visibility._for_kafka, "is_aborted(header)", "False")]),
+    "t10_native_readers_get_aborted_batches": Mutant([Edit(visibility.with_holes, "view, is_aborted", "view, None")]),
+    "t10_kafka_readers_get_aborted_batches": Mutant([Edit(visibility._for_kafka, "(view, is_aborted", "(view, None")]),
     "t10_kafka_readers_do_not_pass_aborted_batches": Mutant(
-        [Edit(visibility._for_kafka, "if dropped is not None:", "if False:")]
+        [
+            Edit(visibility._for_kafka, "copied == len(view)", "False"),
+            Edit(visibility.with_control_batches, "pieces[-1]", 'b"".join(pieces)'),  # a crash is not a detection
+        ]
     ),
     "t11_recovery_leaves_transactions_open": Mutant(
         [Edit(transaction_topics.follow_topics, 'draft.fence(state, "recovery")', "pass")], trap="lost_tail"

@@ -16,7 +16,7 @@ from flyq.records.batch_scan import MAX_OFFSET, MISLABELED, python_scan_run, run
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.header import CODEC_MASK, CONTROL, TRANSACTIONAL, parse_header
 from flyq.records.markers import marker_batch
-from flyq.records.rewriting.conversion import is_mislabeled
+from flyq.records.rewriting.conversion import convert_run, is_mislabeled
 from tests.fuzz.targets.compiled import compare_run_conversion
 from tests.support.kafka.batches import CODECS, changed, kafka_batch, sample
 
@@ -66,6 +66,7 @@ def test_a_run_summarizes_its_batches(batches, flags):
             patch.setattr(accelerator, "ENABLED", enabled)
             assert batch_scan.run_size(data, flags) == sum(map(len, batches[:unflagged]))
             assert batch_scan.count_batches(data, 4) == min(len(batches), 4)
+            assert batch_scan.formats_in(data) == python_scan_run(data).formats
 
 
 @pytest.mark.slow
@@ -100,3 +101,18 @@ def test_checksums_are_verified_at_every_size_and_alignment():
         assert scan_run(data, check_crc=True).size == len(batch)
         data[-1] ^= 1
         assert scan_run(data, check_crc=True).size == 0
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [("base_offset", 3), ("leader_epoch", 1), ("magic", 4), ("last_offset_delta", -1), ("record_count", -1)],
+)
+def test_a_run_ends_at_a_wrong_header_field(field, value):
+    first, second = consecutive([NATIVE[0]] * 2)
+    for scan in (scan_run, python_scan_run):
+        assert scan(first + changed(second, **{field: value}), 0, epoch=0)[:3] == (len(first), 2, 1)
+
+
+@pytest.mark.parametrize("magic", [2, 3])
+def test_a_body_with_a_codec_is_never_converted_as_uncompressed(magic):
+    assert convert_run(memoryview(changed(NATIVE[0], attributes=1)), magic, 1 << 20) is None

@@ -244,3 +244,25 @@ async def test_runs_are_converted_like_single_batches(handler, partition, monkey
     monkeypatch.setattr(converter, "convert_run", lambda *_: None)
     assert b"".join(in_runs.payload) == b"".join((await read()).payload)
     assert (offsets(in_runs)[-1] == 189) == (max_bytes == MIB)
+
+
+async def test_runs_count_towards_the_limit_of_a_response(handler, partition, monkeypatch):
+    monkeypatch.setattr(converter, "RESPONSE_BYTES", 1000)
+    partition.append(*[batch(offset, 1000) for offset in range(50)])
+    assert len(offsets(await settled(fetch(handler)))) < 50
+
+
+@pytest.mark.parametrize(("count", "size"), [(1000, 1), (45, conversion.SMALL_BATCH_BYTES)])
+async def test_many_batches_are_converted_in_a_thread(handler, partition, count, size):
+    one = batch(0, size)
+    partition.append(*[changed(one, base_offset=offset) for offset in range(count)])
+    reply = fetch(handler)
+    assert not isinstance(reply, Reply)
+    assert offsets(await reply) == list(range(count))
+
+
+async def test_a_run_that_grows_fills_the_rest_of_the_response(handler, partition):
+    for offset, size in enumerate([3000, 200, 200, 200]):
+        partition.append(bytes(encode_batch([1], None, [bytes(size)], base_offset=offset)))
+    reply = await settled(fetch(handler, formats=(2,), max_bytes=sum(map(len, partition.records))))
+    assert [header.base_offset for _, header in iter_headers(b"".join(reply.payload))] == [0, 1, 2]

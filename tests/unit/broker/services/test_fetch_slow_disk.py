@@ -10,6 +10,7 @@ from flyq.broker.services.fetch import waiting_fetch
 from flyq.broker.services.fetch.handler import FetchHandler
 from flyq.broker.services.fetch.read_pass import MAX_SLOW_READS
 from flyq.broker.services.reads import disk_reads
+from flyq.broker.services.reads.visible_reads import Reader
 from flyq.model.errors import BrokerBusy, CorruptLog, NotReady, OffsetOutOfRange
 from flyq.model.messages import core as m
 from flyq.model.request import Peer, Reply, ServiceRequest
@@ -202,3 +203,9 @@ async def test_a_forwarded_read_waits_neither_for_records_nor_for_a_slow_disk(wo
     assert isinstance(start(handler, wait_ms=1, min_bytes=0), Reply)
     world.add(ColdPartition(1))
     assert await results(start(handler, 2, wait_ms=1, min_bytes=0)) == [0, 0]
+
+
+async def test_a_shortened_read_continues_after_its_last_batch(cold):
+    read = disk_reads.DiskRead(cold.read(0, SIZE, m.NO_EPOCH, m.NO_EPOCH), cold, Reader(), 0, SIZE)
+    await cold.finish()
+    assert [read.result(max_bytes).next_offset for max_bytes in (0, SIZE - 1, SIZE)] == [1, 2, 3]
