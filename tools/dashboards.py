@@ -24,7 +24,10 @@ class Panel(NamedTuple):
 
 
 class Dashboard(NamedTuple):
-    """`choices`: variables at its top, each with where its values come from."""
+    """`choices`: variables at its top, each with where its values come from.
+
+    Add new `panels` at the end: a panel's position is its id, which links and embedded panels name.
+    """
 
     name: str
     title: str
@@ -192,11 +195,6 @@ CLUSTER = Dashboard(
             },
         ),
         Panel(
-            "Racks",
-            {"all": of_clusters("flyq_cluster_racks"), "critical": of_clusters("flyq_cluster_racks_critical")},
-            text="The cluster would not survive the loss of a critical rack; see flyq doctor",
-        ),
-        Panel(
             "Transactions",
             {
                 "{{cluster}} committed": rate("flyq_transaction_commits_total", "cluster"),
@@ -220,6 +218,11 @@ CLUSTER = Dashboard(
                 "open": of_clusters("flyq_transactions_open"),
                 "awaiting markers": of_clusters("flyq_transactions_awaiting_markers"),
             },
+        ),
+        Panel(
+            "Racks",
+            {"all": of_clusters("flyq_cluster_racks"), "critical": of_clusters("flyq_cluster_racks_critical")},
+            text="The cluster would not survive the loss of a critical rack; see flyq doctor",
         ),
     ),
 )
@@ -399,6 +402,8 @@ GROUPS = Dashboard(
             "Rebalances",
             {"{{group}}": "sum by (group) (increase(flyq_consumer_group_rebalances_total{@}[$__rate_interval]))"},
         ),
+        table("State", worst("cluster, group, state", "flyq_consumer_group_state"), ""),
+        table("Partitions", f"topk(100, {GROUP_LAG})", 'Top 100 by lag; whole topics with metrics_per = "topic"'),
         Panel(
             "Retention used",
             {"{{group}}": worst("group", "flyq_consumer_group_retention_ratio")},
@@ -411,8 +416,6 @@ GROUPS = Dashboard(
             {"{{group}}": "sum by (group) (flyq_consumer_group_missed_records{@})"},
             text="Removed by retention before the group committed them",
         ),
-        table("State", worst("cluster, group, state", "flyq_consumer_group_state"), ""),
-        table("Partitions", f"topk(100, {GROUP_LAG})", 'Top 100 by lag; whole topics with metrics_per = "topic"'),
     ),
 )
 

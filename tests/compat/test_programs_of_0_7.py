@@ -1,5 +1,6 @@
 """Programs and scripts that work with 0.7.0, and that later features must not disturb."""
 
+import json
 import os
 import ssl
 import sys
@@ -10,6 +11,7 @@ from click.testing import CliRunner
 from flyq.app.config_check import file_warnings
 from flyq.cli.admin.audit import list_events
 from flyq.cli.config import check
+from flyq.cli.template import template
 from flyq.security.audit.log import Chain, Event
 from flyq.security.tls.port_tls import client_tls
 
@@ -52,3 +54,17 @@ def test_the_audit_table_keeps_its_columns_on_a_terminal(flags, tmp_path, capsys
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     list_events.main([str(tmp_path), *flags], standalone_mode=False)
     assert ("PREVIOUS" in capsys.readouterr().out) == bool(flags)
+
+
+@pytest.mark.parametrize(
+    ("name", "last_id", "title"),
+    [
+        ("cluster", 22, "Transactional ids"),
+        ("topics", 12, "Compaction backlog"),
+        ("brokers", 17, "Metadata commands"),
+        ("groups", 7, "Partitions"),
+    ],
+)
+def test_new_grafana_panels_do_not_renumber_those_that_links_name(name, last_id, title):
+    panels = json.loads(CliRunner().invoke(template, [f"grafana-{name}.json"]).stdout)["panels"]
+    assert [panel["title"] for panel in panels if panel["id"] == last_id] == [title]
