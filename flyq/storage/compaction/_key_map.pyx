@@ -1,7 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, auto_pickle=False
 """Hashes the keys of an uncompressed body in place, and probes the table of a `key_map.KeyMap` for them.
 
-The Python methods use the same table, so both must compute the same digests and slots.
+The Python methods use the same table, so both must compute the same slots.
 """
 
 cimport cython
@@ -12,8 +12,9 @@ from libc.string cimport memcmp
 
 from flyq.host._prefetch cimport PREFETCH
 
+include "../../records/_batches.pxi"
 include "../../records/_walk.pxi"
-include "_blake2s.pxi"
+include "_siphash.pxi"
 
 cdef extern from "Python.h":
     ctypedef struct PyHash_FuncDef:
@@ -27,12 +28,18 @@ cdef enum:
     SALT_SIZE = 16
     GROUP_KEYS = 32  # their slots are loaded into the CPU's cache together
     RELEASE_GIL_RECORDS = 32  # for fewer, reacquiring the GIL costs more than the work
+    MAX_PLAIN_BYTES = 65536  # well within the limits of `slices.body_in_place`
+    PRODUCER_AT = 43
+    TRANSACTIONAL = 1 << 4
+    CONTROL = 1 << 5
+    HOLE = 1 << 8
 
+# `offsets` are relative to `origin`.
 cdef struct Table:
     uint8_t* digests
     uint32_t* offsets
-    int64_t slots
-    Blake2s hasher
+    int64_t slots, origin
+    SipState hasher
 
 # A record that has a key. `number` is its index in the body, `offset` its delta, and `slot` the first one to probe.
 cdef struct Key:
@@ -50,11 +57,9 @@ cdef inline int64_t first_slot(const Table* table, const uint8_t* digest) noexce
 
 cdef int next_keys(const Table* table, Walk* walk, Key* keys) noexcept nogil:
     """Read up to `GROUP_KEYS` keys, and return how many."""
-    cdef Field[GROUP_KEYS] long_keys
-    cdef (uint8_t*)[GROUP_KEYS] digests
     cdef Record record
     cdef Key* key
-    cdef int count = 0, long_count = 0, i
+    cdef int count = 0, i
     while count < GROUP_KEYS and next_record(walk, &record):
         if record.key.size < 0:
             continue
@@ -66,12 +71,7 @@ cdef int next_keys(const Table* table, Walk* walk, Key* keys) noexcept nogil:
             memcpy(key.digest, record.key.data, record.key.size)
             key.digest[DIGEST_SIZE - 1] = <uint8_t>record.key.size
         else:
-            long_keys[long_count], digests[long_count] = record.key, key.digest
-            long_count += 1
-    i = 0
-    while i < long_count:
-        hash_messages(&table.hasher, long_keys + i, digests + i, min(long_count - i, <int>LANES))
-        i += LANES
+            siphash96(table.hasher, record.key, key.digest)
     for i in range(count):
         keys[i].slot = first_slot(table, keys[i].digest)
         PREFETCH(table.offsets + keys[i].slot)
@@ -110,16 +110,29 @@ cdef int64_t put_keys(const Table* table, Walk walk, int64_t base) noexcept nogi
     return added
 
 
+cdef int64_t put_body(const Table* table, Walk walk, int64_t base) noexcept:
+    if not 0 < base <= <int64_t>UINT32_MAX - walk.last_offset:
+        return -1
+    if walk.count < RELEASE_GIL_RECORDS:
+        return put_keys(table, walk, base)
+    with nogil:
+        return put_keys(table, walk, base)
+
+
+cdef inline bint is_superseded(const Table* table, const Key* key, int64_t base) noexcept nogil:
+    cdef int64_t newest = table.offsets[find_slot(table, key)]
+    return newest != 0 and newest - key.offset > base
+
+
 cdef int64_t mark_latest(const Table* table, Walk walk, int64_t base, uint8_t* latest) noexcept nogil:
     """Clear the flags of superseded records. Return the number of tombstones among the others, or -1."""
     cdef Key[GROUP_KEYS] keys
-    cdef int64_t tombstones = 0, newest
+    cdef int64_t tombstones = 0
     cdef int count, i
     while walk.number < walk.count and not walk.failed:
         count = next_keys(table, &walk, keys)
         for i in range(count):
-            newest = table.offsets[find_slot(table, &keys[i])]
-            if newest and newest - keys[i].offset > base:
+            if is_superseded(table, &keys[i], base):
                 latest[keys[i].number] = False
             else:
                 tombstones += keys[i].tombstone
@@ -135,25 +148,55 @@ cdef list list_tombstones(Walk walk, const uint8_t* latest):
     return found
 
 
+cdef inline bint read_plain_header(const uint8_t* at, const uint8_t* end, int64_t limit, Header* h) noexcept nogil:
+    """Return whether the batch at `at` is small, uncompressed, not part of a transaction, and entirely below `limit`."""
+    if not read_header(at, end, h) or h.codec or h.attributes & (TRANSACTIONAL | CONTROL):
+        return False
+    return h.size <= MAX_PLAIN_BYTES and h.offset < limit and h.delta < limit - h.offset
+
+
+cdef inline Walk walk_batch(const uint8_t* batch, const Header* h) noexcept nogil:
+    cdef Py_buffer body
+    body.buf, body.len = <void*>(batch + HEADER_SIZE), h.size - HEADER_SIZE
+    return start_walk(&body, h.magic, h.count, h.delta)
+
+
+include "_record_filter.pxi"
+
+
 @cython.final
 cdef class KeyTable:
-    """Access to a key map's arrays, for one thread. `base` arguments are a batch's base offset in the table's terms."""
+    """Access to a key map's arrays, for one thread. `base` arguments are a batch's base offset minus `origin`."""
 
     cdef Py_buffer digests, offsets
     cdef Table table
 
-    def __cinit__(self, digests, offsets, bytes salt not None):
+    def __cinit__(self, digests, offsets, bytes salt not None, int64_t origin):
         PyObject_GetBuffer(digests, &self.digests, PyBUF_WRITABLE)
         PyObject_GetBuffer(offsets, &self.offsets, PyBUF_WRITABLE)
         cdef int64_t slots = self.offsets.len // sizeof(uint32_t)
         if not slots or self.digests.len != slots * DIGEST_SIZE or len(salt) != SALT_SIZE:
             raise ValueError("the sizes of the key map's arrays or salt are wrong")
         self.table.digests, self.table.offsets = <uint8_t*>self.digests.buf, <uint32_t*>self.offsets.buf
-        self.table.slots, self.table.hasher = slots, new_blake2s(DIGEST_SIZE, salt)
+        self.table.slots, self.table.origin, self.table.hasher = slots, origin, new_siphash(salt)
 
     def __dealloc__(self):
         PyBuffer_Release(&self.digests)
         PyBuffer_Release(&self.offsets)
+
+    def digest(self, key):
+        """Return the digest of a key that is too long to be stored directly."""
+        cdef uint8_t[DIGEST_SIZE] digest
+        cdef Py_buffer view
+        PyObject_GetBuffer(key, &view, PyBUF_SIMPLE)
+        cdef Field message = Field(<const uint8_t*>view.buf, view.len)
+        if message.size > MAX_PLAIN_BYTES:
+            with nogil:
+                siphash96(self.table.hasher, message, digest)
+        else:
+            siphash96(self.table.hasher, message, digest)
+        PyBuffer_Release(&view)
+        return digest[:DIGEST_SIZE]
 
     def put(self, body, int magic, int32_t count, int32_t last_offset_delta, int64_t base):
         """Store the offsets of a body's keys, for all of which there must be room. Return how many are new.
@@ -161,17 +204,31 @@ cdef class KeyTable:
         Returns -1 and stores nothing if the body is malformed or its offsets are outside the table's range.
         """
         cdef Py_buffer view
-        cdef int64_t added
-        if not 0 < base <= <int64_t>UINT32_MAX - last_offset_delta:
-            return -1
         PyObject_GetBuffer(body, &view, PyBUF_SIMPLE)
-        if count >= RELEASE_GIL_RECORDS:
-            with nogil:
-                added = put_keys(&self.table, start_walk(&view, magic, count, last_offset_delta), base)
-        else:
-            added = put_keys(&self.table, start_walk(&view, magic, count, last_offset_delta), base)
+        cdef int64_t added = put_body(&self.table, start_walk(&view, magic, count, last_offset_delta), base)
         PyBuffer_Release(&view)
         return added
+
+    def put_run(self, data, int64_t limit, int64_t room):
+        """See `KeyMap.put_run`. Adds at most `room` keys, and also returns how many it added."""
+        cdef Span run
+        cdef Header h
+        cdef int64_t size = 0, next_offset = 0, total = 0, added
+        view = pin(data, &run)
+        while read_plain_header(run.at + size, run.end, limit, &h) and total + h.count <= room:
+            added = put_body(&self.table, walk_batch(run.at + size, &h), h.offset - self.table.origin) if h.count else 0
+            if added < 0:
+                break
+            total += added
+            size += h.size
+            next_offset = h.offset + h.delta + 1
+        return size, next_offset, total
+
+    def filter_run(self, data, int64_t limit, int64_t expired, protected, evicted):
+        """See `KeyMap.filter_run`."""
+        cdef Span run
+        view = pin(data, &run)
+        return filter_batches(&self.table, run, limit, expired, protected, evicted)
 
     def latest(self, body, int magic, int32_t count, int32_t last_offset_delta, int64_t base):
         """Return a body's `key_map.Latest`, or None if it is malformed."""

@@ -4,10 +4,11 @@ An open-addressing hash table with a 12-byte digest and a 4-byte relative offset
 maximum load, a tenth of what a dict would need.
 
 Keys of up to 11 bytes are stored directly, longer ones as a salted 96-bit digest. A collision would lose a record; with
-10 million keys its probability is below 1e-15 per compaction pass. Each pass uses a new salt, so that clients cannot
-craft collisions.
+10 million keys its probability is below 1e-15 per compaction pass. Each pass uses a new secret 128-bit salt, so that
+clients cannot craft collisions. The digest is SipHash-2-4 with the accelerator, and otherwise the slower BLAKE2s, which
+the standard library has. Digests are never stored.
 
-The methods that take a body let the accelerator read its keys in place. They use the same table as the others.
+The methods that take a body or a run let the accelerator read keys in place. They use the same table as the others.
 """
 
 from __future__ import annotations
@@ -15,8 +16,8 @@ from __future__ import annotations
 import hashlib
 import operator
 from array import array
-from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeAlias
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from typing import NamedTuple, TypeAlias
 
 from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
@@ -43,6 +44,32 @@ Latest: TypeAlias = tuple[bytearray, list[tuple[int, int]]]
 the tombstones among those records."""
 
 
+class FilteredRun(NamedTuple):
+    """What remains of the first `size` bytes of a run. The last four fields are as in `CompactionFilter`.
+
+    `parts` has up to three pairs (bytes, whether they are unchanged): a leading hole, everything from the first kept
+    batch to the last, and a trailing hole. Those holes are separate because they may merge with their neighbours.
+    """
+
+    size: int
+    parts: list[tuple[bytes, bool]]
+    records_before: int
+    records_after: int
+    tombstone_horizon: int
+    last_tombstone: int
+
+
+def _salted_blake2s(salt: bytes) -> Callable[[Buffer], bytes]:
+    new_hasher = hashlib.blake2s(digest_size=DIGEST_SIZE, salt=salt[:_HALF_SALT], person=salt[_HALF_SALT:SALT_SIZE]).copy
+
+    def digest(key: Buffer) -> bytes:
+        hasher = new_hasher()
+        hasher.update(key)
+        return hasher.digest()
+
+    return digest
+
+
 def slots_for(budget: int, offsets: int) -> int:
     """Return the number of slots for a map of at most `budget` bytes that covers `offsets` offsets."""
     return max(8, min(budget // SLOT_SIZE, offsets * 4 // 3 + 8))
@@ -51,7 +78,7 @@ def slots_for(budget: int, offsets: int) -> int:
 class KeyMap:
     """A key map for offsets from `base_offset` on. At most three quarters of the slots are used."""
 
-    __slots__ = ("_base", "_digests", "_hasher", "_offsets", "_slots", "_table", "_used", "capacity")
+    __slots__ = ("_base", "_digests", "_hash", "_offsets", "_slots", "_table", "_used", "capacity")
 
     def __init__(self, base_offset: int, slots: int, salt: bytes) -> None:
         self._base = base_offset - 1  # relative offsets start at 1, because 0 marks an empty slot
@@ -59,11 +86,9 @@ class KeyMap:
         self._used = 0
         self._digests = bytearray(slots * DIGEST_SIZE)
         self._offsets = array("I", bytes(4 * slots))
-        self._hasher = hashlib.blake2s(
-            digest_size=DIGEST_SIZE, salt=salt[:_HALF_SALT], person=salt[_HALF_SALT:SALT_SIZE]
-        )
         if accelerator.ENABLED:
-            self._table = _key_map.KeyTable(self._digests, self._offsets, salt)
+            self._table = _key_map.KeyTable(self._digests, self._offsets, salt, self._base)
+        self._hash = self._table.digest if accelerator.ENABLED else _salted_blake2s(salt)
         self.capacity = slots * 3 // 4
 
     def __len__(self) -> int:
@@ -108,6 +133,29 @@ class KeyMap:
         self._used += added
         return True
 
+    def put_run(self, run: Buffer, limit: int) -> tuple[int, int]:
+        """Like `put_body`, for the first batches of a verified run. Return their size, which may be 0, and end offset.
+
+        Stops at the offset `limit`, at a batch whose keys may not fit, and at one that is large, compressed, malformed
+        or part of a transaction.
+        """
+        if not accelerator.ENABLED:
+            return 0, 0
+        size, next_offset, added = self._table.put_run(run, limit, self.capacity - self._used)
+        self._used += added
+        return size, next_offset
+
+    def filter_run(
+        self, run: Buffer, limit: int, expired: int, protected: Container[int], evicted: Container[int]
+    ) -> FilteredRun | None:
+        """Filter the first batches of a verified run as `CompactionFilter` does. Return None if there are none.
+
+        Stops at the offset `limit`, at another leader epoch, at a batch that must be rewritten or keep only its header,
+        and at one that is large, compressed, malformed or part of a transaction.
+        """
+        found = self._table.filter_run(run, limit, expired, protected, evicted) if accelerator.ENABLED else None
+        return None if found is None else FilteredRun(*found)
+
     def latest_in_body(self, header: BatchHeader, body: Buffer) -> Latest | None:
         """Look up the records in the result of `slices.body_in_place`. Return None if it must be decoded instead."""
         base = header.base_offset - self._base
@@ -145,14 +193,12 @@ class KeyMap:
 
     def _digests_of(self, keys: Iterable[bytes | None]) -> list[bytes]:
         """Return a 12-byte digest of each key, and a placeholder for None."""
-        new_hasher, length_bytes, result = self._hasher.copy, _LENGTH_BYTES, []
+        digest, length_bytes, result = self._hash, _LENGTH_BYTES, []
         for key in keys:
             if key is None:
                 result.append(b"")
             elif len(key) <= _MAX_UNHASHED_KEY:
                 result.append(key.ljust(_MAX_UNHASHED_KEY, b"\0") + length_bytes[len(key)])
             else:
-                hasher = new_hasher()
-                hasher.update(full_bytes(key))
-                result.append(hasher.digest())
+                result.append(digest(full_bytes(key)))
         return result

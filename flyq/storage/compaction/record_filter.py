@@ -26,7 +26,7 @@ from flyq.records.header import BatchHeader, parse_header
 from flyq.records.markers import is_marker, is_transactional_data, without_transaction
 from flyq.records.rewriting.rewrite import emptied_batch, filter_body
 from flyq.records.rewriting.slice_filter import filter_slices
-from flyq.storage.compaction.key_map import KeyMap, Latest
+from flyq.storage.compaction.key_map import FilteredRun, KeyMap, Latest
 
 _MAX_HOLE_OFFSETS = 2**31 - 1
 
@@ -41,8 +41,15 @@ class OutputBatch(NamedTuple):
     unchanged: bool
 
 
+class OutputRun(NamedTuple):
+    """Consecutive batches of the compacted log. `unchanged` means that they are byte-identical to the source."""
+
+    data: Buffer
+    unchanged: bool
+
+
 class CompactionFilter:
-    """Filters consecutive batches. Call `feed` for each in order, then `end`; both return the batches to write.
+    """Filters consecutive batches. Pass them in order to `feed_run` or `feed`, then call `end`; all return output.
 
     Args:
         key_map: The latest offset of each key in the range not yet compacted, up to `below`.
@@ -84,6 +91,42 @@ class CompactionFilter:
         """The first offset, next offset and leader epoch of the pending hole, which later batches may still extend."""
         self._original_hole: Buffer | None = None
         """The original bytes of the pending hole, if it is unchanged from the source."""
+
+    def feed_run(self, run: memoryview) -> list[OutputBatch | OutputRun]:
+        """Filter the next batches, with the same result as `feed` for each of them."""
+        written: list[OutputBatch | OutputRun] = []
+        while run:
+            header = parse_header(run)
+            if header.base_offset >= self._compact_below:
+                return [*written, *self.end(), OutputRun(run, unchanged=True)]
+            limit, expired = self._merge_limit(header.base_offset), self._tombstones_expired_below
+            if filtered := self._key_map.filter_run(run, limit, expired, self._protected_offsets, self._evicted):
+                size = filtered.size
+                written += self._emit_run(filtered)
+            else:
+                size = header.size
+                written += self.feed(header, run[:size])
+            run = run[size:]
+        return written
+
+    def _merge_limit(self, start: int) -> int:
+        """Return the offset up to which the batches from `start` are compacted, and their holes can all be merged."""
+        limit = min(self._compact_below, (start if self._hole is None else self._hole[0]) + _MAX_HOLE_OFFSETS)
+        return self._log_start if start < self._log_start < limit else limit
+
+    def _emit_run(self, filtered: FilteredRun) -> list[OutputBatch | OutputRun]:
+        self.records_before += filtered.records_before
+        self.records_after += filtered.records_after
+        self.tombstone_horizon = max(self.tombstone_horizon, filtered.tombstone_horizon)
+        self.last_tombstone = max(self.last_tombstone, filtered.last_tombstone)
+        written: list[OutputBatch | OutputRun] = []
+        for data, unchanged in filtered.parts:
+            header = parse_header(data)
+            if header.is_hole:
+                written += self._extend_hole(header, data if unchanged else None)
+            else:
+                written += [*self.end(), OutputRun(data, unchanged)]
+        return written
 
     def feed(self, header: BatchHeader, batch: memoryview) -> list[OutputBatch]:
         """Filter the next batch, whose checksum the caller has verified. Raises `RecordTooLarge`."""
