@@ -68,14 +68,14 @@ def no_op(*_: object, **__: object) -> None:
 
 
 def _no_horizon(monkeypatch: pytest.MonkeyPatch) -> None:
-    feed = CompactionFilter.feed
+    feed = CompactionFilter.feed_run
 
-    def feed_without_horizon(self: CompactionFilter, header: Any, batch: memoryview) -> Any:
-        result = feed(self, header, batch)
+    def feed_without_horizon(self: CompactionFilter, run: memoryview) -> Any:
+        result = feed(self, run)
         self.tombstone_horizon = 0
         return result
 
-    monkeypatch.setattr(CompactionFilter, "feed", feed_without_horizon)
+    monkeypatch.setattr(CompactionFilter, "feed_run", feed_without_horizon)
 
 
 def _tombstones_expire_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -109,6 +109,7 @@ def _holes_across_epochs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def _oldest_instead_of_newest(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(record_filter.KeyMap, "latest_in_body", no_op)
+    monkeypatch.setattr(record_filter.KeyMap, "filter_run", no_op)
     monkeypatch.setattr(
         record_filter.KeyMap, "newest", lambda self, keys: [0 if key is not None else -1 for key in keys]
     )

@@ -3,7 +3,7 @@
 The dirty section is the part of the log that has not been compacted yet. The key map holds each key's latest offset.
 
 A pass runs in a worker without locks: sealed segments below the high watermark are never modified, only replaced.
-`Log.swap` installs the result if the source segments are unchanged. Memory use is the key map plus one batch.
+`Log.swap` installs the result if the source segments are unchanged. Memory use is the key map plus I/O buffers.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import msgspec
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptBatch, NotReady, StorageFull, UnsupportedCodec
 from flyq.records.decoding.slices import Slice, body_in_place, open_slices
-from flyq.records.header import BatchHeader
+from flyq.records.header import BatchHeader, parse_header
 from flyq.records.markers import is_transactional_data
 from flyq.records.reader import record_offsets
 from flyq.records.rewriting.rewrite import emptied_batch
@@ -27,11 +27,13 @@ from flyq.storage.compaction.strategy import fits
 from flyq.storage.compaction.swap_writer import SwapWriter
 from flyq.storage.files.failures import storage_error
 from flyq.storage.segment.epochs import LeaderEpochCache, epoch_check
-from flyq.storage.segment.scan import Damage, scan
+from flyq.storage.segment.scan import BASE_OFFSET, Damage, scan_runs
 from flyq.storage.segment.segment import Segment, corrupt
 
 _MAX_SEGMENT_OFFSETS = 2**31
 """The most offsets in one segment, so that relative offsets fit in 32 bits."""
+MAX_RUN_BATCHES = 512
+"""The most batches that are processed between two calls of the throttle."""
 
 
 class CompactionAborted(Exception):
@@ -159,18 +161,31 @@ class CompactionPass:
         for segment in self.source.segments:
             if segment.next_offset <= start:
                 continue
-            for header, batch in self._batches(segment, max(start, segment.base_offset)):
-                next_offset = header.next_offset
-                if next_offset - start >= MAX_KEY_MAP_OFFSETS:
+            for run in self._runs(segment, max(start, segment.base_offset)):
+                if not self._map_run(segment, run, start + MAX_KEY_MAP_OFFSETS - 1):
                     return
+
+    def _map_run(self, segment: Segment, run: memoryview, limit: int) -> bool:
+        """Add a run's keys to the key map. Return False at a batch that may not fit, or that ends after `limit`."""
+        while run:
+            size, next_offset = self._map.put_run(run, limit)
+            if size:
+                self._on_read(segment, size)
+            else:
+                header, batch = self._first_batch(segment, run)
+                size, next_offset = len(batch), header.next_offset
+                if next_offset > limit:
+                    return False
                 if not self._map_batch(header, batch):
                     if not len(self._map):
                         raise ValueError(
                             f"the key map of {self._map.size} bytes is too small for the keys of one batch"
                         )
-                    return
-                self.report.keys = len(self._map)
-                self.end_offset = next_offset
+                    return False
+            self.report.keys = len(self._map)
+            self.end_offset = next_offset
+            run = run[size:]
+        return True
 
     def _is_discarded(self, header: BatchHeader) -> bool:
         """Return whether the batch is transactional and its records must be dropped.
@@ -233,9 +248,7 @@ class CompactionPass:
         with self._abandon_on_error(writer, remaining[0]):
             while True:
                 self._check_disk_space(sources[-1].size)
-                for header, batch in self._batches(sources[-1], sources[-1].base_offset):
-                    for written in record_filter.feed(header, batch):
-                        writer.add(written)
+                self._filter_segment(sources[-1], record_filter, writer)
                 following = remaining[len(sources) : len(sources) + 1]
                 if not following or not fits(
                     following[0].info, writer.size, remaining[0].base_offset, source.segment_bytes, _MAX_SEGMENT_OFFSETS
@@ -252,6 +265,16 @@ class CompactionPass:
             return sources, None
         return sources, PreparedSwap(tuple(sources), replacement, source.generation, record_filter.tombstone_horizon)
 
+    def _filter_segment(self, segment: Segment, record_filter: CompactionFilter, writer: SwapWriter) -> None:
+        for run in self._runs(segment, segment.base_offset):
+            position = 0
+            while position < len(run):
+                size, output = record_filter.feed_run(run[position:])
+                self._on_read(segment, size)
+                for written in output:
+                    writer.add(written)
+                position += size
+
     def trim(self, kept_bytes: int) -> PreparedSwap | None:
         """Empty the batches of the oldest segment that are below the log start offset, without compacting (S7).
 
@@ -264,7 +287,7 @@ class CompactionPass:
             source.fs, source.directory, segment, source.new_segment(segment.base_offset), self._on_write
         )
         with self._abandon_on_error(writer, segment):
-            for header, batch in self._batches(segment, segment.base_offset):
+            for header, batch in self._batches(segment):
                 keep = header.next_offset > source.log_start or not header.record_count
                 data = batch if keep else emptied_batch(header)
                 writer.add(OutputBatch(header.base_offset, header.next_offset, header.max_timestamp, data, keep))
@@ -316,23 +339,50 @@ class CompactionPass:
 
     # -- reading --------------------------------------------------------------------------------------------
 
-    def _batches(self, segment: Segment, start: int) -> Iterator[tuple[BatchHeader, memoryview]]:
-        """Yield the verified batches whose base offset is at least `start` (S5)."""
-        check, report, pace = epoch_check(self.source.epochs), self.report, self._pace
+    def _on_read(self, segment: Segment, size: int) -> None:
+        self.report.read_bytes += size
+        self._pace(size)
+        if segment.retired:
+            raise CompactionAborted
+
+    def _first_batch(self, segment: Segment, run: memoryview) -> tuple[BatchHeader, memoryview]:
+        header = parse_header(run)
+        size = header.size
+        self._on_read(segment, size)
+        return header, run[:size]
+
+    def _batches(self, segment: Segment) -> Iterator[tuple[BatchHeader, memoryview]]:
+        for run in self._runs(segment, segment.base_offset):
+            position = 0
+            while position < len(run):
+                header, batch = self._first_batch(segment, run[position:])
+                yield header, batch
+                position += len(batch)
+
+    def _runs(self, segment: Segment, start: int) -> Iterator[memoryview]:
+        """Yield the verified batches whose base offset is at least `start` (S5), in runs.
+
+        The caller reports its progress to `_on_read`, because a whole run can take too long to wait for the throttle.
+        """
+        epochs = self.source.epochs
+        check = epoch_check(epochs)
+
+        def limit_at(offset: int) -> int:
+            epoch_end = epochs.span(offset)[1]
+            return min(epoch_end, start) if offset < start else epoch_end
+
         try:
-            scan_start = segment.locate(start)
-            expected = segment.base_offset + scan_start.relative
-            for position, fields, batch in scan(segment.file(), scan_start.position, segment.size, expected):
-                header = tuple.__new__(BatchHeader, fields)  # faster than the constructor
+            first = segment.locate(start)
+            expected = segment.base_offset + first.relative
+            for position, fields, _, run in scan_runs(
+                segment.file(), first.position, segment.size, expected, limit_at=limit_at, max_batches=MAX_RUN_BATCHES
+            ):
                 if reason := check(fields):
-                    raise Damage(position, header.base_offset, reason)
-                size = len(batch)
-                report.read_bytes += size
-                pace(size)
-                if segment.retired:
-                    raise CompactionAborted
-                if header.base_offset >= start:
-                    yield header, batch
+                    raise Damage(position, fields[BASE_OFFSET], reason)
+                if fields[BASE_OFFSET] >= start:
+                    yield run
+                else:
+                    self._on_read(segment, len(run))
         except Damage as damage:
             if segment.retired:
                 raise CompactionAborted from None

@@ -22,6 +22,7 @@ from typing import NamedTuple, TypeAlias
 from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.limits import MAX_RECORDS_PER_BATCH, MIN_COMPACTION_KEY_BYTES
+from flyq.records.batch_scan import MAX_OFFSET
 from flyq.records.decoding.slices import Slice, full_bytes
 from flyq.records.header import BatchHeader
 from flyq.records.reader import record_offsets
@@ -60,7 +61,9 @@ class FilteredRun(NamedTuple):
 
 
 def _salted_blake2s(salt: bytes) -> Callable[[Buffer], bytes]:
-    new_hasher = hashlib.blake2s(digest_size=DIGEST_SIZE, salt=salt[:_HALF_SALT], person=salt[_HALF_SALT:SALT_SIZE]).copy
+    new_hasher = hashlib.blake2s(
+        digest_size=DIGEST_SIZE, salt=salt[:_HALF_SALT], person=salt[_HALF_SALT:SALT_SIZE]
+    ).copy
 
     def digest(key: Buffer) -> bytes:
         hasher = new_hasher()
@@ -141,7 +144,7 @@ class KeyMap:
         """
         if not accelerator.ENABLED:
             return 0, 0
-        size, next_offset, added = self._table.put_run(run, limit, self.capacity - self._used)
+        size, next_offset, added = self._table.put_run(run, min(limit, MAX_OFFSET), self.capacity - self._used)
         self._used += added
         return size, next_offset
 

@@ -13,7 +13,7 @@
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable, Collection, Container
+from collections.abc import Callable, Collection, Container, Sequence
 from contextlib import ExitStack
 from itertools import compress
 from typing import NamedTuple
@@ -92,22 +92,14 @@ class CompactionFilter:
         self._original_hole: Buffer | None = None
         """The original bytes of the pending hole, if it is unchanged from the source."""
 
-    def feed_run(self, run: memoryview) -> list[OutputBatch | OutputRun]:
-        """Filter the next batches, with the same result as `feed` for each of them."""
-        written: list[OutputBatch | OutputRun] = []
-        while run:
-            header = parse_header(run)
-            if header.base_offset >= self._compact_below:
-                return [*written, *self.end(), OutputRun(run, unchanged=True)]
-            limit, expired = self._merge_limit(header.base_offset), self._tombstones_expired_below
-            if filtered := self._key_map.filter_run(run, limit, expired, self._protected_offsets, self._evicted):
-                size = filtered.size
-                written += self._emit_run(filtered)
-            else:
-                size = header.size
-                written += self.feed(header, run[:size])
-            run = run[size:]
-        return written
+    def feed_run(self, run: memoryview) -> tuple[int, Sequence[OutputBatch | OutputRun]]:
+        """Like `feed`, for one or more batches at the start of `run`. Also returns the size of those batches."""
+        header = parse_header(run)
+        limit, expired = self._merge_limit(header.base_offset), self._tombstones_expired_below
+        if filtered := self._key_map.filter_run(run, limit, expired, self._protected_offsets, self._evicted):
+            return filtered.size, self._emit_run(filtered)
+        size = header.size
+        return size, self.feed(header, run[:size])
 
     def _merge_limit(self, start: int) -> int:
         """Return the offset up to which the batches from `start` are compacted, and their holes can all be merged."""

@@ -10,7 +10,8 @@ from collections.abc import Callable
 from flyq.host.bulk_writes import BulkWriter
 from flyq.host.filesystem import Buffer, FileSystem
 from flyq.model.limits import MIB
-from flyq.storage.compaction.record_filter import OutputBatch
+from flyq.records.batch_scan import scan_run
+from flyq.storage.compaction.record_filter import OutputBatch, OutputRun
 from flyq.storage.compaction.swap import SWAP_SUFFIX, drop_swap_files, write_indexes
 from flyq.storage.segment.active_index import ActiveIndex
 from flyq.storage.segment.segment import LOG_SUFFIX, Segment
@@ -54,13 +55,17 @@ class SwapWriter:
             self._copy(self._source, self._segment.size)
             self._source = None
 
-    def add(self, written: OutputBatch) -> None:
-        """Add the next batch."""
+    def add(self, written: OutputBatch | OutputRun) -> None:
+        """Add the next batch or batches."""
         segment, size = self._segment, len(written.data)
         if not written.unchanged:
             self.start_writing()
-        segment.index_batch(segment.size, written.base_offset, written.max_timestamp)
-        segment.grow(size, written.next_offset)
+        if isinstance(written, OutputRun):
+            segment.index_run(segment.size, written.data)
+            segment.grow(size, scan_run(written.data).next_offset)
+        else:
+            segment.index_batch(segment.size, written.base_offset, written.max_timestamp)
+            segment.grow(size, written.next_offset)
         if self._source is None:
             self._buffer(written.data)
 

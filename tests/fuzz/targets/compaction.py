@@ -6,14 +6,16 @@ from itertools import compress
 
 from flyq.host import accelerator
 from flyq.model.errors import CorruptBatch
-from flyq.records.builder import encode_batch
+from flyq.records.batch_scan import MAX_OFFSET, scan_run
+from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.decoding.keys import read_keys
 from flyq.records.decoding.slices import Slices
-from flyq.records.header import HEADER_SIZE, MAGIC, MAGIC_KAFKA, BatchHeader, parse_header
+from flyq.records.header import HEADER_SIZE, MAGIC, MAGIC_KAFKA, BatchHeader, iter_headers, parse_header
 from flyq.records.reader import read_records
 from flyq.records.rewriting.conversion import convert
 from flyq.records.rewriting.rewrite import filter_body
 from flyq.storage.compaction.key_map import SALT_SIZE, KeyMap
+from flyq.storage.compaction.record_filter import CompactionFilter
 from tests.fuzz.target import Target, exact
 from tests.fuzz.targets.kafka_records import BODIES
 
@@ -50,11 +52,45 @@ def compacted(data: bytes) -> None:
 
 
 def _long_bodies() -> list[bytes]:
-    """Return bodies with more keys than are hashed together, and with keys of several BLAKE2s blocks."""
-    keys = [b"k" * (number % 9 * 16) for number in range(40)]
+    """Return bodies with more keys than are looked up together, and with keys of many lengths."""
+    keys = [b"k" * (number % 9 * 15) for number in range(40)]
     native = encode_batch(list(range(40)), keys, [None, b"v"] * 20)
     kafka = convert(native, parse_header(native), MAGIC_KAFKA)[0].data
     return [bytes([40, 39]) + batch[HEADER_SIZE:] for batch in (native, kafka)]
 
 
-TARGETS = (Target("compacted", compacted, [*BODIES, *_long_bodies()], allowed=()),)
+def compacted_run(data: bytes) -> None:
+    """The input is batches, whose checksums do not matter here. The accelerator may stop at any of them."""
+    run, key_map, rules = exact(data), KeyMap(0, 16, _SALT), (4, {12}, {9})
+    size, next_offset = key_map.put_run(run, MAX_OFFSET)
+    assert scan_run(data[:size])[:2] == (size, next_offset) and len(key_map) <= key_map.capacity
+    key_map.filter_run(run, MAX_OFFSET, *rules)
+    if (filtered := key_map.filter_run(run, 1000, *rules)) is None:
+        return
+    expired, protected, evicted = rules
+    python, written = CompactionFilter(key_map, 1000, expired, protected, evicted=evicted), []
+    for position, header in iter_headers(data[: filtered.size]):
+        written += python.feed(header, memoryview(data)[position : position + header.size])
+    assert b"".join(part for part, _ in filtered.parts) == b"".join(out.data for out in (*written, *python.end()))
+    assert filtered[2:] == (
+        python.records_before,
+        python.records_after,
+        python.tombstone_horizon,
+        python.last_tombstone,
+    )
+
+
+def _runs() -> list[bytes]:
+    native = [
+        encode_batch([1], [b"key" * (n % 3 * 4 if n % 2 else n)], [b"v" if n % 4 else None], base_offset=n)
+        for n in range(1, 10)
+    ]
+    kafka = [convert(batch, parse_header(batch), MAGIC_KAFKA)[0].data for batch in native]
+    epoch = parse_header(native[0]).leader_epoch
+    return [b"".join([hole_batch(0, 0, epoch), *batches, hole_batch(10, 20, epoch)]) for batches in (native, kafka)]
+
+
+TARGETS = (
+    Target("compacted", compacted, [*BODIES, *_long_bodies()], allowed=()),
+    Target("compacted_run", compacted_run, _runs(), allowed=()),
+)

@@ -74,6 +74,21 @@ def test_both_implementations_agree(contents, base: int, clean: int, expired: in
         assert result == filtered(python, batches, base + expired)
 
 
+@pytest.mark.parametrize(
+    ("length", "expected"),
+    [
+        (12, "d626b266905ef35882634df6"),
+        (15, "5493e99933b0a8117e08ec0f"),
+        (16, "6ee2a4ca67b054bbfd3315bf"),
+        (63, "5150d1772f50834a503e069a"),
+        (300, "ce005a406d14b36d5386b5f7"),
+    ],
+)
+def test_digests_equal_the_siphash_of_openssl(length: int, expected: str) -> None:
+    key = bytes(number % 256 for number in range(length))
+    assert KeyMap(0, 8, SALT)._digests_of([key]) == [bytes.fromhex(expected)]
+
+
 def test_keys_of_every_length_fill_the_map() -> None:
     keys = [bytes(range(length)) for length in range(201)]
     key_map = KeyMap(0, 268, SALT)
