@@ -45,7 +45,7 @@ from flyq.storage.producers.snapshot import (
 )
 from flyq.storage.producers.state import ProducerTable
 from flyq.storage.segment.active_index import ActiveIndex
-from flyq.storage.segment.epochs import NO_END, EpochEntry, LeaderEpochCache, epoch_check
+from flyq.storage.segment.epochs import NO_END, EpochEntry, LeaderEpochCache
 from flyq.storage.segment.index_format import OFFSETS
 from flyq.storage.segment.index_strategy import index_strategy_or_default
 from flyq.storage.segment.restore import restore_from_file
@@ -303,9 +303,7 @@ class Recovery:
 
     def _scan_active(self, segment: Segment, size: int, truncate_at: int, epochs: LeaderEpochCache) -> Damage | None:
         from_position = segment.index.locate(NO_END).position
-        damage = restore_from_file(
-            segment, segment.file(), size, verify=True, below=truncate_at, check=epoch_check(epochs)
-        )
+        damage = restore_from_file(segment, segment.file(), size, verify=True, below=truncate_at, epochs=epochs)
         self._report.scanned_bytes += segment.size - from_position
         return damage
 

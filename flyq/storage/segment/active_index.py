@@ -13,9 +13,10 @@ import sys
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from flyq.host.filesystem import FileSystem
+from flyq.host.filesystem import Buffer, FileSystem
+from flyq.records.header import PREFIX_SIZE
 from flyq.storage.files.log_types import NO_TIMESTAMP
 from flyq.storage.segment.index_format import (
     MAX_RELATIVE,
@@ -35,6 +36,8 @@ from flyq.storage.segment.index_format import (
 from flyq.storage.segment.index_strategy import ByteInterval, Candidate, Wants
 
 _JOURNAL_LIMIT = 512 * 1024 * 1024
+_unpack_indexed: Final = struct.Struct(">qi23xq").unpack_from
+"""Returns a batch's base offset, length and largest timestamp."""
 
 
 class ScanStart(NamedTuple):
@@ -94,6 +97,24 @@ class ActiveIndex:
         if max_earlier_timestamp > newest:
             self._time_offsets.append(relative)
             self._times.append(max_earlier_timestamp)
+
+    def index_run(self, position: int, data: Buffer, segment_base: int, newest: int) -> int:
+        """Like `index_batch` for each of the whole, valid batches in `data`, which starts at `position`.
+
+        `newest` is the largest timestamp of all earlier batches. Returns the largest one including these.
+        """
+        cursor, size = 0, len(data)
+        due = self._last_position + self._min_distance - position
+        while cursor < size:
+            fields: tuple[int, int, int] = _unpack_indexed(data, cursor)
+            offset, length, timestamp = fields
+            if cursor >= due:
+                self.index_batch(position + cursor, offset - segment_base, newest)
+                due = self._last_position + self._min_distance - position
+            if timestamp > newest:
+                newest = timestamp
+            cursor += length + PREFIX_SIZE
+        return newest
 
     def locate(self, relative: int) -> ScanStart:
         """The last entry at or below `relative`."""

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TypeAlias
 
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.host.filesystem import File
 from flyq.model.limits import MAX_BATCH_BYTES, MIB
+from flyq.records.batch_scan import MAX_OFFSET, Run, scan_run
 from flyq.records.header import CRC_FROM, HEADER, HEADER_SIZE, MAGIC, MAGIC_KAFKA, PREFIX_SIZE
 
 Fields: TypeAlias = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int]
@@ -63,6 +64,58 @@ def scan(
             raise Damage(position, expected, f"the batch needs {needed_bytes} bytes, but only {end - position} remain")
         if available < read_size:
             raise Damage(position, expected, "unexpected end of file")
+
+
+def scan_runs(
+    file: File,
+    start: int,
+    end: int,
+    expected: int,
+    *,
+    verify: bool = True,
+    chunk: int = SCAN_CHUNK,
+    limit_at: Callable[[int], int] | None = None,
+    max_batches: int = MAX_OFFSET,
+    stop_at: int = 0,
+) -> Iterator[tuple[int, Fields, Run, memoryview]]:
+    """Like `scan`, but yield the (position, first batch's fields, summary, bytes) of runs with one leader epoch.
+
+    A run that starts at an offset stays below `limit_at(offset)`, such as the end of that offset's epoch. A batch that
+    passes this limit, or has one of the attribute bits `stop_at`, is a run by itself.
+    """
+    position, view = start, memoryview(b"")
+    while position < end:
+        if len(view) < (needed_bytes := _needed_bytes(view, expected)):
+            view = memoryview(file.pread(min(max(chunk, needed_bytes), end - position), position))
+        run = None
+        if len(view) >= HEADER_SIZE and expected <= MAX_OFFSET:
+            fields = _unpack(view)
+            limit = MAX_OFFSET if limit_at is None else limit_at(expected)
+            run = scan_run(view, expected, limit, fields[EPOCH], verify, max_batches, stop_at)
+            if not run.size:
+                run = scan_run(view, expected, MAX_OFFSET, None, verify, 1)
+        if run is None or not run.size:  # `scan` decides whether the batch is damaged
+            _, fields, view = next(scan(file, position, end, expected, verify=verify, chunk=HEADER_SIZE))
+            run = _run_of(fields, view)
+        yield position, fields, run, view[: run.size]
+        position, expected, view = position + run.size, run.next_offset, view[run.size :]
+
+
+def _needed_bytes(view: memoryview, expected: int) -> int:
+    """Return the size of the first batch, or of a header if that is incomplete or invalid."""
+    if len(view) < HEADER_SIZE:
+        return HEADER_SIZE
+    fields: Fields = _unpack(view)
+    size = fields[LENGTH] + PREFIX_SIZE
+    return HEADER_SIZE if header_problem(fields, size, expected) else size
+
+
+def _run_of(fields: Fields, batch: memoryview) -> Run:
+    """Summarize a batch that `scan` accepts. Unlike `scan_run`, it tolerates a negative record count."""
+    if (run := scan_run(batch)).size:
+        return run
+    next_offset, newest = fields[BASE_OFFSET] + fields[LAST_OFFSET_DELTA] + 1, max(fields[MAX_TIMESTAMP], -1)
+    return Run(len(batch), next_offset, 1, fields[RECORD_COUNT], 1 << fields[F_MAGIC], fields[ATTRIBUTES], newest)
 
 
 def header_problem(fields: Fields, size: int, expected: int) -> str:

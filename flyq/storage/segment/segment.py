@@ -19,7 +19,7 @@ from flyq.storage.files.log_types import NO_TIMESTAMP, SegmentInfo
 from flyq.storage.segment.active_index import ActiveIndex, IndexJournal, ScanStart
 from flyq.storage.segment.index_format import OFFSETS, TIMES, Footer
 from flyq.storage.segment.index_strategy import Wants
-from flyq.storage.segment.scan import BASE_OFFSET, LAST_OFFSET_DELTA, MAX_TIMESTAMP, Damage, Fields, scan
+from flyq.storage.segment.scan import Damage, Fields, scan, scan_runs
 from flyq.storage.segment.sealed_index import IndexDamaged, SealedIndex, write_sealed
 
 LOG_SUFFIX = ".log"
@@ -288,6 +288,11 @@ class Segment:
         if max_timestamp > self.max_timestamp:
             self.max_timestamp = max_timestamp
 
+    def index_run(self, position: int, data: Buffer) -> None:
+        """Index whole, valid batches that were written at `position`."""
+        assert isinstance(self.index, ActiveIndex)
+        self.max_timestamp = self.index.index_run(position, data, self.base_offset, self.max_timestamp)
+
     def grow(self, size: int, next_offset: int) -> None:
         """Publish written and indexed batches to readers."""
         self.size += size
@@ -396,10 +401,9 @@ class Segment:
         """Build an in-memory index from the log file. Raises `CorruptLog` on damage or an unexpected end offset."""
         index, newest, next_offset = ActiveIndex(*strategy), NO_TIMESTAMP, self.base_offset
         try:
-            for position, fields, _ in scan(self.file(), 0, self.size, self.base_offset):
-                index.index_batch(position, fields[BASE_OFFSET] - self.base_offset, newest)
-                newest = max(newest, fields[MAX_TIMESTAMP])
-                next_offset = fields[BASE_OFFSET] + fields[LAST_OFFSET_DELTA] + 1
+            for position, _, run, data in scan_runs(self.file(), 0, self.size, self.base_offset):
+                newest = index.index_run(position, data, self.base_offset, newest)
+                next_offset = run.next_offset
         except Damage as damage:
             raise corrupt(self, damage.offset, str(damage)) from None
         if next_offset != self.next_offset:
