@@ -71,7 +71,7 @@ class Results(msgspec.Struct, omit_defaults=True):
     versions: dict[str, str]
     runs: dict[str, list[Run]] = {}
     supplement: Results | None = None
-    """The runs of sections that were added later, from another commit."""
+    """The runs of sections that were added or measured again later, from another commit."""
 
     @property
     def is_compiled(self) -> bool:

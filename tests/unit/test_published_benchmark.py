@@ -109,6 +109,23 @@ def test_a_supplement_adds_a_section_and_names_its_commit(tmp_path: Path, monkey
     assert page.table(SECTIONS[0], page.load(path)) == page.table(SECTIONS[0], full)
 
 
+def test_a_section_can_be_measured_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(command, "RESULTS_FILE", path := tmp_path / "published.json")
+    monkeypatch.setattr(command, "ROOT", tmp_path)
+    monkeypatch.setattr("subprocess.run", lambda *_, **__: SimpleNamespace(returncode=0))
+    old = page.load()
+    runs = {str(row): [make_run(commit=old.versions["commit"])] * 3 for row in ROWS}
+    save_json(Results(old.machine, old.versions, runs), path)
+    new = Results(old.machine, old.versions | {"commit": "abc"}, {name: [make_run(777)] * 3 for name in runs})
+    assert command.publish(new, partial=False, supplement=True, again=["Compaction"]) == 0
+    published = page.load(path)
+    for text in ("777", "at commit `abc`"):
+        assert [section.title for section in SECTIONS if text in page.table(section, published)] == ["Compaction"]
+    assert command.supplement_rows() == command.supplement_rows(["Compaction"]), "the next supplement replaces this one"
+    with pytest.raises(ValueError, match="no section"):
+        command.supplement_rows(["Compression"])
+
+
 def test_a_full_run_names_its_build_and_machine_once() -> None:
     old = page.load()
     new = Results(old.machine, old.versions | {"core": "compiled"}, {str(row): [make_run(7)] * 3 for row in ROWS})
