@@ -41,7 +41,9 @@ async def test_acknowledged_records_survive_chaos(tmp_path: Path, steps: int) ->
     kinds = sorted(
         {*(ALL if privileged else UNPRIVILEGED)} - LONG_OUTAGES - QUIET - {"damaged-sole-tail", *voters.FAULTS}
     )
-    plan = Plan(SEED, kinds, steps=steps, workloads={*WORKLOADS} - {*GROUPS, "outbox"}, after=wait_for_progress)
+    plan = Plan(
+        SEED, kinds, steps=steps, workloads={*WORKLOADS} - {*GROUPS, "outbox", "table"}, after=wait_for_progress
+    )
     outcome = await campaign(tmp_path / "cluster", plan, privileged=privileged)
     assert not outcome.violations, f"make chaos SEED={SEED}: {outcome.violations}"
     effective = steps * 2 // 3  # Some faults find nothing to act on.

@@ -15,6 +15,7 @@ from tests.chaos.kafka_traffic import MixedTraffic
 from tests.chaos.outbox.workload import OutboxWorkload, open_outbox_workload
 from tests.chaos.queues.worker import GROUPS
 from tests.chaos.queues.workload import QueueWorkload, open_queues
+from tests.chaos.table import TableWorkload, open_table
 from tests.chaos.topic_changes import TopicChanges
 from tests.chaos.transactions.takeover import TakeoverWorkload, open_takeovers
 from tests.chaos.transactions.worker import KINDS
@@ -63,6 +64,7 @@ WORKLOADS = (
     "topic-changes",
     *KINDS,
     "takeover",
+    "table",
     "outbox",
     *GROUPS,
 )
@@ -138,6 +140,7 @@ class Workload:
         self.topic_changes: TopicChanges | None = None
         self.transactions: TransactionWorkload | None = None
         self.takeovers: TakeoverWorkload | None = None
+        self.table: TableWorkload | None = None
         self.queues: QueueWorkload | None = None
         self.outbox: OutboxWorkload | None = None
         self._admin_task: asyncio.Task[None] | None = None
@@ -184,7 +187,7 @@ class Workload:
         steps.append(self._check_group(timeout))
         steps += [
             each.final_check(timeout)
-            for each in filter(None, (self.takeovers, self.transactions, self.queues, self.outbox))
+            for each in filter(None, (self.table, self.takeovers, self.transactions, self.queues, self.outbox))
         ]
         for step in (*steps, self._check_topics(), self._check_replicas(timeout)):
             try:
@@ -258,6 +261,8 @@ async def open_workload(
             await group.progress(10)
         if "takeover" in names:
             workload.takeovers = await enter(open_takeovers(cluster, tuning))
+        if "table" in names:
+            workload.table = await enter(open_table(cluster, seed, tuning))
         if "admin" in names:
             workload.start_administrator()
             stack.callback(workload.stop_administrator)

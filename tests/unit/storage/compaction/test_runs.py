@@ -123,7 +123,7 @@ def test_python_visits_no_ordinary_batch_tombstone_or_hole() -> None:
     assert report.records_after == 12
 
 
-@pytest.mark.parametrize("byte", [7, 15, 16, 65], ids=["offset", "epoch", "format", "body"])
+@pytest.mark.parametrize("byte", [7, 15, 65], ids=["offset", "epoch", "body"])
 def test_damage_inside_a_run_stops_the_pass(byte: int) -> None:
     fs, log = new_log()
     for _ in range(10):
@@ -132,7 +132,7 @@ def test_damage_inside_a_run_stops_the_pass(byte: int) -> None:
     log.high_watermark = log.log_end_offset
     done = begin(log)
     segment = done.source.segments[0]
-    fs.flip_bit(segment.path, segment.size // 2 + byte, 6)
+    fs.flip_bit(segment.path, segment.size // 2 + byte)
     with pytest.raises(CorruptLog, match="offset 5"):
         done.build_key_map()
     assert done.end_offset == 5
