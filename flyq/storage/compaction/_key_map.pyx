@@ -34,10 +34,13 @@ cdef enum:
     CONTROL = 1 << 5
     HOLE = 1 << 8
 
-# `offsets` are relative to `origin`.
+# `offset` is relative to the table's `origin`, and 0 in an empty slot.
+cdef struct Slot:
+    uint8_t[DIGEST_SIZE] digest
+    uint32_t offset
+
 cdef struct Table:
-    uint8_t* digests
-    uint32_t* offsets
+    Slot* at
     int64_t slots, origin
     SipState hasher
 
@@ -74,15 +77,14 @@ cdef int next_keys(const Table* table, Walk* walk, Key* keys) noexcept nogil:
             siphash96(table.hasher, record.key, key.digest)
     for i in range(count):
         keys[i].slot = first_slot(table, keys[i].digest)
-        PREFETCH(table.offsets + keys[i].slot)
-        PREFETCH(table.digests + keys[i].slot * DIGEST_SIZE)
+        PREFETCH(table.at + keys[i].slot)
     return count
 
 
 cdef inline int64_t find_slot(const Table* table, const Key* key) noexcept nogil:
     """Return the key's slot, or else the empty one that it would get. The table always has an empty slot."""
     cdef int64_t slot = key.slot
-    while table.offsets[slot] and memcmp(table.digests + slot * DIGEST_SIZE, key.digest, DIGEST_SIZE):
+    while table.at[slot].offset and memcmp(table.at[slot].digest, key.digest, DIGEST_SIZE):
         slot += 1
         if slot == table.slots:
             slot = 0
@@ -103,10 +105,10 @@ cdef int64_t put_keys(const Table* table, Walk walk, int64_t base) noexcept nogi
         count = next_keys(table, &walk, keys)
         for i in range(count):
             slot = find_slot(table, &keys[i])
-            if not table.offsets[slot]:
+            if not table.at[slot].offset:
                 added += 1
-                memcpy(table.digests + slot * DIGEST_SIZE, keys[i].digest, DIGEST_SIZE)
-            table.offsets[slot] = <uint32_t>(base + keys[i].offset)
+                memcpy(table.at[slot].digest, keys[i].digest, DIGEST_SIZE)
+            table.at[slot].offset = <uint32_t>(base + keys[i].offset)
     return added
 
 
@@ -120,7 +122,7 @@ cdef int64_t put_body(const Table* table, Walk walk, int64_t base) noexcept:
 
 
 cdef inline bint is_superseded(const Table* table, const Key* key, int64_t base) noexcept nogil:
-    cdef int64_t newest = table.offsets[find_slot(table, key)]
+    cdef int64_t newest = table.at[find_slot(table, key)].offset
     return newest != 0 and newest - key.offset > base
 
 
@@ -166,23 +168,21 @@ include "_record_filter.pxi"
 
 @cython.final
 cdef class KeyTable:
-    """Access to a key map's arrays, for one thread. `base` arguments are a batch's base offset minus `origin`."""
+    """Access to a key map's memory, for one thread. `base` arguments are a batch's base offset minus `origin`."""
 
-    cdef Py_buffer digests, offsets
+    cdef Py_buffer memory
     cdef Table table
 
-    def __cinit__(self, digests, offsets, bytes salt not None, int64_t origin):
-        PyObject_GetBuffer(digests, &self.digests, PyBUF_WRITABLE)
-        PyObject_GetBuffer(offsets, &self.offsets, PyBUF_WRITABLE)
-        cdef int64_t slots = self.offsets.len // sizeof(uint32_t)
-        if not slots or self.digests.len != slots * DIGEST_SIZE or len(salt) != SALT_SIZE:
-            raise ValueError("the sizes of the key map's arrays or salt are wrong")
-        self.table.digests, self.table.offsets = <uint8_t*>self.digests.buf, <uint32_t*>self.offsets.buf
-        self.table.slots, self.table.origin, self.table.hasher = slots, origin, new_siphash(salt)
+    def __cinit__(self, memory, bytes salt not None, int64_t origin):
+        PyObject_GetBuffer(memory, &self.memory, PyBUF_WRITABLE)
+        if not self.memory.len or self.memory.len % sizeof(Slot) or len(salt) != SALT_SIZE:
+            raise ValueError("the size of the key map's memory or salt is wrong")
+        self.table = Table(<Slot*>self.memory.buf, self.memory.len // sizeof(Slot), origin, new_siphash(salt))
+        with nogil:  # the first access to a huge page can be slow
+            memset(self.memory.buf, 0, self.memory.len)
 
     def __dealloc__(self):
-        PyBuffer_Release(&self.digests)
-        PyBuffer_Release(&self.offsets)
+        PyBuffer_Release(&self.memory)
 
     def digest(self, key):
         """Return the digest of a key that is too long to be stored directly."""

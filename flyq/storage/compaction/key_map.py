@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import hashlib
 import operator
-from array import array
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
 from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
+from flyq.host.huge_pages import zeroed_memory
 from flyq.model.limits import MAX_RECORDS_PER_BATCH, MIN_COMPACTION_KEY_BYTES
 from flyq.records.batch_scan import MAX_OFFSET
 from flyq.records.decoding.slices import Slice, full_bytes
@@ -81,16 +81,16 @@ def slots_for(budget: int, offsets: int) -> int:
 class KeyMap:
     """A key map for offsets from `base_offset` on. At most three quarters of the slots are used."""
 
-    __slots__ = ("_base", "_digests", "_hash", "_offsets", "_slots", "_table", "_used", "capacity")
+    __slots__ = ("_base", "_hash", "_memory", "_offsets", "_slots", "_table", "_used", "capacity")
 
     def __init__(self, base_offset: int, slots: int, salt: bytes) -> None:
         self._base = base_offset - 1  # relative offsets start at 1, because 0 marks an empty slot
         self._slots = slots
         self._used = 0
-        self._digests = bytearray(slots * DIGEST_SIZE)
-        self._offsets = array("I", bytes(4 * slots))
+        self._memory = zeroed_memory(slots * SLOT_SIZE)
+        self._offsets = memoryview(self._memory).cast("I")[DIGEST_SIZE // 4 :: SLOT_SIZE // 4]
         if accelerator.ENABLED:
-            self._table = _key_map.KeyTable(self._digests, self._offsets, salt, self._base)
+            self._table = _key_map.KeyTable(self._memory, salt, self._base)
         self._hash = self._table.digest if accelerator.ENABLED else _salted_blake2s(salt)
         self.capacity = slots * 3 // 4
 
@@ -108,10 +108,10 @@ class KeyMap:
 
     def put(self, newest: Mapping[bytes, int]) -> None:
         """Store the offset of each key. The offsets must exceed all earlier ones, and the keys must fit."""
-        digests, offsets, slots, base = self._digests, self._offsets, self._slots, self._base
+        memory, offsets, slots, base = self._memory, self._offsets, self._slots, self._base
         for (_, offset), digest in zip(newest.items(), self._digests_of(newest), strict=True):
             slot = hash(digest) % slots
-            while offsets[slot] and not digests.startswith(digest, slot * DIGEST_SIZE):
+            while offsets[slot] and memory[slot * SLOT_SIZE : slot * SLOT_SIZE + DIGEST_SIZE] != digest:
                 slot += 1
                 if slot == slots:
                     slot = 0
@@ -119,7 +119,7 @@ class KeyMap:
                 if self._used >= self.capacity:
                     raise ValueError(f"the key map is full ({self._used} keys)")
                 self._used += 1
-                digests[slot * DIGEST_SIZE : slot * DIGEST_SIZE + DIGEST_SIZE] = digest
+                memory[slot * SLOT_SIZE : slot * SLOT_SIZE + DIGEST_SIZE] = digest
             offsets[slot] = offset - base
 
     def put_body(self, header: BatchHeader, body: Buffer) -> bool:
@@ -181,11 +181,11 @@ class KeyMap:
         """Return the latest offset of each key, or -1 for None and for keys that are not in the map."""
         if not self._used:
             return [-1] * len(keys)
-        digests, offsets, slots, base = self._digests, self._offsets, self._slots, self._base
+        memory, offsets, slots, base = self._memory, self._offsets, self._slots, self._base
         found: list[int] = []
         for digest in self._digests_of(keys):
             slot = hash(digest) % slots
-            while (relative := offsets[slot]) and not digests.startswith(digest, slot * DIGEST_SIZE):
+            while (relative := offsets[slot]) and memory[slot * SLOT_SIZE : slot * SLOT_SIZE + DIGEST_SIZE] != digest:
                 slot += 1
                 if slot == slots:
                     slot = 0

@@ -67,7 +67,7 @@ def test_both_implementations_agree(contents, base: int, clean: int, expired: in
         assert put_in_place(compiled, batch)
         put_decoded(python, batch)
     assert (len(compiled), compiled._offsets) == (len(python), python._offsets)
-    assert compiled._digests == python._digests
+    assert compiled._memory[:] == python._memory[:]
     with patch.object(slices, "Slices", side_effect=AssertionError("the batch was decoded")):
         result = filtered(compiled, batches, base + expired)
     with patch.object(accelerator, "ENABLED", False):
