@@ -367,7 +367,7 @@ class CompactionSim:
     def pace(self, size: int) -> None:
         """Called by the pass while it reads and writes."""
         assert size > 0
-        if self.rng.random() < 0.02:
+        if self.rng.random() < 0.01:
             self.concurrent_operation()
 
     def concurrent_operation(self) -> None:

@@ -151,7 +151,7 @@ cdef list list_tombstones(Walk walk, const uint8_t* latest):
 
 
 cdef inline bint read_plain_header(const uint8_t* at, const uint8_t* end, int64_t limit, Header* h) noexcept nogil:
-    """Return whether the batch at `at` is small, uncompressed, not part of a transaction, and entirely below `limit`."""
+    """Return whether the batch at `at` is small, uncompressed, not part of a transaction, and wholly below `limit`."""
     if not read_header(at, end, h) or h.codec or h.attributes & (TRANSACTIONAL | CONTROL):
         return False
     return h.size <= MAX_PLAIN_BYTES and h.offset < limit and h.delta < limit - h.offset

@@ -63,7 +63,7 @@ cdef object filter_batches(const Table* table, Span run, int64_t limit, int64_t 
     cdef const uint8_t* at = run.at
     cdef Header h
     cdef Totals totals = Totals(0, 0, 0, -1), with_batch
-    cdef int64_t producer, not_evicted = -1
+    cdef set not_evicted = set()  # a cache, because `evicted` is slow
     cdef list parts = [], middle = []
     cdef bint unchanged = True
     cdef int kept
@@ -87,10 +87,11 @@ cdef object filter_batches(const Table* table, Span run, int64_t limit, int64_t 
         elif h.attributes & HOLE:
             hole.original = at if hole.first == h.offset else NULL
         else:
-            producer = be64(at + PRODUCER_AT)
-            if h.offset in protected or (producer != not_evicted and producer in evicted):
+            producer = <object>be64(at + PRODUCER_AT)
+            if h.offset in protected or (producer not in not_evicted and producer in evicted):
                 break
-            not_evicted, hole.original = producer, NULL
+            not_evicted.add(producer)
+            hole.original = NULL
         hole.next_offset = h.offset + h.delta + 1
         totals = with_batch
         at += h.size
