@@ -45,6 +45,7 @@ from tests.sim.compaction_model import (
     duplicate_key_problem,
     producer_recovery_problem,
 )
+from tests.sim.compaction_pacing import pacing_each_batch
 from tests.sim.crashing_log import take_snapshot
 from tests.support.clock import ManualClock
 from tests.support.storage.log_inspection import marks_are_ordered, replicated_state
@@ -144,6 +145,7 @@ class CompactionSim:
         self.fs.crash_at(None)
         self.crash()
 
+    @pacing_each_batch()
     def step(self, operation: Callable[[], None]) -> None:
         self.candidates = []
         self.trace.append(operation.__name__)

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from flyq.storage.compaction import cleaner, record_filter, swap
+from flyq.storage.compaction import record_filter, swap
 from flyq.storage.compaction.record_filter import CompactionFilter
 from flyq.storage.log import compaction as log_compaction
 from flyq.storage.log.log import Log
@@ -141,8 +141,6 @@ def test_a_mutant_is_detected(
     monkeypatch: pytest.MonkeyPatch, apply_mutant: Callable[[pytest.MonkeyPatch], None], known_seed: int
 ) -> None:
     """`known_seed` has detected the mutant before, so it is tried first."""
-    # Each call of the throttle draws a random number, so longer runs would make the seeds depend on the accelerator.
-    monkeypatch.setattr(cleaner, "MAX_RUN_BATCHES", 1)
     apply_mutant(monkeypatch)
     with pytest.raises(AssertionError, match="replay: python -m tests") as failure:
         for seed in (known_seed, *range(150)):
