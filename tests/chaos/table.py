@@ -9,7 +9,8 @@ import asyncio
 import contextlib
 import itertools
 import random
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
+from unittest.mock import patch
 
 import flyq
 from flyq.model.errors import FlyqError
@@ -20,9 +21,12 @@ from tests.support.clusters.cluster import ProcessCluster
 
 TOPIC = "table"
 _TPS = [TopicPartition(TOPIC, number) for number in range(2)]
-_PLAIN_WRITERS = 3
-_PLAIN_PAUSE, _TRANSACTION_PAUSE = 0.03, 0.3
-_WRITES_PER_PRODUCER = 300
+_PLAIN_WRITERS = 2
+_PLAIN_RECORDS, _TRANSACTION_RECORDS = 40, 2
+"""The records that are sent without waiting, so that long runs of plain batches form even on a busy machine."""
+_PAUSE = 0.7
+_BURSTS_PER_PRODUCER = 20
+_Record = tuple[bytes, bytes | None]
 
 
 class Expected:
@@ -53,44 +57,58 @@ class TableWorkload:
     def __init__(self, client: flyq.Client, seed: int, tuning: Tuning) -> None:
         self._client, self._rng = client, random.Random(seed)
         self._expected, self._ends = Expected(), dict.fromkeys(_TPS, 0)
-        self._acknowledged, self._stopping = 0, False
+        self._acknowledged, self._written, self._stopping = 0, asyncio.Event(), False
         transactional = {"transactional_id": TOPIC, "transaction_timeout_ms": tuning.transaction_timeout_ms}
         writers = [transactional, *[{}] * _PLAIN_WRITERS]
         self.tasks = [asyncio.create_task(self._run(writer, options)) for writer, options in enumerate(writers)]
 
     async def _run(self, writer: int, options: Mapping[str, object]) -> None:
-        numbers, rng, transactional = itertools.count(), self._rng, bool(options)
+        records, transactional = self._records(writer), bool(options)
         while not self._stopping:
+            with patch("flyq.client.settings.KIB", 1):  # the minimum of `batch_size`
+                producer = self._client.producer(batch_size=1, **options)
             try:
-                async with self._client.producer(**options) as producer:
-                    for number in itertools.islice(numbers, _WRITES_PER_PRODUCER):
+                async with producer:
+                    for _ in range(_BURSTS_PER_PRODUCER):
                         if self._stopping:
                             return
-                        # Some keys are old enough to have been compacted already.
-                        key = b"writer-%d-%d" % (writer, number // 4 - rng.randrange(rng.choice([4, 4, 200])))
-                        await self._write(producer, key, b"%d" % number if rng.random() < 0.8 else None, transactional)
-                        await asyncio.sleep(_TRANSACTION_PAUSE if transactional else _PLAIN_PAUSE)
+                        count = _TRANSACTION_RECORDS if transactional else _PLAIN_RECORDS
+                        await self._write(producer, list(itertools.islice(records, count)), transactional)
+                        await asyncio.sleep(_PAUSE)
             except FlyqError:
-                await asyncio.sleep(_TRANSACTION_PAUSE)
+                await asyncio.sleep(_PAUSE)
 
-    async def _write(self, producer: flyq.Producer, key: bytes, value: bytes | None, transactional: bool) -> None:
+    def _records(self, writer: int) -> Iterator[_Record]:
+        rng = self._rng
+        for number in itertools.count():
+            # Some keys are old enough to have been compacted already.
+            key = b"writer-%d-%d" % (writer, number // 4 - rng.randrange(rng.choice([4, 4, 400])))
+            yield key, b"%d" % number if rng.random() < 0.8 else None
+
+    async def _write(self, producer: flyq.Producer, burst: list[_Record], transactional: bool) -> None:
         try:
             async with producer.transaction() if transactional else contextlib.nullcontext():
-                stored = await producer.send_and_wait(TOPIC, value, key=key)
+                pending = [await producer.send(TOPIC, value, key=key) for key, value in burst]
+                results = await asyncio.gather(*pending)
                 if transactional and self._rng.random() < 0.3:
                     raise DeliberateAbort
         except DeliberateAbort:
             return
         except FlyqError:
-            self._expected.unknown(key, value)
+            for record in burst:
+                self._expected.unknown(*record)
             raise
-        self._expected.acknowledged(key, value)
-        self._acknowledged += 1
-        tp = _TPS[stored.partition]
-        self._ends[tp] = max(self._ends[tp], stored.offset + 1)
+        self._acknowledged += len(burst)
+        self._written.set()
+        for record, stored in zip(burst, results, strict=True):
+            self._expected.acknowledged(*record)
+            tp = _TPS[stored.partition]
+            self._ends[tp] = max(self._ends[tp], stored.offset + 1)
 
     async def final_check(self, timeout: float) -> list[str]:
         """Stop the writers, read the topic, and return a line if keys have wrong values. Raises `TimeoutError`."""
+        async with asyncio.timeout(timeout):
+            await self._written.wait()  # an empty topic would pass
         self._stopping = True
         await asyncio.wait_for(asyncio.gather(*self.tasks), timeout)
         read = []
