@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from flyq.host import accelerator
 from flyq.model.errors import CorruptLog
 from flyq.records.builder import encode_batch, hole_batch
+from flyq.records.decoding.slices import SMALL_BODY_BYTES
 from flyq.records.header import HEADER_SIZE, MAGIC_KAFKA, TRANSACTIONAL, parse_header
 from flyq.records.markers import marker_batch
 from flyq.records.rewriting.conversion import convert
@@ -121,6 +122,23 @@ def test_python_visits_no_ordinary_batch_tombstone_or_hole() -> None:
             log.high_watermark = log.log_end_offset
             report = compact(log).report
     assert report.records_after == 12
+
+
+@pytest.mark.parametrize("key_size", [11, 12, 5000, 70_000])
+def test_a_key_is_superseded_whichever_way_its_batches_are_read(key_size: int) -> None:
+    small, compressed, decoded = (b"v", 0), (bytes(1000), 1), (bytes(SMALL_BODY_BYTES + 1), 0)
+    _, log = new_log(segment_bytes=2**24)
+    log.begin_epoch(1)
+    for number, pair in enumerate([(small, compressed), (compressed, decoded), (decoded, small)]):
+        for value, codec in pair:
+            batch = encode_batch([NOW], [b"%0*d" % (key_size, number)], [value], codec=codec)
+            if not log.ready_to_append(len(batch), NOW):
+                log.prepare_append(len(batch), NOW)
+            log.append(batch, [(0, parse_header(batch))], 1, NOW)
+    log.roll()
+    log.high_watermark = log.log_end_offset
+    report = compact(log).report
+    assert (report.keys, report.records_after) == (3, 3)
 
 
 @pytest.mark.parametrize("byte", [7, 15, 65], ids=["offset", "epoch", "body"])
