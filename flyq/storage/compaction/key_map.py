@@ -4,23 +4,25 @@ An open-addressing hash table with a 12-byte digest and a 4-byte relative offset
 maximum load, a tenth of what a dict would need.
 
 Keys of up to 11 bytes are stored directly, longer ones as a salted 96-bit digest. A collision would lose a record; with
-10 million keys its probability is below 1e-15 per compaction pass. Each pass uses a new salt, so that clients cannot
-craft collisions.
+10 million keys its probability is below 1e-15 per compaction pass. Each pass uses a new secret 128-bit salt, so that
+clients cannot craft collisions. The digest is SipHash-2-4 with the accelerator, and otherwise the slower BLAKE2s, which
+the standard library has. Digests are never stored.
 
-The methods that take a body let the accelerator read its keys in place. They use the same table as the others.
+The methods that take a body or a run let the accelerator read keys in place. They use the same table as the others.
 """
 
 from __future__ import annotations
 
 import hashlib
 import operator
-from array import array
-from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeAlias
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from typing import NamedTuple, TypeAlias
 
 from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
+from flyq.host.huge_pages import zeroed_memory
 from flyq.model.limits import MAX_RECORDS_PER_BATCH, MIN_COMPACTION_KEY_BYTES
+from flyq.records.batch_scan import MAX_OFFSET
 from flyq.records.decoding.slices import Slice, full_bytes
 from flyq.records.header import BatchHeader
 from flyq.records.reader import record_offsets
@@ -43,6 +45,34 @@ Latest: TypeAlias = tuple[bytearray, list[tuple[int, int]]]
 the tombstones among those records."""
 
 
+class FilteredRun(NamedTuple):
+    """What remains of the first `size` bytes of a run. The last four fields are as in `CompactionFilter`.
+
+    `parts` has up to three pairs (bytes, whether they are unchanged): a leading hole, everything from the first kept
+    batch to the last, and a trailing hole. Those holes are separate because they may merge with their neighbours.
+    """
+
+    size: int
+    parts: list[tuple[bytes, bool]]
+    records_before: int
+    records_after: int
+    tombstone_horizon: int
+    last_tombstone: int
+
+
+def _salted_blake2s(salt: bytes) -> Callable[[Buffer], bytes]:
+    new_hasher = hashlib.blake2s(
+        digest_size=DIGEST_SIZE, salt=salt[:_HALF_SALT], person=salt[_HALF_SALT:SALT_SIZE]
+    ).copy
+
+    def digest(key: Buffer) -> bytes:
+        hasher = new_hasher()
+        hasher.update(key)
+        return hasher.digest()
+
+    return digest
+
+
 def slots_for(budget: int, offsets: int) -> int:
     """Return the number of slots for a map of at most `budget` bytes that covers `offsets` offsets."""
     return max(8, min(budget // SLOT_SIZE, offsets * 4 // 3 + 8))
@@ -51,19 +81,17 @@ def slots_for(budget: int, offsets: int) -> int:
 class KeyMap:
     """A key map for offsets from `base_offset` on. At most three quarters of the slots are used."""
 
-    __slots__ = ("_base", "_digests", "_hasher", "_offsets", "_slots", "_table", "_used", "capacity")
+    __slots__ = ("_base", "_hash", "_memory", "_offsets", "_slots", "_table", "_used", "capacity")
 
     def __init__(self, base_offset: int, slots: int, salt: bytes) -> None:
         self._base = base_offset - 1  # relative offsets start at 1, because 0 marks an empty slot
         self._slots = slots
         self._used = 0
-        self._digests = bytearray(slots * DIGEST_SIZE)
-        self._offsets = array("I", bytes(4 * slots))
-        self._hasher = hashlib.blake2s(
-            digest_size=DIGEST_SIZE, salt=salt[:_HALF_SALT], person=salt[_HALF_SALT:SALT_SIZE]
-        )
+        self._memory = zeroed_memory(slots * SLOT_SIZE)
+        self._offsets = memoryview(self._memory).cast("I")[DIGEST_SIZE // 4 :: SLOT_SIZE // 4]
         if accelerator.ENABLED:
-            self._table = _key_map.KeyTable(self._digests, self._offsets, salt)
+            self._table = _key_map.KeyTable(self._memory, salt, self._base)
+        self._hash = self._table.digest if accelerator.ENABLED else _salted_blake2s(salt)
         self.capacity = slots * 3 // 4
 
     def __len__(self) -> int:
@@ -80,10 +108,10 @@ class KeyMap:
 
     def put(self, newest: Mapping[bytes, int]) -> None:
         """Store the offset of each key. The offsets must exceed all earlier ones, and the keys must fit."""
-        digests, offsets, slots, base = self._digests, self._offsets, self._slots, self._base
+        memory, offsets, slots, base = self._memory, self._offsets, self._slots, self._base
         for (_, offset), digest in zip(newest.items(), self._digests_of(newest), strict=True):
             slot = hash(digest) % slots
-            while offsets[slot] and not digests.startswith(digest, slot * DIGEST_SIZE):
+            while offsets[slot] and memory[slot * SLOT_SIZE : slot * SLOT_SIZE + DIGEST_SIZE] != digest:
                 slot += 1
                 if slot == slots:
                     slot = 0
@@ -91,7 +119,7 @@ class KeyMap:
                 if self._used >= self.capacity:
                     raise ValueError(f"the key map is full ({self._used} keys)")
                 self._used += 1
-                digests[slot * DIGEST_SIZE : slot * DIGEST_SIZE + DIGEST_SIZE] = digest
+                memory[slot * SLOT_SIZE : slot * SLOT_SIZE + DIGEST_SIZE] = digest
             offsets[slot] = offset - base
 
     def put_body(self, header: BatchHeader, body: Buffer) -> bool:
@@ -107,6 +135,29 @@ class KeyMap:
             return False
         self._used += added
         return True
+
+    def put_run(self, run: Buffer, limit: int) -> tuple[int, int]:
+        """Like `put_body`, for the first batches of a verified run. Return their size, which may be 0, and end offset.
+
+        Stops at the offset `limit`, at a batch whose keys may not fit, and at one that is large, compressed, malformed
+        or part of a transaction.
+        """
+        if not accelerator.ENABLED:
+            return 0, 0
+        size, next_offset, added = self._table.put_run(run, min(limit, MAX_OFFSET), self.capacity - self._used)
+        self._used += added
+        return size, next_offset
+
+    def filter_run(
+        self, run: Buffer, limit: int, expired: int, protected: Container[int], evicted: Container[int]
+    ) -> FilteredRun | None:
+        """Filter the first batches of a verified run as `CompactionFilter` does. Return None if there are none.
+
+        Stops at the offset `limit`, at another leader epoch, at a batch that must be rewritten or keep only its header,
+        and at one that is large, compressed, malformed or part of a transaction.
+        """
+        found = self._table.filter_run(run, limit, expired, protected, evicted) if accelerator.ENABLED else None
+        return None if found is None else FilteredRun(*found)
 
     def latest_in_body(self, header: BatchHeader, body: Buffer) -> Latest | None:
         """Look up the records in the result of `slices.body_in_place`. Return None if it must be decoded instead."""
@@ -130,11 +181,11 @@ class KeyMap:
         """Return the latest offset of each key, or -1 for None and for keys that are not in the map."""
         if not self._used:
             return [-1] * len(keys)
-        digests, offsets, slots, base = self._digests, self._offsets, self._slots, self._base
+        memory, offsets, slots, base = self._memory, self._offsets, self._slots, self._base
         found: list[int] = []
         for digest in self._digests_of(keys):
             slot = hash(digest) % slots
-            while (relative := offsets[slot]) and not digests.startswith(digest, slot * DIGEST_SIZE):
+            while (relative := offsets[slot]) and memory[slot * SLOT_SIZE : slot * SLOT_SIZE + DIGEST_SIZE] != digest:
                 slot += 1
                 if slot == slots:
                     slot = 0
@@ -145,14 +196,12 @@ class KeyMap:
 
     def _digests_of(self, keys: Iterable[bytes | None]) -> list[bytes]:
         """Return a 12-byte digest of each key, and a placeholder for None."""
-        new_hasher, length_bytes, result = self._hasher.copy, _LENGTH_BYTES, []
+        digest, length_bytes, result = self._hash, _LENGTH_BYTES, []
         for key in keys:
             if key is None:
                 result.append(b"")
             elif len(key) <= _MAX_UNHASHED_KEY:
                 result.append(key.ljust(_MAX_UNHASHED_KEY, b"\0") + length_bytes[len(key)])
             else:
-                hasher = new_hasher()
-                hasher.update(full_bytes(key))
-                result.append(hasher.digest())
+                result.append(digest(full_bytes(key)))
         return result

@@ -67,11 +67,26 @@ def test_both_implementations_agree(contents, base: int, clean: int, expired: in
         assert put_in_place(compiled, batch)
         put_decoded(python, batch)
     assert (len(compiled), compiled._offsets) == (len(python), python._offsets)
-    assert compiled._digests == python._digests
+    assert compiled._memory[:] == python._memory[:]
     with patch.object(slices, "Slices", side_effect=AssertionError("the batch was decoded")):
         result = filtered(compiled, batches, base + expired)
     with patch.object(accelerator, "ENABLED", False):
         assert result == filtered(python, batches, base + expired)
+
+
+@pytest.mark.parametrize(
+    ("length", "expected"),
+    [
+        (12, "d626b266905ef35882634df6"),
+        (15, "5493e99933b0a8117e08ec0f"),
+        (16, "6ee2a4ca67b054bbfd3315bf"),
+        (63, "5150d1772f50834a503e069a"),
+        (300, "ce005a406d14b36d5386b5f7"),
+    ],
+)
+def test_digests_equal_the_siphash_of_openssl(length: int, expected: str) -> None:
+    key = bytes(number % 256 for number in range(length))
+    assert KeyMap(0, 8, SALT)._digests_of([key]) == [bytes.fromhex(expected)]
 
 
 def test_keys_of_every_length_fill_the_map() -> None:
