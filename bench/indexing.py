@@ -10,21 +10,16 @@ import asyncio
 import random
 import signal
 import sys
-import tempfile
 from collections.abc import Sequence
-from pathlib import Path
 from typing import NamedTuple
 
-from bench.compare_commits import HEADER, table_row
-from bench.compare_micro import BenchmarkResult
 from bench.flyq_cluster import FlyqCluster, running_cluster
 from bench.headline.command import positive
-from bench.lockstep import comparison_parser, describe, use_one_core, version_options
+from bench.lockstep import comparison_parser, print_comparison, use_one_core
 from bench.options import Options
 from bench.process import cpu_seconds
-from bench.significance import PairedRun, compare_runs
+from bench.significance import PairedRun
 from bench.source_tree import CannotCompare
-from bench.table import text_table
 from flyq import Client
 from flyq.kafka.tables.produce import ProducePartition, ProduceRequest, ProduceTopic
 from flyq.records.builder import encode_batch
@@ -77,13 +72,13 @@ async def _fill(clusters: Sequence[FlyqCluster], workload: Workload) -> None:
                     raise CannotCompare(f"a write failed with Kafka's error codes {codes}")
 
 
-async def _indexed_records(client: Client) -> int:
+async def indexed_records(client: Client, topic: str) -> int:
     """Wait until the index is complete, and return its number of entries."""
-    states = await client.admin.describe_partitions([_TOPIC])
+    states = await client.admin.describe_partitions([topic])
     while True:
         await asyncio.sleep(_POLL_SECONDS)
         indexes = [item.index for item in await client.admin.describe_indexes(states) if item.index.kind == "key"]
-        if len(indexes) == _PARTITIONS and not any(index.stale_records for index in indexes):
+        if len(indexes) == len(states) and not any(index.stale_records for index in indexes):
             return sum(index.entries for index in indexes)
 
 
@@ -92,7 +87,7 @@ async def _seconds_per_record(brokers: FlyqCluster, workload: Workload) -> float
     async with brokers.connect() as client:
         before = cpu_seconds(pid)
         await client.admin.alter_topics({_TOPIC: {"set": {"index.secondary": "key"}}})
-        records = await _indexed_records(client)
+        records = await indexed_records(client, _TOPIC)
         seconds = cpu_seconds(pid) - before
     if records < workload.records:
         raise CannotCompare(f"only {records} of {workload.records} records were indexed")
@@ -116,27 +111,13 @@ def parse_arguments(argv: Sequence[str]) -> argparse.Namespace:
     return parser.parse_args(argv)
 
 
-def compare(args: argparse.Namespace) -> None:
-    table = []
-    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=args.directory) as directory:
-        base, head = (version_options(version, Path(directory).resolve()) for version in (args.base, args.head))
-        print(f"base: {describe(base)}\nhead: {describe(head)}", flush=True)
-        for name in args.rows:
-            workload = ROWS[name]._replace(records=max(int(ROWS[name].records * args.scale), 1))
-            runs = [asyncio.run(measure(workload, base, head)) for _ in range(args.runs)]
-            table.append(table_row(name, BenchmarkResult(compare_runs(runs), "1 record")))
-    print(text_table(HEADER, table, right_aligned={1, 2, 4}))
-
-
 def main(argv: Sequence[str]) -> int:
-    try:
-        compare(parse_arguments(argv))
-    except CannotCompare as error:
-        print(f"bench.indexing: {error}", file=sys.stderr)
-        return 2
-    except KeyboardInterrupt:
-        return 130
-    return 0
+    args = parse_arguments(argv)
+
+    async def measure_row(name: str, base: Options, head: Options) -> PairedRun:
+        return await measure(ROWS[name]._replace(records=max(int(ROWS[name].records * args.scale), 1)), base, head)
+
+    return print_comparison("bench.indexing", args, "1 record", measure_row)
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from itertools import pairwise
 from operator import truediv
@@ -242,27 +242,36 @@ def parse_arguments(argv: Sequence[str]) -> argparse.Namespace:
     return parser.parse_args(argv)
 
 
-def compare(args: argparse.Namespace) -> None:
+def print_comparison(
+    module: str,
+    args: argparse.Namespace,
+    unit: str,
+    measure_row: Callable[[str, Options, Options], Coroutine[None, None, PairedRun]],
+) -> int:
+    """Measure and print what the arguments of a `comparison_parser` select. Return the exit code."""
     table = []
-    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=args.directory) as directory:
-        base, head = (version_options(version, Path(directory).resolve()) for version in (args.base, args.head))
-        print(f"base: {describe(base)}\nhead: {describe(head)}", flush=True)
-        for name in args.rows:
-            # Not uvloop, which would delay the writes until the brokers have resumed.
-            runs = [asyncio.run(measure(ROWS[name], base, head, args.waves)) for _ in range(args.runs)]
-            table.append(table_row(name, BenchmarkResult(compare_runs(runs), "1 request")))
-    print(text_table(HEADER, table, right_aligned={1, 2, 4}))
-
-
-def main(argv: Sequence[str]) -> int:
     try:
-        compare(parse_arguments(argv))
+        with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=args.directory) as directory:
+            base, head = (version_options(version, Path(directory).resolve()) for version in (args.base, args.head))
+            print(f"base: {describe(base)}\nhead: {describe(head)}", flush=True)
+            for name in args.rows:
+                # Not uvloop, which would delay the writes until paused brokers have resumed.
+                runs = [asyncio.run(measure_row(name, base, head)) for _ in range(args.runs)]
+                table.append(table_row(name, BenchmarkResult(compare_runs(runs), unit)))
     except CannotCompare as error:
-        print(f"bench.lockstep: {error}", file=sys.stderr)
+        print(f"{module}: {error}", file=sys.stderr)
         return 2
     except KeyboardInterrupt:
         return 130
+    print(text_table(HEADER, table, right_aligned={1, 2, 4}))
     return 0
+
+
+def main(argv: Sequence[str]) -> int:
+    args = parse_arguments(argv)
+    return print_comparison(
+        "bench.lockstep", args, "1 request", lambda name, base, head: measure(ROWS[name], base, head, args.waves)
+    )
 
 
 if __name__ == "__main__":
