@@ -12,13 +12,13 @@ import logging
 from typing import Any, Final, TypeAlias
 
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import CorruptBatch, error_name
+from flyq.model.errors import error_name
 from flyq.model.messages.backup import ExportRecordsRequest, RestoreRecordsRequest
 from flyq.model.messages.core import FetchResponse, ProduceRequest, ProduceResponse, Result
 from flyq.model.messages.lookup import LookupResponse
 from flyq.model.messages.share import ShareFetchResponse
 from flyq.model.request import Reply
-from flyq.records.header import iter_headers
+from flyq.records.batch_scan import scan_run
 
 _log = logging.getLogger("flyq.net")
 
@@ -200,10 +200,8 @@ def _first_failure(response: Any) -> Result | None:
 
 def records_in(batches: Buffer) -> int:
     """Count the records of batches by their headers. Invalid batches have none."""
-    try:
-        return sum([header.record_count for _, header in iter_headers(batches)])
-    except CorruptBatch:
-        return 0
+    run = scan_run(batches)
+    return run.records if run.size == len(batches) else 0
 
 
 def bounded_text(text: str, length: int) -> str:

@@ -12,18 +12,20 @@ from __future__ import annotations
 import contextlib
 import errno
 import threading
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import OffsetOutOfRange
 from flyq.model.index_fields import IndexField
 from flyq.model.limits import MIB
-from flyq.records.header import iter_headers
+from flyq.records.batch_scan import scan_run
+from flyq.records.header import CODEC_MASK, PREFIX_SIZE, BatchHeader, iter_headers
+from flyq.records.verified_runs import list_headers
 from flyq.secondary.blocks import blocks_of_part, merged_blocks
 from flyq.secondary.description import FieldDescription, describe
 from flyq.secondary.field_index import AnyPart, FieldIndex, matches_log
-from flyq.secondary.fields import Extractor
+from flyq.secondary.fields import Extracted, Extractor
 from flyq.secondary.file_format import EncodedBlock, Postings
 from flyq.secondary.file_writer import PartSummary, write_index
 from flyq.secondary.index_directory import DIRECTORY, open_directory, path_of
@@ -34,6 +36,8 @@ from flyq.secondary.part import MAX_SPAN, IndexDamaged
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.log.log import Log
 
+_RUN_BYTES = 8 * 1024
+"""Uncompressed batches of this total size share one use of the lock and of the throttle."""
 READ_BYTES = 256 * 1024
 """The approximate number of bytes that one indexing step reads."""
 MIN_FILE_PART_BYTES = MIB
@@ -222,21 +226,17 @@ class PartitionIndex:
         self, data: memoryview, limit: int, field_indexes: Sequence[FieldIndex], parts: Sequence[MemoryPart], pace: Pace
     ) -> None:
         """Index the batches that begin below `limit`."""
-        extractor = self._extractor(field_indexes)
-        for position, header in iter_headers(data):
-            if header.base_offset >= limit:
-                return
-            found = extractor.extract_batch(data[position : position + header.size], header)
+        extract = self._extractor(field_indexes).extract_batch
+        for batches in _runs(data, limit):
+            found = [(h, extract(data[at : at + h.batch_length + PREFIX_SIZE], h)) for at, h in batches]
             with self._lock:
-                for field_index, part, extracted in zip(field_indexes, parts, found, strict=True):
-                    part.add(extracted.terms, max(header.base_offset, part.base))
-                    covered_to = min(header.next_offset, limit)
-                    part.advance(covered_to, header.leader_epoch, header.record_count, extracted.failures)
+                is_full = _add_batches(parts, found, limit)
+                for field_index, part in zip(field_indexes, parts, strict=True):
                     if part not in field_index.parts:
                         field_index.put(part)
-            pace(header.size)
-            # Check the size after every batch, because even a small batch can add many terms if it is compressed.
-            if any(part.size >= MAX_PART_BYTES for part in parts):
+            last_position, last = batches[-1]
+            pace(last_position + last.size - batches[0][0])
+            if is_full:
                 return
 
     def _extractor(self, field_indexes: Sequence[FieldIndex]) -> Extractor:
@@ -362,6 +362,30 @@ class PartitionIndex:
 
     def _memory_parts(self) -> list[tuple[FieldIndex, MemoryPart]]:
         return [(f, part) for f in self._fields.values() for part in f.parts if isinstance(part, MemoryPart)]
+
+
+def _runs(data: memoryview, limit: int) -> Iterator[list[tuple[int, BatchHeader]]]:
+    """Group the (position, header) of the batches that begin below `limit`. A large or compressed batch is alone."""
+    position = 0
+    while (first := next(iter_headers(data, position), None)) and first[1].base_offset < limit:
+        size = scan_run(data[position : position + _RUN_BYTES], limit=limit, stop_at=CODEC_MASK).size
+        yield list_headers(data[position : position + size], position) if size else [first]
+        position += size or first[1].size
+
+
+def _add_batches(parts: Sequence[MemoryPart], found: Sequence[tuple[BatchHeader, list[Extracted]]], limit: int) -> bool:
+    """Add batches until a part is full, and return whether one is."""
+    is_full = False
+    for header, extracted in found:
+        offset, covered_to = header.base_offset, min(header.next_offset, limit)
+        for number, part in enumerate(parts):
+            terms, _, failures = extracted[number]
+            part.add(terms, offset if offset > part.base else part.base)
+            part.advance(covered_to, header.leader_epoch, header.record_count, failures)
+            is_full |= part.size >= MAX_PART_BYTES
+        if is_full:
+            break
+    return is_full
 
 
 def _remove(part: AnyPart) -> None:

@@ -18,10 +18,14 @@ import msgspec
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, InvalidBatch, InvalidRequest
 from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC, MAX_PAYLOAD, MAX_PEER_PAYLOAD
+from flyq.records.batch_scan import MAX_OFFSET, scan_run
 from flyq.records.header import PREFIX_SIZE, BatchHeader, check_batch
+from flyq.records.verified_runs import list_headers
 from flyq.replica.core.messages import AHEAD, MAX_ENTRIES, NONE, OK, PartitionAck, PartitionPush, PeerFrame
 
 VERSION: Final = 2
+_MIN_RUN_BATCHES: Final = 4
+"""Fewer batches are quicker to check one by one."""
 MAX_BATCHES_PER_PUSH: Final = 100_000
 """Bounds the number of batch headers that a follower parses for one push."""
 _MAX_VALUE: Final = 2**62
@@ -182,5 +186,12 @@ def pushed_batches(push: PartitionPush) -> list[tuple[int, BatchHeader]]:
             raise CorruptBatch(f"a push can have at most {MAX_BATCHES_PER_PUSH} batches")
         batches.append((position, header))
         expected, epoch = base_offset + header.last_offset_delta + 1, batch_epoch
-        position += header.batch_length + PREFIX_SIZE
+        batch_size = header.batch_length + PREFIX_SIZE
+        position += batch_size
+        if size - position >= _MIN_RUN_BATCHES * batch_size and expected < MAX_OFFSET:
+            # The checks above also hold for the batches that follow in the same epoch, up to `limit`.
+            rest, limit = memoryview(data)[position:], MAX_OFFSET if epoch == push.leader_epoch else push.epoch_start
+            run = scan_run(rest, expected, limit, epoch, True, MAX_BATCHES_PER_PUSH - len(batches))
+            batches += list_headers(rest[: run.size], position)
+            position, expected = position + run.size, run.next_offset
     return batches

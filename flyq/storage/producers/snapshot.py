@@ -18,8 +18,10 @@ from flyq.host.filesystem import FileSystem, write_durably
 from flyq.model.errors import CorruptState
 from flyq.model.limits import MIB
 from flyq.records.header import CONTROL, TRANSACTIONAL
+from flyq.records.verified_runs import BATCHES_PER_CALL, list_headers
 from flyq.storage.files.checked_file import decode_checked, encode_checked
 from flyq.storage.producers.state import ProducerTable
+from flyq.storage.producers.window import WINDOW
 from flyq.storage.segment.scan import (
     ATTRIBUTES,
     BASE_OFFSET,
@@ -28,6 +30,8 @@ from flyq.storage.segment.scan import (
     PRODUCER_ID,
     SEQUENCE,
     Damage,
+    Fields,
+    scan_runs,
 )
 from flyq.storage.segment.segment import Segment, corrupt
 
@@ -137,27 +141,42 @@ def replay_batches(
         if segment.next_offset <= start or segment.base_offset >= end:
             continue
         scan_start = segment.locate(max(start, segment.base_offset))
+        runs = scan_runs(
+            segment.file(),
+            scan_start.position,
+            segment.size,
+            segment.base_offset + scan_start.relative,
+            limit_at=lambda offset: min(start, end) if offset < start else end,
+            max_batches=BATCHES_PER_CALL,
+        )
         try:
-            for _, fields, _ in segment.scan(scan_start):
-                base = fields[BASE_OFFSET]
-                if base >= end:
+            for _, first, run, data in runs:
+                if first[BASE_OFFSET] >= end:
                     break
-                if base < start:
+                if first[BASE_OFFSET] < start:
                     continue
-                table.replayed_batches += 1
-                if not has_transactions and fields[ATTRIBUTES] & TRANSACTIONAL:
+                if not has_transactions and run.attributes & TRANSACTIONAL:
                     raise UnexpectedTransaction
-                if fields[PRODUCER_ID] >= 0 and not fields[ATTRIBUTES] & CONTROL:  # a marker has no sequence (T8)
-                    table.appended(
-                        fields[PRODUCER_ID],
-                        fields[PRODUCER_EPOCH],
-                        fields[SEQUENCE],
-                        fields[LAST_OFFSET_DELTA],
-                        base,
-                        now_ms,
-                    )
+                table.replayed_batches += run.batches
+                _replay_run(table, list_headers(data) if run.batches > 1 else [(0, first)], now_ms)
         except Damage as damage:
             raise corrupt(segment, damage.offset, str(damage)) from None
+
+
+def _replay_run(table: ProducerTable, batches: Sequence[tuple[int, Fields]], now_ms: int) -> None:
+    """Replay consecutive batches. Unless a producer is evicted, only the last `WINDOW` of each affect the result."""
+    # A marker has no sequence (T8).
+    sequenced = [fields for _, fields in batches if fields[PRODUCER_ID] >= 0 and not fields[ATTRIBUTES] & CONTROL]
+    counts: dict[int, int] = {}
+    latest = []
+    for fields in reversed(sequenced):
+        if (count := counts.get(fields[PRODUCER_ID], 0)) < WINDOW:
+            counts[fields[PRODUCER_ID]] = count + 1
+            latest.append(fields)
+    may_evict = len(table) + len(counts) > table.limit
+    for fields in sequenced if may_evict else reversed(latest):
+        producer_id, epoch, sequence = fields[PRODUCER_ID], fields[PRODUCER_EPOCH], fields[SEQUENCE]
+        table.appended(producer_id, epoch, sequence, fields[LAST_OFFSET_DELTA], fields[BASE_OFFSET], now_ms)
 
 
 def drop_snapshots(fs: FileSystem, directory: str, *, above: int = -1, below: int = 0) -> bool:

@@ -29,6 +29,7 @@ from flyq.records.batch_scan import MAX_OFFSET, python_scan_run, scan_run
 from flyq.records.builder import encode_batch
 from flyq.records.checks.validation import check_produced
 from flyq.records.header import HEADER_SIZE, check_batch, iter_headers
+from flyq.records.verified_runs import clear_producers, list_headers
 from flyq.secondary import blocks
 from flyq.secondary.file_format import Block, encode_block, encode_marks, with_checksum
 from tests.fuzz.target import CBOR, Target, exact
@@ -94,6 +95,15 @@ def compare_request_parsers(data: bytes) -> None:
     assert_same(assemble, data)
     assert_same(lambda: encode_message(decode_message(ErrorResponse, exact(data))))
     assert_same(check_batch, exact(data), 0, len(data))
+
+
+def compare_run_loops(data: bytes) -> None:
+    def cleared(run: bytes) -> object:
+        clear_producers(copy := exact(run))
+        return list_headers(exact(run), 7), bytes(copy)
+
+    assert_same(cleared, data[: scan_run(data).size])
+    cleared(data)  # it must be memory-safe without the scan
 
 
 def compare_produced(data: bytes) -> None:
@@ -193,6 +203,7 @@ TARGETS = (
     Target("consumed", compare_decoders, [*batches(), _RUN], seal=seal_batches, tree=CBOR._replace(offset=HEADER_SIZE)),
     Target("request_parts", compare_request_parsers, [_MESSAGE, _FRAME * 2, _RUN], tree=CBOR),
     Target("produced_batch", compare_produced, [*batches(), _BATCH], seal=seal_batches),
+    Target("verified_run", compare_run_loops, [*batches(), _BATCH + _RUN + _BATCH]),
     Target("kafka_parts", compare_kafka_parsers, _KAFKA),
     Target("sent_headers", round_trip_headers, [b"trace=1\nnull\n\xe9="]),
     Target("batch_run", compare_scans, [*batches(), _RUN]),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -14,8 +15,9 @@ from flyq.model.limits import MIB
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.decoding import slices
-from flyq.records.header import parse_header
-from flyq.secondary import fields
+from flyq.records.header import iter_headers, parse_header
+from flyq.secondary import fields, partition_index
+from flyq.secondary.memory_part import MemoryPart
 from flyq.secondary.partition_index import PartitionIndex
 from flyq.secondary.search import Query, SearchResult, search
 from flyq.storage.files.file_cache import FileCache
@@ -119,3 +121,23 @@ def test_a_batch_with_too_many_terms_is_found_without_indexing_them(log, monkeyp
     assert find(index, b"3").offsets == [3, 23, 1023, 1028]
     assert find(index, b"999").offsets == [1019, 2024]
     assert search(index, Query(KEY[0], b"15", newest_first=True), no_pace, lambda: False).offsets == [1040, 35, 15]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_runs_are_indexed_like_single_batches(log: Log, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    rng = Random(seed)
+    for _ in range(100):
+        keys = [None, b"a", b"%d" % rng.randrange(40), b"%300d" % rng.randrange(3)]
+        append(log, rng.choices(keys, k=rng.choice([1] * 20 + [2, 3, 150])))
+    data = memoryview(log.read(0, MIB, log.log_end_offset).data)
+    limit, full = rng.randint(1, 2 * log.log_end_offset), rng.randrange(1, 20_000)
+    expected, part, index = MemoryPart(0), MemoryPart(0), index_of(log)
+    for position, header in iter_headers(data):
+        if header.base_offset < limit and expected.size < full:
+            [found] = fields.Extractor(KEY).extract_batch(data[position : position + header.size], header)
+            expected.add([*found.terms] * 2, header.base_offset)  # avoids the shortcut for a single term
+            expected.terms -= len(found.terms)
+            expected.advance(min(header.next_offset, limit), 1, header.record_count, 0)
+    monkeypatch.setattr(partition_index, "MAX_PART_BYTES", full)
+    index._index_batches(data, limit, list(index._fields.values()), [part], no_pace)
+    assert vars(part) == vars(expected)
