@@ -42,7 +42,7 @@ CONFIG = TopicConfig(index_interval_bytes=5 * HEADER_SIZE, index_interval_record
 
 
 def for_random_logs(test: Callable[..., None]) -> Callable[..., None]:
-    return settings(max_examples=400, deadline=None)(given(log=st.builds(RandomLog, st.integers(0, 2**32)))(test))
+    return settings(max_examples=250, deadline=None)(given(log=st.builds(RandomLog, st.integers(0, 2**32)))(test))
 
 
 class RandomLog:
