@@ -2,7 +2,7 @@
 """The loops of `verified_runs.py`. Given other bytes, they stop at the first invalid header."""
 
 from libc.stdint cimport int16_t
-from libc.string cimport memcmp, memset
+from libc.string cimport memset
 
 from flyq.records.header import BatchHeader
 
