@@ -52,19 +52,22 @@ class MemoryPart:
         return len(self._offsets_by_term)
 
     def add(self, terms: Sequence[bytes], offset: int) -> None:
-        """Add the terms of the batch at `offset`. Call it in offset order. Long terms are truncated."""
+        """Add the terms of the batch at `offset`. Call it in offset order. Long terms are truncated.
+
+        New terms are added with bulk operations, because a Python loop over them would dominate the indexing cost.
+        """
         offsets_by_term = self._offsets_by_term
         self.terms += len(terms)
-        size = 0
-        if len(terms) != 1:
-            known = self._add_new(terms, offset)
-        elif (term := terms[0][:MAX_TERM]) in offsets_by_term:
-            known = {term}
-        else:
+        if len(terms) == 1 and (term := terms[0][:MAX_TERM]) not in offsets_by_term:  # too few for bulk operations
             offsets_by_term[term] = offset
             self.size += _TERM_OVERHEAD + len(term)
             return
-        for term in known:
+        if max(map(len, terms), default=0) > MAX_TERM:
+            terms = [term[:MAX_TERM] for term in terms]
+        new_terms: dict[bytes, Offsets] = dict.fromkeys(terms, offset)
+        size = 0
+        for term in offsets_by_term.keys() & new_terms.keys():
+            del new_terms[term]
             term_offsets = offsets_by_term[term]
             if isinstance(term_offsets, int):
                 if term_offsets != offset:
@@ -73,19 +76,8 @@ class MemoryPart:
             elif term_offsets[-1] != offset:
                 term_offsets.append(offset)
                 size += _OFFSET_OVERHEAD
-        self.size += size
-
-    def _add_new(self, terms: Sequence[bytes], offset: int) -> set[bytes]:
-        """Add the new terms in bulk, because a loop over them would dominate the indexing cost. Return the others."""
-        if max(map(len, terms), default=0) > MAX_TERM:
-            terms = [term[:MAX_TERM] for term in terms]
-        new_terms: dict[bytes, Offsets] = dict.fromkeys(terms, offset)
-        known = self._offsets_by_term.keys() & new_terms.keys()
-        for term in known:
-            del new_terms[term]
-        self._offsets_by_term.update(new_terms)
-        self.size += _TERM_OVERHEAD * len(new_terms) + sum(map(len, new_terms))
-        return known
+        offsets_by_term.update(new_terms)
+        self.size += size + _TERM_OVERHEAD * len(new_terms) + sum(map(len, new_terms))
 
     def advance(self, next_offset: int, epoch: int, records: int, failures: int) -> None:
         """Record that all batches below `next_offset` were added. `epoch` is the leader epoch of the last batch."""
