@@ -20,7 +20,7 @@ from flyq.model.errors import OffsetOutOfRange
 from flyq.model.index_fields import IndexField
 from flyq.model.limits import MIB
 from flyq.records.batch_scan import scan_run
-from flyq.records.header import CODEC_MASK, PREFIX_SIZE, BatchHeader, iter_headers
+from flyq.records.header import CODEC_MASK, PREFIX_SIZE, BatchHeader, parse_header
 from flyq.records.verified_runs import list_headers
 from flyq.secondary.blocks import blocks_of_part, merged_blocks
 from flyq.secondary.description import FieldDescription, describe
@@ -365,12 +365,14 @@ class PartitionIndex:
 
 
 def _runs(data: memoryview, limit: int) -> Iterator[list[tuple[int, BatchHeader]]]:
-    """Group the (position, header) of the batches that begin below `limit`. A large or compressed batch is alone."""
+    """Group the (position, header) of verified batches that begin below `limit`. A large or compressed one is alone."""
     position = 0
-    while (first := next(iter_headers(data, position), None)) and first[1].base_offset < limit:
-        size = scan_run(data[position : position + _RUN_BYTES], limit=limit, stop_at=CODEC_MASK).size
-        yield list_headers(data[position : position + size], position) if size else [first]
-        position += size or first[1].size
+    while position < len(data) and (first := parse_header(data, position)).base_offset < limit:
+        size = first.size
+        if 2 * size <= _RUN_BYTES:
+            size = scan_run(data[position : position + _RUN_BYTES], limit=limit, stop_at=CODEC_MASK).size or size
+        yield list_headers(data[position : position + size], position) if size > first.size else [(position, first)]
+        position += size
 
 
 def _add_batches(parts: Sequence[MemoryPart], found: Sequence[tuple[BatchHeader, list[Extracted]]], limit: int) -> bool:
