@@ -58,6 +58,10 @@ class MemoryPart:
         """
         offsets_by_term = self._offsets_by_term
         self.terms += len(terms)
+        if len(terms) == 1 and (term := terms[0][:MAX_TERM]) not in offsets_by_term:  # too few for bulk operations
+            offsets_by_term[term] = offset
+            self.size += _TERM_OVERHEAD + len(term)
+            return
         if max(map(len, terms), default=0) > MAX_TERM:
             terms = [term[:MAX_TERM] for term in terms]
         new_terms: dict[bytes, Offsets] = dict.fromkeys(terms, offset)
