@@ -22,7 +22,7 @@ class Progress:
         self._label = label
         self._total = total
         self._clock = clock or SystemClock()
-        self._enabled = enabled and sys.stderr.isatty()
+        self.is_shown = enabled and sys.stderr.isatty()
         self._started = self._drawn_at = self._clock.monotonic()
 
     def __enter__(self) -> Progress:
@@ -32,7 +32,7 @@ class Progress:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if self._enabled:
+        if self.is_shown:
             self._write("\r\x1b[K")
 
     @property
@@ -43,7 +43,7 @@ class Progress:
     def add(self, records: int, size: int) -> None:
         self.records += records
         self.size += size
-        if self._enabled and (now := self._clock.monotonic()) - self._drawn_at >= _INTERVAL:
+        if self.is_shown and (now := self._clock.monotonic()) - self._drawn_at >= _INTERVAL:
             self._drawn_at = now
             self._write(f"\r\x1b[K{self._label} {self.line()}")
 

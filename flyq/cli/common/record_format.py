@@ -7,8 +7,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
+
+import msgspec
 
 from flyq.cli.common.terminal import escape_line, escape_text, json_line
 from flyq.client.records import ConsumerRecord
@@ -19,6 +21,7 @@ if TYPE_CHECKING:
     from flyq.cli.common.record_codecs import RecordCodecs
 
 Formatter = Callable[[ConsumerRecord], bytes]
+BlockFormatter = Callable[[Sequence[ConsumerRecord]], bytes]
 
 _PIECE = re.compile(r"%(.?)|\\(x[0-9A-Fa-f]{2}|.?)|[^%\\]+", re.DOTALL)
 _ESCAPES = {"n": b"\n", "t": b"\t", "r": b"\r", "0": b"\0", "\\": b"\\"}
@@ -72,6 +75,25 @@ def formatter(text: str, *, terminal: bool = False, codecs: RecordCodecs | None 
         raise UsageError(f"-f takes value, json or a format string such as '%k:%v\\n', not {text!r}")
     pieces = parse_tokens(text, tokens)
     return lambda record: b"".join([piece if isinstance(piece, bytes) else piece(record) for piece in pieces])
+
+
+def block_formatter(text: str) -> BlockFormatter:
+    """Return a function that formats many records as `formatter(text)` formats each. Raises `UsageError`."""
+    if text == "value":
+        return lambda records: b"\n".join([record.value or b"" for record in records] + [b""])
+    if text == "json":
+        encoder = msgspec.json.Encoder()
+        return lambda records: encoder.encode_lines(map(record_document, records))
+    pieces = parse_tokens(text, _TOKENS)
+
+    def format_block(records: Sequence[ConsumerRecord]) -> bytes:
+        parts = [piece if isinstance(piece, bytes) else b"" for piece in pieces] * len(records)
+        for column, piece in enumerate(pieces):
+            if not isinstance(piece, bytes):
+                parts[column :: len(pieces)] = [piece(record) for record in records]
+        return b"".join(parts)
+
+    return format_block
 
 
 def parse_tokens(text: str, tokens: Mapping[str, Formatter]) -> list[bytes | Formatter]:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.group_names import id_text
-from flyq.cli.common.record_format import Formatter, formatter, record_document
+from flyq.cli.common.record_format import BlockFormatter, Formatter, block_formatter, formatter, record_document
 from flyq.cli.common.terminal import json_line
 from flyq.client.records import ConsumerRecord
 from flyq.groups.offset_records import OffsetRecord, decode_offset_record
@@ -23,10 +23,14 @@ class RecordPrinter:
     """A record formatter that decodes `__consumer_offsets` records and leaves other topics to `default_formatter`.
 
     `form` is the value of the `-f` option. `value` prints the decoded commit, `json` adds the commit to the record's
-    JSON as `committed`, and a format string gets the undecoded bytes.
+    JSON as `committed`, and a format string gets the undecoded bytes. `blocks` is a faster form of
+    `default_formatter`, if it has one.
     """
 
-    def __init__(self, form: str, default_formatter: Formatter, *, terminal: bool = False) -> None:
+    def __init__(
+        self, form: str, default_formatter: Formatter, *, terminal: bool = False, blocks: BlockFormatter | None = None
+    ) -> None:
+        self._blocks = blocks
         self._form = form
         self._terminal = terminal
         self._default_formatter = default_formatter
@@ -40,6 +44,12 @@ class RecordPrinter:
             for offset in found:
                 if offset is not None:
                     self._names.setdefault(offset.topic_id, "")  # deleted topic: do not look it up again
+
+    def format_block(self, records: Sequence[ConsumerRecord]) -> bytes | None:
+        """Format all the records, or return None if they need `format_record`."""
+        if self._blocks is None or OFFSETS_TOPIC in {record.topic for record in records}:
+            return None
+        return self._blocks(records)
 
     def format_record(self, record: ConsumerRecord) -> bytes:
         if record.topic != OFFSETS_TOPIC or self._form not in ("value", "json"):
@@ -56,7 +66,9 @@ def stdout_printer(form: str, codecs: RecordCodecs) -> RecordPrinter:
     terminal = sys.stdout.isatty()
     if codecs.by_field:  # they also replace the decoding of commits
         return RecordPrinter("", formatter(form, terminal=terminal, codecs=codecs))
-    return RecordPrinter(form, formatter(form, terminal=terminal), terminal=terminal)
+    return RecordPrinter(
+        form, formatter(form, terminal=terminal), terminal=terminal, blocks=None if terminal else block_formatter(form)
+    )
 
 
 def decoded(record: ConsumerRecord) -> OffsetRecord | None:

@@ -35,6 +35,15 @@ class RecordWriter:
 
     async def write(self, records: Sequence[ConsumerRecord]) -> None:
         """Print records. Raises `UndecodableRecord` after printing those before the failed one."""
+        wanted = records if self.remaining is None else records[: self.remaining]
+        data = self._printer.format_block(wanted)
+        if data is None:
+            await self._write_each(records)
+        else:
+            size = sum([len(record.value or b"") for record in wanted]) if self._counter.is_shown else 0
+            await self._print(data, len(wanted), size)
+
+    async def _write_each(self, records: Sequence[ConsumerRecord]) -> None:
         await self._printer.fetch_topic_names(self._client, records)
         lines: list[bytes] = []
         size, failure, format_record = 0, None, self._printer.format_record
@@ -52,9 +61,12 @@ class RecordWriter:
                     failure.record = record
                     break
                 note(f"flyq: warning: {error.message}; skipping the record")
-        await self._output.write(b"".join(lines))
-        self._counter.add(len(lines), size)
-        if self.remaining is not None:
-            self.remaining -= len(lines)
+        await self._print(b"".join(lines), len(lines), size)
         if failure is not None:
             raise failure
+
+    async def _print(self, data: bytes, count: int, size: int) -> None:
+        await self._output.write(data)
+        self._counter.add(count, size)
+        if self.remaining is not None:
+            self.remaining -= count

@@ -16,7 +16,7 @@ class LoadWarnings:
 
     def __init__(self, configs: Mapping[str, str]) -> None:
         self._expiry_ms = _expiry_ms(configs)
-        self._has_moved_key = False
+        self.has_moved_key = False
 
     def check_timestamp(self, number: int, timestamp: int, now_ms: int) -> None:
         if number == 1 and 10**9 <= timestamp < 10**10:
@@ -29,8 +29,8 @@ class LoadWarnings:
             )
 
     def key_moved(self, number: int, old: int, new: int) -> None:
-        if not self._has_moved_key:
-            self._has_moved_key = True
+        if not self.has_moved_key:
+            self.has_moved_key = True
             note(
                 f"flyq: warning: keys change partition: record {number} came from partition {old} and went to {new}; "
                 "to prevent that, use --keep-partitions and a topic with as many partitions as the source"

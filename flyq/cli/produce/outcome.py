@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from flyq.cli.common.output import note
@@ -30,7 +31,7 @@ class Outcome:
         self.partitions: dict[int, list[int]] = {}
         self._progress = progress
         self._pending: dict[int, int] = {}
-        """The line of each record without a result, by record number."""
+        """The line of each record without a result, by number. Of those that share a result, the first suffices."""
         self._first_failed: tuple[int, int] | None = None
         self._last_line = 0
 
@@ -40,16 +41,24 @@ class Outcome:
         self.started += 1
         return self.started
 
-    def succeed(self, number: int, size: int, result: RecordMetadata) -> None:
-        self.produced += 1
+    def add_pending(self, number: int, line: int) -> None:
+        """Expect a call of `succeed` or `fail` for this record."""
+        self._pending[number] = line
+
+    def start_many(self, lines: Sequence[int]) -> None:
+        """Count records that are about to be sent. Call `add_pending` first."""
+        self._last_line = lines[-1]
+        self.started += len(lines)
+
+    def succeed(self, number: int, size: int, result: RecordMetadata, count: int = 1) -> None:
+        """Count `count` records with consecutive offsets. `number` and `result` are those of the first."""
+        self.produced += count
         del self._pending[number]
-        offsets = self.partitions.setdefault(result.partition, [result.offset, result.offset, 0])
-        offsets[0], offsets[1], offsets[2] = (
-            min(offsets[0], result.offset),
-            max(offsets[1], result.offset),
-            offsets[2] + 1,
-        )
-        self._progress.add(1, size)
+        first = result.offset
+        last = first + count - 1 if first >= 0 else first  # with acks=0, every offset is -1
+        offsets = self.partitions.setdefault(result.partition, [first, last, 0])
+        offsets[:] = min(offsets[0], first), max(offsets[1], last), offsets[2] + count
+        self._progress.add(count, size)
 
     def fail(self, number: int, error: FlyqError) -> None:
         """Count an error, and print the first few."""

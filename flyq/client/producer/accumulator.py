@@ -201,15 +201,20 @@ class Accumulator:
         self.appended += 1
         return batch
 
-    def open_batch(self, queue: PartitionQueue, now: float) -> Batch:
-        """Close the queue's open batch, which is full, and start another."""
-        full = queue.open
-        if full is not None:
+    def close_full_batch(self, queue: PartitionQueue, now: float) -> None:
+        """Encode the queue's open batch, if it has one, and end its linger time."""
+        if (full := queue.open) is not None:
             full.seal(NONE, checksum=self.sequencer is None)
             if self.queue_for_compression is not None:
                 self.queue_for_compression(full)
             full.ready_at = now
             queue.close_batch()
+
+    def open_batch(self, queue: PartitionQueue, now: float) -> Batch:
+        """Close the queue's open batch, which is full, and start another."""
+        full = queue.open
+        if full is not None:
+            self.close_full_batch(queue, now)
         ready_at = now + self._linger if self.adaptive is None else self.adaptive.ready_at(now, len(self._active))
         batch = Batch(queue.topic.name, queue.partition, ready_at, now + self._delivery_timeout, self._loop)
         # While a request is in flight, its response wakes the `Sender`. The batch must expire even if none arrives.

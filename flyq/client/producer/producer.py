@@ -14,7 +14,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.batch import Delivery
 from flyq.client.producer.failed_records import raise_failures
 from flyq.client.producer.final_flush import closing_producers
-from flyq.client.producer.results import SendResults
+from flyq.client.producer.results import RecordLocations, SendResults
 from flyq.client.producer.send_tracing import TRACING_API, SendTracing
 from flyq.client.producer.transaction import Transaction
 from flyq.client.producer.transactional import TransactionalWriter
@@ -82,6 +82,18 @@ class Producer(Generic[K, V]):
     def _replaced_send_nowait(self) -> Callable[..., Delivery] | None:
         method = self.send_nowait
         return None if getattr(method, "__func__", None) is _SEND_NOWAIT else method
+
+    def _append_many(
+        self, topic: str, records: Sequence[Any], part: slice, partition: int | None
+    ) -> RecordLocations | None:
+        """`Writer.append_many` for `records[part]`, or None if each record must go through `send`."""
+        if self._appender is None or self._serializer is not None or not isinstance(self._writer, Writer):
+            return None
+        return self._writer.append_many(topic, records[part], partition)
+
+    def _switch_keyless_partition(self, topic: str) -> None:
+        if isinstance(self._writer, Writer):
+            self._writer.switch_keyless_partition(topic)
 
     def _report_calls_at_once(self) -> None:
         """Make the send methods reach the writer when they are called, instead of when they are awaited.

@@ -278,6 +278,20 @@ class Writer:
 
     # -- many records -------------------------------------------------------------------------------------
 
+    def append_many(self, topic: str, records: Sequence[Any], partition: int | None) -> RecordLocations:
+        """Enqueue records up to the first that needs `send`, because it must wait or may be invalid."""
+        locations = RecordLocations([], [])
+        queues = self._topics.get(topic)
+        if queues is not None and self.appender is not None and not self._space_waiters:
+            self.appender.extend(queues, records, partition, self._wall_ms(), *locations)
+        return locations
+
+    def switch_keyless_partition(self, topic: str) -> None:
+        """Treat the sticky partition's batch as full, so that a burst of small records reaches other partitions too."""
+        queues = self._topics.get(topic)
+        if queues is not None and queues.run is not None and queues.count > 1:
+            self.accumulator.close_full_batch(queues.run, self._time())
+
     async def send_many(
         self, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare
     ) -> SendResults:

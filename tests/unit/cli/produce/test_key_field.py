@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from flyq.cli.produce.command import Job, _parse_batch
+from flyq.cli.produce.command import Job, _parse_block
 from flyq.cli.produce.record_lines import LineParser, LineSplitter, line_parser
 from flyq.model.errors import UsageError
 
@@ -85,8 +85,8 @@ def test_other_options() -> None:
 def records(parse: LineParser, data: bytes, limit: int = 100) -> tuple[list[tuple[Any, Any]], str | None]:
     splitter = LineSplitter()
     job = Job("t", (), None, parse, (), None, None, None)
-    batch, error = _parse_batch(job, splitter, splitter.feed(data), limit)
-    return [(message.key, message.value) for message in batch], error and error.message
+    block, error = _parse_block(job, splitter, splitter.feed(data), limit)
+    return [(message.key, message.value) for message in block.records], error and error.message
 
 
 @pytest.mark.parametrize("options", [{"delimiter": b":"}, {"form": "%k:%v"}])
