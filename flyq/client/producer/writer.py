@@ -23,7 +23,7 @@ from flyq.client.producer.final_flush import FinalFlush
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.producer.results import Part, RecordLocations, SendResults, batches_of
 from flyq.client.producer.sender import Sender
-from flyq.client.producer.sequences import Sequencer
+from flyq.client.producer.sequences import MAX_UNACKNOWLEDGED_BATCHES, Sequencer
 from flyq.client.producer.unrouted import Unrouted
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record
@@ -289,7 +289,10 @@ class Writer:
     def switch_keyless_partition(self, topic: str) -> None:
         """Treat the sticky partition's batch as full, so that a burst of small records reaches other partitions too."""
         queues = self._topics.get(topic)
-        if queues is not None and queues.run is not None and queues.count > 1:
+        if queues is None or queues.run is None or queues.count == 1:
+            return
+        # A request holds only this many batches of a partition, so more small ones would cost a round trip.
+        if len(queues.run.batches) < MAX_UNACKNOWLEDGED_BATCHES:
             self.accumulator.close_full_batch(queues.run, self._time())
 
     async def send_many(

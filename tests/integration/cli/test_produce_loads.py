@@ -98,3 +98,31 @@ def test_sigterm_names_the_line_and_keeps_its_exit_status(spawn, flyq, topic, ad
     process.terminate()
     assert process.wait(60) == -signal.SIGTERM
     assert process.stderr.read().endswith((b"continue from line 2\n", b"continue after line 2\n"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [[], ["-K:"], ["--text", "-H", "h=1", "-z", "gzip"]])
+def test_a_large_load_is_counted_ordered_and_spread(flyq, topic, options):
+    flyq("admin", "configs", "alter", topic, "-c", "max.message.bytes=512KiB")
+    lines = [b"%d:%d" % (n, n) for n in range(1, 12_001)]
+    lines[2499] += b"x" * 600_000
+    done = flyq("produce", topic, *options, "--format", "json", stdin=b"\n".join(lines))
+    assert done.code == 3 and done.err.startswith("flyq: error: record 2500: ")
+    assert done.err.endswith("continue from line 2500, which repeats at least 9500 record(s)\n")
+    stored, rows = [], json.loads(done.out)["partitions"]
+    assert len(rows) == 3
+    for row in rows:
+        values = flyq("consume", topic, "-p", row["partition"], "-o", "start", "-e").out.split()
+        numbers = [int(value.rpartition(b":")[2]) for value in values]
+        assert (row["first_offset"], row["last_offset"], row["records"]) == (0, len(numbers) - 1, len(numbers))
+        assert numbers == sorted(numbers) and len(numbers) > 1
+        stored += numbers
+    assert sorted(stored) == [n for n in range(1, 12_001) if n != 2500]
+
+
+def test_runs_keep_their_partitions_and_timestamps(flyq, topic):
+    now = int(time.time()) * 1000
+    lines = b"".join(dump(10, partition=p, value=f"{p} {now + p}", timestamp=now + p) for p in (2, 0, 1, 0))
+    assert flyq("produce", topic, "-f", "json", "--keep-partitions", stdin=lines) == (0, b"", "")
+    stored = flyq("consume", topic, "-o", "start", "-e", "-f", "%p %d=%v\\n").out.splitlines()
+    assert len(stored) == 40 and all(len(set(line.split(b"="))) == 1 for line in stored)

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.cli.common.record_format import formatter, split_tokens
+from flyq.cli.common.record_format import block_formatter, formatter, split_tokens
 from flyq.cli.produce.record_lines import parse_json
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import UsageError
@@ -128,3 +128,11 @@ def test_any_text_is_a_format_or_a_usage_error(text: str) -> None:
 
 def test_neighbouring_literals_are_one() -> None:
     assert split_tokens("a\\t%%b%v") == [b"a\t%b", "v"]
+
+
+@pytest.mark.parametrize("form", ["value", "json", "%v", "%%", "<%t %p%o %k:%v %h %d %s %v\\n"])
+def test_a_block_is_formatted_like_its_records(form: str) -> None:
+    fields = [None, b"", b"a\n%s", b"\xff\x1b"]
+    records = [ConsumerRecord("t", 1, 2, 3, key, value, (("h", key),)) for key in fields for value in fields]
+    for count in range(len(records) + 1):
+        assert block_formatter(form)(records[:count]) == b"".join(map(formatter(form), records[:count]))
