@@ -77,10 +77,16 @@ def formatter(text: str, *, terminal: bool = False, codecs: RecordCodecs | None 
     return lambda record: b"".join([piece if isinstance(piece, bytes) else piece(record) for piece in pieces])
 
 
+def _value_lines(records: Sequence[ConsumerRecord]) -> bytes:
+    values = [record.value or b"" for record in records]
+    values.append(b"")  # for the last newline
+    return b"\n".join(values)
+
+
 def block_formatter(text: str) -> BlockFormatter:
     """Return a function that formats many records as `formatter(text)` formats each. Raises `UsageError`."""
     if text == "value":
-        return lambda records: b"\n".join([record.value or b"" for record in records] + [b""])
+        return _value_lines
     if text == "json":
         encoder = msgspec.json.Encoder()
         return lambda records: encoder.encode_lines(map(record_document, records))

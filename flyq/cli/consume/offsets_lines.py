@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.group_names import id_text
@@ -45,11 +45,9 @@ class RecordPrinter:
                 if offset is not None:
                     self._names.setdefault(offset.topic_id, "")  # deleted topic: do not look it up again
 
-    def format_block(self, records: Sequence[ConsumerRecord]) -> bytes | None:
-        """Format all the records, or return None if they need `format_record`."""
-        if self._blocks is None or OFFSETS_TOPIC in {record.topic for record in records}:
-            return None
-        return self._blocks(records)
+    def block_formatter_for(self, topics: Iterable[str]) -> BlockFormatter | None:
+        """Return a formatter for many records of these topics, or None if they need `format_record`."""
+        return None if OFFSETS_TOPIC in topics else self._blocks
 
     def format_record(self, record: ConsumerRecord) -> bytes:
         if record.topic != OFFSETS_TOPIC or self._form not in ("value", "json"):

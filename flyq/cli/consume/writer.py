@@ -11,17 +11,19 @@ from flyq.cli.consume.offsets_lines import RecordPrinter
 from flyq.cli.consume.pipe_guard import PipeGuard
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import UndecodableRecord
+from flyq.model.ids import TopicPartition
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
 
 
 class RecordWriter:
-    """Prints and counts up to `limit` records. `commits` says whether a group commits them afterwards."""
+    """Prints and counts up to `limit` records of `tps`. `commits` says whether a group commits them afterwards."""
 
     def __init__(
         self,
         client: Client,
+        tps: Sequence[TopicPartition],
         printer: RecordPrinter,
         counter: Progress,
         limit: int | None = None,
@@ -31,17 +33,18 @@ class RecordWriter:
     ) -> None:
         self.remaining = limit
         self._client, self._printer, self._counter, self._skip_corrupt = client, printer, counter, skip_corrupt
+        self._format_block = printer.block_formatter_for({tp.topic for tp in tps})
         self._output = PipeGuard(commits=commits)
 
     async def write(self, records: Sequence[ConsumerRecord]) -> None:
         """Print records. Raises `UndecodableRecord` after printing those before the failed one."""
-        wanted = records if self.remaining is None else records[: self.remaining]
-        data = self._printer.format_block(wanted)
-        if data is None:
+        if self._format_block is None:
             await self._write_each(records)
-        else:
-            size = sum([len(record.value or b"") for record in wanted]) if self._counter.is_shown else 0
-            await self._print(data, len(wanted), size)
+            return
+        if self.remaining is not None:
+            records = records[: self.remaining]
+        size = sum([len(record.value or b"") for record in records]) if self._counter.is_shown else 0
+        await self._print(self._format_block(records), len(records), size)
 
     async def _write_each(self, records: Sequence[ConsumerRecord]) -> None:
         await self._printer.fetch_topic_names(self._client, records)

@@ -279,12 +279,32 @@ class Writer:
     # -- many records -------------------------------------------------------------------------------------
 
     def append_many(self, topic: str, records: Sequence[Any], partition: int | None) -> RecordLocations:
-        """Enqueue records up to the first that needs `send`, because it must wait or may be invalid."""
+        """Enqueue records up to the first that needs `send`, because it must wait or may be invalid.
+
+        `records` is not empty, and holds either only `bytes` or only messages.
+        """
         locations = RecordLocations([], [])
         queues = self._topics.get(topic)
-        if queues is not None and self.appender is not None and not self._space_waiters:
+        if queues is None or self._space_waiters:
+            return locations
+        if partition is None and (columns := self._sticky_columns(queues, records)) is not None:
+            spans = bulk.extend_sticky(self.accumulator, queues, columns, self._wall_ms(), self._time())
+            for batch, start, length in spans:
+                locations.batches.extend([batch] * length)
+                locations.indexes.extend(range(start, start + length))
+            if self.accumulator.wake_at < self.sender.next_send_at:
+                self.sender.schedule_send(self.accumulator.wake_at)
+        elif self.appender is not None:
             self.appender.extend(queues, records, partition, self._wall_ms(), *locations)
         return locations
+
+    def _sticky_columns(self, queues: TopicQueues, records: Sequence[Any]) -> bulk.Columns | None:
+        """Return the records as columns if they are values that `bulk.extend_sticky` can append now."""
+        if type(records[0]) is not bytes or type(queues.partitioner) is not StickyKeyHash:
+            return None
+        columns = bulk.columns_of(None, records)
+        has_room = self.accumulator.has_room(bulk.buffer_space_needed(columns, queues))
+        return columns if has_room and bulk.all_fit(columns, queues.record_limit) else None
 
     def switch_keyless_partition(self, topic: str) -> None:
         """Treat the sticky partition's batch as full, so that a burst of small records reaches other partitions too."""
