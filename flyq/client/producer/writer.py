@@ -23,7 +23,7 @@ from flyq.client.producer.final_flush import FinalFlush
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.producer.results import Part, RecordLocations, SendResults, batches_of
 from flyq.client.producer.sender import Sender
-from flyq.client.producer.sequences import Sequencer
+from flyq.client.producer.sequences import MAX_UNACKNOWLEDGED_BATCHES, Sequencer
 from flyq.client.producer.unrouted import Unrouted
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record
@@ -277,6 +277,43 @@ class Writer:
         await self._enqueue(record)
 
     # -- many records -------------------------------------------------------------------------------------
+
+    def append_many(self, topic: str, records: Sequence[Any], partition: int | None) -> RecordLocations:
+        """Enqueue records up to the first that needs `send`, because it must wait or may be invalid.
+
+        `records` is not empty, and holds either only `bytes` or only messages.
+        """
+        locations = RecordLocations([], [])
+        queues = self._topics.get(topic)
+        if queues is None or self._space_waiters:
+            return locations
+        if partition is None and (columns := self._sticky_columns(queues, records)) is not None:
+            spans = bulk.extend_sticky(self.accumulator, queues, columns, self._wall_ms(), self._time())
+            for batch, start, length in spans:
+                locations.batches.extend([batch] * length)
+                locations.indexes.extend(range(start, start + length))
+            if self.accumulator.wake_at < self.sender.next_send_at:
+                self.sender.schedule_send(self.accumulator.wake_at)
+        elif self.appender is not None:
+            self.appender.extend(queues, records, partition, self._wall_ms(), *locations)
+        return locations
+
+    def _sticky_columns(self, queues: TopicQueues, records: Sequence[Any]) -> bulk.Columns | None:
+        """Return the records as columns if they are values that `bulk.extend_sticky` can append now."""
+        if type(records[0]) is not bytes or type(queues.partitioner) is not StickyKeyHash:
+            return None
+        columns = bulk.columns_of(None, records)
+        has_room = self.accumulator.has_room(bulk.buffer_space_needed(columns, queues))
+        return columns if has_room and bulk.all_fit(columns, queues.record_limit) else None
+
+    def switch_keyless_partition(self, topic: str) -> None:
+        """Treat the sticky partition's batch as full, so that a burst of small records reaches other partitions too."""
+        queues = self._topics.get(topic)
+        if queues is None or queues.run is None or queues.count == 1:
+            return
+        # A request holds only this many batches of a partition, so more small ones would cost a round trip.
+        if len(queues.run.batches) < MAX_UNACKNOWLEDGED_BATCHES:
+            self.accumulator.close_full_batch(queues.run, self._time())
 
     async def send_many(
         self, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare
