@@ -18,6 +18,7 @@ from functools import partial
 from typing import Any
 
 from flyq.host.bulk_writes import reporting_progress
+from flyq.host.time_slices import TimeSlices
 from flyq.model.errors import LogClosed, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.replica.context import REPLICATION_READ_THREADS, ReplicaContext
@@ -54,6 +55,8 @@ class StepRunner:
         self._log_of = log_of
         self._done = done
         self._loop = asyncio.get_running_loop()
+        self._in_slices = TimeSlices(context.clock.monotonic).run
+        """Delivers all results. One may resume a follower's appends, and thousands can arrive together."""
         self._queues: dict[PartitionId, deque[Step]] = {}
         self._reads: dict[PartitionId, deque[Step]] = {}
         """The waiting reads of each partition that has a read thread or is in `_waiting_readers`."""
@@ -138,7 +141,7 @@ class StepRunner:
             self._start_next(partition)
             return
         task = self._loop.create_task(self._run_in_thread(log, step))
-        task.add_done_callback(partial(self._on_step_done, partition, step))
+        task.add_done_callback(partial(self._in_slices, self._on_step_done, partition, step))
 
     async def _run_in_thread(self, log: Log, step: Step) -> Any:
         if isinstance(step, ReadAhead):
@@ -231,11 +234,12 @@ class StepRunner:
         if log is None:
             return
         self._flushes[partition] = step
+        flushed = partial(self._in_slices, self._flushed, partition, step)
         if (router := self._context.flush_router) is not None:
-            router.submit(log, partial(self._flushed, partition, step))
+            router.submit(log, flushed)
             return
         try:
-            self._context.flusher.submit(log, partial(self._context.call_soon, self._flushed, partition, step))
+            self._context.flusher.submit(log, partial(self._context.call_soon, flushed))
         except (StorageFailed, LogClosed):
             self._flushes.pop(partition, None)  # the broker is stopping, and the cause is reported elsewhere
 

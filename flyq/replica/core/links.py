@@ -14,7 +14,7 @@ from typing import Final
 
 from flyq.model.limits import MAX_READ_BATCHES, MIB
 from flyq.records.header import HEADER_SIZE, count_batches
-from flyq.replica.core.messages import MAX_ENTRIES, PartitionAck, PartitionPush, PeerFrame
+from flyq.replica.core.messages import PartitionAck, PartitionPush, PeerFrame
 
 HEARTBEAT_SECONDS: Final = 0.1
 UNREACHABLE_SECONDS: Final = 3.0
@@ -30,10 +30,11 @@ LINK_WINDOW_BYTES: Final = 16 * MIB
 """With this many bytes in flight to a peer, each partition sends one small push at a time (L12). Busy partitions would
 otherwise overflow the send queue, and delay all others."""
 FRAME_BYTES: Final = MIB
+FRAME_ENTRIES: Final = 250
 FRAME_BATCHES: Final = 2 * MAX_READ_BATCHES
-"""Limit the pushes in one frame, because a peer processes a frame without yielding to its event loop."""
+"""Limit the pushes and acks in one frame, because a peer processes a frame without yielding to its event loop."""
 _UNCOUNTED_BYTES: Final = min(FRAME_BYTES, FRAME_BATCHES * HEADER_SIZE)
-"""Pushes of this total size are within both limits, so their batches need not be counted."""
+"""Pushes of this total size are within the limits on bytes and batches, without counting."""
 CATCH_UP_BYTES: Final = 8 * MIB
 """Limits the bytes of catch-up pushes in flight to one peer, across all partitions. A catch-up push goes to a replica
 that is neither in the ISR nor proposed for it. Other pushes do not count towards the limit, because busy
@@ -96,12 +97,12 @@ class Link:
         result: list[PeerFrame] = []
         previous_sent_at, self._sent_at = self._sent_at, now
         size = sum([push.size for push in pushes])
-        fits = len(pushes) <= 1 or (size <= _UNCOUNTED_BYTES and len(pushes) <= MAX_ENTRIES)
-        if fits and len(acks) <= MAX_ENTRIES and self._catch_up_framed == self._catch_up_queued:
+        fits = len(pushes) <= 1 or (size <= _UNCOUNTED_BYTES and len(pushes) <= FRAME_ENTRIES)
+        if fits and len(acks) <= FRAME_ENTRIES and self._catch_up_framed == self._catch_up_queued:
             return [self._frame(pushes, size, acks, now)]
         while pushes or acks or not result:
             count = size = batches = 0
-            for push in pushes[:MAX_ENTRIES]:
+            for push in pushes[:FRAME_ENTRIES]:
                 batches += count_batches(push.data, MAX_READ_BATCHES)[0]
                 if count and (size + push.size > FRAME_BYTES or batches > FRAME_BATCHES):
                     break
@@ -111,7 +112,7 @@ class Link:
             # them by counting every pushed byte as a catch-up byte until all queued catch-up bytes are accounted for.
             self._catch_up_framed = min(self._catch_up_framed + size, self._catch_up_queued)
             frame_pushes, pushes = pushes[:count], pushes[count:]
-            frame_acks, acks = acks[:MAX_ENTRIES], acks[MAX_ENTRIES:]
+            frame_acks, acks = acks[:FRAME_ENTRIES], acks[FRAME_ENTRIES:]
             # The peer has received everything sent up to `now` only once it echoes the last frame, so the earlier
             # frames are recorded with the previous send time.
             result.append(self._frame(frame_pushes, size, frame_acks, previous_sent_at if pushes or acks else now))

@@ -116,9 +116,9 @@ def test_an_echo_of_a_previous_incarnation_is_ignored() -> None:
 
 
 def test_many_entries_take_several_frames() -> None:
-    acks = [PartitionAck(1, 0, 1, 0, 0)] * 4001
+    acks = [PartitionAck(1, 0, 1, 0, 0)] * 501
     frames = Link(1, 1, 0.0).frames([], acks, 1.0)
-    assert [len(frame.acks) for frame in frames] == [2000, 2000, 1]
+    assert [len(frame.acks) for frame in frames] == [250, 250, 1]
     assert [frame.seq for frame in frames] == [1, 2, 3]
 
 

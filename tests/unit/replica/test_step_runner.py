@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from concurrent.futures import Future
 from types import SimpleNamespace
+
+import pytest
 
 from flyq.host.bulk_writes import SliceSize
 from flyq.host.os_filesystem import OsFileSystem
+from flyq.host.time_slices import SLICE_SECONDS
 from flyq.model.ids import PartitionId
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.steps import ReadAhead, ReleaseReserve, Roll, Sync
@@ -126,5 +130,29 @@ async def test_the_hung_reads_of_one_partition_take_one_thread():
         assert await done.get() == other
         logs[0].released.set()
         assert [await done.get() for _ in hung] == hung
+    await runner.stop()
+    context.close()
+
+
+@pytest.mark.parametrize("step", [ReleaseReserve(), Sync(0)], ids=["step", "flush"])
+async def test_results_that_arrive_together_are_handled_in_slices(step):
+    clock, seen, loop = ManualClock(), asyncio.Queue(), asyncio.get_running_loop()
+
+    def run_at_once(function, *args):
+        future = Future()
+        future.set_result(function(*args))
+        return future
+
+    def done(partition, *_):
+        clock.advance(0.6 * SLICE_SECONDS)
+        seen.put_nowait(partition.partition)
+        loop.call_soon(seen.put_nowait, "later")
+
+    context = ReplicaContext(None, SimpleNamespace(submit=lambda log, flushed: flushed(0)), clock, print)
+    context.step_threads.submit = run_at_once
+    runner = StepRunner(context, lambda _: HeldLog(), done)
+    for number in range(5):
+        runner.start(PartitionId(1, number), step)
+    assert [await seen.get() for _ in range(9)] == [0, 1, "later", "later", 2, 3, "later", "later", 4]
     await runner.stop()
     context.close()
