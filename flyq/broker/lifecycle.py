@@ -252,7 +252,7 @@ class BrokerCore:
         ):
             lease = await control_plane.join(endpoints, settings.rack, report)
         # Subscribe only now: the changes replayed while joining are old, and would be recorded with the wrong time.
-        control_plane.add_listener(self._events.changed)
+        control_plane.add_listener(self._events.changed_soon)
         self._security.audit_first_user(
             await create_first_user(settings.first_user, control_plane, self._fs, self._clock)
         )

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
+from flyq.metadata.commands import commands as c
 from flyq.metadata.commands.commands import decode_command
 from flyq.metadata.commands.reply import Reply, error_reply
 from flyq.metadata.controller.controller import handle
@@ -24,8 +25,22 @@ from flyq.model.limits import KIB
 
 LARGE_SNAPSHOT_BYTES = 64 * KIB
 """About 2,000 offsets."""
-_TAGS_OVER_GROUPS = tuple(cbor.encode({"type": kind.__struct_config__.tag})[1:] for kind in COMMANDS_OVER_GROUPS)
-"""The first entry of these commands' CBOR maps, by which they are recognized without decoding every command twice."""
+MANY_PARTITIONS = 2_000
+"""Visiting this many takes about 10 ms."""
+LARGE_COMMAND_BYTES = 8 * KIB
+"""About 100 ISR changes."""
+
+
+def _tags(*kinds: type[msgspec.Struct]) -> tuple[bytes, ...]:
+    """Return the first entry of these commands' CBOR maps, which identifies a command without decoding it twice."""
+    return tuple(cbor.encode({"type": kind.__struct_config__.tag})[1:] for kind in kinds)
+
+
+_TAGS_OVER_GROUPS = _tags(*COMMANDS_OVER_GROUPS)
+_TAGS_OVER_PARTITIONS = _tags(c.RegisterBroker, c.FenceBroker, c.UnfenceBroker, c.SetDiskState, c.AbandonBrokers)
+_TAGS_LISTING_PARTITIONS = _tags(
+    c.AlterIsr, c.Resign, c.ElectPreferred, c.DropReplica, c.AdoptEpochs, c.ReassignPartitions
+)
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -59,9 +74,9 @@ class MetadataMachine:
         return deleted or {}
 
     def preparation(self, index: int, command: bytes) -> Callable[[], None] | None:
-        """If the command visits many groups, return a function that computes its outcome for `apply`, in any thread."""
+        """If the command is slow, return a function that computes its outcome for `apply`, in any thread."""
         image = self.image
-        if not command.startswith(_TAGS_OVER_GROUPS, 1) or not has_many_groups(image):
+        if not _is_slow(image, command):
             return None
 
         def prepare() -> None:
@@ -118,6 +133,16 @@ class MetadataMachine:
             for topic_id in self.image.topics_by_id.keys() - image.topics_by_id.keys():
                 self._deleted[topic_id] = self.image.topics_by_id[topic_id]
         self.image = image
+
+
+def _is_slow(image: MetadataImage, command: bytes) -> bool:
+    """Return whether a command may visit too many groups or partitions for the event loop."""
+    if command.startswith(_TAGS_OVER_GROUPS, 1):
+        return has_many_groups(image)
+    return image.partition_count >= MANY_PARTITIONS and (
+        command.startswith(_TAGS_OVER_PARTITIONS, 1)
+        or (len(command) >= LARGE_COMMAND_BYTES and command.startswith(_TAGS_LISTING_PARTITIONS, 1))
+    )
 
 
 def _outcome(image: MetadataImage, index: int, command: bytes) -> Outcome:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
@@ -92,13 +93,16 @@ class RecentEvents:
                 DELETIONS, f"old records were deleted: {names}", topic=_single_name({topic for topic, *_ in advanced})
             )
 
+    def changed_soon(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
+        """Call `changed` in the next iteration of the event loop, because a failover's role changes fill this one."""
+        if before.topics_by_id is not after.topics_by_id or before.brokers != after.brokers:
+            asyncio.get_running_loop().call_soon(self.changed, before, after, records)
+
     def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
         """Record the events of a metadata change.
 
         `records` is None if `after` was loaded from a snapshot. Then only the net difference is recorded.
         """
-        if before.topics_by_id is after.topics_by_id and before.brokers == after.brokers:
-            return
         delta = delta_between(before, after, records)
         self.leader_changes += sum(move.before.leader != move.after.leader for move in delta.changed)
         for kind, text, topic in describe_changes(before, after, delta):

@@ -1,4 +1,4 @@
-"""Large snapshots and topic changes over many groups are computed outside the event loop, with the same result."""
+"""Large snapshots and slow commands are computed outside the event loop, with the same result."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from flyq.metadata.commands.commands import (
     CreateTopic,
     DeleteTopic,
     FenceBroker,
+    PartitionAtEpoch,
     ReplaceTopic,
+    Resign,
     encode_command,
 )
 from flyq.metadata.commands.group_commands import OffsetReset, ResetOffsets
@@ -22,7 +24,7 @@ from flyq.metadata.snapshot import group_snapshot
 from flyq.metadata.snapshot.snapshot import decode_image
 from flyq.model import cbor
 from flyq.model.errors import CorruptState, TopicExists
-from tests.support.metadata.groups import TOPIC, Cluster
+from tests.support.metadata.groups import TOPIC, Cluster, register
 
 DELETE = encode_command(DeleteTopic(TOPIC))
 
@@ -61,6 +63,21 @@ def test_a_prepared_command_has_the_same_outcome(command, monkeypatch):
     assert machine.take_deleted_topics() == control.take_deleted_topics()
 
 
+@pytest.mark.parametrize(
+    "command",
+    [FenceBroker(1, 1), register(1, 2), Resign(1, [PartitionAtEpoch(TOPIC, number, 0) for number in range(500)])],
+    ids=["fence", "register", "resign"],
+)
+def test_a_command_over_many_partitions_is_prepared(command, monkeypatch):
+    machine, control, data = with_groups(), with_groups(), encode_command(command)
+    monkeypatch.setattr("flyq.metadata.machine.MANY_PARTITIONS", machine.image.partition_count)
+    assert machine.preparation(100, encode_command(Resign(1, [PartitionAtEpoch(TOPIC, 0, 0)]))) is None
+    expected = control.apply(100, data)
+    machine.preparation(100, data)()
+    monkeypatch.delattr("flyq.metadata.machine._outcome")
+    assert machine.apply(100, data) == expected
+
+
 def test_a_preparation_for_a_replaced_image_is_not_used():
     machine, control = with_groups(), with_groups(5)
     work = machine.preparation(100, DELETE)
@@ -69,7 +86,7 @@ def test_a_preparation_for_a_replaced_image_is_not_used():
     assert machine.apply(100, DELETE) == control.apply(100, DELETE)
 
 
-def test_failovers_and_small_clusters_need_no_thread():
+def test_small_failovers_and_small_clusters_need_no_thread():
     assert with_groups().preparation(100, encode_command(FenceBroker(1, 1))) is None
     assert with_groups(0).preparation(100, DELETE) is None
 

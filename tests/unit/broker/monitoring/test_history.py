@@ -97,6 +97,15 @@ def test_a_lost_broker_causes_few_events() -> None:
     assert {event.index for event in events.since(0)} == {2}
 
 
+async def test_a_failover_is_described_in_the_next_iteration() -> None:
+    events = RecentEvents(ManualClock().wall_ms)
+    events.changed_soon(image({0: 1}), image({0: None}), None)
+    events.changed_soon(image({0: None}), image({0: 2}), None)
+    assert texts(events) == []
+    await asyncio.sleep(0)
+    assert texts(events) == ["orders-0 has no leader", "orders-0 is now led by broker 2"]
+
+
 def test_topics_and_single_partitions_are_named() -> None:
     clock = ManualClock()
     events = RecentEvents(clock.wall_ms)
