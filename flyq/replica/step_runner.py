@@ -39,6 +39,9 @@ from flyq.storage.log.log import Log
 
 _log = logging.getLogger("flyq.replica")
 
+MAX_UNFINISHED_WRITES = 100
+"""Limits the steps, other than reads and flushes, that have begun but whose result is not handled yet. Workers that ran
+further ahead would evict the files that they had just opened before the event loop appended to them."""
 _SPACE_FREEING_STEPS = MoveStart | Roll | Truncate | Reset
 
 StepDone = Callable[[PartitionId, Step, Any], None]
@@ -62,6 +65,9 @@ class StepRunner:
         """The waiting reads of each partition that has a read thread or is in `_waiting_readers`."""
         self._waiting_readers: deque[PartitionId] = deque()
         self._free_read_threads = REPLICATION_READ_THREADS
+        self._waiting_writes: deque[tuple[float, PartitionId, Step]] = deque()
+        """The steps beyond `MAX_UNFINISHED_WRITES`, and since when they wait. Each is next in its partition."""
+        self._unfinished_writes = 0
         self._flushes: dict[PartitionId, Sync] = {}
         self._queued_at: dict[int, float] = {}
         self._started_at: dict[int, float] = {}
@@ -113,7 +119,8 @@ class StepRunner:
     def write_queue_age(self) -> float:
         """Return how many seconds the oldest queued write or flush has been waiting for a thread, or 0."""
         now = self._context.clock.monotonic()
-        return now - min([now, *self._queued_at.values(), *self._context.flusher.queued_since()])
+        waiting_since = self._waiting_writes[0][0] if self._waiting_writes else now
+        return now - min([waiting_since, *self._queued_at.values(), *self._context.flusher.queued_since()])
 
     async def idle(self, partition: PartitionId) -> None:
         """Wait until no step of this partition is running or queued."""
@@ -133,6 +140,18 @@ class StepRunner:
     # -- workers ------------------------------------------------------------------------------------------
 
     def _begin(self, partition: PartitionId, step: Step) -> None:
+        now = self._context.clock.monotonic()
+        if isinstance(step, ReadAhead) or self._unfinished_writes < MAX_UNFINISHED_WRITES:
+            self._submit(now, partition, step)
+        else:
+            self._waiting_writes.append((now, partition, step))
+
+    def _finish_write(self) -> None:
+        self._unfinished_writes -= 1
+        while self._waiting_writes and self._unfinished_writes < MAX_UNFINISHED_WRITES:
+            self._submit(*self._waiting_writes.popleft())
+
+    def _submit(self, queued_at: float, partition: PartitionId, step: Step) -> None:
         log = self._log_of(partition)
         if log is None:  # the partition was removed while the step was queued
             if isinstance(step, ReadAhead):
@@ -140,15 +159,14 @@ class StepRunner:
                 self._loop.call_soon(self._release_read_thread, partition)
             self._start_next(partition)
             return
+        if not isinstance(step, ReadAhead):
+            self._unfinished_writes += 1
+            self._queued_at[id(log)] = queued_at
         task = self._loop.create_task(self._run_in_thread(log, step))
         task.add_done_callback(partial(self._in_slices, self._on_step_done, partition, step))
 
     async def _run_in_thread(self, log: Log, step: Step) -> Any:
-        if isinstance(step, ReadAhead):
-            threads = self._context.replication_read_threads
-        else:
-            threads = self._context.step_threads
-            self._queued_at[id(log)] = self._context.clock.monotonic()
+        threads = self._context.replication_read_threads if isinstance(step, ReadAhead) else self._context.step_threads
         return await self._loop.run_in_executor(threads, self._perform_timed, log, step)
 
     def _perform_timed(self, log: Log, step: Step) -> Any:
@@ -188,6 +206,8 @@ class StepRunner:
     def _on_step_done(self, partition: PartitionId, step: Step, task: asyncio.Task[Any]) -> None:
         if isinstance(step, ReadAhead):
             self._release_read_thread(partition)
+        else:
+            self._finish_write()
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._context.on_fatal(_unexpected_failure(self._name(partition), step, error))

@@ -134,14 +134,39 @@ async def test_the_hung_reads_of_one_partition_take_one_thread():
     context.close()
 
 
+def run_at_once(function, *args):
+    future = Future()
+    future.set_result(function(*args))
+    return future
+
+
+async def test_workers_stay_close_to_the_event_loop(monkeypatch):
+    """Otherwise, opening more files than the cache holds closes each one before its append."""
+    monkeypatch.setattr("flyq.replica.step_runner.MAX_UNFINISHED_WRITES", 2)
+    clock, performed, handled, ahead = ManualClock(), [], [], []
+    monkeypatch.setattr("flyq.replica.step_runner.perform", lambda log, *_: performed.append(log))
+    logs = {number: number for number in (0, 1, 2, 3, 1999)}  # the others were removed
+
+    def done(partition, *_):
+        ahead.append((len(performed) - len(handled), runner.write_queue_age()))
+        handled.append(partition.partition)
+
+    context = ReplicaContext(None, SimpleNamespace(queued_since=list), clock, print)
+    context.step_threads.submit = run_at_once
+    runner = StepRunner(context, lambda p: logs.get(p.partition), done)
+    for number in (0, *range(2000)):
+        runner.start(PartitionId(1, number), Roll())
+    clock.advance(3)
+    await runner.idle(PartitionId(1, 0))
+    await runner.stop()
+    context.close()
+    assert max(ahead) == (2, 3) and runner.write_queue_age() == 0
+    assert performed == handled == [0, 1, 2, 3, 1999, 0]
+
+
 @pytest.mark.parametrize("step", [ReleaseReserve(), Sync(0)], ids=["step", "flush"])
 async def test_results_that_arrive_together_are_handled_in_slices(step):
     clock, seen, loop = ManualClock(), asyncio.Queue(), asyncio.get_running_loop()
-
-    def run_at_once(function, *args):
-        future = Future()
-        future.set_result(function(*args))
-        return future
 
     def done(partition, *_):
         clock.advance(0.6 * SLICE_SECONDS)
