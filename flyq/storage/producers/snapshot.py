@@ -18,7 +18,7 @@ from flyq.host.filesystem import FileSystem, write_durably
 from flyq.model.errors import CorruptState
 from flyq.model.limits import MIB
 from flyq.records.header import CONTROL, TRANSACTIONAL
-from flyq.records.verified_runs import BATCHES_PER_CALL, list_headers
+from flyq.records.verified_runs import list_headers
 from flyq.storage.files.checked_file import decode_checked, encode_checked
 from flyq.storage.producers.state import ProducerTable
 from flyq.storage.producers.window import WINDOW
@@ -147,7 +147,6 @@ def replay_batches(
             segment.size,
             segment.base_offset + scan_start.relative,
             limit_at=lambda offset: min(start, end) if offset < start else end,
-            max_batches=BATCHES_PER_CALL,
         )
         try:
             for _, first, run, data in runs:

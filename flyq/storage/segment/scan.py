@@ -11,6 +11,7 @@ from flyq.host.filesystem import File
 from flyq.model.limits import MAX_BATCH_BYTES, MIB
 from flyq.records.batch_scan import MAX_OFFSET, Run, scan_run
 from flyq.records.header import CRC_FROM, HEADER, HEADER_SIZE, MAGIC, MAGIC_KAFKA, PREFIX_SIZE
+from flyq.records.verified_runs import BATCHES_PER_CALL
 
 Fields: TypeAlias = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int]
 """An unpacked batch header. The constants below are indexes into it. `EPOCH` is the leader epoch, and `F_MAGIC` is
@@ -75,13 +76,12 @@ def scan_runs(
     verify: bool = True,
     chunk: int = SCAN_CHUNK,
     limit_at: Callable[[int], int] | None = None,
-    max_batches: int = MAX_OFFSET,
-    stop_at: int = 0,
+    max_batches: int = BATCHES_PER_CALL,
 ) -> Iterator[tuple[int, Fields, Run, memoryview]]:
     """Like `scan`, but yield the (position, first batch's fields, summary, bytes) of runs with one leader epoch.
 
     A run that starts at an offset stays below `limit_at(offset)`, such as the end of that offset's epoch. A batch that
-    passes this limit, or has one of the attribute bits `stop_at`, is a run by itself.
+    passes this limit is a run by itself.
     """
     position, view = start, memoryview(b"")
     while position < end:
@@ -91,7 +91,7 @@ def scan_runs(
         if len(view) >= HEADER_SIZE and expected <= MAX_OFFSET:
             fields = _unpack(view)
             limit = MAX_OFFSET if limit_at is None else limit_at(expected)
-            run = scan_run(view, expected, limit, fields[EPOCH], verify, max_batches, stop_at)
+            run = scan_run(view, expected, limit, fields[EPOCH], verify, max_batches)
             if not run.size:
                 run = scan_run(view, expected, MAX_OFFSET, None, verify, 1)
         if run is None or not run.size:  # `scan` decides whether the batch is damaged

@@ -126,7 +126,8 @@ def compare_run_loops(data: bytes) -> None:
         return list_headers(exact(run), 7), bytes(copy)
 
     assert_same(cleared, data[: scan_run(data).size])
-    cleared(data)  # it must be memory-safe without the scan
+    if accelerator.ENABLED:
+        cleared(data)  # it must be memory-safe without the scan
 
 
 def compare_produced(data: bytes) -> None:

@@ -141,3 +141,11 @@ def test_runs_are_indexed_like_single_batches(log: Log, monkeypatch: pytest.Monk
     monkeypatch.setattr(partition_index, "MAX_PART_BYTES", full)
     index._index_batches(data, limit, list(index._fields.values()), [part], no_pace)
     assert vars(part) == vars(expected)
+
+
+def test_a_compressed_batch_is_indexed_alone_because_its_size_does_not_bound_its_terms() -> None:
+    data = b"".join(
+        encode_batch([1], [b"k"], [bytes(500)], codec=codec, base_offset=offset)
+        for offset, codec in enumerate([0, 0, 1, 1, 0])
+    )
+    assert [len(run) for run in partition_index._runs(memoryview(data), 5)] == [2, 1, 1, 1]

@@ -11,8 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.broker.services.admin import restore
-from flyq.model.errors import FlyqError, InvalidBatch
+from flyq.model.errors import CorruptBatch, FlyqError, InvalidBatch
 from flyq.model.topic_config import TopicConfig
+from flyq.records.builder import hole_batch
 from flyq.records.header import (
     CONTROL,
     HEADER_SIZE,
@@ -21,9 +22,11 @@ from flyq.records.header import (
     check_batch,
     iter_headers,
     seal,
+    stamp,
     stamp_producer,
 )
-from flyq.replica.core.frame_codec import pushed_batches
+from flyq.records.verified_runs import BATCHES_PER_CALL
+from flyq.replica.core.frame_codec import MAX_BATCHES_PER_PUSH, pushed_batches
 from flyq.replica.core.messages import PartitionPush
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.producers.snapshot import UnexpectedTransaction, replay_batches
@@ -101,14 +104,14 @@ def test_runs_have_the_scanned_batches(log: RandomLog) -> None:
     arguments, limit = (log.segment().file(), 0, len(log.data) + log.rng.choice([0, 0, 0, 99]), BASE), log.offset()
     options = {"verify": log.rng.random() < 0.8, "chunk": log.rng.choice([1, 100, 1_000, 100_000])}
     batches, runs = [], []
-    found = scan_runs(*arguments, **options, limit_at=lambda _: limit, max_batches=9, stop_at=CONTROL)
+    found = scan_runs(*arguments, **options, limit_at=lambda _: limit, max_batches=9)
     assert outcome(runs.extend, found) == outcome(batches.extend, scan(*arguments, **options))
     for position, first, run, data in runs:
         own, batches = batches[: run.batches], batches[run.batches :]
         headers = [BatchHeader(*fields) for _, fields, _ in own]
         assert (position, first) == own[0][:2] and data == b"".join(batch for _, _, batch in own)
         assert run.next_offset == headers[-1].next_offset and len({h.leader_epoch for h in headers}) == 1
-        assert run.batches == 1 or (run.batches <= 9 and run.next_offset <= limit and not run.attributes & CONTROL)
+        assert run.batches == 1 or (run.batches <= 9 and run.next_offset <= limit)
     assert not batches
 
 
@@ -210,3 +213,22 @@ def test_a_backup_is_prepared(log: RandomLog) -> None:
         patch.setattr(restore, "BATCHES_PER_CALL", 25)
         assert outcome(restore._prepare, found) == outcome(batch_by_batch, expected)
     assert found == expected
+
+
+def empty_batches(count: int) -> bytearray:
+    batch = bytearray(hole_batch(0, 0, 1))
+    data = batch * count
+    for offset in range(count):
+        stamp(data, offset * len(batch), offset, 1)
+    return data
+
+
+def test_the_batch_limit_of_a_push_applies_within_a_run() -> None:
+    with pytest.raises(CorruptBatch, match="at most"):
+        pushed_batches(PartitionPush(1, 0, 1, 0, -1, 0, 0, 0, 0, 0, 0, empty_batches(MAX_BATCHES_PER_PUSH + 1)))
+
+
+def test_a_scanned_run_is_bounded_because_compiled_loops_keep_the_gil() -> None:
+    file = SimFileSystem().open_append("/segment")
+    size = file.append([empty_batches(BATCHES_PER_CALL + 1)])
+    assert [run.batches for _, _, run, _ in scan_runs(file, 0, size, 0)] == [BATCHES_PER_CALL, 1]
