@@ -5,20 +5,19 @@ A record that the producer does not accept at once, because it is too large or t
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from flyq.cli.produce.backlog import Backlog
 from flyq.cli.produce.load_warnings import LoadWarnings
 from flyq.cli.produce.outcome import Outcome
 from flyq.client.producer.batch import Batch, Delivery
 from flyq.client.producer.results import RecordLocations
 from flyq.host.clock import SystemClock
 from flyq.model.errors import DeserializeError, MetadataError, UsageError
-from flyq.model.limits import MIB
 from flyq.records.message import Message
 
 if TYPE_CHECKING:
@@ -28,10 +27,6 @@ _STEP_RECORDS = 1000
 """After this many records, the event loop runs, and records without a key go to another partition."""
 _MIN_RUN_RECORDS = 4
 """Fewer records are cheaper to send one by one."""
-_BACKLOG_BYTES = 2 * MIB
-_BACKLOG_PAUSE_SECONDS = 0.01
-"""The pause after a step while the backlog exceeds `_BACKLOG_BYTES`. Input is read faster than a broker stores it, so
-every load would otherwise fill the producer's buffer. An outage or a distant broker can still use all of it."""
 _clock = SystemClock()
 
 
@@ -54,6 +49,7 @@ class _Run(NamedTuple):
     named_partitions: list[int | None]
     """Empty if there is nothing to compare."""
     mean_size: float
+    enqueued_at: float
 
 
 class BlockSender:
@@ -71,6 +67,7 @@ class BlockSender:
     ) -> None:
         self._producer, self._topic, self._outcome, self._warnings = producer, topic, outcome, warnings
         self._partition, self._keep_partitions = partition, keep_partitions
+        self._backlog = Backlog(lambda: producer.buffered_bytes)
 
     async def send(self, block: Block) -> bool:
         """Enqueue the records, and return whether the load can continue.
@@ -91,7 +88,7 @@ class BlockSender:
                         return False
                 if appended and outcome.started % _STEP_RECORDS == 0:
                     self._producer._switch_keyless_partition(self._topic)
-                    await asyncio.sleep(_BACKLOG_PAUSE_SECONDS if self._producer.buffered_bytes > _BACKLOG_BYTES else 0)
+                    await self._backlog.wait_for_room()
                 if outcome.unreachable_error is not None:
                     return False
         return True
@@ -123,7 +120,7 @@ class BlockSender:
             size = sum([len(record.value or b"") + len(record.key or b"") for record in records])
             self._check_timestamps(records, first_number)
         named = list(map(block.partitions.get, range(start, stop))) if block.partitions and partition is None else []
-        self._watch(_Run(first_number, block.lines[start:stop], locations, named, size / count))
+        self._watch(_Run(first_number, block.lines[start:stop], locations, named, size / count, _clock.monotonic()))
         return count
 
     def _check_timestamps(self, messages: Sequence[Message], first_number: int) -> None:
@@ -151,6 +148,7 @@ class BlockSender:
             self._count_each(run, batch)
         else:
             self._outcome.succeed(run.first_number + first, round(run.mean_size * count), delivery.result(), count)
+        self._backlog.on_result(_clock.monotonic() - run.enqueued_at)
 
     def _count_each(self, run: _Run, batch: Batch) -> None:
         positions = [position for position, other in enumerate(run.locations.batches) if other is batch]

@@ -21,6 +21,8 @@ def add(batch: Batch) -> Delivery:
 class TwoBatches:
     """A producer that puts odd values into partition 1, and even values into partition 0."""
 
+    buffered_bytes = 0
+
     def __init__(self) -> None:
         self.batches = [Batch("t", partition, 0, 0) for partition in (0, 1)]
 
