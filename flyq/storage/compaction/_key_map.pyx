@@ -177,7 +177,9 @@ cdef class KeyTable:
         PyObject_GetBuffer(memory, &self.memory, PyBUF_WRITABLE)
         if not self.memory.len or self.memory.len % sizeof(Slot) or len(salt) != SALT_SIZE:
             raise ValueError("the size of the key map's memory or salt is wrong")
-        self.table = Table(<Slot*>self.memory.buf, self.memory.len // sizeof(Slot), origin, new_siphash(salt))
+        self.table.at, self.table.slots = <Slot*>self.memory.buf, self.memory.len // sizeof(Slot)
+        self.table.origin = origin
+        self.table.hasher = new_siphash(salt)
         with nogil:  # the first access to a huge page can be slow
             memset(self.memory.buf, 0, self.memory.len)
 
