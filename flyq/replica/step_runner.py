@@ -130,7 +130,7 @@ class StepRunner:
             await future
 
     async def stop(self) -> None:
-        """Drop the queued steps, accept no new ones, and wait for the running ones."""
+        """Accept no new steps. Wait for each partition's first step, even if it has not begun, and drop the others."""
         self._stopped = True
         for queue in self._queues.values():
             queue.clear()

@@ -181,3 +181,21 @@ async def test_results_that_arrive_together_are_handled_in_slices(step):
     assert [await seen.get() for _ in range(9)] == [0, 1, "later", "later", 2, 3, "later", "later", 4]
     await runner.stop()
     context.close()
+
+
+async def test_stopping_finishes_the_steps_beyond_the_limit(monkeypatch):
+    monkeypatch.setattr("flyq.replica.step_runner.MAX_UNFINISHED_WRITES", 1)
+    clock, handled = ManualClock(), []
+
+    def done(partition, *_):
+        clock.advance(2 * SLICE_SECONDS)  # defers the next result
+        handled.append(partition.partition)
+
+    context = ReplicaContext(None, SimpleNamespace(queued_since=list), clock, print)
+    context.step_threads.submit = run_at_once
+    runner = StepRunner(context, lambda _: HeldLog(), done)
+    for number in (0, 1, 2) * 2:
+        runner.start(PartitionId(1, number), ReleaseReserve())
+    await runner.stop()
+    context.close()
+    assert handled == [0, 1, 2] and runner.write_queue_age() == 0
