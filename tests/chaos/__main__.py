@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import inspect
 import itertools
 import logging
 import math
@@ -19,9 +20,10 @@ import textwrap
 import traceback
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
-from tests.chaos.campaign import MIN_ACKNOWLEDGED_SHARE, Outcome, Plan, campaign
+from tests.chaos.campaign import ALL, MIN_ACKNOWLEDGED_SHARE, PRIVILEGED, Outcome, Plan, campaign
 from tests.chaos.environment import why_unprivileged
 from tests.chaos.rounds import plan_rounds
 from tests.chaos.swarm import NAMES, Choices, Draw, draw
@@ -35,8 +37,20 @@ _ONLY = {"workloads": "--workloads", "faults": "--kinds", "settings": "--setting
 """The option that replaces each part of the draw."""
 
 
+def _describe_fault(name: str) -> str:
+    """Return a fault's entry in the help, with the first paragraph of its docstring."""
+    fault = ALL[name]
+    # An outage is a partial application, whose argument is the impairment.
+    docstring = inspect.getdoc(fault.args[0] if isinstance(fault, partial) else fault)
+    if not docstring:
+        raise ValueError(f"the fault {name} needs a docstring")
+    summary = docstring.partition("\n\n")[0] + (" Needs root." if name in PRIVILEGED else "")
+    return textwrap.fill(f"  {name}: {summary}", subsequent_indent="      ")
+
+
 def make_parser() -> argparse.ArgumentParser:
-    names = "\n\n".join(textwrap.fill(f"{group}: {' '.join(sorted(each))}") for group, each in NAMES.items())
+    groups = [textwrap.fill(f"{group}: {' '.join(sorted(NAMES[group]))}") for group in ("workloads", "settings")]
+    names = "\n\n".join([*groups, "\n".join(["faults:", *map(_describe_fault, sorted(ALL))])])
     parser = argparse.ArgumentParser(
         prog="python -m tests.chaos", description=__doc__, epilog=names, formatter_class=argparse.RawTextHelpFormatter
     )
