@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 from flyq.raft.core.persistent_state import PersistentState
-from flyq.raft.machine_types import MS
 from flyq.raft.messages import SnapshotChunk, SnapshotReply
 from flyq.raft.snapshot_body import checksum
 from flyq.raft.voter_set import encode_voters
-
-RESEND_HEARTBEATS = 5
-"""An unacknowledged chunk is sent again after this many heartbeat intervals."""
 
 
 class SnapshotSender:
@@ -24,13 +20,13 @@ class SnapshotSender:
         self._state, self.snapshot = state, state.snapshot
         self._crc = checksum(self.snapshot.body)
         self._offset: int | None = None
-        self._resend_at: int | None = None  # None: no chunk is in flight
+        self._chunk_sent_at: int | None = None  # None: no chunk is in flight
 
     def next_chunk(self, now: int, heartbeat: bool) -> SnapshotChunk | None:
         """Return the chunk to send now, if any. While a chunk is in flight, heartbeats are empty chunks."""
         state, snapshot, offset, data = self._state, self.snapshot, self._offset or 0, b""
-        if self._resend_at is None or (heartbeat and now >= self._resend_at):
-            self._resend_at = now + RESEND_HEARTBEATS * state.config.heartbeat_ms * MS
+        if self._chunk_sent_at is None:
+            self._chunk_sent_at = now
             if self._offset is not None:
                 data = snapshot.body[offset : offset + state.config.chunk_bytes]
         elif not heartbeat:
@@ -44,10 +40,12 @@ class SnapshotSender:
         """Continue from the follower's offset."""
         if (response.index, response.crc) == (self.snapshot.index, self._crc):
             size = len(self.snapshot.body)
-            if response.offset != self._offset and response.offset < size:
+            # Only the response to a later message shows that a chunk was lost. A timeout could mean a slow link.
+            is_later = self._chunk_sent_at is not None and response.sent_at > self._chunk_sent_at
+            if (is_later or response.offset != self._offset) and response.offset < size:
                 self.resume()
             self._offset = min(response.offset, size)
 
     def resume(self) -> None:
         """Stop waiting for the chunk in flight."""
-        self._resend_at = None
+        self._chunk_sent_at = None

@@ -171,6 +171,20 @@ def test_a_refusal_leads_to_one_probe_behind_the_hint() -> None:
     assert [p.prev_index for p in bench.take(Append, 1)] == [9]
 
 
+def test_refusals_of_earlier_appends_do_not_repeat_the_probe() -> None:
+    """RF7: on a slow link, many heartbeats precede the probe, and each is refused."""
+    bench = Bench(boot=LoadedState(term=1, entries=log(*[1] * 8)), heartbeat_ms=100)
+    term = bench.lead()
+    bench.wait(600)
+    earlier = bench.take(Append, 1)
+    assert len(earlier) > 5
+    for append in earlier:
+        bench.receive(1, AppendReply(term, False, append.prev_index, 0, 0, 3, append.sent_at, False))
+    assert [(p.prev_index, len(p.entries)) for p in bench.take(Append, 1)] == [(3, 6)]
+    bench.receive(1, AppendReply(term, False, 3, 0, 0, 2, bench.now, False))
+    assert [(p.prev_index, len(p.entries)) for p in bench.take(Append, 1)] == [(2, 7)]
+
+
 def test_a_stale_refusal_does_not_go_below_what_is_matched() -> None:
     bench = Bench(boot=LoadedState(term=1, entries=log(1, 1)))
     term = bench.lead()

@@ -118,14 +118,20 @@ def test_a_transfer_resumes_at_the_peers_offset() -> None:
     assert (again.offset, len(again.data)) == (200, 100)
 
 
-def test_one_piece_at_a_time_and_again_after_five_heartbeats() -> None:
+def test_a_chunk_is_repeated_only_when_a_later_message_arrives_without_it() -> None:
+    """RF9: on a slow link, a chunk can take any time, and copies would delay everything behind them."""
     bench = leader_with_snapshot(300)
     respond(bench, 0)
     assert [len(m.data) for m in bench.take(SnapshotChunk, 1)] == [100]
-    for _ in range(8):
+    for _ in range(30):
         bench.wait(100)
         bench.accept(2, 9)
-    assert sorted(len(m.data) for m in bench.take(SnapshotChunk, 1))[-2:] == [0, 100]
+        bench.write()
+    heartbeats = bench.take(SnapshotChunk, 1)
+    assert [len(m.data) for m in heartbeats] == [0] * 30
+    for m in heartbeats:
+        bench.receive(1, SnapshotReply(m.term, m.index, m.crc, 0, m.sent_at, False))
+    assert [(m.offset, len(m.data)) for m in bench.take(SnapshotChunk, 1)] == [(0, 100)]
 
 
 def test_a_newer_snapshot_does_not_start_a_transfer_over() -> None:
