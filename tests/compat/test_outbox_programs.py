@@ -16,6 +16,7 @@ from flyq.outbox.sqlalchemy import apublish, publish
 from tests.support.applications.outbox import execute, open_outbox, save, waiting
 from tests.support.commands import START_SECONDS, environment
 from tests.support.programs import newest_python
+from tests.support.tracing import traced
 
 
 class AuditBase(DeclarativeBase):
@@ -79,14 +80,10 @@ def test_a_proxy_can_stand_for_several_sessions(shop, caplog):
 
 def test_other_sessions_call_no_flyq_code(shop):
     save(shop, "1")
-    packages = set()
-    with Session(shop) as session:
-        sys.setprofile(lambda frame, *_: packages.add(frame.f_globals.get("__name__", "").partition(".")[0]))
-        try:
-            session.execute(sa.text("INSERT INTO prices VALUES (1)"))
-            session.commit()
-        finally:
-            sys.setprofile(None)
+    with Session(shop) as session, traced() as modules:
+        session.execute(sa.text("INSERT INTO prices VALUES (1)"))
+        session.commit()
+    packages = {module.partition(".")[0] for module in modules}
     assert "sqlalchemy" in packages and "flyq" not in packages
     assert not shop._has_events  # which selects SQLAlchemy's slower path, even without a listener
 

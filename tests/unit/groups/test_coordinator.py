@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import gc
-import sys
-from typing import Any
-
 import pytest
 
 from flyq.groups.coordinator import JOIN_BURST, JOINS_PER_SECOND, GroupCoordinator, JoinRateLimiter
@@ -39,6 +35,7 @@ from flyq.model.errors import (
 )
 from flyq.model.messages.group import STATIC_LEASE_SECONDS, STATIC_PREFIX
 from tests.support.groups.coordinator import Bench, G
+from tests.support.tracing import traced
 
 
 def test_one_member_gets_everything() -> None:
@@ -339,21 +336,9 @@ def lines_per_tick(bench: Bench) -> int:
     assert bench.coordinator is not None
     bench.settle()
     bench.settle()
-    lines = 0
-
-    def trace(frame: Any, event: str, argument: Any) -> Any:
-        nonlocal lines
-        lines += event == "line"
-        return trace
-
-    gc.collect()  # finalizers must not run while lines are counted
-    previous = sys.gettrace()
-    sys.settrace(trace)
-    try:
+    with traced() as modules:
         bench.coordinator.tick(bench.moment())
-    finally:
-        sys.settrace(previous)
-    return lines
+    return sum(module.startswith("flyq.") for module in modules)
 
 
 @pytest.mark.parametrize("with_member", [False, True])

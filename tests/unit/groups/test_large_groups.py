@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from contextlib import contextmanager
 from itertools import count
 
@@ -20,6 +19,7 @@ from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.messages import kafka_group as k
 from flyq.model.messages.group import JOIN, LEAVE, GroupHeartbeatRequest, kafka_member_epoch
 from tests.support.metadata.cluster import MetadataCluster
+from tests.support.tracing import traced
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 
@@ -65,18 +65,9 @@ class Rig:
 
     @contextmanager
     def counting(self, phase):
-        lines, previous = count(), sys.gettrace()
-
-        def trace(frame, event, argument):
-            next(lines)
-            return trace
-
-        sys.settrace(trace)
-        try:
+        with traced() as lines:
             yield
-        finally:
-            sys.settrace(previous)
-        self.lines_per_member[phase] = next(lines) / self.size
+        self.lines_per_member[phase] = len(lines) / self.size
 
 
 def classic_group(rig):

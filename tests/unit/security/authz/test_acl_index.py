@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import sys
 from collections.abc import Callable
 
 import pytest
@@ -13,6 +12,7 @@ from hypothesis import strategies as st
 from flyq.model.limits import MAX_ACLS
 from flyq.model.security import ANONYMOUS, CLUSTER, EVERY_USER, Acl, Operation, ResourceKind, SecurityView
 from flyq.security.authz.authorizer import allowed_operations, allows_on_any_resource, covers, decide
+from tests.support.tracing import traced
 
 ANN = "User:ann"
 TOPIC, GROUP = ResourceKind.TOPIC, ResourceKind.GROUP
@@ -102,19 +102,9 @@ def test_the_index_agrees_with_a_scan(rules: list[Acl]) -> None:
 
 
 def lines_run(function: Callable[[], object]) -> int:
-    lines = itertools.count()
-
-    def trace(*_: object) -> Callable[..., object]:
-        next(lines)
-        return trace
-
-    previous = sys.gettrace()
-    sys.settrace(trace)
-    try:
+    with traced() as lines:
         function()
-    finally:
-        sys.settrace(previous)
-    return next(lines)
+    return len(lines)
 
 
 def test_acls_that_do_not_match_cost_a_decision_nothing() -> None:
