@@ -185,6 +185,22 @@ def test_refusals_of_earlier_appends_do_not_repeat_the_probe() -> None:
     assert [(p.prev_index, len(p.entries)) for p in bench.take(Append, 1)] == [(2, 7)]
 
 
+def test_disk_acknowledgements_between_earlier_refusals_do_not_repeat_entries() -> None:
+    """RF7: a follower whose disk is behind drops entries, refuses the next ones, and reports each flush."""
+    bench = Bench(boot=LoadedState(term=1, entries=log(*[1] * 8)), batch_entries=1)
+    term = bench.lead()
+    bench.sent.clear()
+    bench.accept(1, 0, received=4)
+    _dropped, *refused = bench.take(Append, 1)
+    bench.sleep(1)
+    for flushed, append in enumerate(refused):
+        bench.receive(1, AppendReply(term, False, append.prev_index, flushed, 4, 4, append.sent_at, False))
+        bench.accept(1, flushed + 1, received=4, sent_at=append.sent_at)
+    assert [p.prev_index for p in bench.take(Append, 1)] == [4]
+    bench.accept(1, 4, received=5)
+    assert [p.prev_index for p in bench.take(Append, 1)] == [5, 6, 7, 8]
+
+
 def test_a_stale_refusal_does_not_go_below_what_is_matched() -> None:
     bench = Bench(boot=LoadedState(term=1, entries=log(1, 1)))
     term = bench.lead()
