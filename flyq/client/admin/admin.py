@@ -971,11 +971,12 @@ class Admin:
         """
         return await self._cluster.transfer_raft(target, timeout_ms=to_ms(timeout_ms), validate_only=validate_only)
 
-    async def describe_health(self, *, raise_errors: bool = True) -> dict[int, list[str]]:
+    async def describe_health(self, *, raise_errors: bool = True, strict: bool = False) -> dict[int, list[str]]:
         """Check the health of all brokers.
 
         Args:
             raise_errors: If false, report a failure to respond as that broker's problem.
+            strict: Also report a plugin's failed call and a growing backlog, which a client's records can cause.
 
         Returns:
             The problems by broker ID. A healthy broker has an empty list.
@@ -983,7 +984,7 @@ class Admin:
         Raises:
             BrokerUnreachable: A broker did not respond.
         """
-        return await self._cluster.describe_health(raise_errors=raise_errors)
+        return await self._cluster.describe_health(raise_errors=raise_errors, strict=strict)
 
     async def list_clients(self, topic: str | None = None, *, limit: int = cl.DEFAULT_LIMIT) -> ClientList:
         """List the FlyQ, Kafka and HTTP clients of all brokers, including those that left in the last ten minutes.

@@ -18,12 +18,14 @@ from flyq.model.errors import (
     NotReady,
     OutcomeUnknown,
     RequestTimedOut,
+    UnknownApi,
     UnknownBroker,
     UnknownPartition,
     error_from_code,
 )
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
+from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
 from flyq.model.reasons import QUORUM, runbook
@@ -163,9 +165,10 @@ class ClusterAdmin:
     async def alter_broker(self, request: c.AlterBrokerRequest) -> bool:
         return (await self._executor.write(apis.ALTER_BROKER, request, request.timeout_ms)).changed
 
-    async def describe_health(self, *, raise_errors: bool) -> dict[int, list[str]]:
+    async def describe_health(self, *, raise_errors: bool, strict: bool = False) -> dict[int, list[str]]:
         health: dict[int, list[str]] = {}
-        for broker_id, result in (await self.health()).items():
+        results = await (self._health_with_notices() if strict else self.health())
+        for broker_id, result in results.items():
             if isinstance(result, FlyqError) and raise_errors:
                 raise result
             health[broker_id] = [result.message] if isinstance(result, FlyqError) else result
@@ -178,6 +181,20 @@ class ClusterAdmin:
             broker: response if isinstance(response, FlyqError) else response.health
             for broker, response in responses.items()
         }
+
+    async def _health_with_notices(self) -> dict[int, list[str] | FlyqError]:
+        results, responses = await asyncio.gather(
+            self.health(), self._executor.broadcast(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest())
+        )
+        for broker, response in responses.items():
+            problems = results.get(broker)
+            if not isinstance(problems, list) or isinstance(response, UnknownApi):  # an old broker has no notices
+                continue
+            if isinstance(response, FlyqError):
+                results[broker] = response
+            else:
+                problems.extend(notice.text for notice in response.notices)
+        return results
 
     async def leader_logs(
         self, states: Iterable[c.PartitionDescription], *, unresponsive_brokers: frozenset[int] = frozenset()

@@ -234,6 +234,7 @@ async def assert_reports(rig: Rig, kind: str, *, is_loaded: bool) -> None:
         async with rig.http.get(f"/v1/cluster/health{query}") as reply:
             assert (await reply.json())["healthy"] == healthy
     assert bool((await rig.client.admin.describe_health())[1]) != is_loaded
+    assert (await rig.client.admin.describe_health(strict=True))[1] == list(rig.problems())
     facts = Facts(brokers={1: BrokerFacts((await rig.client.admin.describe_brokers())[1])})
     assert [it.severity for it in findings(facts) if it.code == "plugin-failing"] == ["info" if is_advice else "error"]
 
