@@ -31,6 +31,7 @@ RELEASES = {
     "0.5.0": "5fa5de5ac85185da09ba9db5d544310636a4dae3",
     "0.6.0": "36a556d8ec52a26e9d9ca058bceb4b61892e40bc",
     "0.7.0": "01497f3fbdc419cbde38273659c337f2f88d3fbf",
+    "0.8.0": "13c36c28350c732c70bb9f89335c874b921cdea8",
 }
 KAFKA_RELEASES = list(RELEASES)[1:]
 """The releases with the Kafka listener, reassignments, `cluster grow` and backups."""
@@ -42,6 +43,8 @@ JOURNAL_RELEASES = list(RELEASES)[4:]
 """The releases with the append journal, parked jobs, schedules, Django tasks and the import from Kafka."""
 OAUTH_RELEASES = list(RELEASES)[6:]
 """The releases with OAuth, the record of deleted users, the FNV-1a partitioners and merged backup files."""
+STANDBY_RELEASES = list(RELEASES)[7:]
+"""The releases with standby clusters, reads from followers and coordinators that move."""
 HERE = Path(__file__).parent
 TIMEOUT = 180
 
