@@ -74,5 +74,5 @@ STANDBY_LEVEL = 12
 
 ROLLBACK_LEVEL = 5
 """The highest level of any release that lacks `BACKUP_LEVEL`. A cluster above it cannot roll back to such a release."""
-HIGHEST_LEVEL = 12
+HIGHEST_LEVEL = 13
 """The highest level that this version supports."""
