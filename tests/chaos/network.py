@@ -112,8 +112,10 @@ async def dropping(node: Node, *rules: Sequence[str]) -> AsyncIterator[None]:
 async def loss(context: FaultContext, step: Step) -> None:
     """Drop 30% of a broker's incoming packets."""
     node = step.random().choice(context.nodes)
-    async with dropping(node, ("INPUT", "-m", "statistic", "--mode", "random", "--probability", "0.3")):
+    with shaping.lossy(context.network.names[node.node_id], 0.3) as has_dropped:
         await asyncio.sleep(2 * step.hold)
+        if not has_dropped():
+            raise NoEffect("no packet was dropped")
 
 
 async def slow_link(context: FaultContext, step: Step) -> None:

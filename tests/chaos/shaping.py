@@ -1,4 +1,4 @@
-"""Slow links and delayed packets in the namespaces of a `Network`. Needs privileges."""
+"""Slow and lossy links, and delayed packets in the namespaces of a `Network`. Needs privileges."""
 
 from __future__ import annotations
 
@@ -38,6 +38,22 @@ async def limited(
         yield lambda: bool(re.search(r"overlimits [1-9]", _tc(namespace, "-s", "qdisc", "show", "dev", device)))
     finally:
         _tc(namespace, "qdisc", "del", "dev", device, "root")
+
+
+@contextlib.contextmanager
+def lossy(namespace: str, share: float) -> Iterator[Callable[[], bool]]:
+    """Drop `share` of the packets that arrive in the namespace. Yields a function that returns whether any was."""
+
+    def iptables(*arguments: str) -> str:
+        with inside(f"/run/netns/{namespace}"):
+            return subprocess.run(["iptables", *arguments], capture_output=True, text=True, check=True).stdout
+
+    rule = "INPUT", "-m", "statistic", "--mode", "random", "--probability", str(share), "-j", "DROP"
+    iptables("-A", *rule)
+    try:
+        yield lambda: bool(re.search(r"^\s*[1-9]\d*\s+\d+ DROP", iptables("-nvxL", "INPUT"), re.MULTILINE))
+    finally:
+        iptables("-D", *rule)
 
 
 class Delay:
