@@ -16,8 +16,10 @@ _PACKAGE = os.path.dirname(__file__)
 _LIBRARY = os.path.join(os.path.dirname(_PACKAGE), f"flyq_core__mypyc{machinery.EXTENSION_SUFFIXES[0]}")
 
 NO_EXTENSIONS = os.environ.get("FLYQ_NO_EXTENSIONS", "") not in ("", "0")
+HAS_GIL: bool = getattr(sys, "_is_gil_enabled", lambda: True)()
+"""The extensions rely on the GIL. Importing one would enable it for the whole program, or crash with PYTHON_GIL=0."""
 _HAS_CORE = os.path.exists(_LIBRARY)
-COMPILED_CORE = _HAS_CORE and not NO_EXTENSIONS
+COMPILED_CORE = _HAS_CORE and HAS_GIL and not NO_EXTENSIONS
 
 _INTEGRATIONS = frozenset((
     "flyq.cli.outbox", "flyq.client.backup.object_storage", "flyq.client.tracing.spans", "flyq.host.green_loop",
@@ -117,6 +119,6 @@ def keep_modules() -> None:
 
 def select_modules() -> None:
     """Make later imports load the selected build."""
-    if _HAS_CORE and NO_EXTENSIONS:
+    if _HAS_CORE and not COMPILED_CORE:
         # Unlike a finder in `sys.meta_path`, this also applies under import hooks that search the path themselves.
         sys.path_hooks.insert(0, _source_first)

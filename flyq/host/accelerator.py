@@ -14,6 +14,8 @@ from flyq import _build
 def _unavailable() -> str | None:
     if _build.NO_EXTENSIONS:
         return "FLYQ_NO_EXTENSIONS is set"
+    if not _build.HAS_GIL:
+        return "it needs the GIL; to use it, set PYTHON_GIL=1"
     try:
         importlib.import_module("flyq.host._compiled")
     except ModuleNotFoundError:
