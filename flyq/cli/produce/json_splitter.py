@@ -9,10 +9,11 @@ from flyq.cli.produce.record_lines import MAX_LINE, LineSplitter
 from flyq.model.errors import UsageError
 
 # Input that is still too short to show whether records are single lines or span several.
-_LAYOUT_UNDECIDED = re.compile(rb"\s*(\{[ \t\r]*)?")
-_MULTI_LINE = re.compile(rb"\s*(\[|\{[ \t\r]*\n)")
+_LAYOUT_UNDECIDED = re.compile(rb"(\{[ \t\r]*)?")
+_MULTI_LINE = re.compile(rb"\[|\{[ \t\r]*\n")
 _SEPARATORS = re.compile(rb"(?>[\s,]|\xef\xbb\xbf)*+")
 _TOKEN = re.compile(rb'"(?>[^"\\]++|\\.)*+"|["{}]', re.DOTALL)
+_STRING_CONTENT = re.compile(rb'(?>[^"\\]++|\\.)*+', re.DOTALL)
 
 
 class JsonSplitter(LineSplitter):
@@ -24,20 +25,23 @@ class JsonSplitter(LineSplitter):
     def __init__(self, limit: int = MAX_LINE) -> None:
         super().__init__(limit)
         self._by_line: bool | None = None
+        self._first_byte = b""  # apart from whitespace
         self._buffer = bytearray()
         self._scanned = 0
         self._depth = 0
-        self._in_array = False
+        self._in_array = self._in_string = False
         self._line = 1
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         """Yield the records that `data` completes. Raises `UsageError`."""
         if self._by_line is None:
-            data, self._buffer = bytes(self._buffer) + data, bytearray()
-            if _LAYOUT_UNDECIDED.fullmatch(data) and len(data) <= self._limit:
-                self._buffer += data
+            start = (self._first_byte + data).lstrip()
+            self._first_byte = start[:1]
+            self._buffer += data
+            if _LAYOUT_UNDECIDED.fullmatch(start) and len(self._buffer) <= self._limit:
                 return
-            self._by_line = not _MULTI_LINE.match(data)
+            self._by_line = not _MULTI_LINE.match(start)
+            data, self._buffer = bytes(self._buffer), bytearray()
         if self._by_line:
             yield from super().feed(data)
             return
@@ -74,13 +78,25 @@ class JsonSplitter(LineSplitter):
             self._consume(1)
 
     def _scan_object(self) -> bool:
-        """Advance `_scanned`. Return whether it reached the end of the record."""
-        while (token := _TOKEN.search(self._buffer, self._scanned)) and token[0] != b'"':
-            self._scanned = token.end()
-            self._depth += (token[0] == b"{") - (token[0] == b"}")
+        """Advance `_scanned`, so that no later chunk repeats the work. Return whether the record is complete."""
+        while not self._in_string or self._scan_string():
+            if (token := _TOKEN.search(self._buffer, self._scanned)) is None:
+                self._scanned = len(self._buffer)
+                break
+            text, self._scanned = token[0], token.end()
+            self._in_string = text == b'"'  # a complete string is one token
+            self._depth += (text == b"{") - (text == b"}")
             if not self._depth:
                 return True
         return False
+
+    def _scan_string(self) -> bool:
+        """Return whether the open string has ended. A final backslash is left for the next chunk."""
+        content = _STRING_CONTENT.match(self._buffer, self._scanned)
+        assert content is not None
+        has_ended = self._buffer.startswith(b'"', content.end())
+        self._scanned, self._in_string = content.end() + has_ended, not has_ended
+        return has_ended
 
     def _consume(self, size: int) -> bytes:
         data = bytes(self._buffer[:size])

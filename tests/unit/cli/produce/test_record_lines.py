@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import re
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given, settings
@@ -10,6 +13,7 @@ from hypothesis import strategies as st
 
 from flyq.cli.common.record_format import record_document
 from flyq.cli.dead_letters.letter import Letter
+from flyq.cli.produce import json_splitter
 from flyq.cli.produce.json_splitter import JsonSplitter
 from flyq.cli.produce.record_lines import LineSplitter, line_parser, parse_header, parse_json
 from flyq.client.records import ConsumerRecord
@@ -211,3 +215,22 @@ def test_ignoring_unknown_fields_still_refuses_incomplete_records() -> None:
         parse(b'{"unit": "C"}')
     with pytest.raises(UsageError, match="needs -f json"):
         line_parser("value", key=None, delimiter=None, empty_is_null=False, ignore_unknown=True)
+
+
+@pytest.mark.parametrize(
+    ("start", "repeated"),
+    [(b'[{"value": "', b"abc"), (b'[{"value": "\\', b'"a\\'), (b'[{"value": [', b"1, "), (b"{", b"   ")],
+)
+def test_an_endless_json_record_is_refused_after_linear_work(monkeypatch, start: bytes, repeated: bytes) -> None:
+    def counting(method, data, position=0):
+        scanned.append(len(data) - position)
+        return method(data, position)
+
+    scanned: list[int] = []
+    for name, pattern in vars(json_splitter).items():
+        if isinstance(pattern, re.Pattern):
+            methods = {each: partial(counting, getattr(pattern, each)) for each in ("search", "match", "fullmatch")}
+            monkeypatch.setattr(json_splitter, name, SimpleNamespace(**methods))
+    with pytest.raises(UsageError, match=r"line 1 .* more than 30000 bytes"):
+        split_json(start + repeated * 20_000, 100, limit=30_000)
+    assert 30_000 <= sum(scanned) < 60_000
