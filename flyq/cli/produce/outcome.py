@@ -1,4 +1,4 @@
-"""Counts the deliveries of `flyq produce`, and finds the line from which a failed load must continue."""
+"""Counts the deliveries of `flyq produce`, and says which lines a failed load must send again."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from flyq.cli.common.output import note
 from flyq.cli.common.progress import Progress
+from flyq.cli.produce.refused_lines import RefusedLines
 from flyq.model.errors import FlyqError, UnknownTopic, UsageError
 from flyq.program.exit_codes import OK, PARTLY_FAILED, UNREACHABLE, exit_code_of
 
@@ -29,6 +30,8 @@ class Outcome:
         self.first_error: FlyqError | None = None
         self.unreachable_error: FlyqError | None = None
         self.partitions: dict[int, list[int]] = {}
+        self.has_read_all = False
+        self._refused = RefusedLines()
         self._progress = progress
         self._pending: dict[int, int] = {}
         """The line of each record without a result, by number. Of those that share a result, the first suffices."""
@@ -69,12 +72,23 @@ class Outcome:
         self.first_error = self.first_error or error
         if exit_code_of(error) == UNREACHABLE:
             self.unreachable_error = error
+        elif error.details.get("outcome") != "unknown":
+            self._refused.add(*failed)
         if self.failed <= _MAX_PRINTED_ERRORS:
             note(f"flyq: error: record {number}: {message_with_hint(error)}")
 
     def note_where_to_continue(self) -> None:
-        """Print the first line that is not confirmed. Partitions are independent, so later lines may be written."""
+        """Print the refused lines if all others are stored, and otherwise the first line that is not confirmed.
+
+        Partitions are independent, so later lines may be written.
+        """
         if not self.produced:
+            return
+        if self.has_read_all and 0 < self._refused.count == self.started - self.produced:
+            note(
+                f"flyq: {self.produced} record(s) were written and {self.failed} were refused; "
+                f"correct the cause, and send only {self._refused.describe()}"
+            )
             return
         first = min(filter(None, (self._first_failed, *self._pending.items())), default=None)
         if first is None:

@@ -9,7 +9,7 @@ import pytest
 from flyq.cli.common.progress import Progress
 from flyq.cli.produce.outcome import Outcome
 from flyq.client.records import RecordMetadata
-from flyq.model.errors import DeliveryTimeout
+from flyq.model.errors import DeliveryTimeout, InvalidRecord
 
 
 def dump(count=30, **fields):
@@ -63,10 +63,10 @@ def test_options_that_contradict_keep_partitions(flyq, options):
     assert done.code == 2 and "--keep-partitions" in done.err
 
 
-def test_the_line_to_continue_from_counts_blank_lines(flyq, topic):
+def test_a_refused_line_counts_blank_lines(flyq, topic):
     flyq("admin", "configs", "alter", topic, "-c", "max.message.bytes=2KiB")
     done = flyq("produce", topic, "--text", stdin=b"a\n\n\n" + b"x" * 5000 + b"\nb\n")
-    assert done.code == 3 and done.err.endswith("continue from line 4 (record 2), which repeats at least 1 record(s)\n")
+    assert done.code == 3 and done.err.endswith("send only record(s) 2, from line(s) 4\n")
 
 
 @pytest.mark.parametrize(
@@ -108,7 +108,9 @@ def test_a_large_load_is_counted_ordered_and_spread(flyq, topic, options):
     lines[2499] += b"x" * 600_000
     done = flyq("produce", topic, *options, "--format", "json", stdin=b"\n".join(lines))
     assert done.code == 3 and done.err.startswith("flyq: error: record 2500: ")
-    assert done.err.endswith("continue from line 2500, which repeats at least 9500 record(s)\n")
+    assert done.err.endswith(
+        "11999 record(s) were written and 1 were refused; correct the cause, and send only line(s) 2500\n"
+    )
     stored, rows = [], json.loads(done.out)["partitions"]
     assert len(rows) == 3
     for row in rows:
@@ -126,3 +128,26 @@ def test_runs_keep_their_partitions_and_timestamps(flyq, topic):
     assert flyq("produce", topic, "-f", "json", "--keep-partitions", stdin=lines) == (0, b"", "")
     stored = flyq("consume", topic, "-o", "start", "-e", "-f", "%p %d=%v\\n").out.splitlines()
     assert len(stored) == 40 and all(len(set(line.split(b"="))) == 1 for line in stored)
+
+
+@pytest.mark.parametrize(
+    ("lines", "has_read_all", "error", "advice"),
+    [
+        (range(1, 8), True, InvalidRecord("no"), "send only line(s) 2-4, 6"),
+        ([1] * 7, True, InvalidRecord("no"), "send only record(s) 2-4, 6, from line(s) 1"),
+        (range(1, 8), False, InvalidRecord("no"), "continue from line 2,"),
+        (range(1, 8), True, DeliveryTimeout("no response"), "continue from line 2,"),
+        (range(1, 8), True, InvalidRecord("no", {"outcome": "unknown"}), "continue from line 2,"),
+    ],
+)
+def test_refused_lines_are_listed_if_all_others_are_stored(capsys, lines, has_read_all, error, advice):
+    outcome = Outcome(Progress("produced", enabled=False))
+    for line in lines:
+        outcome.start(line)
+    for number in (4, 6, 2, 3):
+        outcome.fail(number, error if number == 6 else InvalidRecord("no"))
+    for number in (1, 5, 7):
+        outcome.succeed(number, 1, RecordMetadata("t", 0, number, 0))
+    outcome.has_read_all = has_read_all
+    outcome.note_where_to_continue()
+    assert advice in capsys.readouterr().err
