@@ -23,6 +23,7 @@ from flyq.client.coroutines import needs_running, start_returned
 from flyq.client.producer import batch
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.delivery_errors import report_failed_records
+from flyq.client.producer.origins import forwarded_origin
 from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.producer.writer import Writer
 from flyq.client.records import RecordMetadata
@@ -38,8 +39,8 @@ if TYPE_CHECKING or accelerator.ENABLED:
 class Delivery:
     """The thread-safe result of sending one record. A timeout while waiting does not cancel the send."""
 
-    __slots__ = ("_claim", "_error", "_headers", "_inbox", "_inner", "_key", "_partition", "_size", "_tell",
-                 "_timestamp", "_topic", "_value", "_waiters")  # fmt: skip
+    __slots__ = ("_claim", "_error", "_headers", "_inbox", "_inner", "_key", "_origin", "_partition", "_size",
+                 "_tell", "_timestamp", "_topic", "_value", "_waiters")  # fmt: skip
 
     def __init__(
         self,
@@ -54,6 +55,7 @@ class Delivery:
     ) -> None:
         self._inbox, self._size, self._topic, self._partition = inbox, size, topic, partition
         self._value, self._key, self._headers, self._timestamp = value, key, headers, timestamp
+        self._origin = inbox.writer.accumulator.origin()
         # The asyncio producer's own delivery for this record. It is set when the producer takes the record.
         self._inner: batch.Delivery | None = None
         self._error: FlyqError | None = None
@@ -167,6 +169,7 @@ class Delivery:
     def _pass_to_producer(self, writer: Writer | TransactionalWriter, *, is_awaited: bool) -> None:
         """Pass the record to the producer. Raises only `BufferFull`; any other error fails the delivery."""
         size = self._size - batch.EMPTY_SIZE
+        token = forwarded_origin.set(self._origin) if writer.settings.raise_errors else None
         try:
             inner = writer.send_or_defer(
                 self._topic, self._value, self._key, self._headers, size, self._partition, self._timestamp
@@ -181,7 +184,10 @@ class Delivery:
         except APPLICATION_ERRORS as error:  # any escaping error would block the later records forever
             self._fail(UsageError(f"the record cannot be sent: {error!r}"))
             return
-        self._value, self._key, self._headers, self._inner = None, None, b"", inner
+        finally:
+            if token is not None:
+                forwarded_origin.reset(token)
+        self._value, self._key, self._headers, self._origin, self._inner = None, None, b"", None, inner
         callbacks, self._tell = self._tell, None
         for callback in callbacks or ():
             self._when_done(callback)
@@ -191,7 +197,8 @@ class Delivery:
     def _fail(self, error: FlyqError) -> None:
         """Fail a record that never reached the producer."""
         self._value, self._key, self._headers = None, None, b""
-        self._inbox.writer.failures.add(1, error)
+        self._inbox.writer.failures.add(1, error, self._origin)
+        self._origin = None
         self._error = batch.copy_without_traceback(error)  # a traceback would form a cycle with this object
         callbacks, self._tell = self._tell, None
         for callback in callbacks or ():

@@ -308,7 +308,7 @@ class Producer(Generic[K, V]):
                 continues while brokers respond.
 
         Raises:
-            DeliveryFailed: Only with `raise_errors`: records have failed since this error was last raised.
+            DeliveryFailed: Only with `raise_errors`: records have failed, as for `flush`.
         """
         if (writer := self._own_writer) is None:
             self._closed = True

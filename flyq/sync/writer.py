@@ -14,8 +14,8 @@ from typing import Any
 
 from flyq.client.producer.batch import EMPTY_SIZE
 from flyq.client.producer.columns import encode_headers
-from flyq.client.producer.failed_records import raise_failures
 from flyq.client.producer.final_flush import closing_producers
+from flyq.client.producer.origins import forwarded_origin
 from flyq.client.producer.results import SendResults
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record, as_sequence
@@ -101,13 +101,14 @@ class BlockingWriter:
     def send_many(self, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare) -> SendResults:
         async def send() -> SendResults:
             await self._inbox.drain()
+            forwarded_origin.set(origin)
             return await self._inner.send_many(topic, prepared, partition, as_sequence)
 
         def explain(message: str) -> str:
             return self._inner.explain_pending(f"{message}; some of the records for {topic} may still be delivered")
 
         self._check_open()
-        prepared = prepare(records)
+        prepared, origin = prepare(records), self._inner.accumulator.origin()
         return Call(self.background, send, "send_many()", explain).get()
 
     def room(self, size: int) -> None:
@@ -121,9 +122,8 @@ class BlockingWriter:
             raise TimeoutError("room() timed out waiting for delivery callbacks")
 
     def flush(self, timeout_ms: int | None) -> None:
-        count = self._inner.failures.unraised
-        self._flush(timeout_ms)
-        raise_failures([self._inner.failures.take(count)])
+        with self._inner.failures.raising():
+            self._flush(timeout_ms)
 
     def _flush(self, timeout_ms: int | None) -> None:
         async def flush() -> bool:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from flyq.client.producer.producer import Producer
 
 _STEP_RECORDS = 1000
-"""After this many records, the event loop runs, and records without a key go to another partition."""
+"""After this many records, the event loop runs."""
 _MIN_RUN_RECORDS = 4
 """Fewer records are cheaper to send one by one."""
 _clock = SystemClock()
@@ -87,7 +87,6 @@ class BlockSender:
                     if isinstance(outcome.first_error, MetadataError):
                         return False
                 if appended and outcome.started % _STEP_RECORDS == 0:
-                    self._producer._switch_keyless_partition(self._topic)
                     await self._backlog.wait_for_room()
                 if outcome.unreachable_error is not None:
                     return False

@@ -24,6 +24,7 @@ import inspect
 import sys
 
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
+from flyq.client.producer import origins
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
 from flyq.records import builder, header
 from flyq.records.message import Message
@@ -32,6 +33,7 @@ cdef extern from *:
     """
     #include <time.h>
     #define ALLOCATE(type) (((PyTypeObject *)(type))->tp_alloc((PyTypeObject *)(type), 0))
+    #define CURRENT_CONTEXT() ((void *)PyThreadState_Get()->context)
     #define SET_COROUTINE_FLAG(code) (((PyCodeObject *)(code))->co_flags |= CO_COROUTINE)
     static inline int64_t wall_ms(void) {
         struct timespec now;
@@ -41,6 +43,7 @@ cdef extern from *:
     """
     object ALLOCATE(object type)
     void SET_COROUTINE_FLAG(object code)
+    void* CURRENT_CONTEXT()
     int64_t wall_ms()
     Py_ssize_t Py_REFCNT(object instance)
     int PyByteArray_Resize(object array, Py_ssize_t size) except -1
@@ -259,7 +262,9 @@ cdef Slot BUFFERED, APPENDED, QUEUES, COUNT, PARTITIONER, RUN, BATCH_LIMIT, RECO
 cdef Slot SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS, BATCH, INDEX
 cdef Slot BUFFER, SENT, SENT_SIZE, UNSTARTED, UNCHECKED
 cdef object sticky_key_hash, key_hash, current_output, complete_send, plain_send, tracing_api
-cdef Py_ssize_t send_overhead
+cdef Slot ORIGINS, RUN_END, STICKY, STICKY_FROM, STICKY_TOTAL, PARTITION, CLOSED_BYTES, STICKY_BYTES, SKIPS
+cdef object kafka_key_hash
+cdef Py_ssize_t send_overhead, turn_bytes
 
 
 cdef int find_slots() except -1:
@@ -268,13 +273,18 @@ cdef int find_slots() except -1:
     global SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS, BATCH, INDEX
     global BUFFER, SENT, SENT_SIZE, UNSTARTED, UNCHECKED
     global sticky_key_hash, key_hash, current_output, complete_send, plain_send, tracing_api, send_overhead
-    from flyq.client.partitioner import KeyHash, StickyKeyHash
-    from flyq.client.producer import attempt, producer
+    global ORIGINS, RUN_END, STICKY, STICKY_FROM, STICKY_TOTAL, PARTITION, CLOSED_BYTES, STICKY_BYTES, SKIPS
+    global kafka_key_hash, turn_bytes
+    from flyq.client.producer import attempt, producer, queues
     from flyq.client.producer.accumulator import Accumulator
     from flyq.client.producer.batch import Batch, Delivery
     from flyq.client.producer.queues import PartitionQueue, TopicQueues
+    from flyq.records.partitioner import KafkaKeyHash, KeyHash, StickyKeyHash
 
-    sticky_key_hash, key_hash = StickyKeyHash, KeyHash
+    sticky_key_hash, key_hash, kafka_key_hash, turn_bytes = StickyKeyHash, KeyHash, KafkaKeyHash, queues.STICKY_BYTES
+    RUN_END, STICKY, STICKY_FROM, STICKY_TOTAL = slots(TopicQueues, "run_end _sticky _sticky_from _sticky_total")
+    PARTITION, CLOSED_BYTES, STICKY_BYTES, SKIPS = slots(PartitionQueue, "partition closed_bytes sticky_bytes skips")
+    ORIGINS = Slot(Batch, "origins")
     BUFFERED, APPENDED = slots(Accumulator, "buffered appended")
     QUEUES, COUNT, PARTITIONER, RUN = slots(TopicQueues, "queues count partitioner run")
     BATCH_LIMIT, RECORD_LIMIT = slots(TopicQueues, "batch_limit record_limit")
@@ -397,6 +407,32 @@ cdef Py_ssize_t add_to_batch(
     return index
 
 
+cdef object next_turn(topic, queue, int64_t open_bytes, int64_t limit):
+    """`TopicQueues.keyless_queue` at the end of the turn of `queue`. Plug-ins and skipped turns are left to it."""
+    partitioner = PARTITIONER.get(topic)
+    cdef int64_t count = COUNT.number(topic), number = (PARTITION.number(queue) + 1) % count
+    if count == 1 or (type(partitioner) is not sticky_key_hash and type(partitioner) is not kafka_key_hash):
+        return topic.keyless_queue(limit)
+    following = (<list?>QUEUES.get(topic))[number]
+    cdef int64_t added = CLOSED_BYTES.number(queue) + open_bytes - STICKY_FROM.number(topic)
+    if STICKY_BYTES.number(following) > (STICKY_TOTAL.number(topic) + added) // count + turn_bytes:
+        return topic.keyless_queue(limit)
+    STICKY_BYTES.add(queue, added)
+    STICKY_TOTAL.add(topic, added)
+    partitioner._partition = number
+    batch = OPEN.get(following)
+    open_bytes = 0 if batch is None else SIZE.number(batch)
+    SKIPS.set(following, 0)
+    STICKY.set(topic, following)
+    STICKY_FROM.set(topic, CLOSED_BYTES.number(following) + open_bytes)
+    RUN.set(topic, following)
+    RUN_END.set(topic, open_bytes + turn_bytes)
+    return following
+
+
+cdef object context_origin = origins.context_origin, forwarded_origin = origins.forwarded_origin
+
+
 @cython.final
 cdef class Appender:
     """`Accumulator.append` for the open `topics`. `open_batch(queue)` starts a batch.
@@ -411,29 +447,52 @@ cdef class Appender:
     cdef dict topics
     cdef int64_t buffer_memory
     cdef Py_ssize_t index  # of the last record in its batch
+    cdef bint tracks_origins
+    cdef object last_origin
+    cdef void* last_context  # only compared
 
     def __cinit__(self, machine, dict topics not None, open_batch):
         if INDEX is None:
             find_slots()
         self.machine, self.topics, self.open_batch = machine, topics, open_batch
         self.buffer_memory = int(min(machine.buffer_memory, 2**62))
+        self.tracks_origins = machine.tracks_origins
+
+    cdef inline object origin(self):
+        """See `Accumulator.origin`. Each thread and task has its own context, which is cheaper to recognize."""
+        if not self.tracks_origins:
+            return None
+        if (origin := get_value(forwarded_origin)) is not None:
+            return origin
+        origin = get_value(context_origin)
+        if origin is None or origin is not self.last_origin or CURRENT_CONTEXT() != self.last_context:
+            origin = origins.current_origin()
+            previous = self.last_origin  # freed only on return, because a finalizer lets other threads run
+            self.last_origin, self.last_context = origin, CURRENT_CONTEXT()
+        return origin
 
     cdef object route(self, topic, key, partition, int64_t limit):
         cdef list queues = QUEUES.get(topic)
         cdef uint32_t count = COUNT.number(topic)
+        cdef int64_t filled
         if partition is not None:
             return queues[partition] if 0 <= natural(partition) < count else None
         if key is None:
             queue = RUN.get(topic)
             batch = None if queue is None else OPEN.get(queue)
-            return queue if batch is not None and SIZE.number(batch) <= limit else topic.keyless_queue(limit)
+            if batch is None:
+                return topic.keyless_queue(limit)
+            filled = SIZE.number(batch)
+            if filled <= limit and filled < RUN_END.number(topic):
+                return queue
+            return next_turn(topic, queue, filled, limit)
         partitioner = PARTITIONER.get(topic)
         if (type(partitioner) is sticky_key_hash or type(partitioner) is key_hash) and length(key) < LONG_KEY:
             return queues[crc32c(key) % count]
         return queues[partitioner.for_key(key, count)]
 
     cdef object append(
-        self, topic, key, value, const char* headers, Py_ssize_t used, int64_t size, timestamp, partition
+        self, topic, key, value, const char* headers, Py_ssize_t used, int64_t size, timestamp, partition, origin
     ):
         """Return the record's batch, or None if it was not appended."""
         if size + EMPTY_SIZE > min(RECORD_LIMIT.number(topic), self.buffer_memory - BUFFERED.number(self.machine)):
@@ -449,10 +508,16 @@ cdef class Appender:
         if batch is None or SIZE.number(batch) > limit:
             batch = self.open_batch(queue)
         self.index = add_to_batch(batch, key, value, headers, used, timestamp, partition is not None)
+        if origin is not None:
+            (<list?>ORIGINS.get(batch)).append(origin)
         SIZE.add(batch, size)
         BUFFERED.add(self.machine, size)
         APPENDED.add(self.machine, 1)
         return batch
+
+    cdef inline object append_checked(self, topic, key, value, Checked* record, timestamp, partition):
+        origin = self.origin()
+        return self.append(topic, key, value, record.headers, record.used, record.size, timestamp, partition, origin)
 
     cdef inline object delivery(self, batch):
         made = ALLOCATE(BATCH.owner)
@@ -470,7 +535,7 @@ cdef class Appender:
         topic = self.topics.get(name) if isinstance(name, str) else None
         if topic is None or not check(&record, key, value, headers, timestamp):
             return None
-        batch = self.append(topic, key, value, record.headers, record.used, record.size, timestamp, partition)
+        batch = self.append_checked(topic, key, value, &record, timestamp, partition)
         return None if batch is None else self.delivery(batch)
 
     def send_each(self, list sends not None, Py_ssize_t start, Py_ssize_t stop, /):
@@ -487,7 +552,7 @@ cdef class Appender:
             topic = self.topics.get(name) if isinstance(name, str) else None
             if topic is None or not check(&record, key, value, headers, timestamp):
                 return at
-            if self.append(topic, key, value, record.headers, record.used, record.size, timestamp, partition) is None:
+            if self.append_checked(topic, key, value, &record, timestamp, partition) is None:
                 return at
         return stop
 
@@ -509,7 +574,7 @@ cdef class Appender:
                 timestamp = now_ms
             if not check(&record, key, value, headers, timestamp):
                 return
-            batch = self.append(topic, key, value, record.headers, record.used, record.size, timestamp, partition)
+            batch = self.append_checked(topic, key, value, &record, timestamp, partition)
             if batch is None:
                 return
             batches.append(batch)
@@ -656,6 +721,7 @@ cdef struct Queued:
     PyObject* key
     PyObject* partition
     PyObject* timestamp
+    PyObject* origin
     PyObject* delivery  # NULL once the caller is known to have discarded it
     int64_t size  # as the synchronous `Delivery._size`
     int headers_at, headers_size
@@ -672,6 +738,7 @@ cdef inline void release(Queued* record) noexcept:
     Py_XDECREF(record.key)
     Py_XDECREF(record.partition)
     Py_XDECREF(record.timestamp)
+    Py_XDECREF(record.origin)
     Py_XDECREF(record.delivery)
 
 
@@ -722,7 +789,7 @@ cdef class Handoff:
     cdef Appender appender
     cdef Slot taken_bytes, idle_period, woken_period, closed
     # The slots of the synchronous `Delivery`: `owner` is `_inbox`, and `tell` is its list of completion callbacks.
-    cdef Slot owner, size, topic, value, key, headers, partition, timestamp, inner, error, waiters, tell, claim
+    cdef Slot owner, size, topic, value, key, headers, partition, timestamp, inner, error, waiters, tell, claim, origin
 
     def __cinit__(self, inbox, type delivery not None, Appender appender not None):
         self.inbox, self.appender, self.entries = inbox, appender, inbox._entries
@@ -734,7 +801,7 @@ cdef class Handoff:
         self.owner, self.size, self.topic, self.value = slots(delivery, "_inbox _size _topic _value")
         self.key, self.headers, self.partition, self.timestamp = slots(delivery, "_key _headers _partition _timestamp")
         self.inner, self.error, self.waiters, self.tell = slots(delivery, "_inner _error _waiters _tell")
-        self.claim = Slot(delivery, "_claim")
+        self.claim, self.origin = slots(delivery, "_claim _origin")
 
     cdef object new_delivery(self):
         made = ALLOCATE(self.owner.owner)
@@ -774,6 +841,7 @@ cdef class Handoff:
         if not check(&record, key, value, headers, timestamp):
             return None
         cdef int64_t size = record.size + EMPTY_SIZE
+        origin = self.appender.origin()
         cdef Block block = self.last_block()
         made = None if block is None else self.discarded_delivery(block)
         if made is None:
@@ -793,7 +861,7 @@ cdef class Handoff:
             block = Block.__new__(Block)
             self.push(block)
         block.records[block.stop] = Queued(
-            keep(topic), keep(value), keep(key), keep(partition), keep(timestamp), keep(made),
+            keep(topic), keep(value), keep(key), keep(partition), keep(timestamp), keep(origin), keep(made),
             size, block.headers_size, record.used,
         )
         memcpy(&block.headers[block.headers_size], record.headers, record.used)
@@ -825,6 +893,7 @@ cdef class Handoff:
         self.headers.set(made, PyBytes_FromStringAndSize(&block.headers[record.headers_at], record.headers_size))
         self.partition.set(made, <object>record.partition)
         self.timestamp.set(made, <object>record.timestamp)
+        self.origin.set(made, <object>record.origin)
         self.remove_first(block)
         self.entries.appendleft(made)
 
@@ -854,6 +923,7 @@ cdef class Handoff:
             batch = self.appender.append(
                 topic, <object>record.key, <object>record.value, &block.headers[record.headers_at],
                 record.headers_size, record.size - EMPTY_SIZE, <object>record.timestamp, <object>record.partition,
+                <object>record.origin,
             )
             if batch is None:
                 return taken

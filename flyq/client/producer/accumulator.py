@@ -19,6 +19,7 @@ from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import decode_headers, encode_headers, size_of
 from flyq.client.producer.linger import AdaptiveLinger
+from flyq.client.producer.origins import Origin, current_origin
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.producer.sequences import MAX_UNACKNOWLEDGED_BATCHES, Sequencer, delivery_unknown_error
 from flyq.client.retry import Backoff
@@ -72,7 +73,7 @@ class Accumulator:
     __slots__ = (
         "_active", "_backoff", "_batch_size", "_delivery_timeout", "_expire_at", "_expires_on_stall", "_finished_bytes",
         "_linger", "_loop", "_max_request", "adaptive", "appended", "buffer_memory", "buffered", "codec", "explain",
-        "progress_at", "queue_for_compression", "recreated", "sequencer", "wake_at",
+        "progress_at", "queue_for_compression", "recreated", "sequencer", "tracks_origins", "wake_at",
     )  # fmt: skip
 
     def __init__(
@@ -87,7 +88,9 @@ class Accumulator:
         codec: int = NONE,
         sequencer: Sequencer | None = None,
         expires_on_stall: bool = False,
+        tracks_origins: bool = False,
     ) -> None:
+        self.tracks_origins = tracks_origins
         self.buffered = 0
         self.sequencer = sequencer
         self.wake_at = _NEVER
@@ -175,6 +178,8 @@ class Accumulator:
                 raise BufferFull(self._buffer_full_message(size))
             batch = self.open_batch(queue, now)
         batch.add(key, value, headers, timestamp, partition is not None)
+        if self.tracks_origins:
+            batch.origins.append(current_origin())
         batch.size += size
         self.buffered += size
         self.appended += 1
@@ -191,30 +196,31 @@ class Accumulator:
             return None
         size = PER_RECORD + len(value)
         filled, buffered = batch.size + size, self.buffered + size
-        if filled > topic.batch_limit or buffered > self.buffer_memory:
+        if filled > topic.batch_limit or batch.size >= topic.run_end or buffered > self.buffer_memory:
             return None
         if timestamp != batch.timestamp:
             batch.begin_run(timestamp)
         batch.values.append(value)
+        if self.tracks_origins:
+            batch.origins.append(current_origin())
         batch.size = filled
         self.buffered = buffered
         self.appended += 1
         return batch
 
-    def close_full_batch(self, queue: PartitionQueue, now: float) -> None:
-        """Encode the queue's open batch, if it has one, and end its linger time."""
-        if (full := queue.open) is not None:
-            full.seal(NONE, checksum=self.sequencer is None)
-            if self.queue_for_compression is not None:
-                self.queue_for_compression(full)
-            full.ready_at = now
-            queue.close_batch()
+    def origin(self) -> Origin | None:
+        """Return the origin of a record that is sent now, if origins are tracked. Any thread may call this."""
+        return current_origin() if self.tracks_origins else None
 
     def open_batch(self, queue: PartitionQueue, now: float) -> Batch:
         """Close the queue's open batch, which is full, and start another."""
         full = queue.open
         if full is not None:
-            self.close_full_batch(queue, now)
+            full.seal(NONE, checksum=self.sequencer is None)
+            if self.queue_for_compression is not None:
+                self.queue_for_compression(full)
+            full.ready_at = now
+            queue.close_batch()
         ready_at = now + self._linger if self.adaptive is None else self.adaptive.ready_at(now, len(self._active))
         batch = Batch(queue.topic.name, queue.partition, ready_at, now + self._delivery_timeout, self._loop)
         # While a request is in flight, its response wakes the `Sender`. The batch must expire even if none arrives.
@@ -703,6 +709,7 @@ def rebatch(batch: Batch, limit: int, topic: TopicQueues | None = None) -> list[
             parts.append(part)
         position = len(part.values)
         part.add(key, value, encode_headers(headers)[0] if headers else b"", timestamp, index in explicit)
+        part.origins += batch.origins[index : index + 1]
         part.size += size
         deliveries.append(Delivery(part, position))
     batch.replace_with(parts, deliveries)

@@ -17,6 +17,7 @@ from flyq.client.event_loop import check_loop
 from flyq.client.events import log
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.columns import NULL, encode_columns
+from flyq.client.producer.origins import Origin
 from flyq.client.records import RecordMetadata
 from flyq.model.errors import FlyqError
 from flyq.records.builder import BODY_OVERHEAD, compress_batch, finish_batch
@@ -43,6 +44,7 @@ class Batch:
     `headers` has each record's encoded headers, or is empty if no record has any. `explicit` has the index ranges of
     the records whose partition the caller chose, as [start, stop, start, stop, ...]. If the batch was replaced by
     other batches, `moved` has each record's new `Delivery`. The Cython module `_records.pyx` also writes the columns.
+    With `raise_errors`, `origins` has each record's origin, until the batch succeeds or its failure is counted.
     """
 
     __slots__ = (
@@ -62,6 +64,7 @@ class Batch:
         "keys",
         "loop",
         "moved",
+        "origins",
         "partition",
         "ready_at",
         "sealed",
@@ -100,6 +103,7 @@ class Batch:
         self.sealed: bytearray | None = None
         self.explicit: list[int] = []
         self.moved: Sequence[Delivery] = ()
+        self.origins: list[Origin] = []
         self.attempts = 0
         self.unknown = 0
         self.send_alone = False
@@ -212,6 +216,8 @@ class Batch:
         if self.values:
             self.keys, self.values, self.headers = [], [], bytearray()
         self.explicit.clear()
+        if error is None:
+            self.origins.clear()
         waiters, self.waiters = self.waiters, []
         for waiter in waiters:
             waiter()

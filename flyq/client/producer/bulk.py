@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from flyq.client.producer.accumulator import PER_RECORD, Accumulator
 from flyq.client.producer.batch import EMPTY_SIZE
 from flyq.client.producer.columns import NULL
-from flyq.client.producer.queues import PartitionQueue, Span, TopicQueues
+from flyq.client.producer.queues import STICKY_BYTES, PartitionQueue, Span, TopicQueues
 from flyq.records.message import Message
 
 _BYTES_OR_NONE = {bytes, type(None)}
@@ -77,6 +77,13 @@ def sizes_of(columns: Columns) -> list[int]:
     return [size + len(key) if key is not None else size for size, key in zip(value_sizes, columns.keys, strict=True)]
 
 
+def needs_routing_by_record(topic: TopicQueues, columns: Columns) -> bool:
+    """Whether keyless records are among keyed ones, and may be too many for one turn of the sticky partition."""
+    if columns.keys is None or columns.size <= STICKY_BYTES or topic.count == 1:
+        return False
+    return None in columns.keys and topic.partitioner.keyless_run(topic.count)
+
+
 def group_by_partition(
     topic: TopicQueues, columns: Columns, partition: int | None
 ) -> dict[int, list[int] | None] | None:
@@ -136,6 +143,18 @@ class _ColumnCursor:
         keys, values, _ = self.columns
         return PER_RECORD + len(values[self.index] or b"") + len((keys and keys[self.index]) or b"")
 
+    def take_about(self, wanted: int, room: int) -> Columns:
+        """Like `take`, but stop near `wanted` bytes. The mean size usually finds that point without each one's size."""
+        keys, values, total = self.columns
+        if self._ends is None and wanted < min(room, total - self.consumed_bytes):
+            part = slice(self.index, self.index + wanted * self.count // total + 1)
+            taken = columns_of(None if keys is None else keys[part], values[part])
+            if taken.size <= min(room, wanted + STICKY_BYTES):
+                self.index += len(taken.values)
+                self.consumed_bytes += taken.size
+                return taken
+        return self.take(min(room, wanted + self.next_size()))
+
     def take(self, room: int) -> Columns:
         """Consume as many records as fit into `room` bytes, but at least one."""
         keys, values, total = self.columns
@@ -164,21 +183,35 @@ def extend(accumulator: Accumulator, queue: PartitionQueue, columns: Columns, ti
 def extend_sticky(
     accumulator: Accumulator, topic: TopicQueues, columns: Columns, timestamp: int, now: float
 ) -> list[Span]:
-    """Like `extend`, for keyless records: whenever a batch is full, the partitioner chooses the next partition."""
+    """Like `extend`, for keyless records: after each turn, the partitioner chooses the next partition.
+
+    If the records are enough for several turns of every partition, each takes its turns at once, which is faster.
+    """
+    share = columns.size // topic.count if columns.size > topic.count * STICKY_BYTES else 0
     spans: list[Span] = []
     cursor = _ColumnCursor(columns)
     while cursor.index < cursor.count:
         queue = topic.keyless_queue(topic.batch_limit - cursor.next_size())
-        spans.append(_fill(accumulator, queue, cursor, timestamp, now))
+        turn = share or topic.run_end - (0 if queue.open is None else queue.open.size)
+        spans.append(_fill(accumulator, queue, cursor, timestamp, now, turn if topic.count > 1 else None))
     return spans
 
 
-def _fill(accumulator: Accumulator, queue: PartitionQueue, cursor: _ColumnCursor, timestamp: int, now: float) -> Span:
+def _fill(
+    accumulator: Accumulator,
+    queue: PartitionQueue,
+    cursor: _ColumnCursor,
+    timestamp: int,
+    now: float,
+    wanted: int | None = None,
+) -> Span:
+    """Append records to one batch until it is full, or until they have about `wanted` bytes."""
     limit = queue.topic.batch_limit
     batch = queue.open
     if batch is None or batch.size + cursor.next_size() > limit:
         batch = accumulator.open_batch(queue, now)
-    keys, values, size = cursor.take(limit - batch.size)
+    room = limit - batch.size
+    keys, values, size = cursor.take(room) if wanted is None else cursor.take_about(wanted, room)
     start, count = len(batch.values), len(values)
     if timestamp != batch.timestamp:
         batch.begin_run(timestamp)
@@ -187,6 +220,8 @@ def _fill(accumulator: Accumulator, queue: PartitionQueue, cursor: _ColumnCursor
     if batch.headers:
         batch.headers += NULL * count  # the batch has a headers column, so add a null entry for each new record
     batch.values.extend(values)
+    if (origin := accumulator.origin()) is not None:
+        batch.origins += [origin] * count
     batch.size += size
     accumulator.buffered += size
     accumulator.appended += count

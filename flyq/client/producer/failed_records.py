@@ -1,56 +1,186 @@
-"""Counts a producer's failed records, for an application that ignores the results of its sends."""
+"""Counts a producer's failed records, and decides which of them a flush raises.
+
+A flush raises the failures of its own origin, whoever else has seen them. It may also be flushing for other threads or
+tasks, so it raises those that no flush had raised when it began. Only concurrent handlers are known to be independent.
+
+The event loop adds failures while any thread takes them. There is no lock, because a signal handler may flush.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
+from itertools import count
+from operator import attrgetter
+from typing import NamedTuple
+from weakref import ref
 
 from flyq.client.events import log
-from flyq.client.producer.batch import copy_without_traceback
+from flyq.client.producer.batch import Batch, copy_without_traceback
+from flyq.client.producer.origins import Origin, context_origin, current_owner
 from flyq.model.errors import DeliveryFailed, FlyqError
+
+_MIN_HISTORIES_TO_MERGE = 100
+_sequence = count()
+_by_position = attrgetter("records")
+
+
+class Failures(NamedTuple):
+    """Some failed records. `sequence` orders the first errors by time."""
+
+    records: int
+    sequence: int
+    first_error: FlyqError
 
 
 @dataclass(slots=True)
-class FailureCount:
-    """The number of records that failed in some period, and the first one's error."""
+class _Position:
+    """A point in a history: the number of records that had failed, and the next failure once there is one."""
 
     records: int = 0
-    first_error: FlyqError | None = None
+    following: Failures | None = None
+
+
+class _History:
+    """The failures of one origin.
+
+    Attributes:
+        end: The position after the latest failure.
+        raised: Up to here, some call has raised them.
+        raised_in_scope: Up to here, a call has raised them that has inherited the origin or shares its handler.
+        raised_to_owner: Up to here, the origin's own thread or task has got them.
+    """
+
+    def __init__(self, origin: Origin | None) -> None:
+        self.origin = None if origin is None else ref(origin)
+        self.handler, self._record = (None, None) if origin is None else (origin.handler, origin.record)
+        self.end = self.raised = self.raised_in_scope = self.raised_to_owner = _Position()
+
+    def add(self, failures: Failures) -> None:
+        self.end.following = failures
+        self.end = _Position(self.end.records + failures.records)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the origin can neither fail nor flush again."""
+        return self.origin is not None and self.origin() is None and (self.handler is None or self.handler() is None)
+
+    def take(self, start: _Position, caller: Origin | None, *, is_closing: bool) -> list[Failures]:
+        """Return the failures that a call must raise. `start` is the value of `raised` when that call began."""
+        end, handler = self.end, None if caller is None else caller.handler
+        has_origin = caller is not None and self.origin is not None and self.origin() is caller
+        if has_origin or (handler is not None and handler is self.handler):
+            start, self.raised_in_scope = min(start, self.raised_in_scope, key=_by_position), end
+            if caller is not None and has_origin and caller.owner == current_owner():
+                if not is_closing:  # the end of a block must not repeat the error of `wait_for(producer.flush())`
+                    start = min(start, self.raised_to_owner, key=_by_position)
+                self.raised_to_owner = end
+        elif handler is not None and self.handler is not None and not is_closing:
+            if self._record is not None and self.handler() is self._record:  # that call is still running
+                return []
+            start = max(start, self.raised_in_scope, key=_by_position)
+        self.raised = max(self.raised, end, key=_by_position)
+        return _between(start, end)
 
 
 class FailedRecords:
-    """`unraised` counts the failures since `DeliveryFailed` was last raised."""
+    """One producer's failures. Those without an origin, or whose origin has ended, share the history at None."""
 
     def __init__(self, raise_errors: bool) -> None:
-        self.unraised = FailureCount()
         self._raise_errors = raise_errors
+        self._histories: dict[ref[Origin] | None, _History] = {None: _History(None)}
+        self._flushes: dict[object, dict[_History, _Position]] = {}  # where each running flush starts to count
+        self._merge_at = _MIN_HISTORIES_TO_MERGE
+        if raise_errors:
+            Origin.is_needed = True
 
-    def add(self, records: int, error: FlyqError) -> None:
-        self.unraised.records += records
-        self.unraised.first_error = self.unraised.first_error or copy_without_traceback(error)
+    def add(self, records: int, error: FlyqError, origin: Origin | None) -> None:
+        key = None if origin is None else ref(origin)
+        if (history := self._histories.get(key)) is None:
+            history = self._histories[key] = _History(origin)
+        for starts in self._flushes.copy().values():
+            starts.setdefault(history, history.raised)
+        history.add(Failures(records, next(_sequence), copy_without_traceback(error)))
+        if len(self._histories) > self._merge_at and not self._flushes:
+            self._merge_ended()
 
-    def take(self, count: FailureCount | None = None) -> FailureCount:
-        """Return the failures to raise. A flush passes the `unraised` of its start, which another may have taken."""
-        count = count or self.unraised
-        if not self._raise_errors or not count.records:
-            return FailureCount()
-        if count is self.unraised:
-            self.unraised = FailureCount()
-        return count
+    def add_batch(self, batch: Batch, error: FlyqError) -> None:
+        origins, batch.origins = batch.origins, []
+        if not origins:
+            self.add(batch.count, error, None)
+        for origin, records in Counter(origins).items():
+            self.add(records, error, origin)
+
+    def _merge_ended(self) -> None:
+        """Limit the memory of a program that sends from many short tasks, and never flushes."""
+        ended = [history for history in self._histories.copy().values() if history.has_ended]
+        for history in ended:
+            for failures in _between(history.raised, history.end):
+                self._histories[None].add(failures)
+            self._histories.pop(history.origin, None)
+        self._merge_at = _MIN_HISTORIES_TO_MERGE + 2 * len(self._histories)
+
+    @contextmanager
+    def raising(self) -> Iterator[None]:
+        """Enclose the wait of an application's flush, and then raise any `DeliveryFailed`."""
+        if not self._raise_errors:
+            yield
+            return
+        token = object()
+        try:
+            starts = self._flushes[token] = {}
+            for history, position in self._raised_positions().items():
+                starts.setdefault(history, position)
+            yield
+            failures = self._take(self._raised_positions() | starts.copy(), is_closing=False)
+        finally:
+            self._flushes.pop(token, None)
+        raise_failures(failures)
+
+    def take_at_close(self) -> list[Failures]:
+        return self._take(self._raised_positions(), is_closing=True) if self._raise_errors else []
+
+    def _raised_positions(self) -> dict[_History, _Position]:
+        return {history: history.raised for history in self._histories.copy().values()}
+
+    def _take(self, starts: dict[_History, _Position], *, is_closing: bool) -> list[Failures]:
+        caller, failures = context_origin.get(), []
+        for history, start in starts.items():
+            failures += history.take(start, caller, is_closing=is_closing)
+            if history.has_ended and history.raised is history.end:
+                self._histories.pop(history.origin, None)
+        return failures
+
+    @property
+    def unraised(self) -> list[Failures]:
+        """The failures that no call has raised."""
+        return [each for history, start in self._raised_positions().items() for each in _between(start, history.end)]
 
     def log_unraised(self) -> None:
-        if (error := self.unraised.first_error) is not None:
-            log.error("a producer has closed, and %s", _describe(self.unraised.records, error))
+        if unraised := self.unraised:
+            log.error("a producer has closed, and %s", _describe(_total(unraised)))
 
 
-def raise_failures(counts: Iterable[FailureCount]) -> None:
-    """Raise one `DeliveryFailed` if any of the counts has a record."""
-    counts = [count for count in counts if count.records]
-    if counts and (error := counts[0].first_error) is not None:
-        records = sum(count.records for count in counts)
-        raise DeliveryFailed(_describe(records, error), {"records": records, "error": type(error).__name__}) from error
+def raise_failures(failures: Iterable[Failures]) -> None:
+    """Raise one `DeliveryFailed` if there are any failures."""
+    if failures := list(failures):
+        total = _total(failures)
+        details = {"records": total.records, "error": type(total.first_error).__name__}
+        raise DeliveryFailed(_describe(total), details) from copy_without_traceback(total.first_error)
 
 
-def _describe(records: int, first_error: FlyqError) -> str:
-    subject = "1 record" if records == 1 else f"{records} records"
-    return f"the delivery of {subject} failed; first cause: {type(first_error).__name__}: {first_error.message}"
+def _between(start: _Position, end: _Position) -> list[Failures]:
+    if start.following is None or start.records >= end.records:
+        return []
+    return [start.following._replace(records=end.records - start.records)]
+
+
+def _total(failures: list[Failures]) -> Failures:
+    return min(failures, key=attrgetter("sequence"))._replace(records=sum(each.records for each in failures))
+
+
+def _describe(failures: Failures) -> str:
+    subject, error = "1 record" if failures.records == 1 else f"{failures.records} records", failures.first_error
+    return f"the delivery of {subject} failed; first cause: {type(error).__name__}: {error.message}"

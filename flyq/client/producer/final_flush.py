@@ -50,7 +50,7 @@ class FinalFlush:
 
     @property
     def has_failures_to_raise(self) -> bool:
-        return self._needs_every_outcome and not self.is_interrupted and self.failures.unraised.records > 0
+        return self._needs_every_outcome and not self.is_interrupted and bool(self.failures.unraised)
 
     def limit(self, timeout_ms: float | None) -> None:
         """Apply the timeout of a call that closes the producer, if it has one."""
@@ -97,7 +97,8 @@ class FinalFlush:
         """Brokers that respond but refuse the records delay the program until the delivery timeout, so say why."""
         if not self._has_warned and now - max(began, self._accumulator.progress_at) >= seconds:
             self._has_warned = True
-            log.warning("%s", self._accumulator.explain_pending("closing is waiting for undelivered records"))
+            cause = self._accumulator.explain_pending("closing is waiting for undelivered records")
+            log.warning("%s; to give up on them after a fixed time, set the client's close_timeout_ms", cause)
 
     def _is_limited(self) -> bool:
         return bool(self.is_interrupted) or self._timeout_ms is not None
@@ -122,4 +123,4 @@ def closing_producers(flushes: Iterable[FinalFlush]) -> Iterator[None]:
         for flush in flushes:
             flush.is_interrupted = True
         raise
-    raise_failures(flush.failures.take() for flush in flushes if flush.has_failures_to_raise)
+    raise_failures(each for flush in flushes if not flush.is_interrupted for each in flush.failures.take_at_close())

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from flyq.client.arguments import checked, to_ms
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.batch import Delivery
-from flyq.client.producer.failed_records import raise_failures
 from flyq.client.producer.final_flush import closing_producers
 from flyq.client.producer.results import RecordLocations, SendResults
 from flyq.client.producer.send_tracing import TRACING_API, SendTracing
@@ -90,10 +89,6 @@ class Producer(Generic[K, V]):
         if self._appender is None or self._serializer is not None or not isinstance(self._writer, Writer):
             return None
         return self._writer.append_many(topic, records[part], partition)
-
-    def _switch_keyless_partition(self, topic: str) -> None:
-        if isinstance(self._writer, Writer):
-            self._writer.switch_keyless_partition(topic)
 
     def _report_calls_at_once(self) -> None:
         """Make the send methods reach the writer when they are called, instead of when they are awaited.
@@ -320,11 +315,11 @@ class Producer(Generic[K, V]):
 
         Raises:
             DeliveryTimeout: The timeout expired. Delivery continues in the background.
-            DeliveryFailed: Only with `raise_errors`: records have failed since this error was last raised.
+            DeliveryFailed: Only with `raise_errors`: a record of this thread or task has failed since its last flush,
+                or another record whose failure no call had raised yet.
         """
-        count = self._writer.failures.unraised
-        await self._writer.flush(to_ms(timeout_ms))
-        raise_failures([self._writer.failures.take(count)])
+        with self._writer.failures.raising():
+            await self._writer.flush(to_ms(timeout_ms))
 
     @checked
     async def aclose(self, timeout_ms: int | timedelta | None = None) -> None:
@@ -338,7 +333,7 @@ class Producer(Generic[K, V]):
                 set, delivery continues while brokers respond.
 
         Raises:
-            DeliveryFailed: Only with `raise_errors`: records have failed since this error was last raised.
+            DeliveryFailed: Only with `raise_errors`: records have failed, as for `flush`.
         """
         with closing_producers([self._writer.final_flush]):
             await self._writer.aclose(to_ms(timeout_ms))

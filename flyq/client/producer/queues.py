@@ -12,8 +12,9 @@ from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import KIB
 
-_STICKY_BYTES = 16 * KIB
-"""Keyless records leave a busy partition once it has been sent this much, as with Kafka's defaults (KIP-794)."""
+STICKY_BYTES = 16 * KIB
+"""Keyless records leave a busy partition once it has got this much, as with Kafka's defaults (KIP-794). Its batch stays
+open for its next turn, so that a burst still fills large batches."""
 _MAX_SKIPS = 100
 """Otherwise one large record or burst could keep a slow stream from its partition for days."""
 
@@ -77,6 +78,7 @@ class TopicQueues:
         batch_limit: The size in bytes up to which a batch is filled.
         run: The sticky partition's queue, which gets keyless records while its batch is open and has room. If None, the
             partitioner chooses.
+        run_end: The size of that batch at which the partition's turn ends.
         pending_calls: The number of suspended calls that are about to add records.
         recently_used: Whether a produce request has included the topic since the last periodic metadata refresh.
         old_queues: The queues from before the topic was recreated, until their records have moved to the new queues.
@@ -85,7 +87,7 @@ class TopicQueues:
 
     __slots__ = (
         "_sticky", "_sticky_from", "_sticky_total", "batch_limit", "count", "name", "old_queues", "partitioner",
-        "partitioner_name", "pending_calls", "queues", "recently_used", "record_limit", "run", "view",
+        "partitioner_name", "pending_calls", "queues", "recently_used", "record_limit", "run", "run_end", "view",
     )  # fmt: skip
 
     def __init__(self, view: TopicView, partitioner: Partitioner, batch_size: int, max_batch_bytes: int) -> None:
@@ -98,7 +100,7 @@ class TopicQueues:
         self.recently_used = False
         self.count = 0
         self.pending_calls = 0
-        self.batch_limit = self.record_limit = 0
+        self.batch_limit = self.record_limit = self.run_end = 0
         self._sticky: PartitionQueue | None = None
         self._sticky_from = 0  # that queue's `appended_bytes` when it was chosen
         self._sticky_total = 0  # the sum of the queues' `sticky_bytes`
@@ -135,9 +137,10 @@ class TopicQueues:
                 self._stick_to(queue)
             is_idle = queue.open is None and not queue.in_flight
             is_full = queue.open is not None and queue.open.size > limit
-            if is_idle or is_full or queue.closed_bytes - self._sticky_from >= _STICKY_BYTES:
+            if is_idle or is_full or queue.appended_bytes - self._sticky_from >= STICKY_BYTES:
                 queue = self._next_sticky_queue()
             self.run = queue
+            self.run_end = self._sticky_from + STICKY_BYTES - queue.closed_bytes if self.count > 1 else self.batch_limit
         return queue
 
     def _next_sticky_queue(self) -> PartitionQueue:
@@ -148,7 +151,7 @@ class TopicQueues:
         for _ in range(self.count if visits_all else 1):
             self.partitioner.new_batch(self.count)
             self._stick_to(queue := self.queues[self.partitioner.for_keyless(self.count)])
-            if queue.sticky_bytes <= self._sticky_total / self.count + _STICKY_BYTES:
+            if queue.sticky_bytes <= self._sticky_total / self.count + STICKY_BYTES:
                 break
             queue.skips += 1
             if queue.skips > _MAX_SKIPS:

@@ -485,7 +485,7 @@ class Sender:
     def report_failed(self, failed: list[Batch]) -> None:
         for batch in failed:
             if batch.error is not None:
-                self.failures.add(batch.count, batch.error)
+                self.failures.add_batch(batch, batch.error)
         if self.on_failure is not None and failed and failed[0].error is not None:
             self.on_failure(failed[0].error, failed[0].topic)
         report_failed_batches(self._cluster.events, failed, in_transaction=self._transactional_id is not None)

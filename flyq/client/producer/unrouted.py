@@ -82,6 +82,8 @@ class Unrouted:
             size -= max(0, EMPTY_SIZE - 1 - 2 * size * EMPTY_SIZE // queues.batch_limit)
         delivery = Delivery(last.placeholder, 0)
         last.records.append((delivery, message, partition, size))
+        if (origin := self._accumulator.origin()) is not None:
+            last.placeholder.origins.append(origin)
         self._accumulator.buffered += size
         return delivery
 
@@ -165,7 +167,7 @@ class Unrouted:
         # These records were already accepted, so they must not fail with `BufferFull` if they need more batch headers
         # than were reserved. Raise the limit meanwhile. The byte count must stay accurate: sending threads read it.
         credit = self._accumulator.buffered + EMPTY_SIZE * len(entry.records)
-        for delivery, message, partition, reserved in entry.records:
+        for index, (delivery, message, partition, reserved) in enumerate(entry.records):
             timestamp = check_timestamp(message.timestamp or 0)
             self._accumulator.buffer_memory += credit
             try:
@@ -183,6 +185,8 @@ class Unrouted:
                 self._accumulator.buffer_memory -= credit
                 self._accumulator.buffered -= reserved
             delivery._batch = batch
+            if origins := entry.placeholder.origins:
+                batch.origins[-1:] = [origins[index]]  # instead of the task that looked the topic up
         waiters, entry.placeholder.waiters = entry.placeholder.waiters, []
         for waiter in waiters:
             waiter()

@@ -23,7 +23,7 @@ from flyq.client.producer.final_flush import FinalFlush
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.producer.results import Part, RecordLocations, SendResults, batches_of
 from flyq.client.producer.sender import Sender
-from flyq.client.producer.sequences import MAX_UNACKNOWLEDGED_BATCHES, Sequencer
+from flyq.client.producer.sequences import Sequencer
 from flyq.client.producer.unrouted import Unrouted
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record
@@ -84,6 +84,7 @@ class Writer:
             codec=codec_number(settings.compression),
             sequencer=sequencer or (Sequencer() if settings.idempotent else None),
             expires_on_stall=settings.expires_on_stall,
+            tracks_origins=settings.raise_errors,
         )
         self.sender = Sender(cluster, self.accumulator, settings, self._grant_buffer_space)
         self.failures = self.sender.failures
@@ -306,15 +307,6 @@ class Writer:
         has_room = self.accumulator.has_room(bulk.buffer_space_needed(columns, queues))
         return columns if has_room and bulk.all_fit(columns, queues.record_limit) else None
 
-    def switch_keyless_partition(self, topic: str) -> None:
-        """Treat the sticky partition's batch as full, so that a burst of small records reaches other partitions too."""
-        queues = self._topics.get(topic)
-        if queues is None or queues.run is None or queues.count == 1:
-            return
-        # A request holds only this many batches of a partition, so more small ones would cost a round trip.
-        if len(queues.run.batches) < MAX_UNACKNOWLEDGED_BATCHES:
-            self.accumulator.close_full_batch(queues.run, self._time())
-
     async def send_many(
         self, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare
     ) -> SendResults:
@@ -374,7 +366,7 @@ class Writer:
                 await self.room(min(room, accumulator.buffer_memory))
             except ClientClosed as error:
                 parts.append((positions, error))
-                self.failures.add(len(positions), error)
+                self.failures.add(len(positions), error, accumulator.origin())
                 return
         # The topic may have been recreated with fewer partitions during the call. Each record then gets an error.
         if partition is not None and partition >= queues.count:
@@ -394,7 +386,16 @@ class Writer:
             if appended < len(chunk):
                 await self._add_each(queues, chunk[appended:], positions[appended:], None, parts)
             return
-        timestamp, now = self._wall_ms(), self._time()
+        if partition is None and bulk.needs_routing_by_record(queues, columns):
+            await self._add_each(queues, chunk, positions, None, parts)
+        else:
+            self._add_columns(queues, columns, positions, partition, parts)
+
+    def _add_columns(
+        self, queues: TopicQueues, columns: bulk.Columns, positions: range, partition: int | None, parts: list[Part]
+    ) -> None:
+        """Append valid records for which the buffer has space."""
+        accumulator, timestamp, now = self.accumulator, self._wall_ms(), self._time()
         groups = bulk.group_by_partition(queues, columns, partition)
         if groups is None:
             parts.append((positions, bulk.extend_sticky(accumulator, queues, columns, timestamp, now)))
@@ -435,7 +436,7 @@ class Writer:
             except FlyqError as error:
                 batch = Batch(queues.name, -1, 0.0, 0.0)
                 batch.finish(-1, error)
-                self.failures.add(1, error)
+                self.failures.add(1, error, self.accumulator.origin())
             batches.append(batch)
             indexes.append(len(batch.values) - 1)
             if self.accumulator.wake_at < self.sender.next_send_at:

@@ -209,6 +209,7 @@ async def test_the_normal_end_of_the_interpreter_outlasts_every_fixed_limit(fake
         [warning] = (await process.communicate())[1].splitlines()
     assert (process.returncode, stored(fake)) == (0, 2)
     assert warning.startswith(b"closing is waiting for undelivered records; the leader of t-0 has not responded")
+    assert warning.endswith(b"set the client's close_timeout_ms")
 
 
 @pytest.mark.slow

@@ -558,3 +558,26 @@ def test_a_request_that_timed_out_behind_acknowledged_ones_is_retried() -> None:
     acc.progress_at = 8
     acc.failed(t.queues[0], ConnectionLost(), unknown=True, now=11)
     assert acc.expire(11) == [] and take(acc, t.queues[0], 12) == [batch]
+
+
+@pytest.mark.parametrize("records_per_call", [1, 7, 500, 5000])
+def test_a_burst_without_keys_spreads_evenly_in_one_batch_each(records_per_call: int) -> None:
+    acc = machine(batch_size=MIB, max_request_bytes=MIB, buffer_memory=64 * MIB)
+    t, value = topic(acc, 6), bytes(100)
+    for _ in range(5000 // records_per_call):
+        if records_per_call > 1:
+            bulk.extend_sticky(acc, t, bulk.columns_of(None, [value] * records_per_call), 1, 0.0)
+        elif acc.append_value(t, value, 1) is None:
+            put(acc, t, value, partition=None)
+    sizes = [batch.size for batch in acc.unfinished()]
+    assert len(sizes) == 6 and max(sizes) - min(sizes) < 18_000, sizes
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_a_burst_of_unequal_values_keeps_its_order_and_the_batch_size(step: int) -> None:
+    acc = machine(batch_size=100_000, max_request_bytes=MIB, buffer_memory=64 * MIB)
+    sent = [bytes(size) for size in range(1000)][::step]
+    spans = bulk.extend_sticky(acc, topic(acc, 6), bulk.columns_of(None, sent), 1, 0.0)
+    assert [value for batch, start, length in spans for value in values([batch])[start : start + length]] == sent
+    assert len({span.batch.partition for span in spans}) == 6
+    assert all(len(batch.sealed) <= batch.size <= 100_000 for batch in acc.unfinished())

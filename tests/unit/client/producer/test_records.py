@@ -80,6 +80,8 @@ def test_a_sealed_batch_equals_that_of_the_general_encoder(messages: list[Messag
 )
 @example([(record, None) for record in UNUSUAL], "sticky-key-hash", 100_000)
 @example([((bytes(range(size)), b""), None) for size in range(257)], "sticky-key-hash", 100_000)
+@example([(bytes(size), None) for size in [500] * 120 + [60_000] + [500] * 140], "sticky-key-hash", 100_000)
+@example([(bytes(700), None)] * 250, "kafka-murmur2", 20_000)
 @settings(deadline=None)
 def test_both_implementations_build_the_same_batches(
     compiled: Any, calls: list[tuple[Any, Any]], partitioner: str, batch_size: int

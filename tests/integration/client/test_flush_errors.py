@@ -1,0 +1,153 @@
+"""With `raise_errors`, which of the callers that share a producer gets a failure."""
+
+import asyncio
+import gc
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
+from contextvars import Context
+from functools import partial
+from inspect import iscoroutine
+
+import pytest
+
+import flyq
+from flyq.errors import DeliveryFailed, NotAuthorized, RecordTooLarge
+from flyq.protocol import apis
+from tests.support.clients.fake_broker import FakeBroker
+
+ASYNC_ONLY = pytest.mark.parametrize("api", [flyq], ids=["asyncio"])
+
+
+@pytest.fixture
+async def fake():
+    async with FakeBroker() as fake:
+        fake.add_topic("t", 1)
+        yield fake
+
+
+@pytest.fixture(params=[flyq, flyq.sync], ids=["asyncio", "sync"])
+def api(request):
+    return request.param
+
+
+@pytest.fixture
+async def producer(api, fake):
+    client, options = api.connect(fake.address), {"raise_errors": True, "linger_ms": 60_000, "buffer_memory": 500_000}
+    if api is flyq:
+        async with client:
+            yield client.producer(**options)
+    else:
+        yield client.producer(**options)
+        await asyncio.to_thread(client.close)
+
+
+@asynccontextmanager
+async def one_thread():
+    with ThreadPoolExecutor(1) as pool:
+        yield partial(asyncio.get_running_loop().run_in_executor, pool)
+
+
+@asynccontextmanager
+async def one_task():
+    async def serve():
+        while True:
+            future, function = await calls.get()
+            try:
+                future.set_result(await result if iscoroutine(result := function()) else result)
+            except Exception as error:
+                future.set_exception(error)
+
+    def run(function, *arguments):
+        calls.put_nowait((future := asyncio.Future(), partial(function, *arguments)))
+        return future
+
+    calls = asyncio.Queue()
+    task = asyncio.create_task(serve())
+    yield run
+    task.cancel()
+
+
+@pytest.fixture
+async def callers(api):
+    """Three functions, each of which makes its calls in one thread or task."""
+    caller = one_task if api is flyq else one_thread
+    async with caller() as first, caller() as second, caller() as third:
+        yield first, second, third
+
+
+async def failures(flushing):
+    try:
+        await flushing
+    except DeliveryFailed as error:
+        return error.details["records"]
+    return 0
+
+
+SENDS = {
+    "send": (1, lambda producer: producer.send("t", b"v")),
+    "burst": (300, lambda producer: [producer.send_nowait("t", b"v") for _ in range(300)]),
+    "headers": (1, lambda producer: producer.send("t", b"v", headers={"h": bytes(9000)})),
+    "values": (2, lambda producer: producer.send_many("t", [b"v"] * 2)),
+    "pairs": (2, lambda producer: producer.send_many("t", [(b"k", b"v")] * 2)),
+    "invalid": (1, lambda producer: producer.send_many("t", [7])),
+    "unknown topic": (1, lambda producer: producer.send("missing", b"v")),
+}
+
+
+@pytest.mark.parametrize("has_metadata", [False, True])
+@pytest.mark.parametrize(("count", "send"), SENDS.values(), ids=SENDS)
+async def test_each_sender_gets_its_failures_after_another_flush(fake, producer, callers, count, send, has_metadata):
+    first, second, main = callers
+    if has_metadata:
+        await main(producer.send_many, "t", [b"stored"])
+    fake.always[apis.PRODUCE.name] = NotAuthorized("no writes")
+    await asyncio.gather(first(send, producer), second(send, producer), first(send, producer))
+    assert [await failures(each(producer.flush)) for each in (main, first, second)] == [3 * count, 2 * count, count]
+    assert [await failures(each(producer.flush)) for each in callers] == [0, 0, 0]
+
+
+@pytest.mark.parametrize("api", [flyq.sync], ids=["sync"])
+async def test_closing_raises_a_record_that_never_reached_the_buffer(producer, callers):
+    sender, other, _ = callers
+    await sender(producer.send, "t", bytes(600_000))
+    assert [await failures(other(producer.flush)), await failures(sender(producer.close))] == [1, 1]
+
+
+async def test_the_records_of_a_split_batch_keep_their_senders(fake, producer, callers):
+    large, small, main = callers
+    fake.script(apis.PRODUCE, *[RecordTooLarge("too large", {"limit": 500})] * 3)  # whole, both parts, the first part
+    await large(producer.send, "t", bytes(1000))
+    await small(producer.send, "t", b"v")
+    assert [await failures(each(producer.flush)) for each in (main, small, large)] == [1, 0, 1]
+
+
+async def test_a_failure_that_its_sender_has_got_is_not_repeated_to_others(producer, callers):
+    await callers[0](producer.send, "missing", b"v")
+    assert [await failures(each(producer.flush)) for each in callers] == [1, 0, 0]
+
+
+@ASYNC_ONLY
+async def test_tasks_do_not_share_the_origin_of_their_creator(fake, producer):
+    await producer.send_many("t", [b"stored"])
+    fake.always[apis.PRODUCE.name] = NotAuthorized("no writes")
+    async with one_task() as sender, one_task() as other:
+        await sender(producer.send, "t", b"v")
+        assert [await failures(each(producer.flush)) for each in (other, sender)] == [1, 1]
+    await producer.flush()
+
+
+@ASYNC_ONLY
+async def test_a_task_that_only_flushes_acts_for_its_creator(producer):
+    await producer.send("missing", b"v")
+    assert await failures(asyncio.create_task(producer.flush(), context=Context())) == 1
+    assert [await failures(asyncio.create_task(producer.flush())) for _ in range(2)] == [1, 0]
+    await producer.aclose()
+
+
+@ASYNC_ONLY
+async def test_the_failures_of_ended_tasks_are_counted_in_limited_memory(producer):
+    for _ in range(500):
+        await asyncio.create_task(producer.send_many("t", [7]))
+        gc.collect(0)
+    assert len(producer._writer.failures._histories) < 150
+    assert await failures(producer.flush()) == 500
