@@ -386,7 +386,7 @@ class BrokerCore:
         assert control_plane is not None and partitions is not None
         settings = self._settings
         cluster, logs = self._contexts(control_plane, partitions, groups)
-        self._process_monitor, lag, dead_letters = start_monitoring(
+        self._process_monitor, lag, group_metrics, dead_letters = start_monitoring(
             logs,
             groups.driver,
             self.registry,
@@ -420,7 +420,7 @@ class BrokerCore:
             cluster, logs, self._security.quotas, auditor, groups.driver, describer.describe, self._history.describe,
             transactions=manager.transactions,
         )  # fmt: skip
-        self.metrics.source(partial(lag.outcome_snapshots, self._services.queues.counts))
+        self.metrics.source(partial(group_metrics.outcome_snapshots, self._services.queues.counts))
         control_plane.add_listener(self._services.queues.changed)
         self._services.queues.upkeep.report = lambda text, topic: self._events.add(DELETIONS, text, topic=topic)
         if partitions.driver is not None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from msgspec.structs import asdict
@@ -130,12 +130,3 @@ def jobs_field(jobs: JobCounts | None) -> dict[str, Any]:
 def queue_fields(jobs: JobCounts | None, unscheduled_seconds: float | None) -> dict[str, Any]:
     """Like `jobs_field`, with the age of the oldest unfinished job that is not scheduled."""
     return {} if jobs is None else jobs_field(jobs) | {"unscheduled_lag_seconds": unscheduled_seconds}
-
-
-def total_queue_fields(rows: Sequence[dict[str, Any]]) -> dict[str, Any]:
-    """Combine the `queue_fields` of partitions. Return nothing if one lacks them, because the total is then unknown."""
-    if not all("jobs" in row for row in rows):
-        return {}
-    seconds = [row["unscheduled_lag_seconds"] for row in rows]
-    jobs = total_jobs(JobCounts(**row["jobs"]) for row in rows)
-    return queue_fields(jobs, None if None in seconds else max(seconds, default=0.0))

@@ -14,9 +14,12 @@ from flyq.model.report_limits import abbreviate
 from flyq.model.retention_notice import NOTICE_RATIO
 
 
-def uncommitted_partitions(info: GroupInfo) -> list[tuple[int, int]]:
-    """Return (topic id, partition) for a consumer group's assigned partitions that have no committed offset."""
-    assigned = set() if info.share else {key for member in info.members for key in member.assigned}
+def uncommitted_partitions(info: GroupInfo, *, of_queues: bool = False) -> list[tuple[int, int]]:
+    """Return (topic id, partition) for a consumer group's assigned partitions that have no committed offset.
+
+    With `of_queues`, also return those that a queue's workers have not started to read.
+    """
+    assigned = {key for member in info.members for key in member.assigned} if of_queues or not info.share else set()
     return sorted(assigned.difference((entry.topic_id, entry.partition) for entry in info.offsets))
 
 
@@ -53,13 +56,6 @@ class GroupReports:
     def get(self, group: bytes, topic: str, partition: int) -> GroupPartitionReport:
         """Return a partition's report. Without one, its lag is unknown and retention has caused nothing to report."""
         return self.by_group.get(group, {}).get((topic, partition)) or GroupPartitionReport(group, topic, partition)
-
-    def uncommitted_lag(
-        self, group: bytes, topic: str, partition: int, *, is_empty: bool
-    ) -> tuple[int | None, float | None]:
-        """Return the lag in records and seconds where a group has not committed. An empty log needs no report."""
-        report = self.get(group, topic, partition)
-        return (0, 0.0) if is_empty else (report.lag, report.lag_seconds)
 
     def of(self, group: bytes, topic: str | None = None) -> list[GroupPartitionReport]:
         """Return a group's reports, for one topic or all."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from array import array
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 
@@ -16,7 +16,9 @@ from flyq.broker.monitoring.recent_metrics import read_totals, sample
 from flyq.host.pacing import Paced
 from flyq.host.tasks import start_loop
 from flyq.model.errors import FlyqError
-from flyq.model.group_lag import total_jobs
+from flyq.model.lag_rows import (
+    LagTotal,
+)
 from flyq.model.messages.history import DescribeHistoryRequest, DescribeHistoryResponse, GroupTrend, SampleInfo
 from flyq.model.request import Reply, ServiceRequest
 from flyq.telemetry.metrics import Metrics
@@ -122,22 +124,16 @@ class History:
 
     async def group_trends(self, rows: Sequence[Lag]) -> list[GroupTrend]:
         """Return the lag and trend of each group in `rows`, summed over its partitions there."""
-        totals: dict[bytes, GroupTrend] = {}
+        totals: dict[bytes, LagTotal] = defaultdict(LagTotal)
+        trends: dict[bytes, list[int]] = {}
         async for row in Paced(rows):
-            total = totals.setdefault(row.group, GroupTrend(row.group))
-            total.partitions += row.uncommitted is None
-            total.uncommitted += row.uncommitted is not None
-            total.lag += row.records
-            total.trend = sum_trends(total.trend, self._trends.get((row.group, row.topic, row.partition), ()))
+            total = totals[row.group]
+            total.add(row.records, row.seconds, committed=row.uncommitted is None)
             if row.jobs is not None:
-                total.jobs = total_jobs((total.jobs, row.jobs))
-                total.wait_ms = max(total.wait_ms, round((row.wait_seconds or 0) * 1000))
-                total.retention_ratio = max(total.retention_ratio, row.retention_ratio)
-            if row.unscheduled_seconds is not None:
-                total.unscheduled_lag_ms = max(total.unscheduled_lag_ms, round(row.unscheduled_seconds * 1000))
-            if row.seconds is not None:
-                total.lag_ms = max(total.lag_ms, round(row.seconds * 1000))
-        return list(totals.values())
+                total.add_jobs(row.jobs, row.unscheduled_seconds, row.wait_seconds, row.retention_ratio)
+            trend = self._trends.get((row.group, row.topic, row.partition), ())
+            trends[row.group] = sum_trends(trends.get(row.group, ()), trend)
+        return [total.as_trend(group, trends[group]) async for group, total in Paced(totals.items())]
 
 
 def sum_trends(first: Sequence[int], second: Sequence[int]) -> list[int]:

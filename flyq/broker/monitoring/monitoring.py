@@ -10,6 +10,7 @@ from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.monitoring.collectors import BrokerCollector
 from flyq.broker.monitoring.dead_letters import DeadLetterMonitor
+from flyq.broker.monitoring.group_metrics import GroupMetrics
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.monitoring.lag import GroupLag
 from flyq.broker.monitoring.missed_records import MissedRecords
@@ -41,14 +42,15 @@ def start_monitoring(
     threads: Executor,
     *,
     by_topic: bool,
-) -> tuple[ProcessMonitor, GroupLag, DeadLetterMonitor]:
+) -> tuple[ProcessMonitor, GroupLag, GroupMetrics, DeadLetterMonitor]:
     """Start monitoring, and register all sources with `context.metrics`. The caller must stop the two monitors."""
     metrics = context.metrics.metrics
     control_plane.add_listener(partial(_forget_deleted_topics, context.metrics))
     monitor = ProcessMonitor(context.metrics, threads, registry, disk_reserve)
     monitor.start()
     logs = PartitionCollector(partitions, context.secondary, context.wall_ms, by_topic=by_topic)
-    lag = GroupLag(context, groups, by_topic=by_topic)
+    lag = GroupLag(context)
+    group_metrics = GroupMetrics(context, lag, groups, by_topic=by_topic)
     dead_letters = DeadLetterMonitor(context, by_topic=by_topic)
     partitions.context.before_retention = partial(_before_retention, dead_letters, lag.missed)
     control_plane.add_listener(lag.starts.changed)
@@ -56,14 +58,14 @@ def start_monitoring(
     for prepare in (monitor.prepare, logs.prepare, lag.refresh, dead_letters.refresh):
         metrics.before_scrape(prepare)
     collector = BrokerCollector(context, registry, partitions, control_plane, health_facts, certificates)
-    for source in (monitor.snapshots, collector.snapshots, logs.snapshots, lag.snapshots, dead_letters.snapshots):
-        metrics.source(source)
+    for source in (monitor, collector, logs, group_metrics, dead_letters):
+        metrics.source(source.snapshots)
     metrics.source(
         lambda: transaction_snapshots(
             transactions, context.image(), context.wall_ms(), partitions.context.swept_transactions
         )
     )
-    return monitor, lag, dead_letters
+    return monitor, lag, group_metrics, dead_letters
 
 
 async def _before_retention(

@@ -7,8 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from flyq.cli.state.snapshot import ClusterSnapshot, Position
+from flyq.cli.state.snapshot import ClusterSnapshot
 from flyq.model.group_lag import JOB_STATES
+from flyq.model.lag_rows import (
+    LagTotal,
+    PartitionLag,
+)
 from flyq.model.messages.cluster import PartitionDescription
 from flyq.model.names import group_text
 from flyq.telemetry.catalogue import GAUGE, METRICS, Metric
@@ -184,7 +188,7 @@ def _kafka_topics(snapshot: ClusterSnapshot) -> NamedSamples:
 def _kafka_groups(snapshot: ClusterSnapshot) -> NamedSamples:
     # A long job holds back a queue's offset, which alerts on these metrics would take for a stuck consumer.
     rows = [(labels, row) for labels, row in _rows(snapshot) if row.jobs is None]
-    by_topic: dict[tuple[str, ...], list[Position]] = {}
+    by_topic: dict[tuple[str, ...], list[PartitionLag]] = {}
     for labels, row in rows:
         if row.committed >= 0 or row.lag is not None:
             by_topic.setdefault(labels[:2], []).append(row)
@@ -196,17 +200,11 @@ def _kafka_groups(snapshot: ClusterSnapshot) -> NamedSamples:
         [(labels, sum(max(0, row.committed) for row in positions)) for labels, positions in by_topic.items()],
     )
     yield f"{group}lag", [(labels, row.lag) for labels, row in rows if row.lag is not None]
-    lags = [
-        (labels, [row.lag for row in positions if row.lag is not None], len(positions))
-        for labels, positions in by_topic.items()
-    ]
-    yield (
-        f"{group}lag_sum",
-        [(labels, sum(known_lags)) for labels, known_lags, count in lags if len(known_lags) == count],
-    )
+    totals = {labels: LagTotal.of(positions).lag for labels, positions in by_topic.items()}
+    yield f"{group}lag_sum", [(labels, lag) for labels, lag in totals.items() if lag is not None]
 
 
-def _rows(snapshot: ClusterSnapshot) -> list[tuple[tuple[str, ...], Position]]:
+def _rows(snapshot: ClusterSnapshot) -> list[tuple[tuple[str, ...], PartitionLag]]:
     """Return each group's position in each partition, paired with its labels: group, topic and partition."""
     return [((group_text(row.group), row.topic, str(row.partition)), row) for row in snapshot.positions]
 

@@ -61,11 +61,6 @@ class Sample(msgspec.Struct, frozen=True):
     errors: list[str]
     reports: GroupReports = msgspec.field(default_factory=GroupReports)
 
-    def uncommitted_lag(self, group: bytes, topic: str, key: tuple[int, int]) -> tuple[int | None, float | None]:
-        """Return the lag in records and seconds of an assigned partition that has no committed offset."""
-        is_empty = key in self.logs and self.logs[key].log_start_offset == self.logs[key].high_watermark
-        return self.reports.uncommitted_lag(group, topic, key[1], is_empty=is_empty)
-
 
 async def take_sample(client: AdminClient, request: SampleRequest) -> Sample:
     """Poll the cluster. Raises `UnknownTopic`, or another `FlyqError` if no broker responds in time."""

@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
 from flyq.cli.common.group_names import id_text
-from flyq.cli.state.groups import split_lag_requests
 from flyq.cli.state.sample import MAX_GROUPS, Sample, SampleRequest, take_sample
+from flyq.client.admin.lag import LagCache, LagReader
 from flyq.host.children.name_pattern import NamePattern
-from flyq.model.errors import FlyqError, RequestTimedOut, UsageError
-from flyq.model.group_lag import backlog, lag_seconds, offsets_behind, queue_state
-from flyq.model.group_reports import uncommitted_partitions
-from flyq.model.ids import TopicPartition
-from flyq.model.messages.history import JobCounts
-from flyq.model.messages.offset import NO_OFFSET, GroupInfo, ShareState
+from flyq.model.errors import UsageError
+from flyq.model.lag_rows import (
+    OffsetKey,
+    OffsetLag,
+    PartitionLag,
+    committed_offsets,
+    counted_lags,
+    partition_lags,
+)
+from flyq.model.messages.offset import GroupInfo
 from flyq.model.report_limits import Priority, group_priority
 
 if TYPE_CHECKING:
@@ -64,22 +68,6 @@ def compile_name_filter(topics: str, exclude_topics: str, groups: str, exclude_g
     return NameFilter(*found)
 
 
-class Position(NamedTuple):
-    """A group's position in a partition.
-
-    `lag` counts records, and `seconds` is the age of the next unread record. Each is None if unknown. Only a queue
-    has `jobs`. `committed` is -1 in an assigned partition without a committed offset.
-    """
-
-    group: bytes
-    topic: str
-    partition: int
-    committed: int
-    lag: int | None
-    seconds: float | None
-    jobs: JobCounts | None = None
-
-
 class ClusterSnapshot(msgspec.Struct, frozen=True):
     """The result of one poll. `sample` is the data read from the cluster; `states` and `positions` are exported.
 
@@ -88,7 +76,7 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
 
     sample: Sample
     states: list[PartitionDescription]
-    positions: list[Position]
+    positions: list[PartitionLag]
     left_out: dict[str, int]
 
 
@@ -97,12 +85,7 @@ class ClusterPoller:
 
     def __init__(self, name_filter: NameFilter) -> None:
         self._name_filter = name_filter
-        self._timestamps: dict[tuple[int, int, int], int] = {}
-        """Record timestamps by topic ID, partition and offset."""
-        self._skipped: dict[tuple[int, int, int], int] = {}
-        """By topic ID, partition and offset: the end of the range from that offset that holds no committed records."""
-        self.unread: dict[TopicPartition, FlyqError] = {}
-        """Why the latest poll could not read a partition's timestamps."""
+        self.cache = LagCache()
         self.unmeasured: set[bytes] = set()
         """The groups for which the latest poll lacks an offset or a timestamp because of the `MAX_` limits."""
 
@@ -125,100 +108,23 @@ class ClusterPoller:
 
     async def _positions(
         self, client: AdminClient, sample: Sample, states: Sequence[PartitionDescription]
-    ) -> tuple[list[Position], int]:
-        topics = {(state.topic_id, state.partition): state.topic for state in states}
-        entries = [
-            (info.group, entry)
-            for info in sorted(sample.groups.values(), key=lambda info: _priority(info, sample))
-            for entry in info.offsets
-            if entry.offset >= 0 and (entry.topic_id, entry.partition) in topics
-        ]
-        exported = entries[:MAX_POSITIONS]
-        lagging: dict[tuple[int, int, int], TopicPartition] = {}
-        skipped, self._skipped = self._skipped, {}
-        # Each row is a position, the (topic ID, partition, offset) of the next unread record, and a queue's state.
-        rows = []
-        for group, entry in exported:
-            key = (entry.topic_id, entry.partition)
-            log = sample.logs.get(key)
-            offset, lag = entry.offset, None
-            if log is not None and log.high_watermark >= 0:
-                offset = max(entry.offset, log.log_start_offset)
-                lag = offsets_behind(offset, log.log_start_offset, log.high_watermark)
-            if lag and skipped.get((*key, offset)) == offset + lag:  # nothing was written since the last poll
-                self._skipped[*key, offset] = offset + lag
-            elif lag:
-                lagging[*key, offset] = TopicPartition(topics[key], entry.partition)
-            position = Position(group, topics[key], entry.partition, entry.offset, lag, None)
-            rows.append((position, (*key, offset), queue_state(sample.groups[group].share, entry.share)))
-        postponed = await self._read_timestamps(client, lagging, skipped)
+    ) -> tuple[list[PartitionLag], int]:
+        cluster, names = client._require_open_cluster(), {state.topic_id: state.topic for state in states}
+        logs = {key: log for key, log in sample.logs.items() if log.high_watermark >= 0}
+        ranges = {key: (log.log_start_offset, log.high_watermark) for key, log in logs.items()}
+        counted = counted_lags(sample.groups.values(), ranges)
+        infos = sorted(sample.groups.values(), key=lambda info: _priority(info, counted))
+        offsets = [key for info in infos for key in committed_offsets(info) if key[0] in names]
+        reader = LagReader(cluster, names, cluster.short_wait(_READ_TIMEOUT_SECONDS))
+        measured = await self.cache.with_ages(reader, counted, offsets[:MAX_POSITIONS], MAX_TIMESTAMP_READS)
+        rows = [row for info in infos for row in partition_lags(info, names, measured, sample.reports, sample.wall_ms)]
         self.unmeasured = {it.group for it in sample.listings if it.partitions and it.group not in sample.groups}
-        self.unmeasured.update(group for group, _ in entries[MAX_POSITIONS:])
-        self.unmeasured.update(position.group for position, record_key, _ in rows if record_key in postponed)
-        uncommitted = [
-            Position(info.group, topics[key], key[1], NO_OFFSET, *sample.uncommitted_lag(info.group, topics[key], key))
-            for info in sample.groups.values()
-            for key in uncommitted_partitions(info)
-            if key in topics
-        ]
-        # Their groups have members, so they precede the offsets of abandoned groups.
-        positions = uncommitted + [self._measured(*row, sample.wall_ms) for row in rows]
-        self.unmeasured.update(position.group for position in positions[MAX_POSITIONS:])
-        return positions[:MAX_POSITIONS], max(0, len(uncommitted) + len(entries) - MAX_POSITIONS)
-
-    def _measured(
-        self, row: Position, record_key: tuple[int, int, int], queue: ShareState | None, now_ms: int
-    ) -> Position:
-        if row.lag is None:
-            return row
-        offset = record_key[2]
-        end = offset + row.lag
-        lag, jobs = backlog(offsets_behind(offset, self._skipped.get(record_key, 0), end), end, queue)
-        return row._replace(lag=lag, jobs=jobs, seconds=lag_seconds(lag, self._timestamps.get(record_key), now_ms))
-
-    async def _read_timestamps(
-        self,
-        client: AdminClient,
-        lagging: dict[tuple[int, int, int], TopicPartition],
-        skipped: Container[tuple[int, int, int]],
-    ) -> set[tuple[int, int, int]]:
-        """Drop the cached timestamps that are no longer needed, read the missing ones, and return those over the limit.
-
-        The positions in `skipped` are measured again, because their next record may belong to an open transaction.
-        """
-        self._timestamps = {
-            key: self._timestamps[key] for key in lagging if key in self._timestamps and key not in skipped
-        }
-        missing = [record_key for record_key in lagging if record_key not in self._timestamps]
-        missing, postponed = missing[:MAX_TIMESTAMP_READS], set(missing[MAX_TIMESTAMP_READS:])
-        ids = {lagging[record_key]: record_key[:2] for record_key in missing}
-        group_admin, loop = client.admin._groups, asyncio.get_running_loop()
-        seconds = client._require_open_cluster().short_wait(_READ_TIMEOUT_SECONDS)
-        deadline, self.unread = loop.time() + seconds, {}
-        for request in split_lag_requests(_offsets(lagging, missing)):
-            seconds_left = deadline - loop.time()
-            if seconds_left <= 0:
-                self.unread = dict.fromkeys(request, RequestTimedOut(f"not read within {seconds:g} s")) | self.unread
-                continue
-            for tp, found in (await group_admin.measure_lag(request, timeout=seconds_left)).items():
-                if isinstance(found, FlyqError):
-                    self.unread[tp] = found
-                    continue
-                if found.next_timestamp_ms is not None:
-                    self._timestamps[*ids[tp], request[tp]] = found.next_timestamp_ms
-                if found.undecided or found.end - found.lag > request[tp]:
-                    self._skipped[*ids[tp], request[tp]] = found.end - found.lag
-        return postponed
+        self.unmeasured.update(row.group for row in rows[MAX_POSITIONS:])
+        self.unmeasured.update(it.group for it in infos if not self.cache.postponed.isdisjoint(committed_offsets(it)))
+        return rows[:MAX_POSITIONS], max(0, len(rows) - MAX_POSITIONS)
 
 
-def _priority(info: GroupInfo, sample: Sample) -> Priority:
-    logs = ((sample.logs.get((entry.topic_id, entry.partition)), entry.offset) for entry in info.offsets)
-    lag = sum(offsets_behind(offset, log.log_start_offset, log.high_watermark) for log, offset in logs if log)
+def _priority(info: GroupInfo, counted: Mapping[OffsetKey, OffsetLag]) -> Priority:
+    lag = sum(counted[key].lag for key in committed_offsets(info) if key in counted)
     last_commit_ms = max((entry.time_ms for entry in info.offsets), default=0)
     return group_priority(has_members=bool(info.members), is_queue=info.share, lag=lag, idle=-last_commit_ms)
-
-
-def _offsets(
-    lagging: dict[tuple[int, int, int], TopicPartition], missing: Iterable[tuple[int, int, int]]
-) -> list[dict[TopicPartition, int]]:
-    return [{lagging[record_key]: record_key[2]} for record_key in missing]

@@ -7,8 +7,13 @@ from typing import Any, NamedTuple
 
 from flyq.cli.common.group_names import id_text
 from flyq.cli.state.sample import Sample
-from flyq.model.group_lag import Backlog, backlog, jobs_field, offsets_behind, queue_state, total_jobs
-from flyq.model.group_reports import uncommitted_partitions, unknown_field
+from flyq.model.group_lag import jobs_field
+from flyq.model.group_reports import unknown_field
+from flyq.model.lag_rows import (
+    LagTotal,
+    counted_lags,
+    partition_lags,
+)
 from flyq.model.messages.cluster import PartitionDescription
 from flyq.model.messages.core import LogInfo
 from flyq.model.report_limits import fair_share
@@ -133,38 +138,28 @@ def group_rows(current: Sample, *, every_group: bool = True) -> list[Row]:
     The lag is None if a high watermark is unknown or the sample lacks the group's offsets. Without `every_group`,
     groups that have no offset or assignment in the sampled topics are omitted. The command adds `lag_seconds`.
     """
-    ends = {(s.topic_id, s.partition): s.high_watermark for s in current.states}
-    topics = {s.topic_id: s.topic for s in current.states}
+    starts = {key: log.log_start_offset for key, log in current.logs.items()}
+    ends = {(state.topic_id, state.partition): state.high_watermark for state in current.states}
+    ranges = {key: (starts.get(key, 0), end) for key, end in ends.items() if end >= 0}
+    counted = counted_lags(current.groups.values(), ranges)
+    names = {state.topic_id: state.topic for state in current.states}
     rows = []
     for listing in current.listings:
         info = current.groups.get(listing.group)
-        lags: list[Backlog | None] = []
-        unknown = 0
-        if info is not None:
-            for entry in info.offsets:
-                key = (entry.topic_id, entry.partition)
-                if key in ends and entry.offset >= 0:
-                    start = current.logs[key].log_start_offset if key in current.logs else 0
-                    behind, queue = offsets_behind(entry.offset, start, ends[key]), queue_state(info.share, entry.share)
-                    lags.append(backlog(behind, ends[key], queue) if ends[key] >= 0 else None)
-            for key in filter(ends.__contains__, uncommitted_partitions(info)):
-                records, _ = current.uncommitted_lag(info.group, topics[key[0]], key)
-                lags.append(Backlog(records or 0))
-                unknown += records is None
+        lags = [] if info is None else partition_lags(info, names, counted, current.reports, current.wall_ms)
         if not lags and not every_group:
             continue
+        summed = LagTotal.of(lags)
         rows.append(
             {
                 "group": id_text(listing.group),
                 "state": listing.state,
                 "members": listing.members,
                 "partitions": listing.partitions,
-                "lag_records": sum(lag.records for lag in lags if lag is not None)
-                if info is not None and None not in lags
-                else None,
+                "lag_records": None if info is None else summed.lag,
                 "lag_seconds": None,
-                **unknown_field(unknown),
-                **jobs_field(None if None in lags else total_jobs(lag.jobs for lag in lags if lag is not None)),
+                **unknown_field(summed.unknown_starts),
+                **jobs_field(None if summed.lag is None else summed.jobs),
             }
         )
     return rows

@@ -9,13 +9,15 @@ from typing import Any, TypeAlias
 import msgspec
 
 from flyq.client.admin.executor import GRACE_SECONDS, RequestExecutor
+from flyq.client.admin.lag import LagReader
 from flyq.client.admin.topics import TopicAdmin, config_strings
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, list_offsets, raise_first_error, request_leaders
-from flyq.client.consumer.lag import Lag, OffsetLag, lag_of, measure_lag
+from flyq.client.consumer.lag import LAG_TIMEOUT, Lag, measure_lag
 from flyq.client.group.offsets import as_commit_partition, as_offset, fetch_committed
 from flyq.client.records import OffsetAndMetadata
 from flyq.client.settings import id_bytes
+from flyq.host.clock import SystemClock
 from flyq.model.errors import (
     FlyqError,
     InvalidRequest,
@@ -24,9 +26,13 @@ from flyq.model.errors import (
     UsageError,
     error_from_code,
 )
-from flyq.model.group_lag import backlog, queue_state
 from flyq.model.group_reports import GroupReports, uncommitted_partitions
 from flyq.model.ids import TopicPartition
+from flyq.model.lag_rows import (
+    OffsetLag,
+    committed_offsets,
+    partition_lags,
+)
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST
 from flyq.model.messages import offset as o
 from flyq.model.messages.core import AT_LATEST, PartitionRef, Result
@@ -135,26 +141,22 @@ class GroupAdmin:
 
     async def group_lag(self, group: GroupName) -> dict[TopicPartition, Lag]:
         [info] = (await self.describe([id_bytes("group", group)])).values()
-        if not info.share:
-            offsets = await self.group_offsets(group)
-            lags = await lag_of(self._cluster, {tp: offset.offset for tp, offset in offsets.items()})
-            return await self._uncommitted_lag(info) | lags
+        if not info.share:  # unlike the description, this raises the group's error
+            entries = (await fetch_committed(self._cluster, id_bytes("group", group), None)).values()
+            info = msgspec.structs.replace(info, offsets=[entry for entry in entries if as_offset(entry) is not None])
         names = await self._topic_names()
-        entries = {TopicPartition(names[e.topic_id], e.partition): e for e in info.offsets if e.topic_id in names}
-        lags = await lag_of(self._cluster, {tp: entry.offset for tp, entry in entries.items()})
-        for tp, lag in lags.items():
-            records, jobs = backlog(lag.records, lag.end, queue_state(True, entries[tp].share))
-            lags[tp] = msgspec.structs.replace(lag, records=records, jobs=jobs)
+        reader = LagReader(self._cluster, names, LAG_TIMEOUT)
+        measured = await reader.read(committed_offsets(info))
+        raise_first_error({reader.partition(key): result for key, result in measured.items()})
+        reports = await self.uncommitted_reports([info])
+        lags = {}
+        for row in partition_lags(info, names, measured, reports, SystemClock().wall_ms()):
+            tp = TopicPartition(row.topic, row.partition)
+            if row.lag is not None and row.end is not None:
+                lags[tp] = Lag(row.lag, row.seconds, row.committed, row.end, row.jobs)
+            elif row.lag and row.report is not None:
+                lags[tp] = Lag(row.lag, row.seconds, row.report.start, row.report.end)
         return lags
-
-    async def _uncommitted_lag(self, info: o.GroupInfo) -> dict[TopicPartition, Lag]:
-        reports = (await self.uncommitted_reports([info])).of(info.group)
-        visible = set((await self._topic_names()).values()) if reports else set()
-        return {
-            TopicPartition(it.topic, it.partition): Lag(it.lag, it.lag_seconds, it.start, it.end)
-            for it in reports
-            if it.lag and it.topic in visible
-        }
 
     async def uncommitted_reports(
         self, infos: Iterable[o.GroupInfo], brokers: Iterable[int] | None = None

@@ -22,6 +22,7 @@ from flyq.host.clock import SystemClock
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, OffsetOutOfRange, UnsupportedCodec
 from flyq.model.group_lag import LagSearch, lag_seconds
 from flyq.model.ids import TopicPartition
+from flyq.model.lag_rows import OffsetLag as OffsetLag
 from flyq.model.limits import MIB
 from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, FetchPartition, FetchRequest, FetchResponse, FetchResult
 from flyq.model.messages.history import JobCounts
@@ -73,22 +74,6 @@ async def lag_of(
 
 def _lag(measured: OffsetLag, position: int, now_ms: int) -> Lag:
     return Lag(measured.lag, lag_seconds(measured.lag, measured.next_timestamp_ms, now_ms), position, measured.end)
-
-
-class OffsetLag(msgspec.Struct, frozen=True):
-    """The lag of an offset in a partition whose log spans `start` to `end` (exclusive).
-
-    `lag` counts offsets. `next_timestamp_ms` is the timestamp of the first record at or after the offset, or None
-    at the end of the log or if it is unknown. `undecided` means that an open transaction keeps that record unreadable.
-    `damage` is the error with which the leader failed to read it.
-    """
-
-    start: int
-    end: int
-    lag: int
-    next_timestamp_ms: int | None = None
-    undecided: bool = False
-    damage: FlyqError | None = None
 
 
 async def measure_lag(

@@ -6,6 +6,7 @@ Group ids are percent-encoded in paths.
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
@@ -14,56 +15,68 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from flyq.broker.monitoring.history import sum_trends
-from flyq.broker.monitoring.lag import MAX_EMPTY_BATCHES
 from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.query import flag
 from flyq.gateway.responses import json_response
+from flyq.gateway.rest.lag_lookups import LagLookups
 from flyq.gateway.upgrade import peer_of
 from flyq.host.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer
 from flyq.host.pacing import Paced
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
-from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
+from flyq.model.errors import (
+    FlyqError,
+    InvalidRequest,
+    error_from_code,
+)
 from flyq.model.group_lag import (
-    LagSearch,
-    backlog,
     is_lagging,
-    lag_seconds,
     queue_fields,
-    queue_state,
-    total_jobs,
-    total_queue_fields,
 )
 from flyq.model.group_reports import GroupReports, retention_fields, uncommitted_partitions, unknown_field
 from flyq.model.ids import TopicPartition
+from flyq.model.lag_rows import (
+    LagTotal,
+    PartitionLag,
+    committed_offsets,
+    counted_lags,
+    partition_lags,
+    unscheduled_offsets,
+)
 from flyq.model.limits import MAX_GROUP_ID, MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages import core as m
 from flyq.model.messages import history as h
 from flyq.model.messages import offset as o
-from flyq.model.messages.history import GroupTrend
 from flyq.model.messages.share import MAX_LISTED_JOBS, PartitionJobs
 from flyq.model.names import group_text, member_text
 from flyq.model.queue_jobs import jobs_document, jobs_request, merge_jobs
 from flyq.protocol import apis
-from flyq.records.decoding.slices import find_first_timestamp
-from flyq.records.header import ALL_FORMATS
 from flyq.records.job_labels import add_labels, label_request
 
-MAX_CONCURRENT_LOOKUPS = 16
-"""The limit on concurrent lag lookups for one response. Each may load a record batch into memory."""
 _LABEL_SECONDS = 2.0
 _MAX_CONCURRENT_LABEL_READS = 4
 
 
 class _GroupLags(NamedTuple):
-    groups: dict[bytes, GroupTrend]
+    totals: defaultdict[bytes, LagTotal]
+    trends: dict[bytes, list[int]]
     trend_ms: int
     offsets_left_out: int
     reports: GroupReports
 
     def fields(self, listing: o.GroupListing) -> dict[str, Any]:
-        total = _total_lag(listing, self.groups.get(listing.group, GroupTrend(listing.group)))
-        return total | retention_fields(*self.reports.of(listing.group))
+        total = self.totals[listing.group]
+        total.expect(listing.partitions, listing.uncommitted)
+        return {
+            **unknown_field(total.unknown_starts),
+            "lag": total.lag,
+            "lag_seconds": total.least_seconds,
+            "late": total.late,
+            "trend": [] if total.lag is None else self.trends.get(listing.group, []),
+            **queue_fields(total.jobs, None if total.lag is None else total.unscheduled_age.at_least),
+            **({} if total.jobs is None else {"retention_ratio": total.retention_ratio}),
+            **retention_fields(*self.reports.of(listing.group)),
+        }
 
 
 class LaggingGroups(NamedTuple):
@@ -111,7 +124,7 @@ class RestGroups:
     async def lagging(self, request: web.Request) -> LaggingGroups:
         """Return the groups that have lag and that the caller may see, the furthest behind in time first."""
         measured = await self._group_lags(request)
-        lags = {group: trend for group, trend in measured.groups.items() if trend.lag}
+        lags = {group: total for group, total in measured.totals.items() if total.records}
         listings: list[o.GroupListing] = []
         message = o.ListGroupsRequest()
         missed: dict[str, int] = {}
@@ -126,7 +139,7 @@ class RestGroups:
             message = o.ListGroupsRequest(page.groups[-1].group)
             await asyncio.sleep(0)
         # Sort by whole minutes: brokers measure at different moments, so an exact order would keep changing.
-        listings.sort(key=lambda listing: (-lags[listing.group].lag_ms // 60_000, -lags[listing.group].lag))
+        listings.sort(key=lambda listing: (-lags[listing.group].age.known // 60, -lags[listing.group].records))
         rows = [_summary(listing) | measured.fields(listing) async for listing in Paced(listings)]
         return LaggingGroups(rows, measured.offsets_left_out, missed)
 
@@ -147,18 +160,21 @@ class RestGroups:
             or any(topic.name in member.topics for member in info.members)
         ]
         rows = []
-        trends: dict[bytes, GroupTrend] = {}
+        of_leaders: defaultdict[bytes, LagTotal] = defaultdict(LagTotal)
         reports = GroupReports(complete=False)
         if wanted := [info.group for _, info, _ in readers if info.share or info.has_reports]:
-            trends, _, _, reports = await self._group_lags(request, wanted)
+            of_leaders, *_, reports = await self._group_lags(request, wanted)
         for listing, info, committed in readers:
-            offsets = await self._offsets(request, committed, {}, info.share)
-            uncommitted = await self._uncommitted(request, info, {topic.topic_id: topic.name}, reports)
-            known = [row for row in uncommitted if row["lag"] is not None]
-            row = _summary(listing) | _topic_lag(offsets + known) | {"partitions": len(committed)}
-            row |= unknown_field(len(uncommitted) - len(known))
-            if info.share:
-                row["late"] &= info.group in trends and _is_late(trends[info.group])
+            total = LagTotal.of(await self._partition_lags(request, info, {topic.topic_id: topic.name}, reports))
+            is_measured = total.partitions or total.uncommitted
+            row = _summary(listing) | {
+                "partitions": len(committed),
+                "lag": total.lag if is_measured else None,
+                "lag_seconds": total.least_seconds if is_measured else None,
+                "late": is_lagging(total.age.known) and (not info.share or of_leaders[info.group].late),
+                **total.queue_fields(),
+                **unknown_field(total.unknown_starts),
+            }
             rows.append(row | retention_fields(*reports.of(info.group, topic.name)))
         more = page.more or len(found.groups) < len(page.groups)
         return json_response({"groups": rows, "next_page": quote(found.groups[-1].group, "") if more else ""})
@@ -172,15 +188,13 @@ class RestGroups:
         if info.error:
             raise error_from_code(info.error, info.message, info.details)
         names = await self._topic_names(request)
-        offsets = await self._offsets(request, info.offsets, names, info.share)
-        lags, trend_ms, _, reports = await self._group_lags(request, [group_id])
-        uncommitted = await self._uncommitted(request, info, names, reports)
-        known = [row for row in uncommitted if row["lag"] is not None]
-        rows = offsets + known
-        for row in offsets + uncommitted:
-            row.update(retention_fields(reports.get(group_id, row["topic"], row["partition"])))
-        lag_is_known = all(row["lag"] is not None for row in rows)
-        group_lag = lags.get(group_id, GroupTrend(group_id))
+        of_leaders, trends, trend_ms, _, reports = await self._group_lags(request, [group_id])
+        hidden = {entry.topic_id: "" for entry in info.offsets if entry.topic_id not in names}
+        rows = await self._partition_lags(request, info, names | hidden, reports)
+        offsets = [_partition(row, reports) for row in rows if row.entry is not None]
+        uncommitted = [_partition(row, reports) for row in rows if row.entry is None and row.topic]
+        total, reported = LagTotal.of(rows), of_leaders[group_id]
+        has_trend = reported.partitions + reported.uncommitted >= len(rows) - total.unknown_starts
         return json_response(
             {
                 **_identity(info),
@@ -191,14 +205,12 @@ class RestGroups:
                 "members": [_member(member, names) for member in info.members],
                 "offsets": offsets,
                 **({"uncommitted": uncommitted} if uncommitted else {}),
-                **unknown_field(len(uncommitted) - len(known)),
-                "lag": sum(row["lag"] for row in rows) if lag_is_known else None,
-                "lag_seconds": max((row["lag_seconds"] or 0.0 for row in rows), default=0.0)
-                if lag_is_known and not any("reason" in row for row in rows)
-                else None,
-                "trend": group_lag.trend if group_lag.partitions + group_lag.uncommitted >= len(rows) else [],
+                **unknown_field(total.unknown_starts),
+                "lag": total.lag,
+                "lag_seconds": total.seconds,
+                "trend": trends.get(group_id, []) if has_trend else [],
                 "trend_ms": trend_ms,
-                **total_queue_fields(offsets),
+                **total.queue_fields(),
                 **retention_fields(*reports.of(group_id)),
             }
         )
@@ -233,31 +245,20 @@ class RestGroups:
 
         Unless `only` is empty, other groups may be omitted. A trend is the list of a group's earlier lag values. The
         interval is in milliseconds.
-
-        `GroupTrend.partitions` and `uncommitted` count the partitions included in the sum.
         """
         message = h.DescribeHistoryRequest(
             samples=False, events=False, groups=True, only_groups=list(only), group_partitions=True
         )
         responses = await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message)
         successes = [response for response in responses.values() if not isinstance(response, FlyqError)]
-        found: dict[bytes, GroupTrend] = {}
-        async for group_lag in Paced(group_lag for response in successes for group_lag in response.groups):
-            total = found.setdefault(group_lag.group, GroupTrend(group_lag.group))
-            total.partitions += group_lag.partitions
-            total.uncommitted += group_lag.uncommitted
-            total.lag += group_lag.lag
-            total.lag_ms = max(total.lag_ms, group_lag.lag_ms)
-            has_scheduled = group_lag.jobs is not None and group_lag.jobs.scheduled
-            unscheduled_ms = group_lag.unscheduled_lag_ms if has_scheduled else group_lag.lag_ms
-            total.unscheduled_lag_ms = max(total.unscheduled_lag_ms, unscheduled_ms)
-            total.jobs = total_jobs((total.jobs, group_lag.jobs))
-            total.wait_ms = max(total.wait_ms, group_lag.wait_ms)
-            total.retention_ratio = max(total.retention_ratio, group_lag.retention_ratio)
-            total.trend = sum_trends(total.trend, group_lag.trend)
+        totals: defaultdict[bytes, LagTotal] = defaultdict(LagTotal)
+        trends: dict[bytes, list[int]] = {}
+        async for part in Paced(part for response in successes for part in response.groups):
+            totals[part.group].add_trend(part)
+            trends[part.group] = sum_trends(trends.get(part.group, ()), part.trend)
         trend_ms = max((response.trend_ms for response in successes), default=0)
         left_out = sum(response.offsets_left_out for response in successes)
-        return _GroupLags(found, trend_ms, left_out, GroupReports(responses.values()))
+        return _GroupLags(totals, trends, trend_ms, left_out, GroupReports(responses.values()))
 
     async def _topic_names(self, request: web.Request) -> dict[int, str]:
         names: dict[int, str] = {}
@@ -269,101 +270,14 @@ class RestGroups:
                 return names
             message = m.MetadataRequest(after=found.next_page)
 
-    async def _offsets(
-        self, request: web.Request, offsets: list[o.CommittedPartition], names: dict[int, str], is_queue: bool
-    ) -> list[dict[str, Any]]:
-        slots = asyncio.Semaphore(MAX_CONCURRENT_LOOKUPS)
-
-        async def offset_row(entry: o.CommittedPartition) -> dict[str, Any]:
-            search = LagSearch(entry.offset)
-            async with slots:
-                reason = await self._search(request, entry, search)
-            lag, jobs, seconds = None, None, None
-            if search.lag is not None:
-                lag, jobs = backlog(search.lag, search.end, queue_state(is_queue, entry.share))
-                seconds = lag_seconds(search.lag, search.timestamp_ms, self._wall_ms())
-            unscheduled_seconds = seconds
-            if entry.share and entry.share.scheduled:
-                search = LagSearch(entry.share.first_unscheduled)
-                async with slots:
-                    await self._search(request, entry, search)
-                unscheduled_seconds = search.lag and lag_seconds(search.lag, search.timestamp_ms, self._wall_ms())
-            row = {
-                "topic": names.get(entry.topic_id),
-                "topic_id": entry.topic_id,
-                "partition": entry.partition,
-                "offset": entry.offset,
-                "leader_epoch": entry.leader_epoch,
-                "metadata": entry.metadata.decode(errors="backslashreplace"),
-                "time_ms": entry.time_ms,
-                "lag": lag,
-                "lag_seconds": seconds,
-                **queue_fields(jobs, unscheduled_seconds),
-            }
-            return row | {"reason": reason} if reason else row
-
-        return list(await asyncio.gather(*map(offset_row, offsets)))
-
-    async def _uncommitted(
+    async def _partition_lags(
         self, request: web.Request, info: o.GroupInfo, names: dict[int, str], reports: GroupReports
-    ) -> list[dict[str, Any]]:
-        """Build a row for each assigned partition of the named topics that has no committed offset."""
-        keys = [key for key in uncommitted_partitions(info) if key[0] in names]
-        empty = set() if reports.complete else await self._empty_partitions(request, keys)
-        rows = []
-        for key in keys:
-            lag, seconds = reports.uncommitted_lag(info.group, names[key[0]], key[1], is_empty=key in empty)
-            row = {"topic": names[key[0]], "topic_id": key[0], "partition": key[1], "lag": lag, "lag_seconds": seconds}
-            rows.append(row | {"reason": "the group has not committed an offset"} if seconds is None else row)
-        return rows
-
-    async def _empty_partitions(self, request: web.Request, keys: list[tuple[int, int]]) -> set[tuple[int, int]]:
-        empty, size = set(), MAX_PARTITIONS_PER_REQUEST // 2
-        for first in range(0, len(keys), size):
-            part = keys[first : first + size]
-            queries = [m.OffsetQuery(*key, at) for key in part for at in (m.AT_EARLIEST, m.AT_LOG_END)]
-            found = (await self._dispatch(request, apis.LIST_OFFSETS, m.ListOffsetsRequest(queries)))[0].partitions
-            for key, start, end in zip(part, found[::2], found[1::2], strict=True):
-                if not (start.error or end.error) and start.offset == end.offset:
-                    empty.add(key)
-        return empty
-
-    async def _search(self, request: web.Request, entry: o.CommittedPartition, search: LagSearch) -> str:
-        """Run the search. Return the reason if it fails."""
-        for _ in range(MAX_EMPTY_BATCHES):
-            query = m.FetchPartition(entry.topic_id, entry.partition, search.offset, 1)
-            fetch = m.FetchRequest([query], 0, formats=ALL_FORMATS, read_uncommitted=search.read_uncommitted)
-            found, data = await self._dispatch(request, apis.FETCH, fetch)
-            result = found.partitions[0]
-            if result.error == OffsetOutOfRange.code:
-                details = result.details or {}
-                search.out_of_range(int(details.get("start", 0)), int(details.get("end", 0)))
-            elif result.error:
-                if result.error in (CorruptLog.code, CorruptBatch.code) and search.lag is None:
-                    await self._count_without_reading(request, entry, search)
-                return result.message
-            else:
-                search.fetched(result)
-                if not len(data) and search.offset < result.high_watermark:
-                    return ""
-                try:
-                    search.searched(result, *await find_first_timestamp(data, search.offset))
-                except CorruptBatch as error:
-                    return error.message
-            if search.done:
-                return ""
-        return "too many empty batches after the committed offset"
-
-    async def _count_without_reading(
-        self, request: web.Request, entry: o.CommittedPartition, search: LagSearch
-    ) -> None:
-        queries = [m.OffsetQuery(entry.topic_id, entry.partition, at) for at in (m.AT_EARLIEST, m.AT_LATEST)]
-        found, _ = await self._dispatch(
-            request, apis.LIST_OFFSETS, m.ListOffsetsRequest(queries, read_uncommitted=True)
-        )
-        start, end = found.partitions
-        if not (start.error or end.error):
-            search.unreadable(start.offset, end.offset)
+    ) -> list[PartitionLag]:
+        reader = LagLookups(self._dispatch, request)
+        offsets = [key for key in committed_offsets(info) + unscheduled_offsets(info) if key[0] in names]
+        unreported = [] if reports.complete else [key for key in uncommitted_partitions(info) if names.get(key[0])]
+        measured = counted_lags([info], await reader.log_ranges(unreported)) | await reader.read(offsets)
+        return partition_lags(info, names, measured, reports, self._wall_ms())
 
 
 def _summary(listing: o.GroupListing) -> dict[str, Any]:
@@ -376,33 +290,21 @@ def _summary(listing: o.GroupListing) -> dict[str, Any]:
     }
 
 
-def _total_lag(listing: o.GroupListing, lags: GroupTrend) -> dict[str, Any]:
-    lag_is_known = lags.partitions >= listing.partitions
-    seconds = max(0, lags.lag_ms) / 1000
-    return {
-        **unknown_field(listing.uncommitted - lags.uncommitted),
-        "lag": lags.lag if lag_is_known else None,
-        "lag_seconds": seconds if lag_is_known else None,
-        "late": _is_late(lags),
-        "trend": lags.trend if lag_is_known else [],
-        **queue_fields(lags.jobs, max(0, lags.unscheduled_lag_ms) / 1000 if lag_is_known else None),
-        **({} if lags.jobs is None else {"retention_ratio": lags.retention_ratio}),
-    }
-
-
-def _topic_lag(offsets: list[dict[str, Any]]) -> dict[str, Any]:
-    lag_is_known = bool(offsets) and all(row["lag"] is not None for row in offsets)
-    seconds = max((row["lag_seconds"] or 0.0 for row in offsets), default=0.0)
-    return {
-        "lag": sum(row["lag"] for row in offsets) if lag_is_known else None,
-        "lag_seconds": seconds if lag_is_known else None,
-        "late": is_lagging(seconds),
-        **total_queue_fields(offsets),
-    }
-
-
-def _is_late(lags: GroupTrend) -> bool:
-    return is_lagging((lags.lag_ms if lags.jobs is None else lags.wait_ms) / 1000)
+def _partition(row: PartitionLag, reports: GroupReports) -> dict[str, Any]:
+    fields: dict[str, Any] = {"topic": row.topic or None, "topic_id": row.topic_id, "partition": row.partition}
+    if row.entry is not None:
+        fields |= {
+            "offset": row.entry.offset,
+            "leader_epoch": row.entry.leader_epoch,
+            "metadata": row.entry.metadata.decode(errors="backslashreplace"),
+            "time_ms": row.entry.time_ms,
+        }
+    fields |= {"lag": row.lag, "lag_seconds": row.seconds, **queue_fields(row.jobs, row.unscheduled_seconds)}
+    if row.error is not None:
+        fields["reason"] = row.error.message
+    elif row.entry is None and row.seconds is None:
+        fields["reason"] = "the group has not committed an offset"
+    return fields | retention_fields(reports.get(row.group, row.topic, row.partition))
 
 
 def _identity(group: o.GroupListing | o.GroupInfo) -> dict[str, Any]:

@@ -9,7 +9,9 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
+from flyq.broker.monitoring import group_metrics
 from flyq.broker.monitoring import lag as group_lag
+from flyq.broker.monitoring.group_metrics import GroupMetrics
 from flyq.broker.monitoring.lag import GroupLag, Lag
 from flyq.broker.monitoring.missed_records import ABANDONED_MS
 from flyq.metadata.image.group_image import GroupsImage, GroupState, MemberState, OffsetEntry, OffsetsPartition
@@ -58,6 +60,10 @@ def records(partition: Any, *times: int) -> None:
     """One batch a record."""
     for offset, time in enumerate(times, partition.log_end_offset):
         partition.append(bytes(encode_batch([time], [None], [b"v"], base_offset=offset, leader_epoch=1)))
+
+
+def metrics(lag: GroupLag, **options: Any) -> GroupMetrics:
+    return GroupMetrics(lag._context, lag, **options)
 
 
 def rows(lag: GroupLag) -> list[Lag]:
@@ -183,6 +189,7 @@ async def test_an_offset_that_stays_is_looked_up_once(world: Any, lag: GroupLag,
 
 async def test_bounds(world: Any, lag: GroupLag, make_partition: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(group_lag, "MAX_ROWS", 5)
+    monkeypatch.setattr(group_metrics, "MAX_GROUPS", 5)
     monkeypatch.setattr(group_lag, "MAX_READS", 2)
     monkeypatch.setattr(group_lag, "MAX_CACHED_TIMESTAMPS", 1)
     world.add_topic("orders", 1, 1)
@@ -191,7 +198,7 @@ async def test_bounds(world: Any, lag: GroupLag, make_partition: Any, monkeypatc
     await lag.refresh()
     assert (len(lag.rows), lag.left_out, len(lag._timestamp_cache)) == (5, 3, 1)
     assert sum(row.seconds is None for row in lag.rows) == 3
-    reported = {snapshot.name: len(snapshot.samples) for snapshot in lag.snapshots() if snapshot is not None}
+    reported = {snapshot.name: len(snapshot.samples) for snapshot in metrics(lag).snapshots() if snapshot is not None}
     assert reported == {
         "flyq_queue_due_jobs": 0, "flyq_queue_scheduled_jobs": 0,
         "flyq_queue_jobs": 0, "flyq_queue_at_limit": 0, "flyq_queue_wait_seconds": 0, "flyq_queue_retention_ratio": 0,
@@ -200,7 +207,17 @@ async def test_bounds(world: Any, lag: GroupLag, make_partition: Any, monkeypatc
         "flyq_group_metrics_left_out": 1,
         "flyq_consumer_group_retention_ratio": 5, "flyq_consumer_group_missed_records": 5,
     }  # fmt: skip
-    assert samples(lag.snapshots(), "flyq_group_metrics_left_out") == {("lag_seconds",): 3, ("groups",): 3}
+    assert samples(metrics(lag).snapshots(), "flyq_group_metrics_left_out") == {("lag_seconds",): 3, ("groups",): 3}
+
+
+async def test_each_group_gets_a_read_before_any_gets_two(world, lag, make_partition, monkeypatch):
+    monkeypatch.setattr(group_lag, "MAX_READS", 2)
+    world.add_topic("orders", 1, 2)
+    for number in range(2):
+        records(make_partition(1, number), *[NOW - 1_000] * 5)
+    committed(world, a={(1, 0): 3, (1, 1): 0}, b={(1, 0): 1, (1, 1): 4})
+    await lag.refresh()
+    assert [row.seconds for row in rows(lag)] == [None, 1.0, 1.0, None]
 
 
 def samples(snapshots: Any, name: str) -> dict[tuple[str, ...], float]:
@@ -212,6 +229,7 @@ async def test_abandoned_groups_are_left_out_first(
     world: Any, lag: GroupLag, make_partition: Any, monkeypatch: pytest.MonkeyPatch, limit: int
 ) -> None:
     monkeypatch.setattr(group_lag, "MAX_ROWS", limit)
+    monkeypatch.setattr(group_metrics, "MAX_GROUPS", limit)
     monkeypatch.setattr(group_lag, "MAX_READS", 1)
     world.add_topic("orders", 1, 1)
     records(make_partition(1, 0), *[NOW - 1_000] * 10)
@@ -226,28 +244,35 @@ async def test_abandoned_groups_are_left_out_first(
     expected = list(in_use)[:limit]
     await lag.refresh()
     assert ({row.group.decode() for row in lag.rows}, lag.left_out) == (set(expected), 305 - limit)
-    assert samples(lag.snapshots(), "flyq_consumer_group_lag_seconds") == {("x-stuck", "orders", "0"): 1.0}
-    assert [name for (name,) in samples(lag.snapshots(), "flyq_consumer_group_members")] == expected
+    assert samples(metrics(lag).snapshots(), "flyq_consumer_group_lag_seconds") == {("x-stuck", "orders", "0"): 1.0}
+    assert [name for (name,) in samples(metrics(lag).snapshots(), "flyq_consumer_group_members")] == expected
     assert [group.decode() for group, _, _ in await lag.lags_of_in_sync_replicas()] == expected
 
 
 def test_outcomes_of_queues_with_workers_come_first(world: Any, lag: GroupLag, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(group_lag, "MAX_ROWS", 1)
+    monkeypatch.setattr(group_metrics, "MAX_GROUPS", 1)
     store_groups(world, {"old": group_with({}, share=True), "used": group_with({}, share=True, members=MEMBERS)})
-    snapshots = lag.outcome_snapshots({(b"old", "dropped"): 0, (b"deleted", "dropped"): 0, (b"used", "dropped"): 4})
+    snapshots = metrics(lag).outcome_snapshots(
+        {(b"old", "dropped"): 0, (b"deleted", "dropped"): 0, (b"used", "dropped"): 4}
+    )
     assert samples(snapshots, "flyq_queue_outcomes_total") == {("used", "dropped"): 4}
     assert samples(snapshots, "flyq_group_metrics_left_out") == {("outcomes",): 2}
 
 
 async def test_one_series_for_all_partitions_of_a_topic(world: Any, make_partition: Any) -> None:
     world.configure(wall_ms=lambda: NOW)
-    lag = GroupLag(world.logs, by_topic=True)
+    lag = GroupLag(world.logs)
     world.add_topic("orders", 1, 2)
     records(make_partition(1, 0), NOW - 9_000, NOW - 4_000)
     records(make_partition(1, 1), NOW - 5_000)
     committed(world, a={(1, 0): 0, (1, 1): 0})
     await lag.refresh()
-    reported = {snapshot.name: list(snapshot.samples) for snapshot in lag.snapshots() if snapshot is not None}
+    reported = {
+        snapshot.name: list(snapshot.samples)
+        for snapshot in metrics(lag, by_topic=True).snapshots()
+        if snapshot is not None
+    }
     assert reported["flyq_consumer_group_lag"] == [(("a", "orders", ""), 3)]
     assert reported["flyq_consumer_group_lag_seconds"] == [(("a", "orders", ""), 9.0)]
 
@@ -305,7 +330,7 @@ async def test_a_loss_outlasts_the_next_commit(world: Any, lag: GroupLag, make_p
         world.configure(wall_ms=lambda hours=hours: NOW + hours * 3_600_000)
         await lag.prune()
         assert len(await reported(lag)) == len(lag.missed._losses) == remembered
-        assert sorted(samples(lag.snapshots(), "flyq_consumer_group_missed_records").values()) == metric
+        assert sorted(samples(metrics(lag).snapshots(), "flyq_consumer_group_missed_records").values()) == metric
 
 
 @pytest.mark.parametrize(("first_recent", "commit", "alerts"), [(0, 4, [0, 0]), (0, 0, [0, 3]), (3, 4, [3, 3])])
@@ -318,7 +343,7 @@ async def test_a_running_group_has_time_to_commit(
     await remove_below(lag, partition, 3, first_recent)
     for alert in alerts:
         assert (await reported(lag))[b"g"]["missed_records"] == 3
-        assert samples(lag.snapshots(), "flyq_consumer_group_missed_records") == {("g", "orders"): alert}
+        assert samples(metrics(lag).snapshots(), "flyq_consumer_group_missed_records") == {("g", "orders"): alert}
         store_groups(world, {"g": group_with({(1, 0): commit}, members=OWNER)})
         world.configure(wall_ms=lambda: NOW + 60_000)
 

@@ -17,8 +17,10 @@ from flyq.cli.doctor.command import findings
 from flyq.cli.doctor.facts import BrokerFacts, Facts
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, by_severity
 from flyq.cli.doctor.probes import Probe
-from flyq.cli.state.snapshot import Position
 from flyq.model import reasons as codes
+from flyq.model.lag_rows import (
+    PartitionLag,
+)
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
@@ -263,8 +265,8 @@ def test_risky_configurations() -> None:
 
 def test_groups_that_are_far_behind() -> None:
     lagging = [
-        Position(b"slow", "t", 0, 5, 1_000, 301.0), Position(b"slow", "t", 1, 5, 2_000, 7_200.0),
-        Position(b"fine", "t", 0, 5, 9_000, 300.0), Position(b"unknown", "t", 0, 5, 9_000, None),
+        PartitionLag(b"slow", "t", 0, 5, 1_000, 301.0), PartitionLag(b"slow", "t", 1, 5, 2_000, 7_200.0),
+        PartitionLag(b"fine", "t", 0, 5, 9_000, 300.0), PartitionLag(b"unknown", "t", 0, 5, 9_000, None),
     ]  # fmt: skip
     [finding] = doctor_cluster.group_lag(Facts(lagging=lagging))
     assert (finding.severity, finding.code, finding.what) == (WARNING, codes.CONSUMER_LAG, "1 group")
@@ -274,7 +276,7 @@ def test_groups_that_are_far_behind() -> None:
 
 def test_abandoned_groups_do_not_hide_late_ones() -> None:
     seconds = {b"abandoned-%d" % n: 90_000.0 for n in range(9)} | {b"failed": 400.0, b"running": 600.0}
-    lagging = [Position(group, "t", 0, 5, 1, behind) for group, behind in seconds.items()]
+    lagging = [PartitionLag(group, "t", 0, 5, 1, behind) for group, behind in seconds.items()]
     [finding] = doctor_cluster.group_lag(Facts(lagging=lagging, groups=[GroupListing(b"running", members=1)]))
     assert [part.split()[0] for part in finding.seen.split(", ")[:2]] == ["running", "failed"]
     assert finding.seen.endswith(" and 6 more")

@@ -5,7 +5,9 @@ from __future__ import annotations
 from flyq.cli.doctor import cluster, unread_records
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import ERROR, INFO, WARNING
-from flyq.cli.state.snapshot import Position
+from flyq.model.lag_rows import (
+    PartitionLag,
+)
 from flyq.model.messages.history import GroupPartitionReport
 from flyq.model.messages.offset import GroupListing
 
@@ -20,5 +22,7 @@ def test_only_an_urgent_loss_is_an_error() -> None:
 
 def test_lag_without_a_commit_is_a_warning_only_if_the_group_commits_elsewhere() -> None:
     for offsets, lag, severity in ((1, 900, WARNING), (0, 900, INFO), (1, None, INFO)):
-        facts = Facts(groups=[GroupListing(b"g", "stable", 1, offsets)], lagging=[Position(b"g", "t", 1, -1, lag, lag)])
+        facts = Facts(
+            groups=[GroupListing(b"g", "stable", 1, offsets)], lagging=[PartitionLag(b"g", "t", 1, -1, lag, lag)]
+        )
         assert [it.severity for it in (*cluster.group_lag(facts), *unread_records.without_commit(facts))] == [severity]

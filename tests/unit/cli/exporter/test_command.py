@@ -6,8 +6,11 @@ import pytest
 
 from flyq.cli.exporter.metrics import ALL, SECTIONS, snapshots
 from flyq.cli.state.sample import Sample
-from flyq.cli.state.snapshot import ClusterSnapshot, Position, compile_name_filter
+from flyq.cli.state.snapshot import ClusterSnapshot, compile_name_filter
 from flyq.model.errors import UsageError
+from flyq.model.lag_rows import (
+    PartitionLag,
+)
 from flyq.model.messages.cluster import (
     BrokerDescription,
     DescribeClusterResponse,
@@ -24,7 +27,7 @@ def state(partition: int, leader: int | None, isr: list[int]) -> PartitionDescri
     return PartitionDescription("t", 1, partition, leader, 1, 1, [1, 2, 3], isr, problems=problems)
 
 
-def make_snapshot(*positions: Position) -> ClusterSnapshot:
+def make_snapshot(*positions: PartitionLag) -> ClusterSnapshot:
     """Broker 2 is fenced, 3 does not respond, 4 never registered. Partition 1 has no leader."""
     brokers = [BrokerDescription(n, "h", 7171, fenced=n == 2) for n in (1, 2, 3)] + [BrokerDescription(4, "", 0)]
     cluster = DescribeClusterResponse("c", 1, 1, brokers, 1, 1, 2, leaderless=1, under_min_isr=1, under_replicated=2)
@@ -65,7 +68,7 @@ def test_partitions() -> None:
 
 def test_groups() -> None:
     group = b"g\xff"
-    known, unknown = Position(group, "t", 0, 40, 10, 2.5), Position(group, "t", 1, 7, None, None)
+    known, unknown = PartitionLag(group, "t", 0, 40, 10, 2.5), PartitionLag(group, "t", 1, 7, None, None)
     found = series(make_snapshot(known, unknown))
     assert found["flyq_consumer_group_lag"] == {(r"g\xff", "t", "0"): 10}
     assert found["flyq_consumer_group_lag_seconds"] == {(r"g\xff", "t", "0"): 2.5}

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from flyq.cli.common.output import short_seconds
-from flyq.cli.state.groups import assigned_text, group_document, ranges, split_lag_requests
+from flyq.cli.state.groups import assigned_text, describe_group, ranges
+from flyq.client.admin.lag import split_requests
 from flyq.client.consumer.lag import OffsetLag
 from flyq.model.errors import BrokerUnreachable, NotAuthorized
 from flyq.model.group_lag import lag_seconds
 from flyq.model.group_reports import GroupReports
-from flyq.model.ids import TopicPartition
 from flyq.model.messages.history import DescribeHistoryResponse, GroupPartitionReport
 from flyq.model.messages.offset import CommittedPartition, GroupInfo, MemberInfo
 
@@ -25,14 +25,14 @@ def info(**fields: object) -> GroupInfo:
 
 def test_lag_and_owners() -> None:
     found = {
-        (b"g\n", TopicPartition("orders", 0)): OffsetLag(0, 10, 6, 9_000),
-        (b"g\n", TopicPartition("orders", 1)): OffsetLag(0, 3, 3),
+        (5, 0, 4): OffsetLag(0, 10, 6, 9_000),
+        (5, 1, 0): OffsetLag(0, 3, 3),
     }
-    document = group_document(info(), NAMES, found, 10_500, {}, GroupReports())
+    document = describe_group(info(), NAMES, found, GroupReports(), 10_500)
     assert (document["group"], document["lag_records"], document["lag_seconds"]) == ("g\\x0a", 6, 1.5)
     assert document["unknown_partitions"] == 1
     reported = DescribeHistoryResponse(1, group_partitions=[GroupPartitionReport(b"g\n", "orders", 1, 2, 1.0)])
-    known = group_document(info(), NAMES, found, 10_500, {}, GroupReports([reported]))
+    known = describe_group(info(), NAMES, found, GroupReports([reported]), 10_500)
     assert (known["lag_records"], known["lag_seconds"]) == (8, 1.5) and "unknown_partitions" not in known
     first, second = document["offsets"]
     assert (first["committed"], first["end"], first["metadata"], first["member"]) == (4, 10, "\\xff", None)
@@ -44,28 +44,28 @@ def test_lag_and_owners() -> None:
 
 @pytest.mark.parametrize("response", [NotAuthorized("denied"), DescribeHistoryResponse(1)], ids=["denied", "old"])
 def test_a_gap_and_an_empty_log_need_no_report(response: DescribeHistoryResponse | NotAuthorized) -> None:
-    found = {(b"g\n", TopicPartition("orders", n)): OffsetLag(10, 10, 0) for n in (0, 1)}
-    document = group_document(info(), NAMES, found, 0, {}, GroupReports([response]))
+    found = dict.fromkeys([(5, 0, 4), (5, 1, 0)], OffsetLag(10, 10, 0))
+    document = describe_group(info(), NAMES, found, GroupReports([response]), 0)
     assert (document["lag_records"], document["offsets"][0]["deleted_offsets"]) == (0, 6)
 
 
 def test_the_losses_of_successive_leaders_add_up() -> None:
     reports = [GroupPartitionReport(b"g\n", "orders", 0, missed=n, deleted_offsets=9) for n in (3, 4)]
     responses = [DescribeHistoryResponse(1, group_partitions=[report]) for report in reports]
-    document = group_document(info(), NAMES, {}, 0, {}, GroupReports(responses))
+    document = describe_group(info(), NAMES, {}, GroupReports(responses), 0)
     assert document["missed_records"] == 7 and "deleted_offsets" not in document
 
 
 def test_an_unreachable_partition_is_shown_as_such() -> None:
-    found = {(b"g\n", TopicPartition("orders", 0)): BrokerUnreachable("broker 3 is gone")}
-    document = group_document(info(), NAMES, found, 0, {}, GroupReports())
+    found = {(5, 0, 4): BrokerUnreachable("broker 3 is gone")}
+    document = describe_group(info(), NAMES, found, GroupReports(), 0)
     assert (document["lag_records"], document["lag_seconds"]) == (None, None)
     assert document["offsets"][0]["committed"] == 4
     assert document["offsets"][0]["error"]["message"] == "broker 3 is gone"
 
 
 def test_nothing_committed_is_no_lag() -> None:
-    document = group_document(GroupInfo(group=b"g", state="empty"), NAMES, {}, 0, {}, GroupReports())
+    document = describe_group(GroupInfo(group=b"g", state="empty"), NAMES, {}, GroupReports(), 0)
     assert (document["lag_records"], document["lag_seconds"], document["coordinator"]) == (0, 0.0, None)
 
 
@@ -81,9 +81,9 @@ def test_lag_in_seconds(standing: OffsetLag, seconds: float | None) -> None:
 
 
 def test_a_position_is_requested_once() -> None:
-    a, b = TopicPartition("a", 0), TopicPartition("b", 0)
-    assert split_lag_requests([{a: 5, b: -1}, {a: 5}, {a: 7, b: 0}]) == [{a: 5, b: 0}, {a: 7}]
-    assert split_lag_requests([]) == []
+    first, other_topic, later = (1, 0, 5), (2, 0, 0), (1, 0, 7)
+    assert split_requests([first, other_topic, first, later, other_topic]) == [[first, other_topic], [later]]
+    assert split_requests([]) == []
 
 
 def test_assignments_are_short() -> None:
