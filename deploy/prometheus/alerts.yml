@@ -298,6 +298,15 @@ groups:
           description: "See the `error` label of flyq_request_item_errors_total and the error codes in docs/reference/protocol.md."
           runbook: docs/runbook.md#request-errors
 
+      - alert: FlyqConnectionsNearLimit
+        expr: sum without (kind) (flyq_connections{kind=~"client|http"}) / flyq_connections_limit >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its client connections"
+          description: "At the limit, it refuses every new client. `flyq doctor` and the broker's log name the largest holder."
+          runbook: docs/runbook.md#connection-limit
+
       - alert: FlyqAuthFailures
         expr: sum by (cluster, reason) (rate(flyq_auth_failures_total[5m])) > 1
         for: 5m

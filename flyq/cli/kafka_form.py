@@ -57,8 +57,10 @@ def _untranslatable(path: Sequence[str], arguments: Sequence[str]) -> str | None
         # Kafka refuses this line, so the user may have forgotten the topic.
         if {"--group", "--execute"} <= set(words) and not {"--topic", "--all-topics", "--from-file"} & set(words):
             return "without a TOPIC, it resets all of the group's topics"
-        if len(topics) > 1 and any(":" in topic for topic in topics):
-            return "-p applies to every TOPIC, so reset one topic at a time"
+    if path[-1] == "delete-offsets" and words.count("--group") > 1:
+        return "it takes one GROUP"
+    if path[-1] in ("reset-offsets", "delete-offsets") and len(topics) > 1 and any(":" in topic for topic in topics):
+        return "-p applies to every TOPIC, so name one topic at a time"
     if path[1:2] == ["configs"] and ("--broker" in words or {"brokers", "--entity-name"} <= set(words)):
         return "a single broker's settings are in its configuration file; --cluster selects the topic defaults"
     return None

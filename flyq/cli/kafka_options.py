@@ -143,7 +143,9 @@ OPTIONS: dict[str, dict[str, Rule]] = {
         "--group=": _ARGUMENT,
         "--config=": Rule(_with("-c")),
         "--entity-type=": Rule(lambda _: ()),
-        "--delete-offsets": Rule(None, "`flyq admin groups delete` deletes all of a group's offsets"),
+    },
+    "admin groups delete-offsets": {
+        "--topic=": Rule(_topic_and_partitions, "`flyq admin groups delete` deletes all of a group's offsets"),
     },
     "admin groups list": {"--state=": Rule(None, "the list shows each group's state")},
     "admin groups describe": {"--all-groups": _ALL, "--state": _NOT_NEEDED, "--verbose": _NOT_NEEDED},

@@ -105,7 +105,7 @@ class Gateway:
         self._health_facts = facts
         self._metrics = metrics
         self._listeners = {"": _Listener("listen", allowed_names(names), tls)}
-        self.counts = counts or GatewayCounts()
+        self.counts = registry.clients.connection_watch.limit = counts or GatewayCounts()
         self._request_timeout = request_timeout
         self._logins = logins
         self._authenticator = HttpAuthenticator(logins) if logins is not None else None
@@ -273,7 +273,7 @@ class Gateway:
             if request.path in _SESSION_PATHS:
                 self._authenticator.require_session(request)
         except FlyqError:
-            with tracking_client(self._registry.clients, request):  # as an anonymous client
+            with tracking_client(self._registry.clients, request, refused=True):  # as an anonymous client
                 raise
 
     async def _livez(self, request: web.Request) -> web.Response:
@@ -323,6 +323,7 @@ class Gateway:
         return [
             metric_snapshot("flyq_tls_handshakes_total", handshakes),
             metric_snapshot("flyq_connections", [(("http",), http)]),
+            single_snapshot("flyq_connections_limit", counts.limit),
             metric_snapshot("flyq_limit_refusals_total", [(("connections",), counts.refused)]),
             metric_snapshot("flyq_auth_failures_total", [(("http",), counts.origin_rejections)]),
             single_snapshot("flyq_http_bad_requests_total", counts.bad_requests),

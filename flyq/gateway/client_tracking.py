@@ -16,10 +16,13 @@ from flyq.net.client_table import ClientTable
 
 
 @contextmanager
-def tracking_client(clients: ClientTable, request: web.Request) -> Iterator[None]:
-    """Count a request as a connection of its client, and record the error that it raises."""
+def tracking_client(clients: ClientTable, request: web.Request, *, refused: bool = False) -> Iterator[None]:
+    """Count a request as a connection of its client, and record the error that it raises.
+
+    An upgrade counts only if its login is `refused`. Otherwise the native connection enters the table itself.
+    """
     route = _route_of(request)
-    if not route.startswith("/v1/") or route == "/v1/binary":
+    if not route.startswith("/v1/") or (route == "/v1/binary" and not refused):
         yield
         return
     peer, clock = peer_of(request), asyncio.get_running_loop().time

@@ -27,6 +27,7 @@ from flyq.net.admission import ConnectionLimit
 from flyq.net.client_activity import ClientActivity
 from flyq.net.confidential import is_confidential
 from flyq.net.paced_tls import PacedTls, wrap_if_tls
+from flyq.net.refusals import LIMIT_REACHED
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol.codec import encode_error
 from flyq.protocol.frame import MAGIC, Kind, pack_frame
@@ -149,8 +150,8 @@ class GatewayProtocol(RequestHandler):
         super().connection_made(self._paced or raw_transport)
         self.is_confidential = is_confidential(transport)
         self._open_transport = self.transport
-        if not self._counts.admit(transport):
-            self._refuse(BrokerBusy(f"the broker has reached its limit of {self._counts.limit} connections"), 503)
+        if not self._counts.admit(self, transport):
+            self._refuse(BrokerBusy(f"{LIMIT_REACHED} {self._counts.limit} connections"), 503)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         # A TLS transport may have scheduled this call before the upgrade, and then never calls the successor.
@@ -159,7 +160,7 @@ class GatewayProtocol(RequestHandler):
             successor.connection_lost(cast("Exception | None", exc))
         if self._open_transport is not None:
             self._open_transport = None
-            self._counts.release()
+            self._counts.release(self)
             if self._lost is not None:
                 self._lost.set_result(None)
         self._on_drained()

@@ -25,6 +25,7 @@ from flyq.groups.members import (
     PROPOSAL_RETRY_SECONDS,
     ActiveKafkaMember,
     ActiveMember,
+    Cause,
     KafkaHeartbeat,
     MemberResponse,
     Moment,
@@ -57,6 +58,7 @@ from flyq.model.errors import (
     UnknownMember,
     WrongGroupType,
 )
+from flyq.model.messages import departures
 from flyq.model.messages.group import (
     ASSIGNED,
     JOIN,
@@ -116,6 +118,8 @@ class GroupCoordinator:
         self._deadlines: list[tuple[float, bytes, bytes]] = []
         self._join_limiter = JoinRateLimiter()
         self._out: list[Output] = []
+        self.departed: list[tuple[bytes, departures.Departure]] = []
+        """The departures that the metadata has confirmed, each with its group. The caller removes them."""
         self.rebalances: Counter[bytes] = Counter()
         """Per group, the number of times that this coordinator has changed the target assignment."""
         if image.groups is not None:
@@ -240,6 +244,7 @@ class GroupCoordinator:
         changed = sorted(state.members.changed_keys(before.members))
         for member_id in changed:
             if member_id not in state.members:
+                self._report_departure(group, before.members[member_id], moment)
                 self._member_removed(group, member_id, moment)
         for member in filter(None, map(state.members.get, changed)):
             live = group.live.get(member.member_id)
@@ -251,6 +256,7 @@ class GroupCoordinator:
                 if live.topics == member.topics:
                     live.topics = None
             if live is not None and member.left_temporarily and not live.left_temporarily:
+                self._report_departure(group, member, moment)
                 self._static_member_left(group, member, live, moment)
         # Only the changed members need marking: those that wait for a freed partition are still in `to_reconcile`.
         group.mark_for_reconcile(changed)
@@ -267,10 +273,18 @@ class GroupCoordinator:
         if joining is None:
             return
         if joining.abandoned:
+            live.note_cause(Cause(departures.LEFT))
             live.leaving = True
             self._schedule_check(group.group_id, member.member_id, live, moment.now)
         if joining.token is not None:
             self._respond(joining.token, joining.request, group, member, live, moment)
+
+    def _report_departure(self, group: ActiveGroup, member: MemberState, moment: Moment) -> None:
+        live = group.live[member.member_id]
+        if live.cause is None and live.left_temporarily:
+            return  # a static member has returned under a new id
+        cause, live.cause = live.cause or Cause(departures.UNKNOWN), None
+        self.departed.append((group.group_id, cause.departure(member, moment.wall_ms)))
 
     def _member_removed(self, group: ActiveGroup, member_id: bytes, moment: Moment) -> None:
         live = group.live.pop(member_id)
@@ -509,7 +523,7 @@ class GroupCoordinator:
         if group is None or holder is None:
             return
         if group.live[holder].left_temporarily or _has_lost_lease(group, holder, moment.now):
-            self._evict(group_id, holder, moment)
+            self._evict(group_id, holder, Cause(departures.REPLACED), moment)
 
     def _release_instance(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
         """Free the instance id that a joining member requests, if the lease of its current holder has expired (O4).
@@ -520,6 +534,7 @@ class GroupCoordinator:
         holder = None if group is None or request.instance is None else group.state.instances.get(request.instance)
         if group is not None and holder is not None and _has_lost_lease(group, holder, moment.now):
             live = group.live[holder]
+            live.note_cause(Cause(departures.REPLACED))
             live.leaving = live.leaves_temporarily = True
             self._remove(group, holder, live, moment, left_temporarily=True)
 
@@ -559,13 +574,14 @@ class GroupCoordinator:
     ) -> None:
         """Handle a leave request. The response waits until the metadata shows the removal."""
         if live.left_temporarily and isinstance(request, KafkaHeartbeat) and request.epoch == LEAVE:
-            self._evict(request.group, request.member, moment)
+            self._evict(request.group, request.member, Cause.of_leave(request), moment)
         elif live.left_temporarily:
             self._queue_response(token, request, GroupHeartbeatResponse(epoch=request.epoch))
             return
         if live.pending_leave is not None:
             self._respond_error(*live.pending_leave, NotReady("superseded by a newer heartbeat"))
         live.pending_leave = (token, request)
+        live.note_cause(Cause.of_leave(request))
         live.leaving = True
         live.leaves_temporarily = request.epoch == LEAVE_STATIC
         self._remove(group, request.member, live, moment, left_temporarily=live.leaves_temporarily)
@@ -580,7 +596,8 @@ class GroupCoordinator:
         moment: Moment,
     ) -> None:
         if request.epoch == JOIN and live.is_departing:
-            self._evict(request.group, request.member, moment)  # a rejoining member has released all its partitions
+            # A rejoining member has released all its partitions.
+            self._evict(request.group, request.member, Cause(departures.REPLACED), moment)
             raise NotReady("the previous membership under this id is being removed; retry")
         epoch = JOIN if request.epoch == JOIN else state.resolve_epoch(request.epoch)
         if epoch is None:
@@ -656,9 +673,11 @@ class GroupCoordinator:
 
     def _check_member(self, group: ActiveGroup, member_id: bytes, live: ActiveMember, moment: Moment) -> None:
         if live.release_deadline is not None and moment.now >= live.release_deadline and not live.is_departing:
+            live.note_cause(Cause(departures.REBALANCE_TIMEOUT))
             live.fenced = True
             group.schedule_rebalance(moment.now)
         if moment.now >= live.expires_at:
+            live.note_cause(Cause(departures.SESSION_TIMEOUT))
             live.leaving, live.leaves_temporarily = True, False
             group.schedule_rebalance(moment.now)
         if live.leaving and (moment.now >= live.expires_at or not live.left_temporarily):
@@ -670,10 +689,11 @@ class GroupCoordinator:
             if joining.token is not None:
                 self._respond_error(joining.token, joining.request, NotReady("joining the group timed out; retry"))
 
-    def _evict(self, group_id: bytes, member_id: bytes, moment: Moment) -> None:
+    def _evict(self, group_id: bytes, member_id: bytes, cause: Cause, moment: Moment) -> None:
         """End a member's session now."""
         group = self._groups[group_id]
         live = group.live[member_id]
+        live.note_cause(cause)
         live.expires_at = moment.now
         self._check_member(group, member_id, live, moment)
         self._schedule_check(group_id, member_id, live, moment.now)
@@ -688,6 +708,7 @@ class GroupCoordinator:
         if group is None or live is None:
             return False
         live.fenced = True
+        live.note_cause(Cause(departures.REMOVED))
         group.schedule_rebalance(moment.now)
         return True
 

@@ -84,6 +84,12 @@ def expired(
         yield ExpireOffsets(partition.leader_epoch, partition.number, wall_ms, tombstones_below=tombstones_end)
 
 
+def expired_partitions(group_id: bytes, group: GroupState, wall_ms: int, retention_ms: int) -> set[tuple[int, int]]:
+    """Return the (topic id, partition) of one group's expired offsets."""
+    before_ms = wall_ms - int(group.configs.get(RETENTION_MS, retention_ms))
+    return {(topic_id, number) for _, topic_id, number in _expired_offsets(group_id, group, before_ms)}
+
+
 def _unused_groups(partition: OffsetsPartition, wall_ms: int, retention_ms: int) -> Iterator[ExpireOffsets]:
     by_cutoff: dict[int, list[bytes]] = {}
     for group_id, group in partition.groups.items():

@@ -8,11 +8,12 @@ from __future__ import annotations
 from collections.abc import Hashable, Set
 from typing import ClassVar, NamedTuple, TypeAlias
 
-from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember, SetClassicGroup, SetMember
+from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember, SetClassicGroup, SetMember, StoredMember
 from flyq.metadata.image.group_image import MemberState, PartitionKey
 from flyq.model.errors import FlyqError
+from flyq.model.messages import departures
 from flyq.model.messages.core import Message
-from flyq.model.messages.group import JOIN, GroupHeartbeatRequest, Subscription
+from flyq.model.messages.group import JOIN, LEAVE_STATIC, GroupHeartbeatRequest, Subscription
 
 FAILOVER_GRACE_SECONDS = 1.5
 """A new coordinator extends sessions by this much, because its predecessor could renew them until it was fenced."""
@@ -84,10 +85,32 @@ class KafkaHeartbeat(GroupHeartbeatRequest):
     reports_owned: bool = False
 
 
+class Eviction(KafkaHeartbeat):
+    """An administrator's request to remove a KIP-848 member, which is handled like that member's own leave."""
+
+
 class KafkaShareHeartbeat(KafkaHeartbeat):
     """The heartbeat of a Kafka client in a share group (Q12)."""
 
     share: ClassVar[bool] = True
+
+
+class Cause(NamedTuple):
+    """Why a member departs: a reason of `flyq.model.messages.departures`, and the client's own explanation."""
+
+    reason: str
+    client_reason: str = ""
+
+    @classmethod
+    def of_leave(cls, request: GroupHeartbeatRequest) -> Cause:
+        if isinstance(request, Eviction):
+            return cls(departures.REMOVED)
+        reason = departures.LEFT_TEMPORARILY if request.epoch == LEAVE_STATIC else departures.LEFT
+        return cls(reason, printable(request.reason))
+
+    def departure(self, member: MemberState | StoredMember, at_ms: int) -> departures.Departure:
+        member_id = member.member_id if isinstance(member, MemberState) else member.member
+        return departures.Departure(at_ms, member_id, member.instance, member.client_id, member.host, *self)
 
 
 class PendingMember:
@@ -114,9 +137,11 @@ class ActiveMember:
     `seq` is the sequence number of the last heartbeat recorded in the current epoch, or -1.
     `pending_leave` is a request to leave that has not had its response yet.
     `next_check_at` is when the coordinator will next check the member's deadlines.
+    `cause` is why the member is departing, until that has been reported.
     """
 
     __slots__ = (
+        "cause",
         "expires_at",
         "fenced",
         "leaves_temporarily",
@@ -143,6 +168,7 @@ class ActiveMember:
         self.proposed_at = float("-inf")
         self.removal_proposed_at = float("-inf")
         self.release_deadline: float | None = None
+        self.cause: Cause | None = None
         self.fenced = False
         self.leaving = False
         self.leaves_temporarily = False
@@ -153,6 +179,10 @@ class ActiveMember:
     def is_departing(self) -> bool:
         """Whether the member is fenced or leaving, so that it gets no new partitions or session extensions."""
         return self.fenced or self.leaving
+
+    def note_cause(self, cause: Cause) -> None:
+        """Keep the first cause: a member that was fenced also leaves or times out."""
+        self.cause = self.cause or cause
 
     def record_heartbeat(self, state: MemberState, request: GroupHeartbeatRequest) -> bool:
         """Record the owned partitions from a heartbeat.

@@ -21,6 +21,9 @@ class Recent(Generic[K, V]):
     def __contains__(self, key: K) -> bool:
         return key in self._entries
 
+    def get(self, key: K) -> V | None:
+        return self._entries[key][1] if key in self._entries else None
+
     def values(self) -> Iterator[V]:
         return (value for _, value in self._entries.values())
 

@@ -147,7 +147,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         remote, local = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
         # Connections are also refused while the broker starts: it has not loaded its users yet, so logins would fail,
         # and Kafka clients never retry a failed login.
-        if not (self._counts.admit(transport) and remote and local and session.broker.is_serving):
+        if not (self._counts.admit(self, transport) and remote and local and session.broker.is_serving):
             self._refuse()
             return
         peer.remote = f"[{remote[0]}]:{remote[1]}" if ":" in remote[0] else f"{remote[0]}:{remote[1]}"
@@ -173,7 +173,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         return super().eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._counts.release()
+        self._counts.release(self)
         self._take_part_responses()
         self._session.disconnect = None
         self._session.disconnected = True

@@ -19,19 +19,23 @@ class ConnectionLimit:
         self.limit = limit
         self.open = 0
         self.refused = 0
+        self.hosts: dict[int, str] = {}
+        """The client's host for each admitted connection, by the connection's `id`."""
 
-    def admit(self, transport: asyncio.BaseTransport) -> bool:
+    def admit(self, connection: object, transport: asyncio.BaseTransport) -> bool:
         """Count a new connection, and enable keepalive on it. Return False if the caller must close it."""
         self.open += 1
         if self.open > self.limit:
             self.refused += 1
             return False
+        self.hosts[id(connection)] = (transport.get_extra_info("peername") or ("an unknown address",))[0]
         if (sock := transport.get_extra_info("socket")) is not None:
             with suppress(OSError):  # the client may have reset the connection already
                 _enable_keepalive(sock)
         return True
 
-    def release(self) -> None:
+    def release(self, connection: object) -> None:
+        self.hosts.pop(id(connection), None)
         self.open -= 1
 
 

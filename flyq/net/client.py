@@ -32,7 +32,14 @@ from flyq.net.client_throttle import PROBE_SECONDS, ClientThrottle
 from flyq.net.confidential import is_confidential
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.dial import open_socket, try_addresses
-from flyq.net.refusals import CLOSED_AFTER_TLS, LOGIN_REQUIRED, certificate_refusal, is_refusal
+from flyq.net.refusals import (
+    CLOSED_AFTER_TLS,
+    CONNECTION_LIMIT,
+    LIMIT_REACHED,
+    LOGIN_REQUIRED,
+    certificate_refusal,
+    is_refusal,
+)
 from flyq.protocol import apis
 from flyq.protocol.assembler import ByteBudget, Frame, FrameAssembler
 from flyq.protocol.codec import decode_error, decode_response, encode_message, error_of
@@ -386,7 +393,7 @@ class ClientConnection(FrameConnection):
             if (reason := _error_message(received[:end], received[end + 4 :])) is not None:
                 self._fail_upgrade("", AuthenticationFailed(reason or "the token is unknown or no longer valid"))
         elif status.split(" ")[1:2] == ["503"]:
-            self._fail_upgrade("", NotReady(f"{self.address} is starting, or has too many clients; retry shortly"))
+            self._fail_upgrade("", _unavailable(self.address, _error_message(received[:end], received[end + 4 :])))
         elif status.split(" ")[1:2] in (["502"], ["504"]):
             self._fail_upgrade(
                 "", BrokerUnreachable(f"{self.address}: the proxy cannot reach the broker ({status[:100]!r})")
@@ -480,6 +487,12 @@ def _describe_failure(
     if ssl and isinstance(error, ConnectionResetError):
         reason += "; unless the broker is overloaded, check that this port uses TLS and is not a Kafka port"
     return reason, {}
+
+
+def _unavailable(address: str, reason: str | None) -> NotReady:
+    if reason and reason.startswith(LIMIT_REACHED):
+        return NotReady(f"{address} has too many clients: {reason} (limits.max_connections)", {CONNECTION_LIMIT: True})
+    return NotReady(f"{address} is starting, or has too many clients; retry shortly")
 
 
 def _error_message(head: bytearray, body: bytearray) -> str | None:

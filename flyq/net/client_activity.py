@@ -14,10 +14,11 @@ from typing import Any, Final, TypeAlias
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import error_name
 from flyq.model.messages.backup import ExportRecordsRequest, RestoreRecordsRequest
-from flyq.model.messages.core import FetchResponse, ProduceRequest, ProduceResponse, Result
+from flyq.model.messages.core import FetchRequest, FetchResponse, ProduceRequest, ProduceResponse, Result
 from flyq.model.messages.lookup import LookupResponse
 from flyq.model.messages.share import ShareFetchResponse
 from flyq.model.request import Reply
+from flyq.net.client_failures import FailureSeries, cause_of
 from flyq.records.batch_scan import scan_run
 
 _log = logging.getLogger("flyq.net")
@@ -40,12 +41,14 @@ Identity: TypeAlias = tuple[str, ...]
 class SharedState:
     """What all of a broker's clients share. `now` advances about twice a second, so that no request reads a clock."""
 
-    __slots__ = ("free_topics", "now", "overflowed_until")
+    __slots__ = ("free_topics", "now", "overflowed_until", "with_failures")
 
     def __init__(self) -> None:
         self.now = 0.0
         self.free_topics = SHARED_TOPICS
         self.overflowed_until = 0.0
+        self.with_failures: dict[ClientActivity, dict[str, FailureSeries]] = {}
+        """The clients that may be failing, with their errors by cause."""
 
 
 class Traffic:
@@ -87,15 +90,15 @@ class ClientActivity:
 
     __slots__ = (
         "_shared", "connections", "error", "error_at", "error_operation", "error_topic", "first_at", "identity",
-        "is_forgotten", "left_at", "quota", "reads", "throttled_at", "throttled_seconds", "total_connections",
-        "truncated_until", "writes",
+        "is_forgotten", "joined_at", "left_at", "quota", "reads", "throttled_at", "throttled_seconds",
+        "total_connections", "truncated_until", "writes",
     )  # fmt: skip
 
     def __init__(self, identity: Identity, shared: SharedState) -> None:
         self.identity = identity
         self._shared = shared
         self.connections = self.total_connections = 0
-        self.first_at = self.left_at = shared.now
+        self.first_at = self.joined_at = self.left_at = shared.now
         self.writes: dict[int, Traffic] = {}
         self.reads: dict[int, Traffic] = {}
         self.error = self.error_operation = self.quota = ""
@@ -130,6 +133,7 @@ class ClientActivity:
         """Drop the topics whose last transfer or error was before a time."""
         if self.error_at < before:
             self.error_topic = None
+            self._shared.with_failures.pop(self, None)
         for topics in (self.writes, self.reads):
             for topic_id in [key for key, traffic in topics.items() if traffic.last_at < before]:
                 if len(topics) > OWN_TOPICS:
@@ -138,10 +142,19 @@ class ClientActivity:
                 if not topics:
                     topics.clear()  # deletions do not shrink a dict
 
-    def failed(self, operation: str, error: str, topic: int | str | None = None) -> None:
-        """Record the name of an error. `topic` is an id or a name."""
+    def failed(self, operation: str, error: str, topic: int | str | None = None, *, optional: bool = False) -> None:
+        """Record the name of an error. `topic` is an id or a name. A client can work without an `optional` request."""
         self.error, self.error_operation, self.error_at = error, operation, self._shared.now
         self.error_topic = bounded_text(topic, _MAX_NAME) if isinstance(topic, str) else topic
+        cause = cause_of(self.identity[0], operation, error)
+        if cause is None or optional or self.is_forgotten:
+            return
+        failures, now = self._shared.with_failures.setdefault(self, {}), self._shared.now
+        series = failures.get(cause)
+        if series is None or series.has_ended(now):
+            series = failures[cause] = FailureSeries(now, now, now)
+        series.repeat(now)
+        series.operation, series.error, series.topic = operation, error, self.error_topic
 
     def throttled(self, quota: str, seconds: float) -> None:
         """Record that a request exceeded a rate quota by `seconds`."""
@@ -165,7 +178,9 @@ class ClientActivity:
                 if result.size:
                     self.count(self.reads, result.topic_id, address, result.size, 0)
                 elif result.error:
-                    self.failed(operation, error_name(result.error), result.topic_id)
+                    # Monitors sample records without waiting, and need no permission to read.
+                    is_sample = isinstance(request, FetchRequest) and not request.max_wait_ms
+                    self.failed(operation, error_name(result.error), result.topic_id, optional=is_sample)
         elif (failure := _first_failure(response)) is not None:
             topic = getattr(failure, "name", None) or getattr(failure, "topic_id", None)
             self.failed(operation, error_name(failure.error), topic)

@@ -10,6 +10,7 @@ from collections import Counter
 
 from flyq.model.request import Peer
 from flyq.net.client_activity import KEPT_SECONDS, ClientActivity, Identity, SharedState, bounded_text
+from flyq.net.connection_watch import ConnectionWatch
 
 MAX_DEPARTED = 5_000
 """The limit on remembered clients without a connection. The connection limits bound the others."""
@@ -25,6 +26,7 @@ class ClientTable:
         self.shared = SharedState()
         self._max_departed = max_departed
         self._clients: dict[Identity, ClientActivity] = {}
+        self.connection_watch = ConnectionWatch(self._clients.values())
         self._connected = 0
         self._unchecked: list[ClientActivity] = []
         self._check_due = 0.0
@@ -40,6 +42,7 @@ class ClientTable:
         if client is None:
             client = self._clients[identity] = ClientActivity(identity, self.shared)
         self._connected += not client.connections
+        client.joined_at = now
         client.connections += 1
         client.total_connections += 1
         if previous is not None:
@@ -62,6 +65,7 @@ class ClientTable:
     def tick(self, now: float) -> None:
         """Advance the time, and occasionally free what has expired."""
         self.shared.now = now
+        self.connection_watch.tick(now)
         if self._unchecked or now >= self._check_due:
             self._check_due = now + _CHECK_INTERVAL_SECONDS
             self.free_expired(now)

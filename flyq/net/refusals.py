@@ -1,4 +1,4 @@
-"""Recognizes the errors with which a broker refuses a client's credentials."""
+"""Recognizes the errors with which a broker refuses a client's connection or credentials."""
 
 from __future__ import annotations
 
@@ -15,6 +15,10 @@ LOGIN_REFUSED = "login_refused"
 CLOSED_AFTER_TLS = "closed_after_tls"
 """The detail of a `BrokerUnreachable` from a broker that may have refused a client certificate without an alert."""
 LOGIN_REQUIRED = "authentication required"
+LIMIT_REACHED = "the broker has reached its limit of"
+"""How the message of a broker without a free connection starts, in every release."""
+CONNECTION_LIMIT = "connection_limit"
+"""The detail of a `NotReady` from such a broker."""
 
 _CERTIFICATE_ALERTS = ("CERTIFICATE", "UNKNOWN_CA", "DECRYPT_ERROR")
 _RENEW = "renew it, for example with `flyq admin certificates renew`"

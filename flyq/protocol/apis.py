@@ -12,9 +12,11 @@ from flyq.model.messages import clients as cl
 from flyq.model.messages import cluster as c
 from flyq.model.messages import compaction as k
 from flyq.model.messages import core as m
+from flyq.model.messages import departures as dp
 from flyq.model.messages import group as g
 from flyq.model.messages import history as h
 from flyq.model.messages import index as i
+from flyq.model.messages import kafka_group as kg
 from flyq.model.messages import log as lm
 from flyq.model.messages import log_level as ll
 from flyq.model.messages import lookup as lk
@@ -134,6 +136,11 @@ DESCRIBE_JOBS = _register(83, "describe_jobs", sh.DescribeJobsRequest, sh.Descri
 DESCRIBE_LOG_LEVEL = _register(84, "describe_log_level", ll.DescribeLogLevelRequest, ll.DescribeLogLevelResponse)
 ALTER_LOG_LEVEL = _register(85, "alter_log_level", ll.AlterLogLevelRequest, ll.AlterLogLevelResponse)
 LIST_CLIENTS = _register(86, "list_clients", cl.ListClientsRequest, cl.ListClientsResponse)
+DESCRIBE_DEPARTURES = _register(90, "describe_departures", dp.DescribeDeparturesRequest, dp.DescribeDeparturesResponse)
+DELETE_OFFSETS = _register(91, "delete_offsets", kg.DeleteOffsetsRequest, kg.NamedOffsetsResponse)
+DESCRIBE_CLIENT_PROBLEMS = _register(
+    92, "describe_client_problems", cl.ClientProblemsRequest, cl.ClientProblemsResponse
+)
 
 FIRST_OPTIONAL_KEY = 30
 """Every broker supports the APIs with keys below this. Older brokers may lack the others."""

@@ -61,7 +61,9 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
         Metric("flyq_fetch_sessions_declined_total", COUNTER, "Fetches that asked for a session and got none", (),
                "a steady rate: these clients send full fetches, which cost more CPU"),
         Metric("flyq_connections", GAUGE, "Open connections: `client` (native protocol), `http`, `broker`", ("kind",),
-               "`client` near `limits.max_connections`"),
+               "`client` and `http` together near `flyq_connections_limit`"),
+        Metric("flyq_connections_limit", GAUGE,
+               "`limits.max_connections`, or less if the limit on open files allows fewer"),
         Metric("flyq_limit_refusals_total", COUNTER,
                "Rejections by limit: `connections`, `busy` (no memory or too much pending work), `disk` (full), "
                "`partition-queue`, `record-size`, `producers`, `group-members`", ("limit",), "a sustained increase"),

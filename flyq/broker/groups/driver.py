@@ -13,6 +13,7 @@ from typing import Any
 from uuid import uuid4
 
 from flyq.broker.groups.commit_driver import CommitDriver
+from flyq.broker.groups.departures import DepartureHistory
 from flyq.broker.groups.patterns import TopicPatterns
 from flyq.groups.classic.coordinator import ClassicCoordinator
 from flyq.groups.coordinator import GroupCoordinator
@@ -26,8 +27,9 @@ from flyq.metadata.commands.commands import Command, encode_command
 from flyq.metadata.commands.group_commands import JoinGroup, SetClassicGroup
 from flyq.metadata.controller.levels import level_command, try_command
 from flyq.metadata.image.delta import GroupsDelta, delta_between
+from flyq.metadata.image.group_image import OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
-from flyq.metadata.image.records import PartitionsChanged, Record
+from flyq.metadata.image.records import GroupsChanged, PartitionsChanged, Record
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import BrokerShuttingDown, FlyqError, NotAvailable, OutcomeUnknown, RequestTimedOut
 from flyq.model.feature_levels import KAFKA_LEVEL, SHARE_GROUPS_LEVEL, UNUSED_GROUPS_LEVEL
@@ -72,7 +74,7 @@ class GroupDriver:
         propose: Callable[[bytes], Awaitable[Applied]],
         offsets_retention_ms: int = OFFSETS_RETENTION_MS,
     ) -> None:
-        self._offsets_retention_ms = offsets_retention_ms
+        self.offsets_retention_ms = offsets_retention_ms
         self._broker_id = broker_id
         self._clock = clock
         self._holds_lease = holds_lease
@@ -83,6 +85,9 @@ class GroupDriver:
         self.classic = ClassicCoordinator(broker_id, image, self._moment(), lambda: str(uuid4()).encode())
         self.handover = Handover(self.coordinator, self.classic)
         self.patterns = TopicPatterns()
+        self.departures = DepartureHistory(clock.monotonic())
+        self.report_deletion: Callable[[OffsetsPartition, GroupsChanged], Awaitable[None]] | None = None
+        """Called on every broker with a change that deletes offsets, and the state before it."""
         self.commit_numbers = count()
         """Sequence numbers that order the commits of Kafka clients within one leader epoch (O9).
 
@@ -111,6 +116,9 @@ class GroupDriver:
         self._image = after
         if after.groups is None:
             return
+        for change in changes.appended:
+            if change.written[0].entry is None and before.groups is not None and self.report_deletion is not None:
+                self._spawn(self.report_deletion(before.groups.partitions[change.partition], change))
         topics: list[str] | None = None
         if before.topics_by_id is after.topics_by_id:
             topics = []
@@ -175,6 +183,14 @@ class GroupDriver:
     def _execute_outputs(self) -> None:
         for output in self.coordinator.take() + self.classic.take():
             self._execute_output(output)
+        if self.coordinator.departed or self.classic.departed:
+            self._record_departures()
+
+    def _record_departures(self) -> None:
+        for departed in (self.coordinator.departed, self.classic.departed):
+            for group, departure in departed:
+                self.departures.add(group, departure, self._clock.monotonic())
+            departed.clear()
 
     def _wait(self, wait: Wait) -> None:
         if self.handover.add(wait, self._moment()):
@@ -256,6 +272,7 @@ class GroupDriver:
             self.classic.tick(self._moment())
             self._execute_outputs()
             self._send_delayed_responses()
+            self.departures.tick(self._clock.monotonic())
             self._expire()
         if not self._stopped:
             self._timer = self._loop.call_later(TICK_SECONDS, self._tick)
@@ -272,7 +289,7 @@ class GroupDriver:
             part = next(self._to_expire, None)
         if part is not None and (partition := groups.partitions[part[0]]).coordinator == self._broker_id:
             scanned = sliced(partition, part[1])
-            for command in expired(scanned, self._clock.wall_ms(), retention_ms=self._offsets_retention_ms):
+            for command in expired(scanned, self._clock.wall_ms(), retention_ms=self.offsets_retention_ms):
                 self._spawn(self._propose_ignoring_errors(command))
 
     async def _propose_ignoring_errors(self, command: Command) -> None:
@@ -294,6 +311,7 @@ class GroupDriver:
     async def stop(self) -> None:
         """Refuse new requests, and fail all pending ones."""
         self._stopped = True
+        self.report_deletion = None
         self._timer.cancel()
         self._commits.stop()
         for future in [future for future in self._pending_requests if not future.done()]:

@@ -10,6 +10,7 @@ from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.monitoring.collectors import BrokerCollector
 from flyq.broker.monitoring.dead_letters import DeadLetterMonitor
+from flyq.broker.monitoring.expired_offsets import ExpiredOffsets
 from flyq.broker.monitoring.group_metrics import GroupMetrics
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.monitoring.lag import GroupLag
@@ -48,6 +49,7 @@ def start_monitoring(
     control_plane.add_listener(partial(_forget_deleted_topics, context.metrics))
     monitor = ProcessMonitor(context.metrics, threads, registry, disk_reserve)
     monitor.start()
+    groups.report_deletion = ExpiredOffsets(context, groups.offsets_retention_ms).report
     logs = PartitionCollector(partitions, context.secondary, context.wall_ms, by_topic=by_topic)
     lag = GroupLag(context)
     group_metrics = GroupMetrics(context, lag, groups, by_topic=by_topic)

@@ -14,7 +14,7 @@ from flyq.broker.services.admin import cluster, compaction, export, indexes, log
 from flyq.broker.services.admin import groups as group_admin
 from flyq.broker.services.admin.broker_configs import BrokerConfigHandlers
 from flyq.broker.services.admin.brokers import alter_broker
-from flyq.broker.services.admin.clients import list_clients
+from flyq.broker.services.admin.clients import describe_client_problems, list_clients
 from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.admin.log_level import alter_log_level, describe_log_level
 from flyq.broker.services.admin.reassignments import ReassignmentHandlers
@@ -48,6 +48,7 @@ from flyq.model.messages import clients as cl
 from flyq.model.messages import cluster as c
 from flyq.model.messages import compaction as k
 from flyq.model.messages import core as m
+from flyq.model.messages import departures as dp
 from flyq.model.messages import group as g
 from flyq.model.messages import history as h
 from flyq.model.messages import index as i
@@ -347,6 +348,11 @@ _DECLARED = (
         acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
     ),
     ServiceOperation(
+        "describe_client_problems", cl.ClientProblemsRequest, cl.ClientProblemsResponse,
+        lambda d: _bind(describe_client_problems, d.cluster, d.authorizer),
+        acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
+    ),
+    ServiceOperation(
         "list_clients", cl.ListClientsRequest, cl.ListClientsResponse,
         lambda d: _bind(list_clients, d.cluster, d.authorizer),
         acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
@@ -441,6 +447,11 @@ _DECLARED = (
         "describe_groups", o.DescribeGroupsRequest, o.DescribeGroupsResponse,
         lambda d: _bind(group_admin.describe_groups, d.cluster, d.authorizer.can_describe),
         acl.per_group(Operation.DESCRIBE, o.GroupInfo), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "describe_departures", dp.DescribeDeparturesRequest, dp.DescribeDeparturesResponse,
+        lambda d: _bind(group_admin.describe_departures, d.groups),
+        acl.per_group(Operation.DESCRIBE, dp.GroupDepartures), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
     ),
     ServiceOperation(
         "delete_groups", o.DeleteGroupsRequest, o.GroupResults,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flyq.cli.common.options import format_option, with_admin
+from flyq.cli.common.options import format_option, wide_option, with_admin
 from flyq.cli.common.output import Column, emit, note, short_seconds, to_dict
 from flyq.model.client_list import omissions
 from flyq.model.messages.clients import DEFAULT_LIMIT, MAX_LIMIT, ClientInfo, ClientTraffic
@@ -34,15 +34,17 @@ def clients() -> None:
     "--limit", type=click.IntRange(1, MAX_LIMIT), default=DEFAULT_LIMIT, show_default=True, help="Clients to show."
 )
 @format_option
+@wide_option
 @with_admin
-async def list_(client: AdminClient, topic: str | None, limit: int, form: str) -> int:
+async def list_(client: AdminClient, topic: str | None, limit: int, form: str, wide: bool) -> int:
     """List the FlyQ, Kafka and HTTP clients of all brokers, busiest first.
 
     Clients that left in the last ten minutes are included. Connections with the same user, client id, host and library
-    are one client. The address is that of its latest write, or else of its latest read.
+    are one client. The address is that of its latest write, or else of its latest read. In a pipe, the number of
+    open connections needs --wide.
     """
     found = await client.admin.list_clients(topic, limit=limit)
-    rows, columns = table(found.clients)
+    rows, columns = table(found.clients, wide=wide)
     document = {"clients": [to_dict(info) for info in found.clients]} | omissions(found)
     emit(form, document, rows, columns)
     if found.clients_left_out:
@@ -55,14 +57,18 @@ async def list_(client: AdminClient, topic: str | None, limit: int, form: str) -
     return PARTLY_FAILED if found.unavailable_brokers else OK
 
 
-def table(infos: list[ClientInfo]) -> tuple[list[dict[str, Any]], list[Column]]:
+def table(infos: list[ClientInfo], *, wide: bool = False) -> tuple[list[dict[str, Any]], list[Column]]:
     """Return the rows and columns. A narrow terminal gets three columns, because ten would split every word."""
     rows = [_row(info) for info in infos]
     titles = [*_TITLES, *(title for title in _OPTIONAL_TITLES if any(row[title] for row in rows))]
+    if wide:
+        titles.insert(len(_TITLES), "CONNECTIONS")
     if sys.stdout.isatty() and _terminal_width() < _FULL_TABLE_WIDTH:
         titles = ["CLIENT ID", "CONNECTION", "ACTIVITY"]
         for row in rows:
             row["CONNECTION"] = "{USER} at {ADDRESS}, {LIBRARY}, age {AGE}, {STATE}".format_map(row)
+            if row["CONNECTIONS"] > 1:
+                row["CONNECTION"] += f" ({row['CONNECTIONS']} connections)"
             row["ACTIVITY"] = "; ".join(f"{it.lower()}: {row[it]}" for it in _OPTIONAL_TITLES if row[it]) or None
     return rows, [Column(title, title) for title in titles]
 
@@ -85,6 +91,7 @@ def _row(info: ClientInfo) -> dict[str, Any]:
         "LIBRARY": library if info.library == info.protocol else f"{library} ({info.protocol})",
         "AGE": short_seconds(info.age_ms / 1000),
         "STATE": "connected" if info.left_ms is None else f"left {_ago(info.left_ms)}",
+        "CONNECTIONS": info.connections,
         "WRITES": _topics(info.writes, info.topics_truncated),
         "READS": _topics(info.reads, info.topics_truncated),
         "THROTTLED": delay and f"{delay.quota}, {_ago(delay.ago_ms)}",

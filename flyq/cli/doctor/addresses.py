@@ -9,6 +9,7 @@ from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, unknown
 from flyq.cli.doctor.probes import Cause, Probe
 from flyq.cli.state.reachability import is_alive, is_down, unreachable_text
 from flyq.model import reasons as codes
+from flyq.model.client_problems import CONNECTION_ADVICE
 
 _ADVERTISE = "set its listen.advertise to an address that clients can reach"
 _CHECK_BINDING = "check what it listens on with flyq config check, on its machine"
@@ -87,6 +88,8 @@ def _advice_for_cause(probe: Probe) -> str:
             )
         case Cause.CERTIFICATE_REJECTED:
             return "this machine rejects the broker's certificate: check its expiry, and the CA in client.authority"
+        case Cause.CONNECTION_LIMIT:
+            return f"{CONNECTION_ADVICE}; the broker's log names the largest holder"
         case Cause.CREDENTIALS_REFUSED:
             return "use a client certificate that the broker trusts"
     return ""

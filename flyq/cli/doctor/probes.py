@@ -13,7 +13,7 @@ from flyq.host.names import look_up
 from flyq.model.errors import FlyqError, RequestTimedOut
 from flyq.net.advice import COMMAND, Advice
 from flyq.net.client import ClientConnection
-from flyq.net.refusals import is_refusal
+from flyq.net.refusals import CONNECTION_LIMIT, is_refusal
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -30,6 +30,7 @@ class Cause(StrEnum):
     CERTIFICATE_NAME = "certificate name"
     CERTIFICATE_REJECTED = "certificate rejected"
     CREDENTIALS_REFUSED = "credentials refused"
+    CONNECTION_LIMIT = "connection limit"
     OTHER = "other"
 
 
@@ -99,6 +100,8 @@ def timed_out(error: FlyqError) -> bool:
 def _cause(error: FlyqError) -> Cause:
     if timed_out(error):
         return Cause.TIMEOUT
+    if CONNECTION_LIMIT in error.details:
+        return Cause.CONNECTION_LIMIT
     if is_refusal(error):
         return Cause.CREDENTIALS_REFUSED
     if "certificate_rejected" in error.details:

@@ -12,10 +12,12 @@ from typing import Any, TypeVar
 
 from flyq.client.admin.cluster import ClusterAdmin, ElectionOutcome
 from flyq.client.admin.compaction import BrokerCompaction, CompactionAdmin, CompactionOutcome
+from flyq.client.admin.departures import departures_of
 from flyq.client.admin.executor import RequestExecutor
 from flyq.client.admin.groups import GroupAdmin, GroupDescription, GroupName
 from flyq.client.admin.indexes import BrokerIndex, IndexAdmin, IndexCheck, IndexRebuild
 from flyq.client.admin.log_level import LogLevelAdmin
+from flyq.client.admin.offset_deletion import delete_offsets
 from flyq.client.admin.reassignments import Reassignment, ReassignmentAdmin
 from flyq.client.admin.security import TIMEOUT_MS, SecurityAdmin
 from flyq.client.admin.topics import BrokerLog, TopicAdmin, TopicOutcome, config_strings
@@ -36,7 +38,7 @@ from flyq.client.options import (
     TopicNames,
 )
 from flyq.client.records import OffsetAndMetadata
-from flyq.client.settings import reads_uncommitted
+from flyq.client.settings import id_bytes, reads_uncommitted
 from flyq.model.client_list import ClientList, merge_clients, request_for
 from flyq.model.errors import (
     ConfigError,
@@ -50,6 +52,7 @@ from flyq.model.messages import core as m
 from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
 from flyq.model.messages import transaction as t
+from flyq.model.messages.departures import Departure
 from flyq.model.messages.log_level import AlterLogLevelRequest
 from flyq.model.queue_jobs import QueueJobs
 from flyq.model.security import Acl, Operation, ResourceKind
@@ -424,6 +427,53 @@ class Admin:
             OffsetOutOfRange: The group is a queue, and an offset is beyond the end of its partition.
         """
         await self._groups.reset_group_offsets(group, offsets, dry_run=dry_run, timeout_ms=to_ms(timeout_ms))
+
+    async def delete_group_offsets(
+        self,
+        group: GroupName,
+        partitions: Iterable[TopicPartition],
+        *,
+        dry_run: bool = False,
+        raise_errors: bool = True,
+    ) -> dict[TopicPartition, FlyqError | None]:
+        """Delete committed offsets in topics to which no member subscribes. The group may be running.
+
+        Args:
+            group: The group ID.
+            partitions: The partitions. Each succeeds or fails separately, and one without an offset succeeds.
+            dry_run: Validate the request without applying it.
+            raise_errors: If false, return the error of a partition that fails, instead of raising it.
+
+        Returns:
+            Each partition's error, or `None`.
+
+        Raises:
+            GroupSubscribedToTopic: A member subscribes to a partition's topic.
+            UnknownGroup: The group does not exist.
+            UnknownPartition: A topic or partition does not exist.
+            WrongGroupType: The group is a queue.
+        """
+        group_id = id_bytes("group", group)
+        return await delete_offsets(self._executor, group_id, partitions, dry_run=dry_run, raise_errors=raise_errors)
+
+    async def group_departures(self, group: GroupName) -> list[Departure]:
+        """List the members that have recently left a group or queue, with the reasons.
+
+        Args:
+            group: The group ID.
+
+        Returns:
+            The latest departures that the group's current coordinator has seen, newest first.
+
+        Raises:
+            UnknownGroup: The group does not exist.
+            UnknownApi: The coordinator runs a release that keeps no departures.
+        """
+        infos = await self._groups.describe([id_bytes("group", group)])
+        [found] = (await departures_of(self._executor, infos.values())).values()
+        if isinstance(found, FlyqError):
+            raise found
+        return found
 
     async def alter_group(
         self,

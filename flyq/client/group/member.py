@@ -166,8 +166,8 @@ class GroupMember:
         self._polled_at = now
         self._has_reported_wait = False
         self._leave_epoch = LEAVE
-        self._former_ids: dict[bytes, tuple[int, float]] = {}
-        """For each id that was given up: the epoch of its leave request, and when that request was last sent."""
+        self._former_ids: dict[bytes, tuple[int, str, float]] = {}
+        """For each id that was given up: the epoch and reason of its leave request, and when that was last sent."""
         self._out: list[Output] = []
 
     def take(self) -> list[Output]:
@@ -228,14 +228,13 @@ class GroupMember:
             self._session_expired("the session timed out without a heartbeat response", now)
         # After max_poll_interval_ms without a poll, leave, so that the partitions are reassigned.
         if self.state is State.MEMBER and now - self._polled_at >= self._rebalance_timeout_ms / 1000:
-            self._drop("the time between polls exceeded max_poll_interval_ms")
             self._leave_epoch = LEAVE
-            self._give_up_id(LEAVE, now)
+            self._give_up_id(LEAVE, "the time between polls exceeded max_poll_interval_ms", now)
             self.state = State.IDLE
         if self.state not in (State.IDLE, State.LEFT) and now >= self._next_heartbeat_at:
-            for member_id, (epoch, sent) in list(self._former_ids.items()):
+            for member_id, (epoch, reason, sent) in list(self._former_ids.items()):
                 if now - sent >= RETRY_SECONDS:
-                    self._send_leave(member_id, epoch, now)
+                    self._send_leave(member_id, epoch, reason, now)
             self._send(self._request_epoch(), now)
 
     @property
@@ -262,17 +261,18 @@ class GroupMember:
             del self._sent[next(iter(self._sent))]
         self._next_heartbeat_at = now + min(self._interval, RETRY_SECONDS)
 
-    def _give_up_id(self, epoch: int, now: float) -> None:
-        """Make the current id leave the group. Its partitions must have been dropped."""
-        self._send_leave(self.member_id, epoch, now)
+    def _give_up_id(self, epoch: int, reason: str, now: float) -> None:
+        """Drop all partitions, and make the current id leave the group."""
+        self._drop(reason)
+        self._send_leave(self.member_id, epoch, reason, now)
         if len(self._former_ids) > MAX_FORMER_IDS:
             del self._former_ids[next(iter(self._former_ids))]
 
-    def _send_leave(self, former_id: bytes, epoch: int, now: float) -> None:
-        self._former_ids[former_id] = epoch, now
-        self._queue_request(former_id, epoch, [])
+    def _send_leave(self, former_id: bytes, epoch: int, reason: str, now: float) -> None:
+        self._former_ids[former_id] = epoch, reason, now
+        self._queue_request(former_id, epoch, [], reason)
 
-    def _queue_request(self, member_id: bytes, epoch: int, owned: list[PartitionKey]) -> None:
+    def _queue_request(self, member_id: bytes, epoch: int, owned: list[PartitionKey], reason: str = "") -> None:
         self._seq += 1
         self._out.append(
             Send(
@@ -287,6 +287,7 @@ class GroupMember:
                     self._rebalance_timeout_ms,
                     self._instance,
                     self._assignor,
+                    reason,
                 )
             )
         )
@@ -362,8 +363,7 @@ class GroupMember:
             self._finish_leaving()
             return
         if isinstance(error, FencedMember) or (isinstance(error, NotAuthorized) and self.state is State.MEMBER):
-            self._drop(error.message)
-            self._give_up_id(LEAVE, now)
+            self._give_up_id(LEAVE, error.message, now)
             self._join_as_new_member(now)
         elif isinstance(error, UnknownMember) and request.epoch != JOIN:
             self._drop(error.message)
@@ -389,8 +389,7 @@ class GroupMember:
 
     def _session_expired(self, reason: str, now: float) -> None:
         """Drop all partitions and rejoin with a new id. A static member's new id inherits them, if still reserved."""
-        self._drop(reason)
-        self._give_up_id(LEAVE if self._instance is None else LEAVE_STATIC, now)
+        self._give_up_id(LEAVE if self._instance is None else LEAVE_STATIC, reason, now)
         self._join_as_new_member(now)
 
     def _drop(self, reason: str) -> None:

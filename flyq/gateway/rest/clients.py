@@ -8,19 +8,21 @@ from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.responses import json_response, message_to_dict
 from flyq.host.pacing import Paced
 from flyq.model.client_list import merge_clients, omissions, request_for
-from flyq.model.messages.clients import DEFAULT_LIMIT, MAX_LIMIT
+from flyq.model.client_problems import client_notices
+from flyq.model.errors import FlyqError, NotAuthorized
+from flyq.model.messages.clients import DEFAULT_LIMIT, MAX_LIMIT, ClientProblemsRequest
 from flyq.net.client_activity import bounded_text
 from flyq.protocol import apis
 
 
 class RestClients:
-    """The handler of `/v1/clients`."""
+    """The handlers of `/v1/clients...`."""
 
     def __init__(self, dispatch: RequestDispatcher) -> None:
         self._dispatch = dispatch
 
     def routes(self) -> list[web.RouteDef]:
-        return [web.get("/v1/clients", self.clients)]
+        return [web.get("/v1/clients", self.clients), web.get("/v1/clients/notices", self.notices)]
 
     async def clients(self, request: web.Request) -> web.Response:
         """List the clients, busiest first. Accepts `?topic=` and `?limit=`."""
@@ -29,3 +31,12 @@ class RestClients:
         found = merge_clients(await self._dispatch.broadcast(request, apis.LIST_CLIENTS, message), limit)
         rows = [message_to_dict(client) async for client in Paced(found.clients)]
         return json_response({"clients": rows} | omissions(found))
+
+    async def notices(self, request: web.Request) -> web.Response:
+        """List the clients that keep failing, and the brokers that are running out of connections."""
+        results = await self._dispatch.broadcast(request, apis.DESCRIBE_CLIENT_PROBLEMS, ClientProblemsRequest())
+        errors = {broker: result for broker, result in results.items() if isinstance(result, FlyqError)}
+        if denial := next((error for error in errors.values() if isinstance(error, NotAuthorized)), None):
+            raise denial
+        rows = [it._asdict() | {"client": it.client and message_to_dict(it.client)} for it in client_notices(results)]
+        return json_response({"notices": rows, "unchecked_brokers": sorted(errors)})

@@ -18,6 +18,7 @@ from flyq.broker.monitoring.history import sum_trends
 from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.query import flag
 from flyq.gateway.responses import json_response
+from flyq.gateway.rest.departures import departures_document
 from flyq.gateway.rest.lag_lookups import LagLookups
 from flyq.gateway.upgrade import peer_of
 from flyq.host.client_queue import ClientQueue
@@ -100,6 +101,7 @@ class RestGroups:
             web.get("/v1/groups", self.groups),
             web.get("/v1/groups/{group:[^/]+}", self.group),
             web.get("/v1/groups/{group:[^/]+}/jobs", self.jobs),
+            web.get("/v1/groups/{group:[^/]+}/departures", self.departures),
             web.get("/v1/topics/{name}/groups", self.topic_groups),
         ]
 
@@ -214,6 +216,11 @@ class RestGroups:
                 **retention_fields(*reports.of(group_id)),
             }
         )
+
+    async def departures(self, request: web.Request) -> web.Response:
+        """List the members that have recently left a group, newest first."""
+        group_id = _check_group_id(unquote_to_bytes(request.rel_url.raw_path.rsplit("/", 2)[1]))
+        return json_response(await departures_document(self._dispatch, request, group_id))
 
     async def jobs(self, request: web.Request) -> web.Response:
         """List a queue's jobs, up to `?limit=`. `?state=` and `?scheduled=0` select, and `?names=1` reads records."""

@@ -3,6 +3,7 @@ import { h, visibleText, setChildren } from "./dom.js";
 import { plural } from "./format.js";
 import { get } from "./live.js";
 import { MAX_LISTED_PER_KIND, CRITICAL_CODES, linkFor, state } from "./status.js";
+import { arrange } from "./table.js";
 
 let runbook = null;
 
@@ -39,11 +40,15 @@ export class Reasons {
     this.node.hidden = !lines.length;
   }
 
+  severity(code) {
+    return CRITICAL_CODES.has(code) ? "bad" : "warn";
+  }
+
   line(key, reason, what, text) {
     const entries = this.entries.get(key) ?? this.createEntry(reason);
     this.entries.set(key, entries);
     const href = linkFor(reason.what);
-    setChildren(entries.what, state(CRITICAL_CODES.has(reason.code) ? "bad" : "warn", href ? h("a", { href: what === reason.what ? href : href.startsWith("#/topics/") ? "#/partitions?problems=1" : href.split("/", 2).join("/") }, what) : what));
+    setChildren(entries.what, state(this.severity(reason.code), href ? h("a", { href: what === reason.what ? href : href.startsWith("#/topics/") ? "#/partitions?problems=1" : href.split("/", 2).join("/") }, what) : what));
     setChildren(entries.why, text);
     return entries.line;
   }
@@ -58,5 +63,24 @@ export class Reasons {
       if (!advicePanel.firstChild) advice(reason.code, advicePanel);
     } } }, "What to do");
     return { what, why, line: h("li", {}, what, why, adviceButton, advicePanel) };
+  }
+}
+
+/** Information that leaves the cluster healthy. Each subject has its own entry, because they rarely share a cause. */
+export class Notices extends Reasons {
+  severity() {
+    return "off";
+  }
+
+  set(notices) {
+    const lines = new Map();
+    for (const notice of notices) {
+      let key = `${notice.code} ${notice.what}`;
+      while (lines.has(key)) key += "\n"; // clients can share an ID
+      lines.set(key, this.line(key, notice, notice.what, notice.reason));
+    }
+    for (const key of this.entries.keys()) if (!lines.has(key)) this.entries.delete(key);
+    arrange(this.node, [...lines.values()]);
+    this.node.hidden = !lines.size;
   }
 }

@@ -16,8 +16,8 @@ export const stateOf = (row) => (row.state === "stable" && ["retrying", "running
 const timeLag = (row) => (row.lag > (row.jobs?.scheduled ?? 0) && lagSeconds(row) !== null ? duration(lagSeconds(row) * 1000) : "–");
 
 export const GROUP_COLUMNS = [
-  { title: "Group", of: (row) => row.group, draw: (name, row) => h("a", { href: `#/groups/${row.path.slice("/v1/groups/".length)}`, title: name }, name), by: (row) => row.group },
-  { title: "State", of: (row) => [stateOf(row), row.members], draw: ([name, members]) => groupState(name, members), by: stateOf },
+  { title: "Group", kind: "subject", of: (row) => row.group, draw: (name, row) => h("a", { href: `#/groups/${row.path.slice("/v1/groups/".length)}`, title: name }, name), by: (row) => row.group },
+  { title: "State", kind: "phase", of: (row) => [stateOf(row), row.members], draw: ([name, members]) => groupState(name, members), by: stateOf },
   { title: "Members", numeric: true, hideIfNarrow: true, of: (row) => count(row.members), by: (row) => row.members },
   { title: "Partitions", numeric: true, hideIfNarrow: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
   { title: "Lag", numeric: true, of: (row) => (row.unknown_partitions && row.lag !== null ? `≥ ${count(row.lag)}` : count(row.lag)), by: (row) => row.lag ?? -1 },
@@ -32,7 +32,7 @@ function retentionState([missed, deleted, percent]) {
 
 /** What retention has taken from a consumer group, or is about to take. */
 export const RETENTION_COLUMN = {
-  title: "Retention", draw: retentionState, by: (row) => row.missed_records ?? row.deleted_offsets ?? Math.min(1, row.retention_ratio ?? 0),
+  title: "Retention", kind: "retention", draw: retentionState, by: (row) => row.missed_records ?? row.deleted_offsets ?? Math.min(1, row.retention_ratio ?? 0),
   of: (row) => [row.missed_records, row.deleted_offsets, Math.min(100, Math.floor((row.retention_ratio ?? 0) * 100))],
 };
 

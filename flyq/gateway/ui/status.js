@@ -33,6 +33,7 @@ export function problemSummary(problems) {
 /** Return the URL of the page for a problem's subject, such as `broker 2` or `orders-3`, or null. */
 export function linkFor(subject) {
   if (/^broker \d+$/.test(subject)) return "#/brokers";
+  if (subject.startsWith("client ")) return "#/clients";
   if (subject.startsWith("group ")) return "#/groups";
   if (subject.startsWith("topic ")) return `#/dead-letters/${encodeURIComponent(subject.slice("topic ".length))}`;
   if (subject.startsWith("transaction ")) return "#/transactions";

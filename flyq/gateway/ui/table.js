@@ -150,7 +150,7 @@ export class Table {
 const columnClasses = (column) => [column.numeric && "num", column.hideIfNarrow && "low", column.kind].filter(Boolean).join(" ");
 
 /** Make `elements` the children of `parent`, moving only those that are out of place. */
-function arrange(parent, elements) {
+export function arrange(parent, elements) {
   const keep = new Set(elements);
   for (const child of [...parent.children]) if (!keep.has(child)) child.remove();
   elements.forEach((child, index) => { if (parent.children[index] !== child) parent.insertBefore(child, parent.children[index] ?? null); });

@@ -56,6 +56,7 @@ class Checkpoint:
         self.members = group.snapshot
         self._baseline = baseline
         self.responses, group.responses = group.responses, []
+        self.departed, group.departed = group.departed, []
         self.created_at = self.proposed_at = now
         self.in_flight: SetClassicGroup | None = None
 

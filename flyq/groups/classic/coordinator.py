@@ -14,7 +14,17 @@ from dataclasses import dataclass, field
 from flyq.groups.classic.checkpoint import Baseline, Checkpoint, restore
 from flyq.groups.classic.group import ClassicGroup, DelayedResponse
 from flyq.groups.coordinator import MAX_PENDING_JOINS, JoinRateLimiter
-from flyq.groups.members import PROPOSAL_RETRY_SECONDS, MemberResponse, Moment, Output, Propose, Token, Wait, printable
+from flyq.groups.members import (
+    PROPOSAL_RETRY_SECONDS,
+    Cause,
+    MemberResponse,
+    Moment,
+    Output,
+    Propose,
+    Token,
+    Wait,
+    printable,
+)
 from flyq.groups.other_protocol import (
     FOR_INSTANCE,
     FOR_OTHER_MEMBERS,
@@ -45,9 +55,11 @@ from flyq.model.errors import (
     UnknownMember,
 )
 from flyq.model.limits import MAX_CLASSIC_MEMBER_BYTES, MAX_CLASSIC_SESSION_MS, MAX_MEMBER_ID, MIB
+from flyq.model.messages import departures
 from flyq.model.messages.group import OTHER_PROTOCOL
 from flyq.model.messages.kafka_group import (
     ClassicHeartbeatRequest,
+    EvictMembersRequest,
     JoinGroupRequest,
     LeaveGroupRequest,
     SyncGroupRequest,
@@ -89,6 +101,8 @@ class ClassicCoordinator:
         self._taken_over: Recent[tuple[bytes, bytes | None], None] = Recent(WAITING_SECONDS, MAX_WAITING_CLIENTS)
         """The (group, instance id) of each static client that waits for the classic members to leave (O11)."""
         self._out: list[Output] = []
+        self.departed: list[tuple[bytes, departures.Departure]] = []
+        """The departures that the metadata has confirmed, each with its group. The caller removes them."""
         self.rebalances: Counter[bytes] = Counter()
         self.metadata(image, GroupsDelta((), (), (), restored=True), moment)
 
@@ -164,7 +178,9 @@ class ClassicCoordinator:
         self.check(request.group, moment)
         entry = self._entry(request.group, moment)
         entry.due = 0.0
-        entry.group.responses.append(DelayedResponse(token, b"", entry.group.leave(request.members, moment.now)))
+        reason = departures.REMOVED if isinstance(request, EvictMembersRequest) else departures.LEFT
+        response = entry.group.leave(request.members, Cause(reason, printable(request.reason)), moment.now)
+        entry.group.responses.append(DelayedResponse(token, b"", response))
         self._store(entry, moment)
 
     def fence(self, group_id: bytes, member_id: bytes, moment: Moment) -> bool:
@@ -173,7 +189,7 @@ class ClassicCoordinator:
         if entry is None or member_id not in entry.group.members:
             return False
         entry.due = 0.0
-        entry.group.leave([(member_id, None)], moment.now)
+        entry.group.leave([(member_id, None)], Cause(departures.REMOVED), moment.now)
         return True
 
     def replace_instance(self, group_id: bytes, instance: bytes, moment: Moment) -> None:
@@ -318,6 +334,8 @@ class ClassicCoordinator:
             self._out.append(Propose(("classic", entry.group_id, b""), command))
             return False
         entry.baseline = Baseline(checkpoint.members, state.members)
+        for member, cause in checkpoint.departed:
+            self.departed.append((entry.group_id, cause.departure(member, moment.wall_ms)))
         for token, member_id, response in checkpoint.responses:
             self._out.append(MemberResponse(token, response if moment.lease else LeaseExpired()))
             if member_id in entry.group.members:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from flyq.groups.members import FAILOVER_GRACE_SECONDS, NEVER, Token
+from flyq.groups.members import FAILOVER_GRACE_SECONDS, NEVER, Cause, Token
 from flyq.metadata.commands.group_commands import StoredMember
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.model.errors import (
@@ -22,6 +22,7 @@ from flyq.model.errors import (
     RebalanceInProgress,
     UnknownMember,
 )
+from flyq.model.messages import departures
 from flyq.model.messages.core import Message, Result, error_fields
 from flyq.model.messages.group import MAX_KAFKA_MEMBER_EPOCH, Generation
 from flyq.model.messages.kafka_group import (
@@ -74,6 +75,7 @@ class ClassicGroup:
         self.snapshot = PersistentMap((member_id, m.stored) for member_id, m in self.members.items())
         """The `stored` part of every member. It is immutable, so it can be written to the metadata without a copy."""
         self.responses: list[DelayedResponse] = []
+        self.departed: list[tuple[StoredMember, Cause]] = []
         self.issued_ids: dict[bytes, float] = {}
         """The expiry time of each member id that was issued with `MemberIdRequired` and has not joined yet."""
         self._instances = {m.stored.instance: m for m in self.members.values() if m.stored.instance is not None}
@@ -143,14 +145,14 @@ class ClassicGroup:
         member.extend_session(now)
         return member
 
-    def leave(self, members: Iterable[tuple[bytes, bytes | None]], now: float) -> LeaveGroupResponse:
+    def leave(self, members: Iterable[tuple[bytes, bytes | None]], cause: Cause, now: float) -> LeaveGroupResponse:
         """Remove members, given by member id and instance id."""
         results = []
         for member_id, instance in members:
             static = self._instances.get(instance) if instance is not None and not member_id else None
             try:
                 if self.issued_ids.pop(member_id, None) is None:
-                    self._remove(static or self._find(member_id, instance), UnknownMember(), now)
+                    self._remove(static or self._find(member_id, instance), UnknownMember(), cause, now)
                     self._start_rebalance(now)
                 results.append(Result())
             except FlyqError as error:
@@ -163,7 +165,7 @@ class ClassicGroup:
         member = self._instances.get(instance)
         if member is None:
             return False
-        self._remove(member, FencedInstance(), now)
+        self._remove(member, FencedInstance(), Cause(departures.REPLACED), now)
         self._start_rebalance(now)
         self._complete_join(now)
         return True
@@ -177,7 +179,8 @@ class ClassicGroup:
         """Apply timeouts, and return the time of the next one. A later request can make a timeout due earlier."""
         self.issued_ids = {member_id: until for member_id, until in self.issued_ids.items() if until > now}
         for member in [m for m in self.members.values() if now >= self._deadline(m)]:
-            self._remove(member, UnknownMember(), now)
+            reason = departures.SESSION_TIMEOUT if now >= member.expires else departures.REBALANCE_TIMEOUT
+            self._remove(member, UnknownMember(), Cause(reason), now)
             self._start_rebalance(now)
         self._complete_join(now)
         times = [*map(self._deadline, self.members.values()), *self.issued_ids.values()]
@@ -201,7 +204,8 @@ class ClassicGroup:
         self._record_change(stored.member, None, stored)
         return member
 
-    def _remove(self, member: Member, error: FlyqError, now: float) -> None:
+    def _remove(self, member: Member, error: FlyqError, cause: Cause, now: float) -> None:
+        self.departed.append((member.stored, cause))
         self._respond(member, error, now)
         del self.members[member.stored.member]
         if member.stored.instance is not None:
@@ -251,7 +255,7 @@ class ClassicGroup:
             self._wait_for_generation(token, member, now)
 
     def _replace_static(self, token: Token, old: Member, new: StoredMember, can_skip: bool, now: float) -> None:
-        self._remove(old, FencedInstance(), now)
+        self._remove(old, FencedInstance(), Cause(departures.REPLACED), now)
         member = self._add(replace(new, assignment=old.stored.assignment), now)
         before = self.generation
         if before.leader == old.stored.member:

@@ -153,6 +153,7 @@ def _refuse(call: Call, error: e.FlyqError) -> Body:
     if not isinstance(error, e.FetchSessionNotFound | e.InvalidFetchSessionEpoch):
         raise error
     code = Code.FETCH_SESSION_TOPIC_ID_ERROR if error.details.get("topic_ids") else kafka_code(error)
+    record_error(call, "fetch", code)
     return [encode(t.FetchResponse(call.throttle_ms(), code), call.version, call.flexible)]
 
 

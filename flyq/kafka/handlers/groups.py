@@ -159,7 +159,8 @@ async def leave_group(call: Call, request: t.LeaveGroupRequest) -> t.LeaveGroupR
     # A member that leaves sends only its own id. Any other request is taken to be an administrator's, and is audited.
     kind = k.LeaveGroupRequest if len(members) == 1 and members[0].member_id else k.EvictMembersRequest
     ids = [(member.member_id.encode(), optional_bytes(member.group_instance_id)) for member in members]
-    response = await run_service(call, kind(group_id(request.group_id), ids), k.LeaveGroupResponse)
+    reason = next((member.reason for member in members if member.reason), "")
+    response = await run_service(call, kind(group_id(request.group_id), ids, reason), k.LeaveGroupResponse)
     results = [
         t.LeaveResult(member.member_id, member.group_instance_id, kafka_code(result.error, GROUP_ERRORS))
         for member, result in zip(members, response.members, strict=True)

@@ -109,3 +109,39 @@ class ListClientsResponse(Message):
     clients: list[ClientInfo] = field(default_factory=list)
     total: int = 0
     overflowed: bool = False
+
+
+# -- describe_client_problems (92) ------------------------------------------------------------------------
+
+
+class ClientProblemsRequest(Message):
+    """Asks a broker for its clients that keep failing, and whether it is running out of connections."""
+
+
+class FailingClient(Message):
+    """A client that has been failing for `for_ms`, most recently with `error`.
+
+    `cause` is `login`, `permission`, `size`, `invalid` or `fenced`.
+    """
+
+    user: str
+    client_id: str
+    host: str
+    protocol: str
+    cause: str
+    for_ms: int
+    error: ClientFailure
+
+
+class ClientProblemsResponse(Message):
+    """One broker's problems with clients.
+
+    Attributes:
+        failing: The clients that have been failing the longest.
+        total: Their number, including those that did not fit.
+        connections: A description of the largest holder, if the connection limit is near or was recently reached.
+    """
+
+    failing: list[FailingClient] = field(default_factory=list)
+    total: int = 0
+    connections: str = ""

@@ -94,6 +94,7 @@ class GroupHeartbeatRequest(Message):
         owned: The partitions that the member has not released.
         topics: The member's subscription, or None if it is unchanged.
         instance: The group instance id of a static member, or None for a dynamic member.
+        reason: Why the member leaves, for the group's history.
     """
 
     share: ClassVar[bool] = False
@@ -108,6 +109,7 @@ class GroupHeartbeatRequest(Message):
     rebalance_timeout_ms: Millis = 300_000
     instance: InstanceId | None = None
     assignor: Name = ""
+    reason: str = ""
 
 
 class GroupHeartbeatResponse(Result):

@@ -99,6 +99,7 @@ class LeaveGroupRequest(Message):
 
     group: GroupId
     members: Annotated[list[tuple[bytes, bytes | None]], Meta(max_length=MAX_GROUP_MEMBERS)]
+    reason: str = ""
 
 
 class EvictMembersRequest(LeaveGroupRequest):
@@ -180,6 +181,7 @@ class DeleteOffsetsRequest(Message):
 
     group: GroupId
     partitions: NamedOffsets
+    dry_run: bool = False
 
 
 class AlterShareOffsetsRequest(Message):

@@ -18,6 +18,7 @@ from flyq.model import errors as e
 from flyq.model.ids import START_MEMBER
 from flyq.model.messages import backup, cluster, core, managed, offset, security
 from flyq.model.messages.group import JOIN, GroupHeartbeatRequest
+from flyq.model.messages.kafka_group import DeleteOffsetsRequest, NamedOffset
 from flyq.model.messages.reassignment import AlterReassignmentsRequest, ReplicaTarget
 from flyq.model.messages.share import ShareHeartbeatRequest
 from flyq.model.messages.transaction import InitTransactionsRequest
@@ -557,6 +558,15 @@ async def kafka_partitioner(ports):
     request = kafka_configs(TOPIC, "t", {"partitioner": "kafka-fnv1a"})
     await ports.kafka(dry(request))
     return ports.kafka(request)
+
+
+@case(5, "`groups delete-offsets`")
+async def deleted_offsets(ports):
+    request = DeleteOffsetsRequest(b"g", [NamedOffset(topic="t")])
+    await ports.native(apis.DELETE_OFFSETS, request, e.UnknownGroup)
+    await ports.client.admin.reset_group_offsets("g", {("t", 0): 0, ("t", 1): 0})
+    await ports.native(apis.DELETE_OFFSETS, replace(request, dry_run=True))
+    return ports.native(apis.DELETE_OFFSETS, request)
 
 
 @pytest.mark.parametrize(("run", "level"), [pytest.param(c[0], c[3], id=c[0].__name__) for c in CASES])

@@ -114,6 +114,14 @@ CASES = [
     Case("FlyqRequestErrors", 10, {OK: (0, 95), FAILED: (0, 5)}, {FAILED: (0, 0.5)}),
     Case("FlyqPartitionErrors", 10, {OK: (0, 100), ITEMS: (0, 5)}, {ITEMS: (0, 0.5)}),
     Case(
+        "FlyqConnectionsNearLimit", 1,
+        {
+            'flyq_connections{kind="client"}': (70, 0), 'flyq_connections{kind="http"}': (10, 0),
+            'flyq_connections{kind="broker"}': (4, 0), "flyq_connections_limit": (100, 0),
+        },
+        {'flyq_connections{kind="http"}': (9, 0)},
+    ),
+    Case(
         "FlyqAuthFailures", 5,
         {'flyq_auth_failures_total{reason="peer"}': (0, 300)}, {'flyq_auth_failures_total{reason="peer"}': (0, 10)},
     ),

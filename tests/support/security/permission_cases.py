@@ -10,9 +10,11 @@ from flyq.model.messages import clients as cl
 from flyq.model.messages import cluster as c
 from flyq.model.messages import compaction as k
 from flyq.model.messages import core as m
+from flyq.model.messages import departures as dp
 from flyq.model.messages import group as g
 from flyq.model.messages import history as h
 from flyq.model.messages import index as i
+from flyq.model.messages import kafka_group as kg
 from flyq.model.messages import log as lm
 from flyq.model.messages import log_level as ll
 from flyq.model.messages import lookup as lk
@@ -88,6 +90,7 @@ CASES: dict[Api, Case] = {
     apis.ACKNOWLEDGE_LOSS: Case(c.AcknowledgeLossRequest(ORDERS, 0), on_cluster(OP.CLUSTER_ACTION)),
     apis.DESCRIBE_CONFIGS: Case(c.DescribeConfigsRequest(), on_cluster(OP.DESCRIBE_CONFIGS)),
     apis.ALTER_CONFIGS: Case(c.AlterConfigsRequest(), on_cluster(OP.ALTER_CONFIGS)),
+    apis.DESCRIBE_CLIENT_PROBLEMS: Case(cl.ClientProblemsRequest(), on_cluster(OP.DESCRIBE)),
     apis.LIST_CLIENTS: Case(cl.ListClientsRequest(), on_cluster(OP.DESCRIBE)),
     apis.DESCRIBE_LOG_LEVEL: Case(ll.DescribeLogLevelRequest(), on_cluster(OP.DESCRIBE_CONFIGS)),
     apis.ALTER_LOG_LEVEL: Case(ll.AlterLogLevelRequest("info", validate_only=True), on_cluster(OP.ALTER_CONFIGS)),
@@ -116,6 +119,10 @@ CASES: dict[Api, Case] = {
     apis.OFFSET_COMMIT: Case(COMMIT, (READ_GROUP, READ)),
     apis.OFFSET_FETCH: Case(o.OffsetFetchRequest(b"shop"), (SEE_GROUP,)),
     apis.DESCRIBE_GROUPS: Case(o.DescribeGroupsRequest([b"shop"]), (SEE_GROUP,)),
+    apis.DESCRIBE_DEPARTURES: Case(dp.DescribeDeparturesRequest([b"shop"]), (SEE_GROUP,)),
+    apis.DELETE_OFFSETS: Case(
+        kg.DeleteOffsetsRequest(b"shop", [kg.NamedOffset(topic="orders")]), ((OP.DELETE, KIND.GROUP, "shop"), READ)
+    ),
     apis.DELETE_GROUPS: Case(o.DeleteGroupsRequest([b"shop"]), ((OP.DELETE, KIND.GROUP, "shop"),)),
     apis.REMOVE_MEMBERS: Case(o.RemoveMembersRequest(b"shop"), (ALTER_GROUP,)),
     apis.RESET_OFFSETS: Case(o.ResetOffsetsRequest(b"shop", [o.ResetPartition(ORDERS, 0, 1)]), (ALTER_GROUP, READ)),

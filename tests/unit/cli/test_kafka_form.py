@@ -54,8 +54,11 @@ FORMS = {
     ),
     "configs --describe --entity-type topics --all": "admin configs describe -r '.*'",
     "configs --alter --entity-type groups --entity-name g --add-config a=1": "admin groups alter g -c a=1",
+    "groups --delete-offsets --group g --topic t:0,1": "admin groups delete-offsets g t -p 0,1",
 }
 WITHOUT_FORM = {
+    "groups --delete-offsets --group g --topic a:0 --topic b": "one topic at a time",
+    "groups --delete-offsets --group a --group b --topic t": "it takes one GROUP",
     "topics": "admin topics --help`",
     "groups --delete-offsets --group g --topic t": "deletes all of a group's offsets",
     "groups --reset-offsets --group a --group b --topic t --to-latest": "it takes one GROUP",

@@ -261,3 +261,19 @@ def test_embedded_formats_tolerate_any_bytes(length: int, tail: bytes) -> None:
     subscription = consumer_protocol.encode_subscription(["t", "u"])
     assert consumer_protocol.decode_assignment(assignment[:length] + tail) == {"t": (1, 2)} or length < 21
     assert consumer_protocol.decode_subscription(subscription[:length] + tail) == ["t", "u"] or length < 12
+
+
+def test_departures_have_their_causes(rig: Rig) -> None:
+    rig.form("abcdef", static="d")
+    rig.coordinator.leave("a", k.LeaveGroupRequest(b"g", [(rig.ids["a"], None)], "closed"), rig.moment)
+    assert not rig.coordinator.departed  # it is not stored yet
+    rig.coordinator.leave("b", k.EvictMembersRequest(b"g", [(rig.ids["b"], None)]), rig.moment)
+    rig.coordinator.fence(b"g", rig.ids["c"], rig.moment)
+    rig.join("successor", instance=b"d")
+    rig.join("f")
+    rig.wait(11)
+    rig.wait(100)
+    found = {it.member: (it.reason, it.client_reason) for _, it in rig.coordinator.departed}
+    assert len(found) == len(rig.coordinator.departed)
+    others = ["removed", "removed", "replaced", "rebalance timeout", "session timeout"]
+    assert [found[rig.ids[name]] for name in "abcdef"] == [("left", "closed"), *((it, "") for it in others)]

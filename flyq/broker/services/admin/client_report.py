@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 from flyq.model.client_list import traffic_rank
-from flyq.model.messages.clients import ClientFailure, ClientInfo, ClientThrottling, ClientTraffic
+from flyq.model.messages.clients import ClientFailure, ClientInfo, ClientThrottling, ClientTraffic, FailingClient
 from flyq.net.client_activity import KEPT_SECONDS, ClientActivity, Traffic
+from flyq.net.client_failures import FailureSeries
 
 MAX_LISTED_TOPICS = 50
 """The limit on one client's written topics in a response, and on its read ones."""
@@ -38,6 +39,19 @@ def describe_client(
     if client.error:
         info.last_error = ClientFailure(client.error, client.error_operation, _ms(now - client.error_at), error_topic)
     return info
+
+
+def describe_failures(
+    client: ClientActivity, failures: Mapping[str, FailureSeries], visible_name: VisibleName, now: float
+) -> Iterator[FailingClient]:
+    """Yield an entry for each cause with which the client keeps failing."""
+    user, client_id, host, protocol = client.identity[:4]
+    active_at = max(client.joined_at, client.left_at, *(traffic.last_at for traffic in client.writes.values()))
+    for cause, series in failures.items():
+        if series.persists(now) or (client.connections and series.stopped_producer(protocol, active_at, now)):
+            topic = None if series.topic is None else visible_name(series.topic)
+            error = ClientFailure(series.error, series.operation, _ms(now - series.last_at), topic)
+            yield FailingClient(user, client_id, host, protocol, cause, _ms(now - series.first_at), error)
 
 
 def _traffic(

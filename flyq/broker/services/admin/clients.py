@@ -9,15 +9,23 @@ from operator import itemgetter
 import msgspec
 
 from flyq.broker.groups.offsets_topic import name_of_id, topic_named
-from flyq.broker.services.admin.client_report import describe_client
+from flyq.broker.services.admin.client_report import VisibleName, describe_client, describe_failures
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.host.pacing import Paced
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.client_list import client_rank
+from flyq.model.client_problems import longest_failing
 from flyq.model.errors import UnknownTopic
 from flyq.model.limits import MAX_RESPONSE_METADATA
-from flyq.model.messages.clients import ListClientsRequest, ListClientsResponse
-from flyq.model.request import Reply, ServiceRequest
+from flyq.model.messages.clients import (
+    ClientProblemsRequest,
+    ClientProblemsResponse,
+    FailingClient,
+    ListClientsRequest,
+    ListClientsResponse,
+)
+from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.security import Operation, ResourceKind
 
 _MAX_RESPONSE_BYTES = MAX_RESPONSE_METADATA * 3 // 4
@@ -33,12 +41,7 @@ async def list_clients(
         authorizer.require("list_clients", request, [(Operation.DESCRIBE, ResourceKind.TOPIC, topic)])
         if topic_named(image, topic) is None:
             raise UnknownTopic(f"topic {topic!r} does not exist")
-
-    @cache
-    def visible_name(key: int | str) -> str | None:
-        name = key if isinstance(key, str) else name_of_id(image, key)
-        return name if name and authorizer.can_describe(request.peer, ResourceKind.TOPIC, name) else None
-
+    visible_name = _visible_names(image, authorizer, request.peer)
     ranked = []
     async for client in Paced(table.recent(asyncio.get_running_loop().time())):
         info = describe_client(client, context.broker_id, visible_name, topic, table.shared.now)
@@ -52,3 +55,23 @@ async def list_clients(
             break
         response.clients.append(info)
     return Reply(response)
+
+
+async def describe_client_problems(
+    context: ClusterContext, authorizer: RequestAuthorizer, request: ServiceRequest[ClientProblemsRequest]
+) -> Reply[ClientProblemsResponse]:
+    table, visible_name = context.clients, _visible_names(context.image(), authorizer, request.peer)
+    failing: list[FailingClient] = []
+    async for client, failures in Paced(list(table.shared.with_failures.items())):
+        failing += describe_failures(client, failures, visible_name, table.shared.now)
+    connections = table.connection_watch.notice(table.shared.now)
+    return Reply(ClientProblemsResponse(longest_failing(failing), len(failing), connections))
+
+
+def _visible_names(image: MetadataImage, authorizer: RequestAuthorizer, peer: Peer) -> VisibleName:
+    @cache
+    def visible_name(key: int | str) -> str | None:
+        name = key if isinstance(key, str) else name_of_id(image, key)
+        return name if name and authorizer.can_describe(peer, ResourceKind.TOPIC, name) else None
+
+    return visible_name

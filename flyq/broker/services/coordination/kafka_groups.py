@@ -7,7 +7,7 @@ from contextlib import suppress
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.coordination.groups import GroupDirectory
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
-from flyq.groups.members import KafkaHeartbeat, KafkaShareHeartbeat
+from flyq.groups.members import Eviction, KafkaHeartbeat, KafkaShareHeartbeat
 from flyq.metadata.image.group_image import GroupState
 from flyq.model.errors import BrokerBusy, FencedInstance, InvalidName, InvalidPattern, InvalidRequest, UnknownMember
 from flyq.model.limits import MAX_KAFKA_SUBSCRIBED_TOPICS
@@ -74,7 +74,7 @@ class KafkaGroupHandlers:
             return Result(**error_fields(UnknownMember()))
         if member_id and member_id != member.member_id:
             return Result(**error_fields(FencedInstance()))
-        return await self._directory.driver.heartbeat(KafkaHeartbeat(group_id, member.member_id, LEAVE, 0), "", "")
+        return await self._directory.driver.heartbeat(Eviction(group_id, member.member_id, LEAVE, 0), "", "")
 
     async def consumer_heartbeat(
         self, request: ServiceRequest[ConsumerHeartbeatRequest]

@@ -15,6 +15,7 @@ from flyq.broker.services.proposer import Proposer
 from flyq.groups.classic.consumer_protocol import decode_subscription
 from flyq.groups.commits import ENTRY_BYTES, MAX_COMMIT_BYTES_PER_COMMAND, CommitResult
 from flyq.metadata.commands.group_commands import CommitKafkaOffsets, DeleteOffsets, KafkaCommit, KafkaOffset
+from flyq.metadata.controller.levels import try_command
 from flyq.metadata.image.group_image import NO_OFFSETS, GroupState, OffsetsPartition, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
@@ -140,7 +141,9 @@ class KafkaOffsetHandlers:
                 results.append(item)
         if keys:
             command = DeleteOffsets(message.group, keys, image.index, self._context.wall_ms())
-            if await self._directory.kafka_level.activate_for(command) is None:
+            if message.dry_run:
+                try_command(image, command, KAFKA_LEVEL)
+            elif await self._directory.kafka_level.activate_for(command) is None:
                 await self._proposer.propose(command, int(TIMEOUT_SECONDS * 1000))
         return Reply(NamedOffsetsResponse(results))
 

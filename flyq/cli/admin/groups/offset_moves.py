@@ -242,6 +242,10 @@ def _print_preview(plans: Sequence[GroupPlan]) -> None:
         for group_plan in plans
         for move in group_plan.moves
     ]
+    print_preview_lines(lines)
+
+
+def print_preview_lines(lines: Sequence[str]) -> None:
     for line in lines[:_MAX_PREVIEW_LINES]:
         note(line)
     if len(lines) > _MAX_PREVIEW_LINES:

@@ -15,8 +15,10 @@ const rateOf = (topics) => topics.reduce((sum, entry) => sum + entry.bytes_per_s
 const topicLink = (topic) => h("a", { href: pageUrl(["topics", topic]) }, topic);
 const summary = (topics) => topics.length ? `${bytesPerSecond(rateOf(topics))} ${topics[0].topic}${topics.length > 1 ? ` +${topics.length - 1}` : ""}` : null;
 
-function stateOf(row) {
-  if (row.last_error?.ago_ms < RECENT_MS) return ["bad", row.last_error.name];
+/** Healthy clients receive errors too, so only those that keep failing are marked. */
+function stateOf(row, failing) {
+  const failure = row.last_error && failing.find((client) => ["user", "client_id", "host", "protocol"].every((field) => client[field] === row[field]));
+  if (failure) return ["bad", "failing", failure.error.name];
   if (row.throttling?.ago_ms < RECENT_MS) return ["warn", "throttled"];
   return row.left_ms === null ? ["ok", "connected"] : ["off", `left ${ago(row.left_ms)}`];
 }
@@ -56,19 +58,21 @@ export default function clients(page) {
   const overflow = h("p", { class: "notice", hidden: true }, "The list is incomplete: a broker had more recent clients or topics than it can remember.");
   const panel = h("div", { class: "client" });
   let all = [];
+  let failing = [];
   let leftOut = 0;
   let selected = null;
   const table = new Table({
     label: "Clients", key: keyOf, empty: "No clients match.",
     columns: [
-      { title: "Client ID", of: nameOf, draw: (name, row) => h("button", { type: "button", class: "plain", title: "Show details", on: { click: () => { selected = keyOf(row); show(); panel.scrollIntoView({ block: "nearest" }); } } }, name), by: nameOf },
-      { title: "User", hideIfNarrow: true, of: userOf, by: userOf },
+      { title: "Client ID", kind: "id", of: nameOf, draw: (name, row) => h("button", { type: "button", class: "plain", title: "Show details", on: { click: () => { selected = keyOf(row); show(); panel.scrollIntoView({ block: "nearest" }); } } }, name), by: nameOf },
+      { title: "User", kind: "brief", hideIfNarrow: true, of: userOf, by: userOf },
       { title: "Host", hideIfNarrow: true, of: (row) => row.host, by: (row) => row.host },
       { title: "Library", hideIfNarrow: true, of: libraryOf, by: libraryOf },
-      { title: "Age", numeric: true, hideIfNarrow: true, of: (row) => duration(row.age_ms), by: (row) => row.age_ms },
+      { title: "Connections", kind: "connections", numeric: true, hideIfNarrow: true, of: (row) => count(row.connections), by: (row) => row.connections },
+      { title: "Age", kind: "age", numeric: true, hideIfNarrow: true, of: (row) => duration(row.age_ms), by: (row) => row.age_ms },
       { title: "Writes", of: (row) => summary(row.writes), by: (row) => -rateOf(row.writes) },
       { title: "Reads", of: (row) => summary(row.reads), by: (row) => -rateOf(row.reads) },
-      { title: "State", of: stateOf, draw: ([kind, text]) => state(kind, text), by: (row) => row.left_ms ?? -1 },
+      { title: "State", kind: "phase", of: (row) => stateOf(row, failing), draw: ([kind, text, title]) => state(kind, h("span", {}, text), title), by: (row) => row.left_ms ?? -1 },
     ],
   });
   function show() {
@@ -82,5 +86,8 @@ export default function clients(page) {
   table.node.classList.add("clients");
   page.cleanups.push(() => table.close());
   page.node.append(h("div", { class: "tools" }, search, filter, countLabel), overflow, table.node, panel);
-  page.follow({ [`/v1/clients?${new URLSearchParams({ topic })}`]: (response) => { all = response.clients; leftOut = response.clients_left_out; overflow.hidden = !response.overflowed; show(); } }, 2);
+  page.follow({
+    [`/v1/clients?${new URLSearchParams({ topic })}`]: (response) => { all = response.clients; leftOut = response.clients_left_out; overflow.hidden = !response.overflowed; show(); },
+    "/v1/clients/notices": (response) => { failing = response.notices.map((notice) => notice.client).filter(Boolean); if (all.length) show(); },
+  }, 2);
 }

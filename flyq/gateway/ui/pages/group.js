@@ -9,7 +9,7 @@ import { Table } from "../table.js";
 // The IDs of classic Kafka members begin with the client ID and end with a UUID.
 const memberLabel = (member) => member.instance ?? `${member.client_id || "member"} ${member.member.slice(-36).slice(0, 6)}`;
 
-const PARTITION_COLUMN = { title: "Partition", of: (row) => [row.topic, row.partition, row.offset ?? 0], draw: ([topic, partition, offset]) => (topic === null ? "deleted topic" : h("a", { href: pageUrl(["messages", topic], { partition, from: offset }), title: "Messages from this offset" }, `${topic}-${partition}`)), by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")}` };
+const PARTITION_COLUMN = { title: "Partition", kind: "subject numbered", of: (row) => [row.topic, row.partition, row.offset ?? 0], draw: ([topic, partition, offset]) => (topic === null ? "deleted topic" : h("a", { href: pageUrl(["messages", topic], { partition, from: offset }), title: "Messages from this offset" }, `${topic}-${partition}`)), by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")}` };
 
 export default function group(page) {
   const path = `/v1/groups/${location.hash.split("?")[0].split("/")[2]}`;
@@ -41,18 +41,30 @@ export default function group(page) {
       { title: "", of: (row) => (row.away ? "away" : "") },
     ],
   });
+  const departures = new Table({
+    label: "Recent departures", key: (row) => `${row.member} ${row.at_ms} ${row.reason}`, empty: "The coordinator has seen no recent departure.",
+    columns: [
+      { title: "Client", of: (row) => row.client_id || "(no client ID)" },
+      { title: "Address", of: (row) => row.host },
+      { title: "Time", of: (row) => formatTime(row.at_ms) },
+      { title: "Reason", of: (row) => (row.client_reason ? `${row.reason}: ${row.client_reason}` : row.reason) },
+    ],
+  });
+  departures.node.classList.add("departures");
+  const unknownDepartures = h("p", { class: "notice", hidden: true });
+  const handlers = { [path]: show, [`${path}/departures`]: showDepartures };
   const jobLists = [new JobList("running", "Running jobs", memberLabel), new JobList("retrying", "Retrying jobs", memberLabel), new JobList("scheduled", "Scheduled jobs", memberLabel)];
   const summary = h("span");
   page.sub.append(...jobLists.map((list) => list.summary), summary);
-  page.cleanups.push(() => { for (const table of [offsets, jobs, members, ...jobLists.map((list) => list.table)]) table.close(); });
+  page.cleanups.push(() => { for (const table of [offsets, jobs, members, departures, ...jobLists.map((list) => list.table)]) table.close(); });
   const points = [];
   const timeLagPoints = [];
-  page.node.append(h("div", { class: "plots" }, lag.node, timeLag.node), ...jobLists.map((list) => list.node), h("h2", {}, "Partitions"), partitions, h("h2", {}, "Members"), members.node);
+  page.node.append(h("div", { class: "plots" }, lag.node, timeLag.node), ...jobLists.map((list) => list.node), h("h2", {}, "Partitions"), partitions, h("h2", {}, "Members"), members.node, h("h2", {}, "Recent departures"), departures.node, unknownDepartures);
   let followsJobs = false;
   function show(response) {
     if (response.queue && !followsJobs) {
       followsJobs = true;
-      page.follow({ [path]: show, ...Object.fromEntries(jobLists.map((list) => [`${path}/jobs?${list.query}`, (found) => list.set(found)])) }, 2);
+      page.follow({ ...handlers, ...Object.fromEntries(jobLists.map((list) => [`${path}/jobs?${list.query}`, (found) => list.set(found)])) }, 2);
     }
     setChildren(page.title, response.group);
     setChildren(summary, stateOf(response) === response.state && [groupState(response.state, response.members.length), " · "], `${plural(response.members.length, response.queue ? "worker" : "member")} · ${response.coordinator === null ? "no coordinator" : `coordinated by broker ${response.coordinator}`}`);
@@ -70,5 +82,11 @@ export default function group(page) {
     table.set([...response.offsets, ...(response.uncommitted ?? [])]);
     members.set(response.members.map((member) => ({ ...member, queue: response.queue })));
   }
-  page.follow({ [path]: show }, 2);
+  function showDepartures(response) {
+    departures.set(response.departures ?? []);
+    departures.node.hidden = !response.departures;
+    unknownDepartures.hidden = Boolean(response.departures);
+    setChildren(unknownDepartures, response.reason && `Unknown: ${response.reason}`);
+  }
+  page.follow(handlers, 2);
 }

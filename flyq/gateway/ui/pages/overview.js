@@ -2,7 +2,7 @@
 import { h, setChildren } from "../dom.js";
 import { eventLine } from "../events.js";
 import { bytesPerSecond, count, plural, micros, perSecond } from "../format.js";
-import { Reasons } from "../health.js";
+import { Notices, Reasons } from "../health.js";
 import { History } from "../history.js";
 import { GROUP_COLUMNS, TREND_COLUMN } from "../lag.js";
 import { BYTES, Plot } from "../plot.js";
@@ -23,6 +23,10 @@ export default async function overview(page) {
   const healthTitle = h("h1", { class: "verdict off" }, "Loading");
   const size = h("p", { class: "sub" }, "\u00a0");
   const reasons = new Reasons();
+  const notices = new Notices();
+  const information = h("div", { class: "information", hidden: true }, h("h2", {}, "For information"), notices.node);
+  let health = null;
+  let clientNotices = [];
   const plots = PLOTS.map(([field, options]) => [field, new Plot(options)]);
   const metricsTitle = h("h2", {}, "Recent metrics");
   const events = h("ul", { class: "events" });
@@ -31,7 +35,7 @@ export default async function overview(page) {
   const lagging = h("div", { class: "lagging", hidden: true }, h("h2", {}, "Groups with the most lag"), groups.node, unmeasured);
   page.cleanups.push(() => groups.close());
   page.node.append(
-    h("div", { class: "head" }, h("div", { class: "words", "aria-live": "polite" }, healthTitle, size)), page.errors, reasons.node,
+    h("div", { class: "head" }, h("div", { class: "words", "aria-live": "polite" }, healthTitle, size)), page.errors, reasons.node, information,
     metricsTitle, h("div", { class: "plots" }, plots.map(([, plot]) => plot.node)), lagging,
     h("h2", {}, "Recent activity"), events, h("p", {}, h("a", { href: "#/activity" }, "All activity")),
   );
@@ -40,12 +44,22 @@ export default async function overview(page) {
     for (const [field, plot] of plots) plot.set(history.points(field));
     setChildren(metricsTitle, `Last ${plots[0][1].minutes} minutes`);
   };
+  function showVerdict() {
+    if (!health) return;
+    const all = [...clientNotices, ...(health.notices ?? [])];
+    notices.set(all);
+    information.hidden = !all.length;
+    const problems = health.counts ? problemCount(health.counts) : null;
+    const healthy = all.length ? `The cluster is healthy, with ${plural(all.length, "notice")}` : "Everything is healthy";
+    healthTitle.className = `verdict ${problems === null ? "off" : problems ? "bad" : ""}`;
+    setChildren(healthTitle, problems === null ? health.error.message : problems ? `${plural(problems, "problem needs", "problems need")} attention` : healthy);
+  }
   page.follow({
+    "/v1/clients/notices": (response) => { clientNotices = response.notices; showVerdict(); },
     "/v1/cluster/health": (response) => {
-      const problems = response.counts ? problemCount(response.counts) : null;
-      healthTitle.className = `verdict ${problems === null ? "off" : problems ? "bad" : ""}`;
-      setChildren(healthTitle, problems === null ? response.error.message : problems ? `${plural(problems, "problem needs", "problems need")} attention` : "Everything is healthy");
-      reasons.set(problems === null ? { reasons: [], counts: {} } : response);
+      health = response;
+      showVerdict();
+      reasons.set(response.counts ? response : { reasons: [], counts: {} });
       lagging.hidden = !response.lagging;
       groups.setPartial(Boolean(response.offsets_left_out));
       groups.set(response.lagging ?? []);

@@ -137,6 +137,7 @@ def test_every_api_declares_its_permissions() -> None:
     native = {request for request in OPERATIONS if ".kafka_" not in request.__module__}
     native -= {sh.KafkaShareHeartbeatRequest, sh.KafkaShareFetchRequest, sh.KafkaShareAcknowledgeRequest}
     native -= {type(case.message) for case in KAFKA_TRANSACTION_CASES}
+    native.add(apis.DELETE_OFFSETS.request)  # both protocols have it
     assert native == {api.request for api in APIS.values() if api not in OPEN}
     assert {*CASES, *OPEN, *TO_ALL_USERS} == set(APIS.values())
 
