@@ -4,25 +4,21 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 
 from flyq.client.backup.directory import MANIFEST, BackupDirectory, manifest_name
 from flyq.client.backup.info import BackupInfo
 from flyq.client.backup.manifest import KeptBackup, Manifest
-from flyq.model.errors import CorruptState, FlyqError, UnknownTopic, UnsupportedVersion, UsageError
+from flyq.client.backup.storage import Entry
+from flyq.model.errors import CorruptState, FlyqError, StorageFailed, UnknownTopic, UnsupportedVersion, UsageError
 from flyq.model.nearest import did_you_mean
 
 
-def describe(manifest: Manifest, *, is_sole_copy: bool = False) -> BackupInfo:
+def describe(manifest: Manifest) -> BackupInfo:
     size, topics = sum(file.size for file in manifest.files()), tuple(manifest.partitions)
     cluster_id = manifest.metadata.cluster_id
     return BackupInfo(
-        manifest.backup_id,
-        cluster_id,
-        manifest.created_ms,
-        size,
-        topics,
-        is_sole_copy,
-        unconfirmed=bool(manifest.guest),
+        manifest.backup_id, cluster_id, manifest.created_ms, size, topics, unconfirmed=bool(manifest.guest)
     )
 
 
@@ -34,15 +30,46 @@ def list_backups(directory: BackupDirectory, on_error: Callable[[FlyqError], Non
         yield describe(latest)
     except (CorruptState, UnsupportedVersion) as error:
         on_error(error)
-    history = latest.history if latest else None
-    ordinary = {backup.backup_id for backup in history or () if not backup.is_sole_copy}
-    for backup_id in directory.earlier_ids(latest):
+    history = {backup.backup_id: backup for backup in latest.history or ()} if latest else {}
+    ids = directory.earlier_ids(latest)
+    found = _describe_earlier(directory, ids, history)
+    for backup_id in filter(found.__contains__, ids):
+        if isinstance(result := found[backup_id], FlyqError):
+            on_error(result)
+        elif kept := history.get(backup_id):
+            yield replace(result, held=kept.is_sole_copy, unconfirmed=bool(kept.guest))
+        else:
+            yield replace(result, held=True)
+
+
+def _describe_earlier(
+    directory: BackupDirectory, ids: list[str], history: dict[str, KeptBackup]
+) -> dict[str, BackupInfo | FlyqError]:
+    """Describe the backups that still exist. Of the unchanged manifests with the same topics, only one is read."""
+    found: dict[str, BackupInfo | FlyqError] = {}
+    listed: dict[str, Entry] = {}
+    with contextlib.suppress(StorageFailed, OSError):  # the caller may be allowed only to read
+        listed = directory.control_files() if ids else {}
+
+    def read(backup_id: str) -> None:
         try:
-            if (manifest := directory.read_earlier(backup_id)) is not None:
-                manifest.guest = _guest(manifest, history)
-                yield describe(manifest, is_sole_copy=backup_id not in ordinary)
+            if manifest := directory.read_earlier(backup_id):
+                found[backup_id] = describe(manifest)
         except (CorruptState, UnsupportedVersion) as error:
-            on_error(error)
+            found[backup_id] = type(error)(error.message, error.details)  # a traceback would keep the file in memory
+
+    summaries = {
+        key: backup.summary
+        for key, backup in history.items()
+        if backup.summary and (entry := listed.get(manifest_name(key))) and entry.etag == backup.summary.etag
+    }
+    examples = {summary.names_hash: key for key, summary in reversed(summaries.items())}
+    directory.for_each_earlier(examples.values(), read, listed)
+    for key, summary in summaries.items():
+        if isinstance(example := found.get(examples[summary.names_hash]), BackupInfo):
+            found[key] = replace(example, backup_id=key, created_ms=summary.created_ms, size_bytes=summary.size_bytes)
+    directory.for_each_earlier([key for key in ids if key not in found], read, listed)
+    return found
 
 
 def update_guest(directory: BackupDirectory, manifest: Manifest) -> None:

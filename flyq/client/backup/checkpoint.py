@@ -45,6 +45,7 @@ class Checkpoints:
     def __init__(self, directory: BackupDirectory, latest: Manifest | None, source: str, full: bool) -> None:
         self._directory, self._storage = directory, directory.storage
         base = f"{latest.backup_id if latest else ''} {source} {full}"
+        self._latest = latest
         self._base = hashlib.sha256(base.encode()).hexdigest()[:16]
         self._copies: dict[str, PartialCopy] = {}
         self._names: list[str] = []
@@ -52,7 +53,7 @@ class Checkpoints:
         self._lock, self._writer = threading.Lock(), ThreadPoolExecutor(1)
 
     def load(self, listing: Mapping[str, int]) -> None:
-        """Read the newest checkpoint. If it is damaged or gone, the run copies everything itself."""
+        """Read the newest checkpoint. The run repeats each copy whose checkpoint or files are damaged or gone."""
         found = [match for match in map(CHECKPOINT_FILE.fullmatch, sorted(listing)) if match and match[1] == self._base]
         if not found:
             return
@@ -63,6 +64,15 @@ class Checkpoints:
             checksum, _, body = self._storage.read_versioned(self._names[-1], _MAX_BYTES)[0].partition(b"\n")
             if checksum == _checksum(body):
                 self._copies = msgspec.json.decode(body, type=dict[str, PartialCopy])
+        if self._copies:
+            self._drop_damaged_copies()
+
+    def _drop_damaged_copies(self) -> None:
+        files = (file for copy in self._copies.values() for file in copy.backup.files)
+        problems = self._directory.size_problems(files, self._directory.listing(self._latest))
+        for key, copy in list(self._copies.items()):
+            if any(file.name in problems for file in copy.backup.files):
+                del self._copies[key]
 
     def get(self, key: str) -> PartialCopy | None:
         return self._copies.get(key)

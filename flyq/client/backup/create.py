@@ -47,6 +47,9 @@ from flyq.protocol import apis
 
 _MAX_CUTS = 20
 
+_Key = tuple[tuple[str, int, int], int]
+"""A topic's `_identity`, and a partition number."""
+
 
 class BackupRun:
     """Writes one backup to a directory that is open for writing.
@@ -90,9 +93,13 @@ class BackupRun:
         self._previous_topics = (
             {_identity(topic) for topic in self.previous.metadata.topics} if self.previous else set()
         )
-        self._copied: dict[tuple[tuple[str, int, int], int], PartitionBackup] = {}
-        self._extends: dict[tuple[tuple[str, int, int], int], bool] = {}
-        self._damaged: dict[tuple[tuple[str, int, int], int], PartitionBackup] = {}
+        self._copied: dict[_Key, PartitionBackup] = {}
+        self._extends: dict[_Key, bool] = {}
+        self._reused: dict[_Key, PartitionBackup] = {}
+        """The partitions of the previous backup that this run continues. `_find_damage` checks their files."""
+        self._listing: dict[str, int] = {}
+        self._created_before_listing = 0
+        self._damaged: dict[_Key, PartitionBackup] = {}
         """The copies that have a damaged file, until their partitions are copied again."""
         self._cut = self._lowest_cut = 0
         self._overtaken_by = self._replaced_cluster = ""
@@ -210,7 +217,7 @@ class BackupRun:
             async with self._worker_threads() as workers:
                 await asyncio.wrap_future(workers.submit(self._prepare, metadata.cluster_id))
                 metadata = await self._copy_all(metadata, workers)
-                metadata = await self._merge_files(metadata, workers)
+                metadata = await self._merge_and_repair(metadata, workers)
                 retention = self._retention_for(metadata)
                 manifest = self._manifest(metadata, now_ms)
                 if (retention.keep, retention.keep_for_ms) == (1, None):  # otherwise earlier backups have the records
@@ -388,8 +395,8 @@ class BackupRun:
         if copy.truncated:
             self._losses.append(f"partition {topic.name}-{number} was truncated")
 
-    async def _merge_files(self, metadata: ClusterMetadata, workers: Executor) -> ClusterMetadata:
-        """Merge small files, and copy a partition again if one of them is damaged. Returns the same as `_copy_all`."""
+    async def _merge_and_repair(self, metadata: ClusterMetadata, workers: Executor) -> ClusterMetadata:
+        """Merge small files, and copy a partition again if it has a damaged file. Returns as `_copy_all` does."""
         keys = {
             PartitionId(topic.topic_id, number): (_identity(topic), number)
             for topic in metadata.topics
@@ -400,16 +407,30 @@ class BackupRun:
         await merge.run({partition_id: self._copied[key] for partition_id, key in keys.items()})
         if merge.failure:
             self.warnings.append(f"small files were not merged: {merge.failure}")
-        if not merge.damaged:
+        damaged = {keys[partition_id]: problem for partition_id, problem in merge.damaged.items()}
+        damaged |= await asyncio.wrap_future(workers.submit(self._find_damage, list(keys.values())))
+        if not damaged:
             return metadata
         await asyncio.to_thread(self._history.require_unchanged)  # another run may have removed the files
-        for partition_id, problem in merge.damaged.items():
-            self._damaged[keys[partition_id]] = self._copied.pop(keys[partition_id])
-            self._warn_of_new_copy(problem)
+        for key, problem in damaged.items():
+            self._damaged[key] = self._copied.pop(key)
+            self.warnings.append(f"{problem}; the partition was copied again")
         return await self._copy_all(await self.validate(), workers)
 
-    def _warn_of_new_copy(self, problem: str) -> None:
-        self.warnings.append(f"{problem}; the partition was copied again")
+    def _find_damage(self, keys: list[_Key]) -> dict[_Key, str]:
+        """Check the sizes of the reused files. This follows the copying, so that the commit shares its listing."""
+        reused = [(key, file) for key in keys if key in self._reused for file in self._reused[key].files]
+        problems = self._directory.size_problems((file for _, file in reused), self._current_listing())
+        return {key: problems[file.name] for key, file in reversed(reused) if file.name in problems}
+
+    def _current_listing(self) -> dict[str, int]:
+        """List the directory, unless this run has written no file since it last did so."""
+        if self._checkpoints is not None:
+            self._checkpoints.flush()  # so that the listing includes the last checkpoint
+        if not self._listing or self._created_before_listing != len(self._directory.created):
+            self._created_before_listing = len(self._directory.created)
+            self._listing = self._directory.listing(self.previous)
+        return self._listing
 
     def _count(self, size: int) -> None:
         self.copied_bytes += size
@@ -420,7 +441,7 @@ class BackupRun:
     ) -> PartitionBackup | None:
         """Return the partition in an interrupted run or in the previous backup, if the copy can continue it."""
         resumed = None
-        if interrupted and interrupted.lowest_cut <= self._cut and not await self._size_problem(interrupted.backup):
+        if interrupted and interrupted.lowest_cut <= self._cut:
             resumed = copy.resume(interrupted)
         if self.previous is None or _identity(topic) not in self._previous_topics:
             return resumed
@@ -428,18 +449,10 @@ class BackupRun:
         if number >= len(partitions):
             return resumed
         if resumed is None and not self._full:
-            if not (problem := await self._size_problem(partitions[number])):
-                return partitions[number]
-            self._warn_of_new_copy(problem)
+            self._reused[_identity(topic), number] = partitions[number]
+            return partitions[number]
         await copy.check_truncation(partitions[number])
         return resumed
-
-    async def _size_problem(self, partition: PartitionBackup) -> str:
-        for file in partition.files:
-            is_listed = self._history.sizes.get(file.name) == file.size
-            if not is_listed and (problem := await asyncio.to_thread(self._directory.size_problem, file)):
-                return problem
-        return ""
 
     def _all_losses(self, metadata: ClusterMetadata) -> list[str]:
         """Return the reasons why the previous backup may have the only copy of some records."""
@@ -452,10 +465,8 @@ class BackupRun:
 
     def _commit(self, manifest: Manifest, retention: Retention) -> None:
         self.warnings += [f"topic {name} is not included: {reason}" for name, reason in self._skipped.items()]
-        if self._checkpoints is not None:
-            self._checkpoints.flush()  # so that the listing includes the last checkpoint
-        losses = self._all_losses(manifest.metadata)
-        listing = self._history.commit(manifest, retention, previous_is_sole_copy=bool(losses))
+        losses, listing = self._all_losses(manifest.metadata), self._current_listing()
+        self._history.commit(manifest, retention, previous_is_sole_copy=bool(losses), listing=listing)
         if losses and self.previous is not None:
             fate = f"is kept as {manifest_name(self.previous.backup_id)}"
             if all(backup.backup_id != self.previous.backup_id for backup in manifest.history or ()):

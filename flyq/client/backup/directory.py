@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping
 from functools import partial
 from typing import NamedTuple
 
@@ -13,7 +13,7 @@ from fastcrc.crc32 import iscsi as crc32c
 from flyq.client.backup.location import open_storage
 from flyq.client.backup.manifest import DataFile, Manifest, decode_manifest, manifest_header
 from flyq.client.backup.read_ahead import ReadAhead, ReadBudget
-from flyq.client.backup.storage import LOCK, MAX_REQUESTS, NewFile, Storage, request_each
+from flyq.client.backup.storage import LOCK, MAX_REQUESTS, Entry, NewFile, Storage, request_each
 from flyq.host.filesystem import DISK_FULL_ERRNOS, Buffer
 from flyq.model.errors import (
     CorruptState,
@@ -32,6 +32,10 @@ MANIFEST = "manifest"
 CHUNK_BYTES = 4 * MIB
 _EARLIER_MANIFEST = re.compile(r"manifest-([0-9a-f]{16})")
 MAX_MANIFEST_BYTES = GIB
+_FIRST_READ_BYTES = 32 * MIB
+"""A smaller manifest takes one request to a store. This also limits the manifests that are read concurrently."""
+_MIN_RANGE_NAMES = 7_500
+"""The last page of each range of a listing overlaps the next range, so shorter ranges would waste requests."""
 
 
 class Chunk(NamedTuple):
@@ -99,9 +103,24 @@ class BackupDirectory:
 
     def check_destination(self) -> None:
         """Raise `ForeignFolder` if the directory holds something other than a backup."""
+        if LOCK in self.storage.entries(LOCK[:-1], LOCK):
+            return
         names = {name for name in self.storage.listing() if name != "lost+found" and not name.startswith(".")}
         if names and not names & {LOCK, MANIFEST}:
             raise ForeignFolder(f"{self.path} is not empty and is not a backup; use a new directory")
+
+    def control_files(self) -> dict[str, Entry]:
+        """List the manifests and checkpoints. The names of data files start with a digit, and so precede them."""
+        return self.storage.entries(LOCK, manifest_name("f" * 16))
+
+    def listing(self, latest: Manifest | None) -> dict[str, int]:
+        """Like `Storage.listing`. The names in `latest` serve only to divide the work into concurrent requests."""
+        if latest is None:
+            return self.storage.listing()
+        names = [file.name for file in latest.files()]
+        names += (name for backup in latest.history or () for name in backup.files or ())
+        step = max(_MIN_RANGE_NAMES, len(names) // MAX_REQUESTS + 1)
+        return self.storage.split_listing(sorted(names)[step::step])
 
     def open_new(self, name: str) -> NewFile:
         self.created.append(name)
@@ -115,11 +134,16 @@ class BackupDirectory:
         """Return the manifest of an earlier backup, or None if it has been removed."""
         return self._read(manifest_name(backup_id))[0]
 
+    def for_each_earlier(self, ids: Collection[str], read: Callable[[str], None], listed: Mapping[str, Entry]) -> None:
+        """Call `read` for as many backups at a time as the sizes of their manifests in `listed` allow."""
+        largest = max((listed[name].size for name in map(manifest_name, ids) if name in listed), default=CHUNK_BYTES)
+        request_each(self.storage, ids, read, min(MAX_REQUESTS, _FIRST_READ_BYTES // max(largest, 1) or 1))
+
     def _read(self, name: str) -> tuple[Manifest | None, object]:
-        path = self.path_of(name)
+        path, limit = self.path_of(name), CHUNK_BYTES if self.storage.has_lock else _FIRST_READ_BYTES
         try:
-            data, version = self.storage.read_versioned(name, CHUNK_BYTES)
-            if len(data) == CHUNK_BYTES:  # check a large file before reading all of it
+            data, version = self.storage.read_versioned(name, limit)
+            if len(data) == limit:  # check a large file before reading all of it
                 if self.storage.size(name) > MAX_MANIFEST_BYTES:
                     raise CorruptState(f"{path} is too large to be a backup manifest: over {MAX_MANIFEST_BYTES} bytes")
                 manifest_header(data, path)
@@ -153,30 +177,37 @@ class BackupDirectory:
         return manifest
 
     def earlier_manifests(self) -> list[str]:
-        return sorted(filter(earlier_id, self.storage.listing()))
+        return sorted(filter(earlier_id, self.control_files()))
 
     def earlier_ids(self, latest: Manifest | None) -> list[str]:
         """Return the IDs of the backups that are kept besides `latest`, newest first."""
         if latest is not None and latest.history is not None:
             return [backup.backup_id for backup in latest.history]
-        created = {key: self._created_ms(key) for key in filter(None, map(earlier_id, self.earlier_manifests()))}
+        listed = self.control_files()
+        created = dict.fromkeys(sorted(filter(None, map(earlier_id, listed))), 0)
+
+        def read_time(backup_id: str) -> None:
+            with contextlib.suppress(CorruptState, UnsupportedVersion):  # reported when its contents are needed
+                created[backup_id] = self.read_manifest(manifest_name(backup_id)).created_ms
+
+        self.for_each_earlier(list(created), read_time, listed)
         if latest is not None:
             created.pop(latest.backup_id, None)  # copied by a run that failed before its commit
         return sorted(created, key=created.__getitem__, reverse=True)
 
-    def _created_ms(self, backup_id: str) -> int:
-        try:
-            return self.read_manifest(manifest_name(backup_id)).created_ms
-        except (CorruptState, UnsupportedVersion):
-            return 0  # reported when its contents are needed
+    def size_problems(self, files: Iterable[DataFile], listing: Mapping[str, int]) -> dict[str, str]:
+        """Return each `size_problem` by file name. Only a file that `listing` does not confirm costs a request."""
+        found = {}
 
-    def size_problem(self, file: DataFile, listing: Mapping[str, int] | None = None) -> str:
-        """Return a message if the file is missing or has the wrong size, or else an empty string.
+        def check(file: DataFile) -> None:
+            if problem := self.size_problem(file):
+                found[file.name] = problem
 
-        A `listing` of the storage saves one request per file.
-        """
-        if listing is not None and listing.get(file.name) == file.size:
-            return ""
+        request_each(self.storage, (file for file in files if listing.get(file.name) != file.size), check)
+        return found
+
+    def size_problem(self, file: DataFile) -> str:
+        """Return a message if the file is missing or has the wrong size, or else an empty string."""
         path = self.path_of(file.name)
         try:
             size = self.storage.size(file.name)
@@ -230,37 +261,26 @@ class BackupDirectory:
 
     def problems(self, files: Iterable[DataFile], on_progress: Callable[[int], None]) -> dict[str, str]:
         """Verify the size, offsets and checksum of each file. Return the error messages, keyed by file name."""
-        files = list(files)
+        files, found = list(files), {}
+
+        def explain(file: DataFile) -> None:
+            """Prefer a wrong size or file type to the error that it has caused."""
+            try:
+                found[file.name] = self.size_problem(file) or found[file.name]
+            except OSError as error:
+                found[file.name] = f"{self.path_of(file.name)}: {error.strerror}"
+
         try:
-            found = self._size_problems(files)
-            if found:
-                on_progress(sum(file.size for file in files if file.name in found))
-            whole = [file for file in files if file.name not in found]
-            with contextlib.closing(ReadAhead(self.storage, self._budget, whole)) as reader:
-                for number, file in enumerate(whole):
+            with contextlib.closing(ReadAhead(self.storage, self._budget, files)) as reader:
+                for number, file in enumerate(files):
                     try:
                         for _ in self._verified_chunks(file, partial(reader.read, number)):
                             pass
                     except CorruptState as error:
                         found[file.name] = error.message
                     on_progress(file.size)
+            request_each(self.storage, (file for file in files if file.name in found), explain)
         except BaseException:
             self.storage.stop_retrying()
             raise
-        return {file.name: found[file.name] for file in files if file.name in found}
-
-    def _size_problems(self, files: list[DataFile]) -> dict[str, str]:
-        found, listing = {}, {}
-        if len(files) > MAX_REQUESTS:  # fewer take one round trip, and a listing may take many
-            with contextlib.suppress(StorageFailed, OSError):  # the caller may be allowed only to read
-                listing = self.storage.listing()
-
-        def check(file: DataFile) -> None:
-            try:
-                if problem := self.size_problem(file, listing):
-                    found[file.name] = problem
-            except OSError as error:
-                found[file.name] = f"{self.path_of(file.name)}: {error.strerror}"
-
-        request_each(self.storage, files, check)
         return found

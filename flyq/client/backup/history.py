@@ -34,8 +34,8 @@ class History:
     def __init__(self, directory: BackupDirectory) -> None:
         self._directory, self._storage = directory, directory.storage
         self.latest, self._version = directory.read_latest()
-        self.sizes = self._storage.listing()
-        """The size of each file when the run began."""
+        self.sizes = {name: entry.size for name, entry in directory.control_files().items()}
+        """The size of each manifest and checkpoint when the run began."""
         self.expired: list[KeptBackup] = []
         """The backups that `select` did not keep."""
         self.guest = 0
@@ -112,23 +112,35 @@ class History:
         self.expired = [backup for backup in present if backup.backup_id not in kept]
         return earlier, kept
 
-    def commit(self, manifest: Manifest, retention: Retention, *, previous_is_sole_copy: bool) -> dict[str, int]:
-        """Make `manifest` the latest backup, and set its history. Return the listing to pass to `prune`."""
+    def commit(
+        self,
+        manifest: Manifest,
+        retention: Retention,
+        *,
+        previous_is_sole_copy: bool,
+        listing: dict[str, int] | None = None,
+    ) -> dict[str, int]:
+        """Make `manifest` the latest backup, and set its history. Return the listing to pass to `prune`.
+
+        A `listing` from after the run wrote its last file saves making another.
+        """
         previous, now_ms = self.latest, manifest.created_ms
         self.require_unchanged()
         earlier, kept = self.select(retention, now_ms, previous_is_sole_copy=previous_is_sole_copy)
         manifest.guest = self.guest
         manifest.history = list(self._with_files(manifest, earlier, kept))
+        if previous is not None and previous.backup_id in kept:
+            name = manifest_name(previous.backup_id)
+            if etag := self._storage.replace(name, encode_manifest(replace(previous, history=None))):
+                manifest.history[0].summary = previous.summary(etag)
         data = encode_manifest(manifest)
         if len(data) > MAX_MANIFEST_BYTES:
             raise StorageFailed(f"the manifest would exceed {MAX_MANIFEST_BYTES} bytes; no backup was added")
-        if previous is not None and previous.backup_id in kept:
-            self._storage.replace(manifest_name(previous.backup_id), encode_manifest(replace(previous, history=None)))
-        listing = self._storage.listing()
-        for file in manifest.files():
-            if problem := self._directory.size_problem(file, listing):
-                self.require_unchanged()
-                raise StorageFailed(f"{problem}; no backup was added")
+        if listing is None:
+            listing = self._directory.listing(previous)
+        if problems := self._directory.size_problems(manifest.files(), listing):
+            self.require_unchanged()
+            raise StorageFailed(f"{min(problems.values())}; no backup was added")
         self._may_have_committed = True
         self._storage.replace_if_unchanged(MANIFEST, data, self._version)
         # Read the outcome: if a response was lost, the repeated request fails although the first one succeeded.

@@ -86,6 +86,18 @@ class PartitionBackup(msgspec.Struct, omit_defaults=True):
         self.files = [replace(file, listings=file.listings + 1) for file in self.files]
 
 
+class Summary(msgspec.Struct, array_like=True):
+    """Describes an earlier backup, for as long as its manifest has this `etag` in the store.
+
+    Backups with the same `names_hash` have the same cluster id and topic names.
+    """
+
+    etag: str
+    created_ms: Annotated[int, msgspec.Meta(ge=0, lt=2**47)]
+    size_bytes: Id
+    names_hash: str
+
+
 class KeptBackup(msgspec.Struct, omit_defaults=True):
     """An earlier backup, which was the latest until `replaced_ms`.
 
@@ -96,6 +108,8 @@ class KeptBackup(msgspec.Struct, omit_defaults=True):
 
     `before_restart` is set if the next backup may be from a copy of this one's disks. Only a takeover removes a backup
     whose `protected_until_ms` is not 0. FlyQ 0.5 ends the protection at that time.
+
+    FlyQ 0.8 ignores `summary`, and its runs drop it.
     """
 
     backup_id: BackupId
@@ -106,6 +120,7 @@ class KeptBackup(msgspec.Struct, omit_defaults=True):
     guest: Id = 0
     before_restart: bool = False
     protected_until_ms: int = 0
+    summary: Summary | None = None
 
 
 class StoredRetention(msgspec.Struct, omit_defaults=True):
@@ -149,6 +164,11 @@ class Manifest(msgspec.Struct, omit_defaults=True):
         for topic in self.partitions if topics is None else topics:
             for partition in self.partitions[topic]:
                 yield from partition.files
+
+    def summary(self, etag: str) -> Summary:
+        names = msgspec.json.encode([self.metadata.cluster_id, *self.partitions])
+        size = sum(file.size for file in self.files())
+        return Summary(etag, self.created_ms, size, hashlib.sha256(names).hexdigest()[:16])
 
 
 def _version(manifest: Manifest) -> int:

@@ -5,15 +5,16 @@ from __future__ import annotations
 import contextlib
 import errno
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import pairwise
 from typing import TYPE_CHECKING, TypeVar, cast
 
 import obstore
-from obstore.exceptions import AlreadyExistsError, BaseError, PreconditionError
+from obstore.exceptions import AlreadyExistsError, BaseError, InvalidPathError, PreconditionError
 from obstore.store import from_url
 
-from flyq.client.backup.storage import LOCK, NewFile, request_each
+from flyq.client.backup.storage import LOCK, Entry, NewFile, request_each
 from flyq.client.backup.store_errors import http_status, is_connect_failure, is_transient, summary
 from flyq.host.clock import boot_time
 from flyq.host.filesystem import Buffer
@@ -21,7 +22,7 @@ from flyq.model.errors import StorageFailed
 from flyq.model.limits import MIB
 
 if TYPE_CHECKING:
-    from obstore import ObjectMeta, PutMode
+    from obstore import ObjectMeta, PutMode, PutResult
     from obstore.store import ObjectStore
 
 T = TypeVar("T")
@@ -31,6 +32,7 @@ _FIRST_CONNECTION_SECONDS = 3
 """A command that only reads reports a wrong endpoint quickly."""
 _MAX_PAUSE_SECONDS = 5.0
 _PROBE_ATTEMPTS = 3
+_PAGE_NAMES = 1000
 _WRONG_VERSION = {"e_tag": '"0x1"', "version": "1"}
 
 
@@ -60,6 +62,7 @@ class ObjectStorage:
         self._stopped = threading.Event()
         self._connect_seconds = _FIRST_CONNECTION_SECONDS
         self._quotes_etags = True
+        self._lists_ranges = True
 
     def path_of(self, name: str) -> str:
         return f"{self.path}/{name}"
@@ -108,10 +111,47 @@ class ObjectStorage:
         )
 
     def listing(self) -> dict[str, int]:
+        return {name: entry.size for name, entry in self._all_entries()}
+
+    def split_listing(self, boundaries: Sequence[str]) -> dict[str, int]:
+        if not boundaries:
+            return self.listing()
+        sizes: dict[str, int] = {}
+
+        def add(meta: ObjectMeta) -> None:
+            sizes[meta["path"]] = meta["size"]
+
+        request_each(self, pairwise(["", *boundaries, ""]), lambda bounds: self._list_range(*bounds, add))
+        return sizes if self._lists_ranges else self.listing()
+
+    def entries(self, after: str, last: str) -> dict[str, Entry]:
+        found: list[ObjectMeta] = []
+        self._list_range(after, last, found.append)
+        if self._lists_ranges:
+            return dict(map(_named_entry, found))
+        return {name: entry for name, entry in self._all_entries() if after < name <= last}
+
+    def _all_entries(self) -> Iterator[tuple[str, Entry]]:
         result = self._request("", lambda: obstore.list_with_delimiter(self._store))
-        sizes = {entry["path"]: entry["size"] for entry in result["objects"]}
-        sizes.pop("", None)  # web consoles create an empty object for a "folder"
-        return dict.fromkeys(result["common_prefixes"], -1) | sizes
+        yield from ((name, Entry(-1)) for name in result["common_prefixes"])
+        # Web consoles create an object with an empty name for a "folder".
+        yield from (_named_entry(meta) for meta in result["objects"] if meta["path"])
+
+    def _list_range(self, after: str, last: str, add: Callable[[ObjectMeta], None]) -> None:
+        """Call `add` for the objects in a range, or clear `_lists_ranges`. An empty bound is no limit."""
+
+        def attempt() -> bool:
+            try:
+                return _read_range(self._store, after, last, add)
+            except BaseError as error:
+                if isinstance(error, InvalidPathError) or (
+                    http_status(error) in (400, 501) and not is_transient(error)
+                ):
+                    return False
+                raise
+
+        if self._lists_ranges and not self._request("", attempt):
+            self._lists_ranges = False
 
     def size(self, name: str) -> int:
         return self._request(name, lambda: obstore.head(self._store, name))["size"]
@@ -119,9 +159,17 @@ class ObjectStorage:
     def read(self, name: str, length: int, position: int = 0) -> Buffer:
         if not length:
             return b""
-        return memoryview(
-            self._request(name, lambda: obstore.get_range(self._store, name, start=position, length=length))
-        )
+
+        def get() -> Buffer:
+            try:
+                return memoryview(obstore.get_range(self._store, name, start=position, length=length))
+            except BaseError as error:
+                # Stores refuse a range that starts at or after the end, with various errors.
+                if is_transient(error) or obstore.head(self._store, name)["size"] > position:
+                    raise
+                return b""
+
+        return self._request(name, get)
 
     def read_versioned(self, name: str, limit: int) -> tuple[bytes, object]:
         def get() -> tuple[bytearray, ObjectMeta]:
@@ -140,8 +188,9 @@ class ObjectStorage:
     def new_file(self, name: str) -> NewFile:
         return _NewObject(self, name)
 
-    def replace(self, name: str, data: bytes) -> None:
-        self._put(name, data, "overwrite")
+    def replace(self, name: str, data: bytes) -> str | None:
+        result = self._put(name, data, "overwrite")
+        return _bare(result["e_tag"]) if result else None
 
     def replace_if_unchanged(self, name: str, data: bytes, version: object) -> None:
         self._put(name, data, "create" if version is None else self._condition(version))
@@ -156,21 +205,20 @@ class ObjectStorage:
     def stop_retrying(self) -> None:
         self._stopped.set()
 
-    def _put(self, name: str, data: bytes, mode: PutMode) -> bool:
-        """Return False if the condition in `mode` failed."""
+    def _put(self, name: str, data: bytes, mode: PutMode) -> PutResult | None:
+        """Return None if the condition in `mode` failed."""
 
-        def put() -> bool:
+        def put() -> PutResult | None:
             try:
-                obstore.put(self._store, name, data, mode=mode, use_multipart=False)
+                return obstore.put(self._store, name, data, mode=mode, use_multipart=False)
             except BaseError as error:
                 if mode == "overwrite":
                     raise
                 if isinstance(error, AlreadyExistsError | PreconditionError):
-                    return False
+                    return None
                 if http_status(error) == 501:
                     raise self._unsuitable("does not implement") from None
                 raise
-            return True
 
         return self._request(name, put)
 
@@ -196,6 +244,33 @@ class ObjectStorage:
                 else:
                     self._connect_seconds = RETRY_SECONDS
                     return result
+
+
+def _read_range(store: ObjectStore, after: str, last: str, add: Callable[[ObjectMeta], None]) -> bool:
+    """Return False if the names are unsorted, or include a subdirectory, which this request would list in full."""
+    previous = after
+    for page in obstore.list(store, offset=after or None, chunk_size=_PAGE_NAMES):
+        for meta in page:
+            name = meta["path"]
+            if name < previous:
+                return False
+            if name > after and (not last or name <= last):
+                if "/" in name:
+                    return False
+                add(meta)
+            previous = name
+        if last and previous >= last:
+            break
+    return True
+
+
+def _named_entry(meta: ObjectMeta) -> tuple[str, Entry]:
+    return meta["path"], Entry(meta["size"], _bare(meta["e_tag"]))
+
+
+def _bare(etag: str | None) -> str:
+    """Some stores quote an ETag in headers, but not in listings."""
+    return (etag or "").strip('"')
 
 
 class _NewObject:

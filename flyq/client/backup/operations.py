@@ -13,6 +13,7 @@ from dataclasses import replace
 from flyq.client.backup import catalog
 from flyq.client.backup.create import BackupRun
 from flyq.client.backup.directory import BackupDirectory
+from flyq.client.backup.fallback import fallback_advice
 from flyq.client.backup.info import BackupInfo
 from flyq.client.backup.plan import RestoreOptions
 from flyq.client.backup.remote import Remote
@@ -67,7 +68,8 @@ async def verify(location: str, backup_id: str | None) -> BackupInfo:
     async with opened(location) as directory:
         manifest = await asyncio.to_thread(directory.read_backup, backup_id)
         if problems := await asyncio.to_thread(directory.problems, manifest.files(), _ignore):
-            raise damage_error(list(problems.values()))
+            advice = await asyncio.to_thread(fallback_advice, directory, manifest, problems)
+            raise damage_error(list(problems.values()), advice)
         if backup_id is not None:
             await asyncio.to_thread(catalog.update_guest, directory, manifest)
         return catalog.describe(manifest)

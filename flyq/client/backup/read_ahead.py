@@ -12,6 +12,7 @@ from flyq.client.backup.manifest import DataFile
 from flyq.client.backup.storage import MAX_REQUESTS, Storage
 from flyq.host.clock import boot_time
 from flyq.host.filesystem import Buffer
+from flyq.model.errors import CorruptState
 from flyq.model.limits import MIB
 
 _PART_BYTES = 4 * MIB
@@ -120,7 +121,11 @@ class ReadAhead:
             self._next = (number, position + part.size) if part.size < remaining else (number + 1, 0)
 
     def _fetch(self, part: _Part) -> Buffer:
-        started = boot_time()
-        data = self._storage.read(self._files[part.number].name, part.size, part.position)
+        file, started = self._files[part.number], boot_time()
+        # One more byte reveals a file that is too long, without a request for its size.
+        extra = 1 if part.position + part.size == file.size else 0
+        data = self._storage.read(file.name, part.size + extra, part.position)
         self._budget.completed(part.size, boot_time() - started)
+        if len(data) > part.size:
+            raise CorruptState(f"{self._storage.path_of(file.name)} is damaged: it has more than {file.size} bytes")
         return data

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from flyq.client.backup.access_plan import describe_access
 from flyq.client.backup.directory import BackupDirectory
+from flyq.client.backup.fallback import fallback_advice
 from flyq.client.backup.manifest import DataFile, Manifest
 from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.planning import is_started, plan_restore
@@ -53,9 +54,9 @@ class Reporter:
     def warn(self, message: str) -> None:
         _log.warning("%s", message)
 
-    def damaged(self, problems: list[str]) -> CorruptState:
-        """Return the error for damaged or missing files."""
-        return damage_error(problems)
+    def damaged(self, problems: list[str], advice: str) -> CorruptState:
+        """Return the error for damaged or missing files, which ends with `advice`."""
+        return damage_error(problems, advice)
 
     def approve(self, plan: RestorePlan) -> bool:
         """Show the plan, and return whether to carry it out."""
@@ -64,8 +65,8 @@ class Reporter:
         return True
 
 
-def damage_error(problems: list[str]) -> CorruptState:
-    return CorruptState(f"the backup has {len(problems)} damaged or missing file(s): {'; '.join(problems[:3])}")
+def damage_error(problems: list[str], advice: str) -> CorruptState:
+    return CorruptState(f"the backup has {len(problems)} damaged or missing file(s): {'; '.join(problems[:3])}{advice}")
 
 
 def announcement(plan: RestorePlan) -> list[str]:
@@ -95,7 +96,7 @@ class RestoreSteps:
                 if not self._choice.options.standby:  # damage takes precedence, because a retry cannot help
                     self._reporter.warn(f"only verifying the backup: {error.message}")
                     if problems := await self._problems(self._choice.files()):
-                        raise self._reporter.damaged(list(problems.values())) from None
+                        raise self._reporter.damaged(list(problems.values()), await self._advice(problems)) from None
                 raise
             return await self._run(remote, cluster)
 
@@ -104,13 +105,14 @@ class RestoreSteps:
             plan, problems = await self._verified_plan(remote, cluster)
             if problems and await self._choose_again():
                 continue
+            advice = await self._advice(problems) if problems else ""
             if plan is None or (problems and not plan.standby):
-                raise self._reporter.damaged(list(problems.values()))
+                raise self._reporter.damaged(list(problems.values()), advice)
             plan.warnings[:0] = self._choice.warnings
             job = RestoreRun(remote, self._directory, plan)
             for topic in plan.pending:
                 if found := [problems[file.name] for file in topic.all_missing_files if file.name in problems]:
-                    job.failures[topic.new.name] = damage_error(found).message
+                    job.failures[topic.new.name] = damage_error(found, advice).message
             await job.validate()
             if not self._reporter.approve(plan):
                 return plan, job
@@ -149,6 +151,10 @@ class RestoreSteps:
                 stopped.set()
                 self._directory.storage.stop_retrying()
                 raise
+
+    async def _advice(self, problems: dict[str, str]) -> str:
+        manifest, options, _ = self._choice
+        return await asyncio.to_thread(fallback_advice, self._directory, manifest, problems, options.topics)
 
     async def _choose_again(self) -> bool:
         """Return whether there is a newer backup to use. Its run may have removed the files that are missing."""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import contextlib
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
-from typing import Protocol, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 from flyq.host.filesystem import Buffer
 from flyq.host.os_filesystem import OsFile
@@ -19,6 +19,13 @@ T = TypeVar("T")
 LOCK = "backup.lock"
 MAX_REQUESTS = 32
 """How many requests an operation on many files keeps in flight."""
+
+
+class Entry(NamedTuple):
+    """A listed file. `etag` changes with its contents, and is empty if the storage has no such value."""
+
+    size: int
+    etag: str = ""
 
 
 class NewFile(Protocol):
@@ -54,6 +61,12 @@ class Storage(Protocol):
     def listing(self) -> dict[str, int]:
         """Return the size of every entry, or -1 for one that is not a file. Never returns a partial result."""
 
+    def split_listing(self, boundaries: Sequence[str]) -> dict[str, int]:
+        """Like `listing`, but may request the ranges between these sorted names concurrently."""
+
+    def entries(self, after: str, last: str) -> dict[str, Entry]:
+        """List only the names above `after`, up to and including `last`."""
+
     def size(self, name: str) -> int: ...
 
     def read(self, name: str, length: int, position: int = 0) -> Buffer:
@@ -64,8 +77,8 @@ class Storage(Protocol):
 
     def new_file(self, name: str) -> NewFile: ...
 
-    def replace(self, name: str, data: bytes) -> None:
-        """Write a file atomically and durably."""
+    def replace(self, name: str, data: bytes) -> str | None:
+        """Write a file atomically and durably. Return its `Entry.etag`, if it has one."""
 
     def replace_if_unchanged(self, name: str, data: bytes, version: object) -> None:
         """Like `replace`, but do nothing unless the file has this version. None means that it must not exist."""
@@ -77,8 +90,8 @@ class Storage(Protocol):
         """Let requests in all threads fail without further attempts, because the command is ending."""
 
 
-def request_each(storage: Storage, items: Iterable[T], request: Callable[[T], None]) -> None:
-    """Call `request` for `MAX_REQUESTS` items at a time. After an error, wait for the running calls and raise it."""
+def request_each(storage: Storage, items: Iterable[T], request: Callable[[T], None], limit: int = MAX_REQUESTS) -> None:
+    """Call `request` for `limit` items at a time. After an error, wait for the running calls and raise it."""
     remaining = deque(items)
 
     def work() -> None:
@@ -92,9 +105,9 @@ def request_each(storage: Storage, items: Iterable[T], request: Callable[[T], No
         finally:
             remaining.clear()
 
-    with ThreadPoolExecutor(MAX_REQUESTS) as workers:
+    with ThreadPoolExecutor(limit) as workers:
         try:
-            for worker in [workers.submit(work) for _ in range(min(len(remaining), MAX_REQUESTS))]:
+            for worker in [workers.submit(work) for _ in range(min(len(remaining), limit))]:
                 worker.result()
         except (KeyboardInterrupt, SystemExit):
             storage.stop_retrying()
@@ -113,14 +126,28 @@ class LocalStorage(PrivateDirectory):
         return self.lock(LOCK, exclusive=write)
 
     def listing(self) -> dict[str, int]:
-        sizes = dict.fromkeys(self.names(), -1)
+        return self._sizes(self.names())
+
+    def split_listing(self, boundaries: Sequence[str]) -> dict[str, int]:
+        return self.listing()
+
+    def entries(self, after: str, last: str) -> dict[str, Entry]:
+        sizes = self._sizes(name for name in self.names() if after < name <= last)
+        return {name: Entry(size) for name, size in sizes.items()}
+
+    def _sizes(self, names: Iterable[str]) -> dict[str, int]:
+        sizes = dict.fromkeys(names, -1)
         for name in sizes:
             with contextlib.suppress(OSError):
                 sizes[name] = self.size(name)
         return sizes
 
+    def read(self, name: str, length: int, position: int = 0) -> bytearray:
+        # `size` also refuses a named pipe, which would block when opened.
+        return super().read(name, min(length, self.size(name)), position)
+
     def read_versioned(self, name: str, limit: int) -> tuple[bytes, object]:
-        return bytes(self.read(name, min(self.size(name), limit))), None
+        return bytes(self.read(name, limit)), None
 
     def new_file(self, name: str) -> NewFile:
         return _LocalFile(self.open_new(name))
