@@ -27,9 +27,9 @@ pytestmark = pytest.mark.slow
 
 URL = "s3://bucket/flyq"
 STORE_OPERATIONS = [
-    *((ObjectStorage, name) for name in ("listing", "size", "read", "read_versioned", "_put")),
+    *((ObjectStorage, name) for name in ("listing", "entries", "size", "read", "read_versioned", "_put")),
     (object_storage.obstore, "delete"),
-    *((storage.LocalStorage, name) for name in ("listing", "read", "open_new", "sync", "remove")),
+    *((storage.LocalStorage, name) for name in ("listing", "entries", "read", "open_new", "sync", "remove")),
     (storage, "append_all"),
     (private_directory, "append_all"),
     (storage._LocalFile, "finish"),

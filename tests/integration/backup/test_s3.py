@@ -17,6 +17,7 @@ from aiohttp import web
 from obstore.store import from_url
 
 from flyq import errors
+from flyq.client.backup.directory import BackupDirectory
 from tests.support.backup.backups import ORDERS, broker, contents, produce
 from tests.support.backup.object_stores import BUCKET, s3_proxy, seaweedfs
 from tests.support.commands import environment
@@ -274,6 +275,22 @@ async def test_prefix_with_special_characters(source, url):
         assert not (await source.admin.create_backup(url, keep=1, full=full, raise_feature_level=True)).warnings
     assert len(await names(url)) == 3
     await assert_restores(source, url)
+
+
+async def test_ranges_and_etags_of_listings(source, url, proxy, monkeypatch):
+    monkeypatch.setattr("flyq.client.backup.directory._MIN_RANGE_NAMES", 1)
+    backups = [await source.admin.create_backup(url, full=True) for _ in range(5)]
+    directory = BackupDirectory(url)
+    proxy.requests.clear()
+    listing = await asyncio.to_thread(lambda: directory.listing(directory.read_manifest()))
+    assert set(listing) == await names(url)
+    assert await source.admin.list_backups(url) == backups[::-1]
+    assert sum("/manifest-" in request for request in proxy.requests) == 1
+    assert not any("delimiter" in request for request in proxy.requests)
+    [file] = (await asyncio.to_thread(directory.read_manifest)).files()
+    await asyncio.to_thread(directory.storage.replace, file.name, b"")
+    with pytest.raises(errors.CorruptState, match="has 0 bytes"):
+        await source.admin.verify_backup(url)
 
 
 async def test_wrong_secret(source, url, monkeypatch):

@@ -105,6 +105,19 @@ async def test_a_failover_reads_only_new_files(primary, standby, path, follow, m
     assert (await standby.admin.create_backup(path)).unconfirmed
 
 
+async def test_a_change_of_settings_alone_is_followed(primary, standby, follow):
+    await follow()
+    await primary.admin.alter_configs("orders", {"retention.ms": 123_456_789})
+    await follow()
+    assert (await topics(standby))["orders"].configs == {"retention.ms": "123456789"}
+    await primary.admin.alter_topics({"orders": {"remove": ["retention.ms"]}})
+    await follow()
+    assert (await topics(standby))["orders"].configs == {}
+    await primary.admin.alter_cluster_configs({"retention.bytes": 10**9})
+    await follow()
+    assert (await topics(standby))["orders"].configs == {"retention.bytes": "1000000000"}
+
+
 async def test_what_cannot_be_followed(primary, standby, path, monkeypatch):
     await primary.admin.create_backup(path)
     with pytest.raises(errors.UsageError, match="its own standby"):

@@ -61,7 +61,7 @@ def test_a_refused_deletion_stops_the_rest(directory, monkeypatch):
     assert delete.call_count <= MAX_REQUESTS
 
 
-def test_reads_overlap_and_sizes_come_from_the_listing(directory, monkeypatch):
+def test_reads_overlap_and_need_no_request_for_sizes(directory, monkeypatch):
     files = write(directory, 2 * MAX_REQUESTS)
     require_overlap(monkeypatch, "get_range")
     monkeypatch.setattr(obstore, "head", Mock(side_effect=AssertionError))
