@@ -35,6 +35,9 @@ class Destination:
     async def metadata(self) -> b.ClusterMetadata:
         return await self._remote.metadata("imports")
 
+    async def usable_space(self) -> dict[int, int | None]:
+        return await self._remote.usable_space()
+
     async def validate(self, topic: TopicCopy) -> None:
         """Check that FlyQ would accept the topic, without changing anything."""
         if topic.action is Action.CONTINUE:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
+from flyq.client.backup.disk_space import space_warnings
 from flyq.client.backup.remote import for_each
 from flyq.host.clock import Clock
 from flyq.kafka.codec import NO_UUID
@@ -18,6 +19,7 @@ from flyq.kafka_import.plan import Action, PartitionCopy, TopicCopy, import_mark
 from flyq.kafka_import.report import Omission, Report
 from flyq.kafka_import.seen import Observation
 from flyq.kafka_import.settings import ALWAYS_COPIED, effective
+from flyq.kafka_import.sizes import estimate_additions
 from flyq.kafka_import.source.cluster import Source
 from flyq.kafka_import.source.configs import TOPIC, read_settings
 from flyq.kafka_import.source.groups import SourceGroup, read_groups
@@ -104,6 +106,8 @@ class ImportRun:
         await list_omissions(self._source, [group.name for group in self.groups], self.report)
         self._offset_retention_ms = await read_broker_settings(self._source, self.report)
         self._add_warnings(cluster)
+        if additions := await estimate_additions(self._source, self._closed_partitions(), cluster.brokers):
+            self.report.warnings += space_warnings("import", additions, await self._flyq.usable_space())
         finish, chosen = self._options.finish, self._options.named_groups
         self.lacking_offsets = compare_offsets(
             self.groups, cluster.groups, self.topics, self.report, finish=finish, named=chosen

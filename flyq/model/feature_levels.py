@@ -71,6 +71,8 @@ FOLLOWER_READS_LEVEL = 12
 """Serving consumers as a follower. That broker must support this level, but it need not be enabled."""
 STANDBY_LEVEL = 12
 """Standby topics, which a restore continues with later backups."""
+WAITING_CONSUMERS_LEVEL = 13
+"""Restoring a group's offsets while its members wait for a failover."""
 
 ROLLBACK_LEVEL = 5
 """The highest level of any release that lacks `BACKUP_LEVEL`. A cluster above it cannot roll back to such a release."""

@@ -12,6 +12,8 @@ from flyq.model.topic_config import RESTORE_INCOMPLETE
 
 STANDBY = "standby"
 """The value of `RESTORE_INCOMPLETE`."""
+FAILOVER = "failover"
+"""The value of `RESTORE_INCOMPLETE` during a standby's final restore."""
 STANDBY_TEXT = "a standby copy, and closed to clients until `flyq admin backup restore` runs without --standby"
 
 StandbyMarker = Annotated[str, Meta(max_length=36, pattern=r"^[0-9a-f]{16}-[0-9]{1,19}\Z")]
@@ -24,6 +26,10 @@ Offsets alone cannot show that a standby is ahead of a backup, because a later b
 def is_standby(configs: Mapping[str, str]) -> bool:
     """Return whether a topic's stored configuration marks a standby topic."""
     return configs.get(RESTORE_INCOMPLETE) == STANDBY
+
+
+def is_failing_over(configs: Mapping[str, str]) -> bool:
+    return configs.get(RESTORE_INCOMPLETE) == FAILOVER
 
 
 def standby_marker(series: str, sequence: int) -> str:

@@ -1616,7 +1616,7 @@ class Admin:
             UnknownTopic: The backup lacks one of `topics`, or a topic in `rename` is not being restored.
             TopicExists: A topic exists in the cluster, and `replace` is not set. Without `topics`, a topic that has
                 never had a record is replaced anyway.
-            GroupHasMembers: A group whose offsets would be restored has members.
+            GroupHasMembers: A group whose offsets would be restored has members, unless they wait at a standby.
         """
         from flyq.client.backup import operations
         from flyq.client.backup.plan import RestoreOptions

@@ -14,6 +14,7 @@ from flyq.client.admin.cluster import ClusterAdmin
 from flyq.client.admin.executor import RequestExecutor
 from flyq.client.admin.planner import Planner
 from flyq.client.cluster.connection import Connection
+from flyq.model.disk_headroom import usable_bytes
 from flyq.model.errors import (
     FlyqError,
     InvalidReplicationFactor,
@@ -39,8 +40,6 @@ T = TypeVar("T")
 _ITEMS_PER_REQUEST = 500
 """A number of partitions or topic names that always fits in one request."""
 _POLL_SECONDS = 0.2
-_HEADROOM_FRACTION, _MAX_HEADROOM = 0.05, 1 << 30
-"""A move must leave room for metadata and new records: this fraction of the disk, but at most `_MAX_HEADROOM` bytes."""
 _UPGRADE_MESSAGE = "a broker is too old to reassign partitions; upgrade all brokers first"
 
 
@@ -234,9 +233,8 @@ class ReassignmentAdmin:
             incoming_bytes.update(status.incoming_bytes())
         free_bytes = {}
         for broker, description in (await self._executor.ask_brokers(query, sorted(brokers))).items():
-            if not isinstance(description, FlyqError) and description.disk_total > 0:
-                headroom = min(int(description.disk_total * _HEADROOM_FRACTION), _MAX_HEADROOM)
-                free_bytes[broker] = description.disk_free - headroom - incoming_bytes[broker]
+            if not isinstance(description, FlyqError) and (room := usable_bytes(description)) is not None:
+                free_bytes[broker] = room - incoming_bytes[broker]
         return free_bytes
 
     async def cancel(

@@ -39,6 +39,15 @@ class AccessPlan:
         self._add_acls(principal)
         subjects = {quota.subject for quota in target.quotas}
         additions.quotas = [quota for quota in source.quotas if quota.subject not in subjects]
+        self._warn_of_other_credentials()
+
+    def _warn_of_other_credentials(self) -> None:
+        """A restore deletes no credential, although the original cluster may have revoked it."""
+        users, tokens = {user.name for user in self._source.users}, {token.token_id for token in self._source.tokens}
+        others = [f"user {user.name}" for user in self._target.users if user.name not in users]
+        others += [f"token {t.token_id} of user {t.user}" for t in self._target.tokens if t.token_id not in tokens]
+        if others:
+            self.warnings.append(f"this cluster keeps credentials that the backup lacks: {', '.join(others)}")
 
     def _add_users(self) -> None:
         users = {user.name: user for user in self._target.users}

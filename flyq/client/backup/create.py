@@ -23,7 +23,7 @@ from flyq.client.backup.history import History
 from flyq.client.backup.manifest import KeptBackup, Manifest, PartitionBackup, StoredRetention
 from flyq.client.backup.merge import FileMerge
 from flyq.client.backup.partition_copy import PartitionCopy
-from flyq.client.backup.remote import CONCURRENCY, Remote, for_each
+from flyq.client.backup.remote import SMALL_CONCURRENCY, Remote, for_each
 from flyq.client.backup.retention import KEEP_ALL, Retention, as_options, choose_retention
 from flyq.client.backup.standby import series_prefix
 from flyq.client.backup.takeover import is_same_or_copy, is_successor, is_unused, may_be_same_cluster
@@ -237,7 +237,7 @@ class BackupRun:
     @contextlib.asynccontextmanager
     async def _worker_threads(self) -> AsyncIterator[Executor]:
         """Yield an executor, and wait for its work even if cancelled: no write may outlast the directory's lock."""
-        workers = ThreadPoolExecutor(2 * CONCURRENCY)  # each copy appends to one file and finishes another
+        workers = ThreadPoolExecutor(SMALL_CONCURRENCY)
 
         def close() -> None:
             workers.shutdown()

@@ -75,6 +75,14 @@ class PartitionBackup(msgspec.Struct, omit_defaults=True):
         """Return the files that a log which ends at `offset` still needs. The first may begin before it."""
         return self.files[bisect_right(self.files, offset, key=attrgetter("next_offset")) :]
 
+    def size_after(self, offset: int) -> int:
+        """Estimate the bytes that a log which ends at `offset` lacks."""
+        files = self.files_after(offset)
+        size = sum(file.size for file in files)
+        if files and (first := files[0]).base_offset < offset:
+            size -= first.size * (offset - first.base_offset) // (first.next_offset - first.base_offset)
+        return size
+
     def replace_files(self, merged: DataFile) -> None:
         """Put `merged` in the place of the files whose offsets it covers."""
         base_offset = attrgetter("base_offset")

@@ -15,7 +15,7 @@ from fastcrc.crc32 import iscsi as crc32c
 from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.manifest import DataFile, PartitionBackup, data_file_name
 from flyq.client.backup.merge_plan import plan_merges
-from flyq.client.backup.remote import for_each
+from flyq.client.backup.remote import SMALL_BYTES, for_each
 from flyq.model.errors import CorruptState, StorageFailed
 from flyq.model.ids import PartitionId
 
@@ -36,7 +36,13 @@ class FileMerge:
     async def run(self, partitions: Mapping[PartitionId, PartitionBackup]) -> None:
         """Replace small files in `partitions` with merged ones. Problems are reported in `damaged` and `failure`."""
         groups = await asyncio.wrap_future(self._workers.submit(plan_merges, partitions))
-        await for_each(groups, lambda item: asyncio.wrap_future(self._workers.submit(self._merge, *item)))
+        for small in True, False:
+            items = [
+                (key, files) for key, files in groups if (sum(file.size for file in files) <= SMALL_BYTES) == small
+            ]
+            await for_each(
+                items, lambda item: asyncio.wrap_future(self._workers.submit(self._merge, *item)), small=small
+            )
         if self.failure:
             await asyncio.wrap_future(self._workers.submit(self._discard))
             return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from flyq.client.backup.disk_space import Addition, space_warnings
 from flyq.client.backup.manifest import Manifest
 from flyq.client.backup.parked_jobs import check_parking_support
 from flyq.client.backup.plan import RestoreOptions, RestorePlan
@@ -9,7 +10,7 @@ from flyq.client.backup.remote import Remote, for_each
 from flyq.client.backup.standby import LogBounds
 from flyq.client.backup.takeover import is_same_or_copy
 from flyq.model.errors import FlyqError, UnsupportedVersion, UsageError
-from flyq.model.feature_levels import REVOCATION_LEVEL, STANDBY_LEVEL
+from flyq.model.feature_levels import REVOCATION_LEVEL, STANDBY_LEVEL, WAITING_CONSUMERS_LEVEL
 from flyq.model.messages import backup as b
 from flyq.model.topic_config import FROZEN
 from flyq.protocol import apis
@@ -41,7 +42,15 @@ async def plan_restore(remote: Remote, manifest: Manifest, options: RestoreOptio
         remote, [topic for topic in cluster.topics if is_started(topic, manifest) and topic.name in names]
     )
     plan = RestorePlan(
-        manifest, cluster, options, remote.principal, now_ms, unused, closed_logs=logs, is_original=is_original
+        manifest,
+        cluster,
+        options,
+        remote.principal,
+        now_ms,
+        unused,
+        closed_logs=logs,
+        is_original=is_original,
+        members_can_wait=remote.supported_level >= WAITING_CONSUMERS_LEVEL,
     )
     check_parking_support(remote, plan.additions.groups)
     if plan.additions.has_revocations and remote.supported_level < REVOCATION_LEVEL:
@@ -51,7 +60,20 @@ async def plan_restore(remote: Remote, manifest: Manifest, options: RestoreOptio
         )
     if options.standby:  # they were planned only to report the problems of a failover in advance
         plan.additions = b.ClusterMetadata(cluster.cluster_id)
+    if additions := _additions(plan, logs):
+        plan.warnings += space_warnings("restore", additions, await remote.usable_space())
     return plan
+
+
+def _additions(plan: RestorePlan, logs: dict[str, list[LogBounds]]) -> list[Addition]:
+    additions = []
+    for topic in plan.pending:
+        # A standby topic that is copied again first frees about the space of the records that it has.
+        ends = dict(enumerate(log.end for log in (logs[topic.new.name] if topic.discards else topic.logs)))
+        for number, partition in enumerate(topic.partitions):
+            if size := partition.size_after(ends.get(number, 0)):
+                additions.append(Addition(size, topic.new.replication_factor))
+    return additions
 
 
 def is_started(topic: b.ExportedTopic, manifest: Manifest) -> bool:

@@ -13,6 +13,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
 from flyq.host.filesystem import Buffer
+from flyq.model.disk_headroom import usable_bytes
 from flyq.model.errors import (
     FlyqError,
     NotAuthorized,
@@ -23,7 +24,10 @@ from flyq.model.errors import (
     UnsupportedVersion,
 )
 from flyq.model.ids import TopicPartition
+from flyq.model.limits import MIB
 from flyq.model.messages import backup as b
+from flyq.model.messages.broker import DescribeBrokerRequest
+from flyq.model.messages.cluster import BrokerDescription, DescribeClusterRequest
 from flyq.model.messages.core import PartitionResult
 from flyq.protocol import apis
 from flyq.protocol.apis import Api, Q, R
@@ -37,6 +41,7 @@ CONCURRENCY = 4
 """The number of partitions copied concurrently. Each has at most two chunks of records in memory."""
 SMALL_CONCURRENCY = 32
 """The same for work that needs little memory, and mostly waits for responses."""
+SMALL_BYTES = MIB
 _BROKER_SECONDS = 5.0
 """How long a backup waits for a broker that it does not need."""
 
@@ -88,18 +93,37 @@ class Remote:
         """Return the lineage of each broker that responds and has one. Call it after `metadata`."""
 
         async def ask(broker_id: int) -> b.Lineage | None:
-            request = b.ExportMetadataRequest(lineage_only=True)
-            try:
-                async with asyncio.timeout(max(_BROKER_SECONDS, self._cluster.short_wait(_BROKER_SECONDS))):
-                    connection = await self._cluster.connection(broker_id)
-                    return (await self._request(connection, apis.EXPORT_METADATA, request))[0].lineage
-            except (FlyqError, TimeoutError):
-                return None
+            response = await self._try_broker(
+                broker_id, apis.EXPORT_METADATA, b.ExportMetadataRequest(lineage_only=True)
+            )
+            return response.lineage if response else None
 
         found = [self._lineage]
         if len(brokers := self._cluster.cache.brokers) > 1:
             found += await asyncio.gather(*map(ask, brokers))
         return list({lineage.directory_id: lineage for lineage in found if lineage}.values())
+
+    async def usable_space(self) -> dict[int, int | None]:
+        """Return the usable disk space of each broker that takes new replicas, or None where that is unknown."""
+
+        async def ask(broker: BrokerDescription) -> tuple[int, int | None]:
+            if broker.fenced:
+                return broker.broker_id, None
+            response = await self._try_broker(broker.broker_id, apis.DESCRIBE_BROKER, DescribeBrokerRequest())
+            return broker.broker_id, usable_bytes(response) if response else None
+
+        try:
+            cluster, _ = await self.call(apis.DESCRIBE_CLUSTER, DescribeClusterRequest())
+        except NotAuthorized:  # a deny ACL also applies to a superuser
+            return {}
+        return dict(await asyncio.gather(*(ask(broker) for broker in cluster.brokers if not broker.draining)))
+
+    async def _try_broker(self, broker_id: int, api: Api[Q, R], request: Q) -> R | None:
+        try:
+            async with asyncio.timeout(max(_BROKER_SECONDS, self._cluster.short_wait(_BROKER_SECONDS))):
+                return (await self._request(await self._cluster.connection(broker_id), api, request))[0]
+        except (FlyqError, TimeoutError):
+            return None
 
     async def _pages(self, connection: Connection) -> tuple[b.ExportMetadataResponse, b.ClusterMetadata]:
         """Read all pages at one Raft index, so that they include all or none of a transaction's offsets (T12)."""

@@ -14,7 +14,7 @@ from flyq.client.backup.parked_jobs import restore_parked
 from flyq.client.backup.partition_restore import PartitionRestore
 from flyq.client.backup.plan import RestorePlan, TopicPlan, topic_in_the_way
 from flyq.client.backup.planning import is_unused
-from flyq.client.backup.remote import SMALL_CONCURRENCY, Remote, for_each
+from flyq.client.backup.remote import SMALL_BYTES, SMALL_CONCURRENCY, Remote, for_each
 from flyq.client.backup.set_aside import SetAside, kept_name
 from flyq.client.backup.standby import StandbyCopy
 from flyq.model.errors import (
@@ -29,7 +29,7 @@ from flyq.model.errors import (
     error_from_code,
 )
 from flyq.model.ids import START_MEMBER
-from flyq.model.limits import MAX_METADATA, MAX_SHARE_STATE_BYTES, MIB
+from flyq.model.limits import MAX_METADATA, MAX_SHARE_STATE_BYTES
 from flyq.model.messages import backup as b
 from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
@@ -43,8 +43,8 @@ _SHARE_STATES_PER_REQUEST = MAX_METADATA // MAX_SHARE_STATE_BYTES - 1
 _ITEMS_PER_REQUEST = 50
 """The number of maximum-size offsets or ACLs that fit into one request."""
 _CREATE_ATTEMPTS = 5
-_SMALL_FILES, _SMALL_BYTES = 4, MIB
-"""A partition that lacks no more than this counts as small work."""
+_SMALL_FILES = 4
+"""A partition that lacks no more files than this, and at most `SMALL_BYTES`, counts as small work."""
 
 
 class RestoreRun:
@@ -158,6 +158,7 @@ class RestoreRun:
         request = b.RestoreTopicRequest(
             topic.new, topic.marker, complete_topic_id, validate_only=validate_only, replaces=replaces
         )
+        request.failover = topic.new.name in self._plan.awaited
         if self._plan.standby:
             request.backup_id, request.standby = self._plan.backup_id, topic.marker
         with _named_errors(topic):
@@ -168,6 +169,7 @@ class RestoreRun:
         """A final restore ends the standby here, because no later backup could fill the holes that it writes."""
         backup_id = None if self._plan.standby else topic.marker
         update = b.StandbyUpdate(copy.marker, topic.new.configs, topic.new.partitions, backup_id)
+        update.failover = self._plan.has_waiting_members and topic.new.name in self._plan.awaited
         request = b.AlterStandbyRequest(copy.topic.topic_id, update, validate_only=validate_only)
         with _named_errors(topic):
             await self._remote.call(apis.ALTER_STANDBY, request)
@@ -181,7 +183,7 @@ class RestoreRun:
         for topic in topics:
             for number in range(len(topic.partitions)):
                 files = topic.missing_files(number)
-                small = len(files) <= _SMALL_FILES and sum(file.size for file in files) <= _SMALL_BYTES
+                small = len(files) <= _SMALL_FILES and sum(file.size for file in files) <= SMALL_BYTES
                 by_size[small].append((topic, number))
         workers = ThreadPoolExecutor(SMALL_CONCURRENCY)
         try:

@@ -56,11 +56,17 @@ _OFFSET_LIMIT = 2**62
 
 
 async def fetch_committed(
-    cluster: Cluster, group: bytes, keys: Iterable[PartitionKey] | None, *, timeout: float | None = None
+    cluster: Cluster,
+    group: bytes,
+    keys: Iterable[PartitionKey] | None,
+    *,
+    timeout: float | None = None,
+    to_consume: bool = False,
 ) -> dict[PartitionKey, CommittedPartition]:
     """Fetch the group's offsets for these partitions, or for all if `keys` is None.
 
     The result includes every commit acknowledged before the call. Raises the last error if no broker responds in time.
+    `to_consume` is as in `OffsetFetchRequest`.
     """
     found: dict[PartitionKey, CommittedPartition] = {}
     refs = None if keys is None else [PartitionRef(*key) for key in keys]
@@ -70,7 +76,7 @@ async def fetch_committed(
     parts = [None] if refs is None else [refs[start : start + step] for start in range(0, len(refs), step)]
     seconds = cluster.settings.request_timeout_ms / 1000 if timeout is None else timeout
     for part in parts:
-        request = OffsetFetchRequest(group, part, max(1, round(seconds * 1000)))
+        request = OffsetFetchRequest(group, part, max(1, round(seconds * 1000)), to_consume)
 
         async def attempt(request: OffsetFetchRequest = request) -> OffsetFetchResponse:
             return await cluster.request_any_broker(apis.OFFSET_FETCH, request, OffsetFetchResponse)
@@ -231,7 +237,7 @@ async def store_ends_as_start_offsets(
     unknown = set(keys.values())
     unstored: dict[PartitionKey, int] = {}
     try:
-        stored = await fetch_committed(cluster, group, keys.values(), timeout=timeout)
+        stored = await fetch_committed(cluster, group, keys.values(), timeout=timeout, to_consume=True)
         missing = {tp: AT_LATEST for tp, key in keys.items() if stored[key].offset < 0}
         ends = await list_offsets(cluster, missing, timeout=timeout, read_uncommitted=read_uncommitted)
         offsets = {keys[tp]: end.offset for tp, end in ends.items() if not isinstance(end, FlyqError)}

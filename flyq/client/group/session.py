@@ -280,7 +280,8 @@ class GroupSession:
             if tp not in self.assignments.by_tp or self.assignments.by_tp[tp] in removed
         }
         await self._store_start_offsets({tp: topic_ids[tp] for tp in new})
-        found = await fetch_committed(self._cluster, self._group.group_id, [owned.key for owned in new.values()])
+        keys = [owned.key for owned in new.values()]
+        found = await fetch_committed(self._cluster, self._group.group_id, keys, to_consume=True)
         self.assignments.remove(removed, lost=False)
         state = self._fetcher.state
         remaining = [(tp, s.topic_id) for tp, s in state.partitions.items() if tp in topic_ids and tp not in new]

@@ -12,7 +12,7 @@ from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import group_offsets as t
 from flyq.kafka.tables.transactions import TxnCommitTopic
-from flyq.model.errors import FlyqError
+from flyq.model.errors import FlyqError, UnstableOffset
 from flyq.model.messages.kafka_group import (
     DeleteOffsetsRequest,
     KafkaOffsetsRequest,
@@ -64,6 +64,8 @@ async def _fetch(call: Call, query: t.GroupQuery, require_stable: bool) -> t.Gro
         # Closing the connection still makes clients look for the coordinator again, in case this broker is isolated.
         if code in (Code.COORDINATOR_NOT_AVAILABLE, Code.NOT_COORDINATOR):
             code, call.session.closing = Code.COORDINATOR_LOAD_IN_PROGRESS, True
+    if not require_stable and any(offset.error == UnstableOffset.code for offset in offsets):
+        code = Code.COORDINATOR_LOAD_IN_PROGRESS  # the client must wait for a failover, but may not know the other code
     # Repeat the group's error for each partition. Otherwise a client that checks only the partitions would conclude
     # that nothing is committed, and reset its position.
     results = (

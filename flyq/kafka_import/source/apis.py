@@ -11,6 +11,7 @@ from flyq.kafka.codec import Message
 from flyq.kafka.errors import Code
 from flyq.kafka.tables import (
     acls,
+    cluster,
     configs,
     fetch,
     group_admin,
@@ -46,6 +47,7 @@ API_VERSIONS = Api(18, (0,), handshake.ApiVersionsResponse)
 EPOCH_ENDS = Api(23, (3,), list_offsets.OffsetForLeaderEpochResponse)
 DESCRIBE_ACLS = Api(29, (1,), acls.DescribeAclsResponse)
 DESCRIBE_CONFIGS = Api(32, (2,), configs.DescribeConfigsResponse)
+DESCRIBE_LOG_DIRS = Api(35, (1,), cluster.DescribeLogDirsResponse)
 SASL_AUTHENTICATE = Api(36, (1,), handshake.SaslAuthenticateResponse)
 DESCRIBE_QUOTAS = Api(48, (0,), quotas.DescribeClientQuotasResponse)
 DESCRIBE_USERS = Api(50, (0,), users.DescribeCredentialsResponse, True)

@@ -18,8 +18,8 @@ from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.records import BackupRecorded, ConfigsChanged, Record
 from flyq.metadata.image.replay import replay_all
 from flyq.model.errors import InvalidRequest, MetadataConflict, TopicExists
-from flyq.model.feature_levels import BACKUP_LEVEL, STANDBY_LEVEL
-from flyq.model.standby import STANDBY, is_standby, marker_conflict, no_longer_standby
+from flyq.model.feature_levels import BACKUP_LEVEL, STANDBY_LEVEL, WAITING_CONSUMERS_LEVEL
+from flyq.model.standby import FAILOVER, STANDBY, is_standby, marker_conflict, no_longer_standby
 from flyq.model.topic_config import FROZEN, RESTORE_INCOMPLETE, RESTORED_FROM
 
 
@@ -59,7 +59,8 @@ def continue_standby(image: MetadataImage, index: int, command: ContinueStandby)
         raise TopicExists(f"standby topic {topic.name!r} cannot be continued: {conflict}; run the restore again")
     check_share_delay(configs := checked_configs(command.configs, image.feature_level))
     configs[RESTORED_FROM] = command.backup_id or command.marker
-    configs[RESTORE_INCOMPLETE] = "true" if command.backup_id else STANDBY
+    final = FAILOVER if image.feature_level >= WAITING_CONSUMERS_LEVEL else "true"
+    configs[RESTORE_INCOMPLETE] = final if command.backup_id else STANDBY
     records: tuple[Record, ...] = ()
     if configs != topic.configs:
         records = ConfigsChanged(topic.topic_id, configs), *apply_min_insync(image, topic, {**image.configs, **configs})

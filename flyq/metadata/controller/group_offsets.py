@@ -46,11 +46,12 @@ from flyq.model.errors import (
     UnknownTopicId,
     WrongGroupType,
 )
-from flyq.model.feature_levels import DATA_LOSS_LEVEL, START_OFFSETS_LEVEL
+from flyq.model.feature_levels import DATA_LOSS_LEVEL, START_OFFSETS_LEVEL, WAITING_CONSUMERS_LEVEL
 from flyq.model.ids import REWOUND_MEMBER, START_MEMBER, PartitionId
 from flyq.model.limits import MAX_COMMIT_ENTRIES
 from flyq.model.messages.offset import ShareState
 from flyq.model.names import group_text
+from flyq.model.standby import is_failing_over
 
 C = TypeVar("C", Commit, KafkaCommit)
 
@@ -122,7 +123,7 @@ def check_commit(image: MetadataImage, group: GroupDraft, commit: Commit, reques
     return check_partition_exists(image, key) or (
         _check_member_commit(group, commit, key)
         if requested.previous is None
-        else _check_nonmember_commit(image, group, commit, requested.previous, group.entry(key))
+        else _check_nonmember_commit(image, group, commit, requested.previous, key)
     )
 
 
@@ -146,7 +147,7 @@ def _check_member_commit(group: GroupDraft, commit: Commit, key: tuple[int, int]
 
 
 def _check_nonmember_commit(
-    image: MetadataImage, group: GroupDraft, commit: Commit, previous: int, current: OffsetEntry | None
+    image: MetadataImage, group: GroupDraft, commit: Commit, previous: int, key: tuple[int, int]
 ) -> int:
     """Return the error code that rejects a non-member's commit, or `OK_CODE`.
 
@@ -154,10 +155,11 @@ def _check_nonmember_commit(
     It is stored only if the partition has no committed offset. A non-member that expects no committed offset
     (`previous` is 0) may overwrite a start offset.
     """
+    current = group.entry(key)
     current_index = current.index if current is not None else 0
     if image.feature_level >= START_OFFSETS_LEVEL:
         if commit.member == START_MEMBER:
-            if current is None and group.had_kafka_members:
+            if current is None and group.had_kafka_members and not _members_wait(image, key[0]):
                 return GroupHasMembers.code  # Kafka clients would treat a start offset as a commit and skip records
             return OK_CODE if current is None else OffsetConflict.code
         if previous == 0 and current is not None and current.member == START_MEMBER:
@@ -173,12 +175,16 @@ def _check_compare_and_set(group: GroupDraft, previous: int, current_index: int)
 
 
 def reset_offsets(image: MetadataImage, index: int, command: ResetOffsets) -> Decision:
-    """Set or delete offsets of an empty group atomically.
+    """Set or delete offsets atomically, if the group is empty or waits for a failover.
 
     No commit in flight can overwrite the reset: former members are rejected, and non-members use compare-and-set.
     """
     draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
-    group = _require_empty_group(image, draft, command.group)
+    if all(_members_wait(image, reset.topic_id) for reset in command.offsets):
+        group = draft.group(command.group)
+        _check_no_pending_offsets(image, command.group)
+    else:
+        group = _require_empty_group(image, draft, command.group)
     if command.share is not None:
         if len(command.share) != len(command.offsets):
             raise InvalidRequest("a share group's reset needs one state, or null, for each offset")
@@ -186,6 +192,12 @@ def reset_offsets(image: MetadataImage, index: int, command: ResetOffsets) -> De
     for position, reset in enumerate(command.offsets):
         _reset(image, draft, group, reset, command.time_ms, command.share[position] if command.share else None)
     return draft.record(image), Reply({"offsets": len(command.offsets), "index": index})
+
+
+def _members_wait(image: MetadataImage, topic_id: int) -> bool:
+    """Whether members cannot have read their offsets in the topic yet (M19)."""
+    topic = image.topics_by_id.get(topic_id)
+    return image.feature_level >= WAITING_CONSUMERS_LEVEL and topic is not None and is_failing_over(topic.configs)
 
 
 def _reset(
@@ -258,12 +270,16 @@ def _require_empty_group(image: MetadataImage, draft: PartitionDraft, group_id: 
             f"group {group_text(group_id):.300} has {group.member_count} members; stop them first",
             {"members": group.member_count},
         )
+    _check_no_pending_offsets(image, group_id)
+    return group
+
+
+def _check_no_pending_offsets(image: MetadataImage, group_id: bytes) -> None:
     if image.transactions.pending_partitions(group_id):
         raise GroupHasMembers(
             f"an open transaction holds offsets of group {group_text(group_id):.300}; wait for it to end, or abort it",
             {"members": 0},
         )
-    return group
 
 
 def delete_group(image: MetadataImage, index: int, command: DeleteGroup) -> Decision:

@@ -33,6 +33,7 @@ class ExportedTopic(Message):
     """A topic. `restored_from` is the id of its source backup, if any; `incomplete` marks an unfinished restore.
 
     A `standby` topic is incomplete, and `restored_from` is its marker (M19). No backup has such a topic.
+    `failover` marks an incomplete topic whose offsets can be restored while their groups have members.
     """
 
     name: Name
@@ -44,6 +45,7 @@ class ExportedTopic(Message):
     restored_from: str = ""
     incomplete: bool = False
     standby: bool = False
+    failover: bool = False
 
 
 class ExportedOffset(PartitionRef):
@@ -241,7 +243,7 @@ class RestoreTopicRequest(Message):
 
     If `complete` is set to the topic's id, the request instead ends the restore and opens the topic to clients.
     `replaces` is a topic of the same name to delete in the step that creates the new one (M14).
-    `standby` creates a standby topic with that marker (M19).
+    `standby` creates a standby topic with that marker (M19). `failover` is as in `ExportedTopic`.
     """
 
     topic: NewTopic
@@ -251,6 +253,7 @@ class RestoreTopicRequest(Message):
     validate_only: bool = False
     replaces: ReplacedTopic | None = None
     standby: StandbyMarker | None = None
+    failover: bool = False
 
 
 class RestoreTopicResponse(Message):
@@ -262,13 +265,15 @@ class RestoreTopicResponse(Message):
 class StandbyUpdate(Message):
     """The marker, settings and partition count that a backup gives a standby topic.
 
-    With `backup_id`, the topic becomes an ordinary incomplete restore of that backup.
+    With `backup_id`, the topic becomes an ordinary incomplete restore of that backup. `failover` raises the
+    feature level, so that it gets `ExportedTopic.failover`.
     """
 
     marker: StandbyMarker
     configs: Configs
     partitions: Number
     backup_id: BackupId | None = None
+    failover: bool = False
 
 
 class AlterStandbyRequest(Message):

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.coordination.withheld_offsets import withheld_topics
 from flyq.broker.services.feature_level import FeatureLevel
 from flyq.broker.services.metadata import brokers
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
@@ -23,7 +24,7 @@ from flyq.metadata.commands.group_commands import CommitOffsets, CreateOffsetsTo
 from flyq.metadata.image.group_image import NO_OFFSETS, GroupsImage, OffsetEntry, OffsetsPartition, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import Outcome
-from flyq.model.errors import GroupHasMembers, NotAvailable, NotCoordinator, NotReady, error_from_code
+from flyq.model.errors import GroupHasMembers, NotAvailable, NotCoordinator, NotReady, PartitionOffline, error_from_code
 from flyq.model.feature_levels import KAFKA_LEVEL, SHARE_GROUPS_LEVEL, START_OFFSETS_LEVEL
 from flyq.model.ids import REWOUND_MEMBER, START_MEMBER, PartitionId
 from flyq.model.messages.core import error_fields
@@ -290,6 +291,7 @@ async def fetch_offsets(
         image = context.image()
         pending = image.transactions.pending_partitions(message.group)
         results |= _read_offsets(image, message.group, [key for key in remaining if key not in pending])
+        results |= _withheld_offsets(image, message, remaining)
         remaining = [key for key in remaining if key in pending]
         if not remaining:
             return Reply(OffsetFetchResponse([results[key] for key in keys]))
@@ -299,6 +301,20 @@ async def fetch_offsets(
                 "ends or times out",
                 {"unstable": True},
             )
+
+
+def _withheld_offsets(
+    image: MetadataImage, message: OffsetFetchRequest, keys: list[PartitionKey]
+) -> dict[PartitionKey, CommittedPartition]:
+    """Return an error for each partition in which a consumer would start without its restored offset (M19)."""
+    group = image.groups.group(message.group) if image.groups is not None else None
+    has_members = group is not None and not group.share and bool(group.members)
+    if not (message.to_consume or has_members):
+        return {}
+    topics = map(image.topics_by_id.get, {topic_id for topic_id, _ in keys})
+    withheld = {topic.topic_id for topic in withheld_topics(image, topics, has_members=has_members)}
+    fields = error_fields(PartitionOffline("the topic is closed until a failover or restore has set its offsets"))
+    return {key: CommittedPartition(topic_id=key[0], partition=key[1], **fields) for key in keys if key[0] in withheld}
 
 
 def _read_offsets(

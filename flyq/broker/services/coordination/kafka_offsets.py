@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.coordination.groups import GroupDirectory
+from flyq.broker.services.coordination.withheld_offsets import WithheldNames
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.services.proposer import Proposer
 from flyq.groups.classic.consumer_protocol import decode_subscription
@@ -53,6 +54,7 @@ class KafkaOffsetHandlers:
         self._directory = directory
         self._authorizer = authorizer
         self._proposer = Proposer(context)
+        self._withheld = WithheldNames()
 
     def commit(self, request: ServiceRequest[KafkaCommitRequest]) -> Awaitable[Reply[NamedOffsetsResponse]]:
         """Commit offsets. Only the coordinator accepts them. The common case creates no asyncio task."""
@@ -98,6 +100,8 @@ class KafkaOffsetHandlers:
         offsets = group.offsets if group is not None and group.share == message.share else NO_OFFSETS
         requested = message.partitions
         unstable = image.transactions.pending_partitions(message.group) if message.require_stable else {}
+        names, now = {item.topic for item in requested or () if not message.share}, asyncio.get_running_loop().time()
+        withheld = self._withheld.select(image, names, now, has_members=group is not None and bool(group.members))
         if requested is None:
             keys = sorted({*offsets, *unstable})
             requested = [NamedOffset(topic=image.topics_by_id[t].name, partition=p) for t, p in keys]
@@ -109,7 +113,8 @@ class KafkaOffsetHandlers:
         results = []
         for item in requested:
             result = NamedOffset(topic=item.topic, partition=item.partition)
-            if (key := partition_key(image, item)) in unstable:  # an open transaction may change this offset (T6)
+            key = partition_key(image, item)
+            if key in unstable or item.topic in withheld:  # a transaction (T6) or failover (M19) may change the offset
                 result.error = UnstableOffset.code
             elif key is not None and (entry := offsets.get(key)) is not None:
                 if message.share:
