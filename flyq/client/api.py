@@ -483,6 +483,7 @@ class Client:
         isolation_level: IsolationLevel = "read_committed",
         key_deserializer: Deserializer[K] | None = None,
         value_deserializer: Deserializer[V] | None = None,
+        catch_up: bool = False,
     ) -> AsyncIterator[ConsumerBatch[K, V]]:
         """Read the records that are stored when the iteration starts, and then stop. No group is used.
 
@@ -497,6 +498,8 @@ class Client:
             isolation_level: `"read_uncommitted"` also returns the records of open and aborted transactions.
             key_deserializer: A codec, or a function that converts bytes to a key. It is not called for None.
             value_deserializer: The same for values.
+            catch_up: Also read the records that are written meanwhile, until the reader has caught up. Every key that
+                exists throughout the read of a compacted topic then appears. It cannot be combined with `until`.
 
         Returns:
             An iterator of non-empty batches, in offset order within each partition.
@@ -509,7 +512,9 @@ class Client:
             FlyqError: A leader stayed unavailable, or as for `Consumer.getmany`.
         """
         names, deserializer = topic_names(topics), RecordDeserializer.of(key_deserializer, value_deserializer)
-        return read_batches(self.consumer, names, partitions, since, until, max_records, isolation_level, deserializer)
+        return read_batches(
+            self.consumer, names, partitions, since, until, max_records, isolation_level, deserializer, catch_up
+        )
 
     @checked
     async def lookup(

@@ -232,6 +232,7 @@ class Client:
         isolation_level: IsolationLevel = "read_committed",
         key_deserializer: Deserializer[K] | None = None,
         value_deserializer: Deserializer[V] | None = None,
+        catch_up: bool = False,
     ) -> Iterator[ConsumerBatch[K, V]]:
         partitions = list(partitions or ())
         options, connection = arguments(locals(), "topics"), self._ensure_connected()

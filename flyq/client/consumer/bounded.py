@@ -6,7 +6,7 @@ transaction markers and compaction leave offsets without records. Neither can an
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -62,13 +62,17 @@ class BoundedRead:
         warn: Warn = log.warning,
         max_idle_ms: float = inf,
     ) -> None:
-        self.positions = {tp: starts[tp] for tp, stop in stops.items() if starts[tp] < stop}
-        """The positions of the unfinished partitions."""
-        self._consumer, self._stops, self._times, self._warn = consumer, stops, times, warn
+        self._consumer, self._times, self._warn = consumer, times, warn
         self._idle_ms = 0
         """The time without progress. Only polls count, so that a slow application does not look like an outage."""
         self._max_idle_ms = max_idle_ms
         consumer._min_timestamp, consumer._max_poll_turns = times.since, _MAX_POLL_TURNS
+        self._begin(starts, stops)
+
+    def _begin(self, starts: Mapping[TopicPartition, int], stops: Mapping[TopicPartition, int]) -> None:
+        consumer, self._starts, self._stops = self._consumer, starts, dict(stops)
+        self.positions = {tp: starts[tp] for tp, stop in stops.items() if starts[tp] < stop}
+        """The positions of the unfinished partitions."""
         consumer.pause()  # so that one fetch follows all the seeks
         for tp, start in self.positions.items():
             if consumer._state(tp).position != start:  # a seek would discard prefetched batches
@@ -86,11 +90,11 @@ class BoundedRead:
             found = await self._consumer.getmany(timeout_ms=_POLL_MS, max_records=max_records)
         except FlyqError:
             unfinished = len(self.positions)
-            await self._advance(self.positions)
+            await self._advance({})
             if len(self.positions) == unfinished:
                 raise
             return []  # the error may lie past a stop offset; if it does not, the next poll raises it again
-        self._idle_ms = 0 if await self._advance(found or self.positions) else self._idle_ms + _POLL_MS
+        self._idle_ms = 0 if await self._advance(found) else self._idle_ms + _POLL_MS
         if self._idle_ms > self._max_idle_ms:
             await self._check_leaders()
             self._idle_ms = 0
@@ -100,15 +104,21 @@ class BoundedRead:
             wanted += records if records[-1].offset < stop else [r for r in records if r.offset < stop]
         return self._times.select(wanted)
 
-    async def _advance(self, tps: Iterable[TopicPartition]) -> bool:
-        """Update the positions of `tps`, and pause those that are finished. Return whether any has moved."""
+    async def _advance(self, found: Mapping[TopicPartition, Sequence[ConsumerRecord]]) -> bool:
+        """Update the positions after a poll, and pause the finished partitions. Return whether any has moved."""
+        tps = found or self.positions
         moved = {tp: now for tp in tps if (now := await self._consumer.position(tp)) != self.positions[tp]}
-        self.positions |= moved
         for tp, position in moved.items():
+            if position - self.positions[tp] > len(found.get(tp, ())):
+                self._on_gap(tp)
+            self.positions[tp] = position
             if position >= self._stops[tp]:
                 del self.positions[tp]
                 self._consumer.pause(tp)
         return bool(moved)
+
+    def _on_gap(self, tp: TopicPartition) -> None:
+        """Subclass hook: the position has passed offsets without records. It may raise the stop offset."""
 
     async def _check_leaders(self) -> None:
         """Raise unless the leaders still have the records. A quota can delay a fetch for longer than any timeout."""
@@ -120,7 +130,12 @@ class BoundedRead:
 
 
 async def read_to_end(
-    consumer: Consumer, tps: Sequence[TopicPartition], times: TimeRange = ALL_TIMES, *, warn: Warn = log.warning
+    consumer: Consumer,
+    tps: Sequence[TopicPartition],
+    times: TimeRange = ALL_TIMES,
+    *,
+    warn: Warn = log.warning,
+    new_read: Callable[..., BoundedRead] = BoundedRead,
 ) -> BoundedRead:
     """Assign `tps`, and start to read them up to their current end offsets. The read fails in an outage."""
     await consumer.assign(tps)
@@ -131,7 +146,7 @@ async def read_to_end(
         found = await consumer.offsets_for_times(dict.fromkeys(tps, times.since))
         starts = {tp: stops[tp] if first is None else first.offset for tp, first in found.items()}
     # Timestamps need not be ordered, so `until` gives no stop offset.
-    return BoundedRead(
+    return new_read(
         consumer, starts, stops, times, warn=warn, max_idle_ms=consumer._cluster.settings.request_timeout_ms
     )
 

@@ -110,6 +110,7 @@ class PartitionState:
         "reported_end",
         "reset",
         "retry_at",
+        "served_by",
         "skip_to",
         "topic_id",
         "tp",
@@ -154,6 +155,8 @@ class PartitionState:
         self.high_watermark = -1
         self.reported_end = -1
         """The high watermark in the latest response, which can be below `high_watermark` after a leader change."""
+        self.served_by: tuple[int, ...] = ()
+        """The brokers that have returned batches."""
         self.log_start = -1
         self.attempts = 0
         self.retry_at = 0.0

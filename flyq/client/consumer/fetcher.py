@@ -477,6 +477,8 @@ class Fetcher:
         state, last_retriable_error = entry.state, entry.state.last_retriable_error
         if state.position_epoch < 0 and entry.generation == state.generation:
             state.position_epoch = requested.leader_epoch
+        if broker not in state.served_by and data:
+            state.served_by += (broker,)
         if self.state.received(entry, result, data, frame_size) and last_retriable_error is not None:
             self._replacement_reported = False
             self._cluster.events.emit("fetch_recovered", f"resumed fetching {state.tp}", **state.event_fields())
