@@ -114,7 +114,7 @@ class ThreadCaller:
         call.thread, call.started, call.is_queued = threading.get_ident(), boot_time(), False
         call_handler = partial(self._call_handler, call, record, producer)
         try:
-            return self._call_series(call, call_handler, caller.for_this_thread())
+            return self._call_series(call, call_handler, caller.for_this_thread(call))
         except BaseException as error:
             return Failed(assess(error, call, self._settings.retry))
 
@@ -182,7 +182,7 @@ def _call_and_capture(caller_pid: int, caller: CallerContext, handler: Callable[
         return run_with({current_call: call, stop_current_run: stop_run or call.lose_output}, work)
 
     try:
-        result = caller.for_this_thread()(call_handler)
+        result = caller.for_this_thread(call)(call_handler)
         if call.lost_output is not None:
             raise call.lost_output
     except BaseException as error:

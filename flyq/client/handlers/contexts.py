@@ -14,6 +14,8 @@ from functools import lru_cache, partial
 from typing import Any, Literal
 
 from flyq.client.events import log
+from flyq.client.handlers.call import Call
+from flyq.client.handlers.discarded_changes import ChangeWatch
 
 ContextScope = Literal["call", "thread", "shared"]
 RunInContext = Callable[[Callable[[], Any]], Any]
@@ -36,7 +38,7 @@ class CallerContext:
     def __reduce__(self) -> tuple[type[CallerContext], tuple[ContextScope]]:
         return CallerContext, (self._scope,)  # a context cannot be pickled
 
-    def for_this_thread(self) -> RunInContext:
+    def for_this_thread(self, call: Call) -> RunInContext:
         """Return a function that makes one call. Variables that the thread has set itself keep their values."""
         if self._scope == "thread":
             own = {variable: value for variable, value in self._context.items() if _is_own(variable)}
@@ -52,7 +54,7 @@ class CallerContext:
             if type(value) is decimal.Context and context[variable] is value:
                 run = partial(_renewing, run, _with_copy, variable)
             elif variable.name == _FLASK_VARIABLE and context[variable] is value and self._scope != "shared":
-                run = partial(_renewing, run, _in_new_flask_context, variable)
+                run = partial(_renewing, run, partial(_in_new_flask_context, call), variable)
         return run
 
 
@@ -116,16 +118,17 @@ def _with_copy(variable: ContextVar[decimal.Context], function: Callable[[], Any
     return function()
 
 
-def _in_new_flask_context(variable: ContextVar[Any], function: Callable[[], Any]) -> Any:
+def _in_new_flask_context(call: Call, variable: ContextVar[Any], function: Callable[[], Any]) -> Any:
     """Extensions keep a session for each application context, and end it in a teardown function."""
     caller = variable.get()
     context = caller.app.app_context()
     # A database connection or session has one transaction, which threads cannot share.
     inherited = {name: value for name, value in vars(caller.g).copy().items() if not hasattr(type(value), "rollback")}
     vars(context.g).update(inherited)
+    watch = ChangeWatch(caller.app)
     with context:
         try:
-            return function()
+            result = function()
         except AttributeError as error:
             if error.name in vars(caller.g) and error.name not in inherited:
                 error.add_note(f"A handler gets its caller's g.{error.name} only with context_scope='shared'.")
@@ -137,6 +140,9 @@ def _in_new_flask_context(variable: ContextVar[Any], function: Callable[[], Any]
                     _warn_once_of_change(name)
                 elif hasattr(type(value), "close"):
                     delattr(context.g, name)  # a teardown function must not close the caller's object
+        watch.before_teardown(vars(context.g).values())
+    watch.after_teardown(call.record)
+    return result
 
 
 @lru_cache
