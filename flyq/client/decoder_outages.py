@@ -1,6 +1,6 @@
 """Decides whether a deserializer failed because a service that it needs, such as a schema registry, is unavailable.
 
-Such a record is retried without limit, so an error that the record's own content can cause must not count. That
+By default such a record is retried without limit, so an error that its own content can cause must not count. That
 excludes a plain `OSError`, which decompressors and image libraries raise, and HTTP's 404 for an unknown schema.
 """
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from math import inf
 from random import Random
 
 import msgspec
 
-from flyq.client.arguments import wrong_type
+from flyq.client.arguments import to_ms, wrong_type
 from flyq.model.errors import ConfigError, UsageError
 from flyq.model.units import parse_duration_ms
 
@@ -44,6 +45,8 @@ class Retry(msgspec.Struct, frozen=True):
         backoff: The initial and maximum delay, as `"1s..1m"` or a pair of `timedelta`, or one fixed delay. The delay
             doubles after each attempt and has 20% jitter.
         on: The exception types to retry. Any other exception fails the record immediately.
+        outage_timeout_ms: For how long a record's last attempt is repeated while its deserializer meets an outage, as
+            of a schema registry. The record then fails, even if it is valid. None is no limit, and 0 repeats nothing.
 
     Raises:
         UsageError: An argument is invalid.
@@ -52,6 +55,7 @@ class Retry(msgspec.Struct, frozen=True):
     attempts: int = 5
     backoff: str | timedelta | tuple[timedelta, timedelta] = "1s..1m"
     on: tuple[type[Exception], ...] = (Exception,)
+    outage_timeout_ms: int | timedelta | None = None
 
     def __post_init__(self) -> None:
         if type(self.attempts) is not int or self.attempts < 1:
@@ -64,6 +68,12 @@ class Retry(msgspec.Struct, frozen=True):
         except TypeError:
             raise wrong_type("on", "a tuple of exception classes", self.on) from None
         self.bounds()  # validates `backoff`
+        if (timeout := to_ms(self.outage_timeout_ms)) is not None and (type(timeout) is not int or timeout < 0):
+            raise UsageError(f"outage_timeout_ms must be None, or an int or timedelta of at least 0, not {timeout!r}")
+
+    @property
+    def _outage_seconds(self) -> float:
+        return inf if self.outage_timeout_ms is None else to_ms(self.outage_timeout_ms) / 1000
 
     def bounds(self) -> tuple[float, float]:
         """Return the initial and maximum delay in seconds.

@@ -57,7 +57,7 @@ def load_application(options: WorkerOptions) -> Application:
         is_coroutine,
         takes_producer,
         options.concurrency or (_TASKS if is_coroutine and not uses_django else _THREADS),
-        Retry(options.attempts, options.backoff, tuple(map(_exception_class, options.retry_on)) or (Exception,)),
+        options.retry(tuple(map(_exception_class, options.retry_on)) or (Exception,)),
         load_codec("--key-codec", options.key_codec),
         load_codec("--value-codec", options.value_codec),
         () if options.schedules is None else _schedules(options.schedules),

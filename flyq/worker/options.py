@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from flyq.client.handlers.contexts import ContextScope
 from flyq.client.options import AutoOffsetReset, NewTopic, Ordering
+from flyq.client.retry import Retry
 from flyq.program.logs import configure_logging
 from flyq.program.runtime import Target
 from flyq.worker.launch import Launch
@@ -51,6 +52,10 @@ class WorkerOptions(NamedTuple):
     schedules: str | None = None
     launch: Launch | None = None
     context_scope: ContextScope = "call"
+    outage_timeout_ms: int | None = None
+
+    def retry(self, on: tuple[type[Exception], ...]) -> Retry:
+        return Retry(self.attempts, self.backoff, on, self.outage_timeout_ms)
 
     @property
     def exit_seconds(self) -> float:

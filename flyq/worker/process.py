@@ -21,7 +21,6 @@ from flyq.client.handlers.attempts import Attempts
 from flyq.client.handlers.child_pool import ChildPool, PoolSettings
 from flyq.client.handlers.run import HUNG
 from flyq.client.handlers.settings import RunSettings, Supervision, TimeLimit
-from flyq.client.retry import Retry
 from flyq.host.children.interpreter import interpreter_options, module_command, module_environment
 from flyq.host.clock import boot_time
 from flyq.host.daemon_executor import DaemonExecutor
@@ -201,7 +200,7 @@ class WorkerProcess:
         self._pool = ChildPool(settings, self._fail)
         try:
             ready = await self._pool.start()
-            retry = Retry(options.attempts, options.backoff, ready.retry_on)
+            retry = options.retry(ready.retry_on)
             application = Application(None, True, ready.takes_producer, size, retry, None, None, ready.extra)
             await self._connect_and_run(application)
         finally:

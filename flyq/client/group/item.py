@@ -44,6 +44,7 @@ class Item(msgspec.Struct, eq=False):
         running_since: When it last entered `RUNNING`, on the session's clock.
         letter_error: Why its dead letter could not be written.
         successor: The task that took the record over for a retry, or from one that waits for a hung handler.
+        outage_deadline: Until when its last attempt is repeated because of its decoder's outage, on `boot_time`.
     """
 
     owned: AssignedPartition
@@ -54,6 +55,7 @@ class Item(msgspec.Struct, eq=False):
     running_since: float = 0.0
     letter_error: FlyqError | None = None
     successor: asyncio.Task[None] | None = None
+    outage_deadline: float | None = None
 
     @property
     def is_stale(self) -> bool:

@@ -10,6 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
+from math import inf
 from typing import Any, TypeVar
 
 from flyq.client import tracing
@@ -297,13 +298,26 @@ class HandlerRun(ABC):
             if failure.affects_every_record or (failure.is_closed and is_closing):
                 raise Failed(failure)
             return None
+        self._report_retry(record, attempt, failure)
+        return self._pause_after(attempt, failure)
+
+    def _pause_after(self, attempt: int, failure: Failure) -> float:
+        return self._settings.retry.pause(attempt, self._cluster.random) if failure.delay is None else failure.delay
+
+    def _report_outage(self, record: ConsumerRecord, attempt: int, failure: Failure, seconds_left: float) -> None:
+        """Report a last attempt that is repeated because of its decoder's outage."""
+        limit = "until the record can be decoded" if seconds_left == inf else f"for up to {seconds_left:.1f} s more"
+        option = "--outage-timeout" if self._is_supervised else "Retry(outage_timeout_ms=...)"
+        note = f"; this looks like an outage, so the attempt is repeated {limit}; {option} limits the wait"
+        self._report_retry(record, attempt, failure, note)
+
+    def _report_retry(self, record: ConsumerRecord, attempt: int, failure: Failure, note: str = "") -> None:
         with self._spans.after_failure(record), failure.log_scope():
             self._cluster.events.emit(
                 "record_retried",
-                f"{name_of(record)}: attempt {attempt} failed: {failure.text}",
+                f"{name_of(record)}: attempt {attempt} failed: {failure.text}{note}",
                 exception=failure.for_log, attempt=attempt, error=failure.type_name, **position_of(record),
             )  # fmt: skip
-        return self._settings.retry.pause(attempt, self._cluster.random) if failure.delay is None else failure.delay
 
     def _keep_or_raise(self, record: ConsumerRecord, failure: Failure, error: FlyqError) -> None:
         """Report that a dead letter could not be written, and will be tried again. Only `flyq worker` does so."""

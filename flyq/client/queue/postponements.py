@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Hashable
+from math import inf
 
 from flyq.client.handlers.failure import WaitLimit
 
@@ -32,9 +33,13 @@ class Postponements:
         # A restart begins the count again, so workers that run only briefly would leave the job to retention.
         if wall_ms >= max((limit.due_ms + expires_ms) / 2, limit.due_ms + limit.timeout_ms):
             return False
-        if job not in self._deadlines and self._make_room(clock_ms):
-            self._deadlines[job] = clock_ms + limit.timeout_ms
-        return job not in self._deadlines or clock_ms < self._deadlines[job]
+        return self.remaining_ms(job, limit.timeout_ms, clock_ms) > 0 or job not in self._deadlines
+
+    def remaining_ms(self, job: Hashable, timeout_ms: float, clock_ms: float) -> float:
+        """Return the rest of the job's timeout, and start to count it if necessary."""
+        if job not in self._deadlines and timeout_ms < inf and self._make_room(clock_ms):
+            self._deadlines[job] = clock_ms + timeout_ms
+        return self._deadlines[job] - clock_ms if job in self._deadlines else timeout_ms
 
     def forget(self, job: Hashable) -> None:
         self._deadlines.pop(job, None)

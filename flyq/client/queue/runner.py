@@ -57,6 +57,7 @@ class JobRunner(HandlerRun):
         """Shared by the tasks of one event loop iteration."""
         self._background_letters = 0
         self._postponements = Postponements()
+        self._outages = Postponements()
         self._kept: dict[tuple[PartitionKey, int], tuple[int, Failure]] = {}
         """The last attempts of jobs whose dead letter could not be written. A redelivery only repeats the write."""
 
@@ -201,11 +202,16 @@ class JobRunner(HandlerRun):
         """Repeat a last attempt that an outage failed, unless only a dead letter can save the job from retention."""
         if not failure.is_outage or failure.is_retriable:
             return False
-        seconds = failure.delay or self._settings.retry.pause(job.count, self._cluster.random)
+        retry, key = self._settings.retry, (job.key, job.record.offset)
+        seconds_left = self._outages.remaining_ms(key, retry._outage_seconds * 1000, boot_time() * 1000) / 1000
+        if seconds_left <= 0:
+            self._outages.forget(key)
+            return False
+        seconds = min(failure.delay or retry.pause(job.count, self._cluster.random), seconds_left)
         delay_ms = min(round(max(seconds, MIN_RETRY_SECONDS) * 1000), MAX_DELAY_MS)
         if self._settings.dead_letter_topic is not None and not self._shared.retentions.outlasts(job.record, delay_ms):
             return False
-        self._retry_delay(job.record, job.count, failure._replace(is_retriable=True))  # reports the attempt
+        self._report_outage(job.record, job.count, failure, seconds_left)
         self._jobs.finish(job, RETURN, delay_ms)
         return True
 

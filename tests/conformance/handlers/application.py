@@ -27,6 +27,8 @@ import flyq
 from flyq.host.daemon_executor import DaemonExecutor
 
 ATTEMPTS = 2
+OUTAGE_TIMEOUT_MS = 50
+"""Shorter than the least delay, so that a last attempt is repeated exactly once."""
 TOO_LARGE = bytes(20_000)
 leaked = []
 
@@ -51,6 +53,8 @@ def decode(data):
         raise RuntimeError("the schema service is down") from ConnectionRefusedError()
     if kind == "long_outage" and Path("calls").read_text().count(kind) <= ATTEMPTS:
         raise flyq.RetryAfter(0)
+    if kind == "endless_outage":
+        raise flyq.RetryAfter(0 if is_first() else 3600)
     return kind
 
 
@@ -268,7 +272,8 @@ def prepare(client, source, name, limit_ms):
     else:
         reader = client.consumer(name, max_poll_interval_ms=limit_ms, auto_offset_reset="earliest", **common)
     producer = client.producer(transactional_id=name if source == "exactly_once" else None)
-    options = {"retry": flyq.Retry(ATTEMPTS, "10ms"), "dead_letter_topic": f"{name}.dlq", "producer": producer}
+    retry = flyq.Retry(ATTEMPTS, "10ms", outage_timeout_ms=OUTAGE_TIMEOUT_MS)
+    options = {"retry": retry, "dead_letter_topic": f"{name}.dlq", "producer": producer}
     return reader, options | ({"exactly_once": producer} if source == "exactly_once" else {})
 
 

@@ -15,6 +15,7 @@ def ordinary_kinds(path):
         "succeeds_last": (2, None),
         "decoder_outage": (2, None),
         "long_outage": (3, None),
+        "endless_outage": (3, "UndecodableRecord"),
         "malformed": (1, "UndecodableRecord"),
         "raises": (2, "KeyError: 'currency'"),
         "unprintable": (2, "UnprintableError"),
@@ -43,7 +44,7 @@ def ordinary_kinds(path):
         kinds |= dict.fromkeys(["ends_process", "killed", "dies_beside_fork"], (2, "ProcessDied"))
     if path.api == "django":  # a task has neither a decoder nor a producer
         absent = {"decoder_outage", "malformed", "mistyped_topic", "uses_results", "catches_error", "forgets_await"}
-        absent.add("long_outage")
+        absent |= {"long_outage", "endless_outage"}
         absent |= {"ends_process", "dies_beside_fork"}  # the pool is the command's, and each death costs an import
         return {kind: outcome for kind, outcome in kinds.items() if kind not in absent and "send" not in kind}
     return kinds
