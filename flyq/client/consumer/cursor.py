@@ -9,7 +9,6 @@ assignment (`view`) that the heartbeat thread publishes (O3).
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator, Sequence
-from importlib import import_module
 from operator import length_hint
 from typing import TYPE_CHECKING, Protocol
 
@@ -87,5 +86,6 @@ if TYPE_CHECKING or not accelerator.ENABLED:
         """
         return generator
 else:
-    _cursor = import_module("flyq.client.consumer._cursor")
+    from flyq.client.consumer import _cursor
+
     Cursor, with_shortcut = _cursor.Cursor, _cursor.Shortcut

@@ -22,6 +22,7 @@ from typing import Any
 from flyq.client.coroutines import CANCELLED_OPERATION, run_returned
 from flyq.client.events import log
 from flyq.client.handlers.call import Call, Caller, Series, current_call
+from flyq.client.handlers.call_origins import with_origin
 from flyq.client.handlers.callers import ThreadCaller, direct_caller, executor_caller, exit_fork
 from flyq.client.handlers.failure import ExecutorFailed, Failure, assess
 from flyq.client.handlers.sends import TrackedSends, Unconfirmed, close_stored
@@ -106,7 +107,7 @@ class Attempts:
         self._caller = children or self._new_caller(checked_handler(handler, settings))
         self._warn_if_not_async = settings.concurrency > 1
         self._forks = _forks
-        self.make = self._traced if spans.is_on else self._make
+        self.make = with_origin(self._traced if spans.is_on else self._make)
 
     def _new_caller(self, handler: Callable[..., Any]) -> Caller:
         settings = self._settings
