@@ -27,6 +27,7 @@ _ESSENTIAL_OPERATIONS = frozenset({
     "init_transactions", "end_transaction",
     "add_partitions_to_txn", "add_offsets_to_txn", "txn_offset_commit", "end_txn",
 })  # fmt: skip
+_PRODUCER_FENCED = ("FencedProducer", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH")
 _ERRORS = {
     PERMISSION: (
         "NotAuthorized", "TOPIC_AUTHORIZATION_FAILED", "GROUP_AUTHORIZATION_FAILED", "CLUSTER_AUTHORIZATION_FAILED",
@@ -36,7 +37,7 @@ _ERRORS = {
     INVALID: (
         "InvalidRecord", "InvalidBatch", "RejectedByValidator", "KeyRequired", "INVALID_RECORD", "INVALID_TIMESTAMP",
     ),
-    FENCED: ("FencedProducer", "FencedInstance", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH", "FENCED_INSTANCE_ID"),
+    FENCED: (*_PRODUCER_FENCED, "FencedInstance", "FENCED_INSTANCE_ID"),
 }  # fmt: skip
 _CAUSES = {error: cause for cause, errors in _ERRORS.items() for error in errors}
 
@@ -75,11 +76,12 @@ class FailureSeries:
         has_repeated = self.occasions >= MIN_OCCASIONS and self.last_at - self.first_at >= MIN_SECONDS
         return has_repeated and now - self.last_at <= min(max(QUIET_SECONDS, 2 * self.longest_gap), MAX_GAP_SECONDS)
 
-    def stopped_producer(self, protocol: str, active_at: float, now: float) -> bool:
+    def stopped_producer(self, protocol: str, library: str, active_at: float, now: float) -> bool:
         """Whether a connected Kafka producer has done nothing since it was fenced. It then fails without requests.
 
-        `active_at` is when the client last wrote, connected or disconnected. The error of a write does not count,
-        because a producer may recover from it through other brokers.
+        `active_at` is when the client last wrote, connected or disconnected. The error of a write is fatal in
+        librdkafka, but other libraries may recover from it through other brokers.
         """
-        is_fatal = protocol == "kafka" and self.operation != "produce" and "PRODUCER" in self.error.upper()
+        is_fenced = protocol == "kafka" and self.error in _PRODUCER_FENCED
+        is_fatal = is_fenced and (self.operation != "produce" or "rdkafka" in library)
         return is_fatal and active_at <= self.last_at and QUIET_SECONDS <= now - self.last_at <= MAX_GAP_SECONDS

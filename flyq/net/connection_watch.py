@@ -35,7 +35,7 @@ class ConnectionWatch:
                 self._usage_at_refusal = self._usage()
             self._seen_refusals, self._refused_at = refused, now
         if refused > self._logged_refusals and now - self._refusal_logged_at >= _REFUSAL_LOG_SECONDS:
-            _warn(f"refused {refused - self._logged_refusals} connections: {self._usage_at_refusal}")
+            _warn(f"refused {refused - self._logged_refusals} connection(s): {self._usage_at_refusal}")
             self._logged_refusals = refused
             self._refusal_logged_at = self._near_logged_at = now
         elif self._is_near() and now - self._near_logged_at >= _NEAR_LOG_SECONDS:

@@ -210,6 +210,7 @@ def _respond(
                 # Without a leader lease, this broker cannot prove that it still leads (L9). Instead of returning an
                 # empty result, make the client look for a newer leader.
                 code = Code.NOT_LEADER_OR_FOLLOWER
+                record_error(call, "fetch", code, topic)
             stable, watermark = result.undecided or (result.high_watermark, result.high_watermark)
             out += _RESULT.pack(result.partition, code, watermark, stable, result.log_start_offset)
             if version < 5:

@@ -112,7 +112,7 @@ async def test_a_running_group_forgets_a_dropped_topic(client, groups):
         await consumer.getone()
         level = (await client.admin.describe_cluster()).feature_level
         code, out, err = await groups("delete-offsets g old --dry-run")
-        assert code == 0 and "old-0: would be deleted (committed 4, lag 6)" in out and "6 unread" in err
+        assert code == 0 and "old-0: would be deleted (committed 4, lag 6)" in out and "a lag of 6" in err
         for line, text in {"g old": "--yes", "g -y": "TOPIC", "g t -y": "subscribes", "x t -y": "no group"}.items():
             code, _, err = await groups(f"delete-offsets {line}")
             assert code and text in err, err

@@ -81,6 +81,13 @@ def test_a_producer_that_was_fenced_once(then):
     assert not table.shared.with_failures
 
 
+@pytest.mark.parametrize(("library", "expected"), [("librdkafka", ["fenced"]), ("apache-kafka-java", [])])
+def test_a_write_that_was_fenced_once(library, expected):
+    table = ClientTable()
+    table.join(Peer(library=library), "kafka", 0).failed("produce", "INVALID_PRODUCER_EPOCH")
+    assert causes(table, 100) == expected
+
+
 def test_a_fenced_flyq_client_may_be_a_standby():
     assert not causes(failed_at([1], "end_transaction", "FencedProducer", "flyq")[0], 100)
 

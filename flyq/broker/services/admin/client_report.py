@@ -45,10 +45,11 @@ def describe_failures(
     client: ClientActivity, failures: Mapping[str, FailureSeries], visible_name: VisibleName, now: float
 ) -> Iterator[FailingClient]:
     """Yield an entry for each cause with which the client keeps failing."""
-    user, client_id, host, protocol = client.identity[:4]
+    user, client_id, host, protocol, library, version = client.identity
     active_at = max(client.joined_at, client.left_at, *(traffic.last_at for traffic in client.writes.values()))
     for cause, series in failures.items():
-        if series.persists(now) or (client.connections and series.stopped_producer(protocol, active_at, now)):
+        has_stopped = client.connections and series.stopped_producer(protocol, f"{library} {version}", active_at, now)
+        if has_stopped or series.persists(now):
             topic = None if series.topic is None else visible_name(series.topic)
             error = ClientFailure(series.error, series.operation, _ms(now - series.last_at), topic)
             yield FailingClient(user, client_id, host, protocol, cause, _ms(now - series.first_at), error)

@@ -55,7 +55,7 @@ async def delete_offsets(
     if valid:
         _preview(group, valid, unread, each=not (dry_run or yes))
     if valid and not dry_run:
-        confirm(f"Delete {len(valid)} committed offsets of group {id_text(group)}?", yes=yes)
+        confirm(f"Delete {len(valid)} committed offset(s) of group {id_text(group)}?", yes=yes)
         errors |= await client.admin.delete_group_offsets(group, valid, raise_errors=False)
     results, result = Results(), "would be deleted" if dry_run else "deleted"
     for tp, offset in offsets.items():
@@ -79,6 +79,6 @@ def _preview(
 ) -> None:
     if group == DEAD_LETTER_GROUP:
         note("flyq: warning: without these offsets, replayed and discarded letters wait again")
-    note(f"{id_text(group)}: {len(offsets):,} offsets to delete, with up to {sum(unread.values()):,} unread records")
+    note(f"{id_text(group)}: {len(offsets):,} offset(s) to delete, with a lag of {sum(unread.values()):,}")
     if each:
         print_preview_lines([f"{tp}: committed {offset}, lag {unread[tp]}" for tp, offset in offsets.items()])

@@ -6,6 +6,8 @@ import { BYTES, Plot } from "../plot.js";
 import { definitionList, state } from "../status.js";
 import { Table } from "../table.js";
 
+const p99 = (latency) => micros(latency.count ? latency.p99_us : -1);
+
 const VOTERS = [
   { title: "Broker", of: (row) => row.broker_id, by: (row) => row.broker_id },
   { title: "Role", of: (row) => row.raft.error ? ["bad", "unreachable"] : [row.raft.role === "leader" ? "ok" : "off", row.raft.role], draw: ([kind, text]) => (kind === "ok" ? h("strong", {}, text) : kind === "bad" ? state("bad", text) : text) },
@@ -30,7 +32,7 @@ class Broker {
   set(row, controller) {
     const about = row.about.error ? null : row.about;
     const reasons = about ? [...about.reasons, ...about.notices].map((reason) => reason.text) : [row.about.error.message];
-    setChildren(this.state, !about ? state("bad", "unreachable") : row.fenced ? state("bad", "fenced") : reasons.length ? state("warn", "needs attention") : row.draining ? state("warn", "draining") : state("ok", "live"));
+    setChildren(this.state, !about ? state("bad", "unreachable") : row.fenced ? state("bad", "fenced") : reasons.length ? state("warn", "needs attention") : row.demoted ? state("warn", "demoted") : row.slow ? state("warn", "slow") : row.draining ? state("warn", "draining") : state("ok", "live"));
     setChildren(this.reasonList, reasons.map((text) => h("p", { class: "notice bad" }, text)));
     setChildren(this.facts, definitionList([
       ["Address", row.port ? `${row.host}:${row.port}` : "none on this listener"],
@@ -40,8 +42,8 @@ class Broker {
       ["In sync", row.in_sync === row.replicas ? "all" : state("warn", `${count(row.in_sync)} of ${count(row.replicas)}`)],
       ...(about ? [
         ["Disk free", about.disk_total > 0 ? `${bytes(about.disk_free)} of ${bytes(about.disk_total)}` : "–"],
-        ["Flush p99", micros(about.fsync.count ? about.fsync.p99_us : -1)],
-        ["Event loop lag p99", micros(about.loop_lag.count ? about.loop_lag.p99_us : -1)],
+        ["Flush p99", p99(about.recent_fsync ?? about.fsync)],
+        ["Event loop lag p99", p99(about.recent_loop_lag ?? about.loop_lag)],
         ["Memory", bytes(about.resident_bytes)],
         ["Connections", count(about.connections)],
         ["Started", formatTime(about.started_ms)],
