@@ -79,8 +79,9 @@ class BackupRun:
         self._full = full or erase_deleted
         self._erase_deleted = erase_deleted
         self._raise_feature_level = raise_feature_level
-        directory.check_destination()
         self._history = History(directory)
+        if self._history.latest is None:
+            directory.check_destination()
         self.previous = self._history.latest
         self._history.take_over = take_over
         self._guests = self._history.guests()

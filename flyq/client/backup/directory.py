@@ -261,7 +261,8 @@ class BackupDirectory:
 
     def problems(self, files: Iterable[DataFile], on_progress: Callable[[int], None]) -> dict[str, str]:
         """Verify the size, offsets and checksum of each file. Return the error messages, keyed by file name."""
-        files, found = list(files), {}
+        files = list(files)
+        found: dict[str, str] = {}
 
         def explain(file: DataFile) -> None:
             """Prefer a wrong size or file type to the error that it has caused."""
