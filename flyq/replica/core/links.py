@@ -15,6 +15,7 @@ from typing import Final
 from flyq.model.limits import MAX_READ_BATCHES, MIB
 from flyq.records.batch_scan import count_batches
 from flyq.records.header import HEADER_SIZE
+from flyq.replica.core.catch_up import CatchUpWindow
 from flyq.replica.core.messages import PartitionAck, PartitionPush, PeerFrame
 
 HEARTBEAT_SECONDS: Final = 0.1
@@ -36,10 +37,6 @@ FRAME_BATCHES: Final = 2 * MAX_READ_BATCHES
 """Limit the pushes and acks in one frame, because a peer processes a frame without yielding to its event loop."""
 _UNCOUNTED_BYTES: Final = min(FRAME_BYTES, FRAME_BATCHES * HEADER_SIZE)
 """Pushes of this total size are within the limits on bytes and batches, without counting."""
-CATCH_UP_BYTES: Final = 8 * MIB
-"""Limits the bytes of catch-up pushes in flight to one peer, across all partitions. A catch-up push goes to a replica
-that is neither in the ISR nor proposed for it. Other pushes do not count towards the limit, because busy
-partitions would then starve the replicas that are catching up."""
 BACKLOG_RETRY_SECONDS: Final = 0.02
 """The minimum wait before a partition tries again to push to a backlogged peer."""
 RETRY_SPACING_SECONDS: Final = 0.0005
@@ -52,16 +49,15 @@ _MAX_TRACKED_FRAMES: Final = 4_096
 class _SentFrame:
     """A frame in flight.
 
-    When the peer echoes `seq`, it has received everything sent up to the time `sent_at`. `catch_up_bytes` is the
-    running total of catch-up bytes sent up to and including this frame, and `pushed_bytes` that of all pushes.
+    When the peer echoes `seq`, it has received everything sent up to the time `sent_at`. `pushed_bytes` is the
+    running total of bytes pushed up to and including this frame.
     """
 
-    __slots__ = ("catch_up_bytes", "pushed_bytes", "sent_at", "seq")
+    __slots__ = ("pushed_bytes", "sent_at", "seq")
 
-    def __init__(self, seq: int, sent_at: float, catch_up_bytes: int, pushed_bytes: int) -> None:
+    def __init__(self, seq: int, sent_at: float, pushed_bytes: int) -> None:
         self.seq = seq
         self.sent_at = sent_at
-        self.catch_up_bytes = catch_up_bytes
         self.pushed_bytes = pushed_bytes
 
 
@@ -72,17 +68,16 @@ class Link:
         self.reached_at = now
         """The send time of the newest frame that the peer has confirmed."""
         self.peer_incarnation = 0
+        self.catch_up = CatchUpWindow()
         self._me = me
         self._incarnation = incarnation
-        self._seq = 0
+        self._seq = self._confirmed_seq = 0
         self._sent: deque[_SentFrame] = deque()
         self._sent_at = self._confirmed_at = self._last_retry_at = self._full_at = float("-inf")
         self._near_until = float("-inf")
         self._received_seq = 0
-        self._catch_up_queued = self._catch_up_framed = self._catch_up_confirmed = 0
-        """Running totals of catch-up bytes: queued, packed into frames, and confirmed by the peer."""
         self._pushed_queued = self._pushed_framed = self._pushed_confirmed = 0
-        """The same totals for all pushes."""
+        """Running totals of pushed bytes: queued, packed into frames, and confirmed by the peer."""
 
     @property
     def heartbeat_at(self) -> float:
@@ -99,24 +94,24 @@ class Link:
         previous_sent_at, self._sent_at = self._sent_at, now
         size = sum([push.size for push in pushes])
         fits = len(pushes) <= 1 or (size <= _UNCOUNTED_BYTES and len(pushes) <= FRAME_ENTRIES)
-        if fits and len(acks) <= FRAME_ENTRIES and self._catch_up_framed == self._catch_up_queued:
+        if fits and len(acks) <= FRAME_ENTRIES and not self.catch_up.queued:
             return [self._frame(pushes, size, acks, now)]
         while pushes or acks or not result:
             count = size = batches = 0
+            max_bytes = min(self.catch_up.push_bytes, FRAME_BYTES) if self.catch_up.queued else FRAME_BYTES
             for push in pushes[:FRAME_ENTRIES]:
                 batches += count_batches(push.data, MAX_READ_BATCHES)
-                if count and (size + push.size > FRAME_BYTES or batches > FRAME_BATCHES):
+                if count and (size + push.size > max_bytes or batches > FRAME_BATCHES):
                     break
                 size += push.size
                 count += 1
-            # Pushes are not marked as catch-up pushes, so the frame's exact catch-up bytes are not known here. Estimate
-            # them by counting every pushed byte as a catch-up byte until all queued catch-up bytes are accounted for.
-            self._catch_up_framed = min(self._catch_up_framed + size, self._catch_up_queued)
             frame_pushes, pushes = pushes[:count], pushes[count:]
             frame_acks, acks = acks[:FRAME_ENTRIES], acks[FRAME_ENTRIES:]
             # The peer has received everything sent up to `now` only once it echoes the last frame, so the earlier
             # frames are recorded with the previous send time.
             result.append(self._frame(frame_pushes, size, frame_acks, previous_sent_at if pushes or acks else now))
+            # Catch-up pushes are not marked, so the first bytes count as theirs, and the last frame takes the rest.
+            self.catch_up.framed(self._seq, size if pushes else self.catch_up.queued, now)
         return result
 
     def _frame(self, pushes: list[PartitionPush], size: int, acks: list[PartitionAck], sent_at: float) -> PeerFrame:
@@ -126,7 +121,7 @@ class Link:
             # here.
             self._sent.pop()
         self._pushed_framed += size
-        self._sent.append(_SentFrame(self._seq, sent_at, self._catch_up_framed, self._pushed_framed))
+        self._sent.append(_SentFrame(self._seq, sent_at, self._pushed_framed))
         return PeerFrame(self._me, self._incarnation, self._seq, self._received_seq, tuple(pushes), tuple(acks))
 
     def record_frame(self, frame: PeerFrame) -> bool:
@@ -139,17 +134,17 @@ class Link:
         # An echo above `_seq` refers to this broker's previous incarnation.
         while self._sent and self._sent[0].seq <= frame.echo <= self._seq:
             sent = self._sent.popleft()
-            self._confirmed_at, self._pushed_confirmed = sent.sent_at, sent.pushed_bytes
+            self._confirmed_seq, self._confirmed_at, self._pushed_confirmed = sent.seq, sent.sent_at, sent.pushed_bytes
             if sent.sent_at > self.reached_at:
                 self.reached_at = sent.sent_at
-            if sent.catch_up_bytes > self._catch_up_confirmed:
-                self._catch_up_confirmed = sent.catch_up_bytes
         return True
 
     def measure_round_trip(self, now: float) -> None:
         """Call this after `record_frame`. The age of the newest confirmed frame is at least one round trip."""
         if now - self._confirmed_at <= (STILL_NEAR_SECONDS if now < self._near_until else NEAR_SECONDS):
             self._near_until = now + NEAR_EXPIRY_SECONDS
+        if self.catch_up.in_flight:
+            self.catch_up.confirmed(self._confirmed_seq, now)
 
     def is_near(self, now: float) -> bool:
         """Return whether an additional round trip to the peer costs little (L15)."""
@@ -162,14 +157,6 @@ class Link:
     def has_room(self) -> bool:
         """Return whether fewer than `LINK_WINDOW_BYTES` are in flight."""
         return self._pushed_queued - self._pushed_confirmed < LINK_WINDOW_BYTES
-
-    def add_catch_up_bytes(self, size: int) -> None:
-        """Account for a catch-up push of `size` bytes that is queued for the next frames."""
-        self._catch_up_queued += size
-
-    def has_catch_up_room(self) -> bool:
-        """Return whether another catch-up push may be sent."""
-        return self._catch_up_queued - self._catch_up_confirmed < CATCH_UP_BYTES
 
     def next_retry_at(self, now: float) -> float:
         """Return a retry time for a partition that is waiting for the peer. Each call returns a later time."""
@@ -184,7 +171,7 @@ class Link:
         """Forget the frames in flight and the retry schedule, because the connection broke."""
         self._sent.clear()
         self._pushed_confirmed = self._pushed_framed
-        self._catch_up_confirmed = self._catch_up_queued
+        self.catch_up.lost()
         self._last_retry_at = float("-inf")
 
     def restart_timeout(self, now: float) -> None:

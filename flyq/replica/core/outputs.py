@@ -131,6 +131,10 @@ class Outbox:
         else:
             acks.append(ack)
 
+    def echo(self, peer: int) -> None:
+        """Send the peer a frame even if it has no acks, to confirm the frames that have arrived (L17)."""
+        self.acks.setdefault(peer, [])
+
     def fail(self, error: FlyqError) -> None:
         """Record a fatal error. Only the first is kept."""
         self.fatal = self.fatal or error

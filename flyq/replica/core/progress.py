@@ -54,6 +54,7 @@ class Progress:
         "next_watermark_push_at",
         "not_before",
         "probe_in_flight",
+        "probe_is_empty",
         "probe_offset",
         "probing",
         "reading",
@@ -75,6 +76,8 @@ class Progress:
         self.probing = True
         self.probe_in_flight = False
         """Whether a probe awaits its response."""
+        self.probe_is_empty = False
+        """Whether this round's probe omits the records, because the follower may well reject it."""
         self.reading = False
         """Whether a worker is reading batches for the next push."""
         self.in_flight: deque[tuple[int, int]] = deque()
@@ -137,6 +140,7 @@ class Progress:
         self.round += 1
         self.next = self.probe_offset = offset
         self.probing, self.probe_in_flight, self.reading = True, False, False
+        self.probe_is_empty = False
         self.not_before, self.recheck_at = not_before, float("-inf")
         self.in_flight.clear()
         self.in_flight_bytes = 0

@@ -153,6 +153,10 @@ class Pusher:
             for progress in self.followers.values():
                 if progress.matched >= start:  # L7: an idle partition gets no ticks, so its lag starts only now
                     progress.note_caught_up(start, now.seconds)
+            if len(self._members) <= len(self.followers):  # the members include the leader
+                for peer in self.followers:
+                    if peer not in self._members and (link := self._shared.links.get(peer)) is not None:
+                        link.catch_up.appended += len(data)
 
     # -- sending --------------------------------------------------------------------------------------------
 
@@ -183,6 +187,8 @@ class Pusher:
         """Like `push_pending`, for one follower."""
         log = self._store.log
         while max(progress.next, log.log_start_offset) < log.log_end_offset and progress.may_send(now.seconds):
+            if progress.probing and progress.probe_is_empty and peer not in self._members:
+                break
             try:
                 if not self._push_data(peer, progress, now):
                     return
@@ -212,7 +218,7 @@ class Pusher:
             progress.rewind(self._store.log.log_end_offset)
 
     def _push_data(self, peer: int, progress: Progress, now: Now) -> bool:
-        """Send one push of records. Returns False if it must wait for a throttle, an ack or a disk read."""
+        """Send one push of records. Returns False if it must wait for a throttle, a window or a disk read."""
         throttled = peer not in self._members
         if throttled and (resume_at := self._wait_until(peer, progress, now)) > now.seconds:
             progress.not_before = resume_at
@@ -228,13 +234,25 @@ class Pusher:
         if throttled and peer in self._shared.image.impaired:
             size = min(size, IMPAIRED_PUSH_BYTES)
         offset = max(progress.next, log.log_start_offset)
+        window = link.catch_up if throttled and link is not None else None
+        if window is not None:
+            if self._store.id in window.waiting:
+                return False  # a busy partition must not overtake those that have waited longer
+            if not window.has_room(now):
+                window.waiting[self._store.id] = None
+                if window.needs_empty_push(now.seconds):
+                    self._push(peer, progress, offset, _NO_DATA, 0, now)
+                return False
+            size = min(size, window.push_bytes)
         batches: ReadResult | BatchRange | None = None
         if not self._needs_worker_read(offset):
             batches = self.tail.read(offset, size) or log.read(offset, size, log.log_end_offset, cached_only=True)
         if batches is None or self._needs_worker_read(batches.start_offset):
-            # Count the bytes against the throttle before the read, or all partitions would start reading at once.
+            # Count the bytes against the limits before the read, or all partitions would start reading at once.
             if throttled:
                 self._charge_throttles(progress, size)
+            if window is not None:
+                window.reserve(self._store.id, size, now.seconds)
             progress.reading = True
             self._store.out.steps.append((self._store.id, ReadAhead(peer, progress.round, offset, size)))
             return False
@@ -244,12 +262,17 @@ class Pusher:
         return True
 
     def _wait_until(self, peer: int, progress: Progress, now: Now) -> float:
-        """Return when the throttles and the peer's backlog allow another push to a follower outside the quorum."""
+        """Return when the throttles allow another push to a follower outside the quorum."""
         resume_at = max(throttle.wait_until(now.seconds) for throttle in self._throttles(progress))
         link = self._shared.links.get(peer)
-        if link is None or (resume_at <= now.seconds and link.has_catch_up_room()):
+        if link is None or resume_at <= now.seconds:
             return resume_at
         return max(resume_at, link.next_retry_at(now.seconds))
+
+    def _waits_for_window(self, peer: int) -> bool:
+        """Return whether the engine resumes the pushes to `peer` when its catch-up window has room (L17)."""
+        link = None if peer in self._members else self._shared.links.get(peer)
+        return link is not None and self._store.id in link.catch_up.waiting
 
     def _needs_producer_state(self, start: int) -> bool:
         """Return whether a push from `start` must carry producer state (F6).
@@ -275,6 +298,8 @@ class Pusher:
         `batches` is None if the offset is no longer in the log. If the log start offset advanced to these batches
         during the read, they are read again with producer state.
         """
+        if (link := self._shared.links.get(step.peer)) is not None:
+            link.catch_up.release(self._store.id)
         progress = self.followers.get(step.peer)
         if progress is None or not progress.reading or progress.round != step.round:
             return
@@ -330,15 +355,16 @@ class Pusher:
             data,
             producers,
         )
-        if progress.probing:
+        if progress.probing and not progress.probe_in_flight:
             progress.probe_offset = start
         progress.sent(start + offset_count, len(data), current_offsets, now.seconds)
         self._store.out.push(peer, push)
         link = self._shared.links.get(peer)
-        if link is not None and (size := len(data) + len(producers)):
-            link.add_pushed_bytes(size)
+        if link is not None:
+            if size := len(data) + len(producers):
+                link.add_pushed_bytes(size)
             if peer not in self._members:
-                link.add_catch_up_bytes(size)
+                link.catch_up.pushed(size, now)
 
     # -- acknowledgements -----------------------------------------------------------------------------------
 
@@ -386,6 +412,10 @@ class Pusher:
             progress.rewind(self._epoch_start)  # the records show the follower that it can no longer take over (L14)
         elif ack.code == NOT_READY:
             progress.rewind(progress.probe_offset, now.seconds + NOT_READY_SECONDS)
+        if ack.code in (GAP, DIVERGED):
+            # A restarted follower first names its log end, and then asks for the batch before it (F9). One that needs
+            # records rejects the empty probe with a hint at that probe or just before it.
+            progress.probe_is_empty = log.log_start_offset < progress.next < ack.rejected_offset
 
     def peer_lost(self, peer: int, now: Now) -> None:
         """Resend the pushes in flight to `peer`, whose connection broke."""
@@ -411,7 +441,7 @@ class Pusher:
         return progress.flushed if self._store.policy == "group" else progress.matched
 
     def tick(self, now: Now) -> None:
-        """Send an empty push, or repeat the probe, to followers whose ack is overdue.
+        """Send an empty push to followers whose ack is overdue.
 
         If an earlier push was lost, the follower rejects the empty one with `GAP` and the records are resent. They are
         not resent right away, because the follower may only have a slow disk.
@@ -421,19 +451,25 @@ class Pusher:
             progress.note_caught_up(end, now.seconds)
             if progress.reading:
                 progress.recheck_at = now.seconds + RESEND_SECONDS
+            elif self._waits_for_window(peer):
+                continue
             elif not self.is_fully_acknowledged(progress) and self._is_ack_overdue(peer, progress, now):
-                if progress.probing and progress.probe_in_flight:
-                    progress.rewind(progress.probe_offset)
-                elif not progress.probing:
-                    start = self._store.log.log_start_offset
-                    offset = max(progress.next, start)
-                    if offset == start < end:
-                        # An empty push is not enough at the log start: a follower that must reset its log needs records
-                        # and producer state (F6).
-                        progress.rewind(offset)
-                    else:
-                        self._push(peer, progress, offset, _NO_DATA, 0, now)
+                self._request_ack(peer, progress, now)
             self.push_to_follower(peer, progress, now)
+
+    def _request_ack(self, peer: int, progress: Progress, now: Now) -> None:
+        if progress.probing and not progress.in_flight:
+            if progress.probe_in_flight:
+                progress.rewind(progress.probe_offset)  # the probe had no records
+            return
+        start = self._store.log.log_start_offset
+        offset = max(progress.next, start)
+        if offset == start < self._store.log.log_end_offset:
+            # An empty push is not enough at the log start: a follower that must reset its log needs records and
+            # producer state (F6).
+            progress.rewind(offset)
+        else:
+            self._push(peer, progress, offset, _NO_DATA, 0, now)
 
     def _is_ack_overdue(self, peer: int, progress: Progress, now: Now) -> bool:
         """Return whether an ack is overdue.
@@ -457,7 +493,7 @@ class Pusher:
                 # of the quorum is checked, because it may have to leave (L7).
                 if peer in self._members:
                     due = min(due, progress.recheck_at)
-            elif not self.is_fully_acknowledged(progress):
+            elif not self.is_fully_acknowledged(progress) and not self._waits_for_window(peer):
                 resend_at = max(progress.sent_at + RESEND_SECONDS, progress.recheck_at)
                 due = min(due, progress.not_before if progress.not_before > progress.sent_at else resend_at)
                 if progress.last_sent_offsets[0] != self._store.log.high_watermark and progress.may_send(

@@ -11,17 +11,17 @@ from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.app.config_cluster import PeerSection
 from flyq.model.limits import MIB
-from flyq.replica.core import links
+from flyq.replica.core.catch_up import INITIAL_WINDOW_BYTES
 from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.frame_codec import pushed_batches
-from flyq.replica.core.links import BACKLOG_RETRY_SECONDS, CATCH_UP_BYTES, RETRY_SPACING_SECONDS, Link
+from flyq.replica.core.links import BACKLOG_RETRY_SECONDS, RETRY_SPACING_SECONDS, Link
 from flyq.replica.core.messages import GAP, PartitionPush, PeerFrame
 from flyq.replica.core.outputs import Now
 from flyq.replica.core.progress import RESEND_SECONDS
 from flyq.replica.core.steps import ReadAhead
 from flyq.replica.steps import perform
 from flyq.storage.producers.snapshot import decode_snapshot
-from tests.support.replica.replicas import Bench
+from tests.support.replica.replicas import Bench, batch
 
 RATE = 256 * 1024
 BURST = 4 * MIB
@@ -195,39 +195,102 @@ def test_a_follower_is_probed_only_after_it_has_processed_earlier_pushes() -> No
     assert [push.prev_offset for push in bench.pushes(3)] == [-1]
 
 
-def test_a_peer_with_a_large_backlog_is_sent_no_more() -> None:
+def test_the_records_of_a_probe_are_sent_again_only_if_the_follower_lacks_them() -> None:
     bench = lagging(0)
     bench.run()
-    link = bench.shared.links[3] = Link(1, 1, 0.0)
-    link.add_catch_up_bytes(CATCH_UP_BYTES)
-    [frame] = link.frames([PartitionPush(*[0] * 11, data=bytes(CATCH_UP_BYTES))], [], bench.now.seconds)
-    bench.pushes(3)
-    bench.ack(3, 0, round=1)
+    [probe] = bench.pushes(3)
+    for _ in range(3):
+        bench.advance(RESEND_SECONDS)
+        assert [(push.round, push.size) for push in bench.pushes(3)] == [(probe.round, 0)]
+    bench.ack(3, -1, -1, code=GAP, hint=0, rejected_offset=0, round=probe.round)
     bench.run()
-    assert not any(push.data for push in bench.pushes(3))
-    assert link.record_frame(PeerFrame(3, 1, 1, frame.seq))
-    bench.advance(BACKLOG_RETRY_SECONDS)
+    assert [push.data for push in bench.pushes(3)] == [probe.data]
+
+
+@pytest.mark.parametrize("wanted", [9, 10])
+def test_no_records_are_sent_until_the_follower_has_named_the_first_that_it_wants(wanted: int) -> None:
+    bench = lagging(0)
+    bench.run()
+    bench.pushes(3)
+    bench.ack(3, -1, -1, code=GAP, hint=10, rejected_offset=RECORDS - 1, round=1)
+    bench.run()
+    assert [(push.prev_offset, push.size) for push in bench.pushes(3)] == [(9, 0)]
+    bench.ack(3, -1, -1, code=GAP, hint=wanted, rejected_offset=9, round=2)
+    bench.run()
+    assert [(push.prev_offset, push.size > 0) for push in bench.pushes(3)] == [(wanted - 1, True)]
+
+
+def engine_of(bench: Bench) -> ReplicationEngine:
+    bench.run()
+    engine = ReplicationEngine(bench.shared, bench.now)
+    engine.replicas[bench.replica.id] = bench.replica
+    engine.take(bench.now)
+    for link in bench.shared.links.values():
+        link.peer_incarnation = 1
+    return engine
+
+
+def test_a_partition_waits_for_the_window_until_the_peer_confirms_a_frame() -> None:
+    bench = lagging(0)
+    engine = engine_of(bench)
+    bench.ack(2, RECORDS, high_watermark=RECORDS)
+    bench.ack(3, 1, round=1)
+    bench.run()
+    frames = [frame for peer, frame in engine.take(bench.now).frames if peer == 3]
+    assert 0 <= sum(push.size for frame in frames for push in frame.pushes) - INITIAL_WINDOW_BYTES < RECORD
+    bench.advance(RESEND_SECONDS)
+    assert not bench.pushes(3) and bench.replica.next_due() == float("inf")
+    engine.received(PeerFrame(3, 1, 1, frames[-1].seq), bench.now)
     bench.run()
     assert any(push.data for push in bench.pushes(3))
 
 
-@pytest.mark.interpreted
-def test_awaited_pushes_do_not_use_the_catch_up_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_awaited_pushes_do_not_use_the_catch_up_window() -> None:
     """A follower of many partitions is in sync with those that are written all the time, and lacks much of others."""
-    monkeypatch.setattr(links, "CATCH_UP_BYTES", MIB)
     bench = lagging(0)
     bench.run()
     link = bench.shared.links[3] = bench.shared.links[2] = Link(1, 1, 0.0)
     bench.produce("a" * 2 * MIB)
     bench.run()
-    assert sum(len(push.data) for push in bench.pushes(2)) > 2 * MIB and link.has_catch_up_room()
+    assert sum(len(push.data) for push in bench.pushes(2)) > 2 * MIB and link.catch_up.has_room(bench.now)
     bench.pushes(3)
     bench.ack(3, 1, round=1)
-    assert MIB <= deliver_pushes(bench) <= MIB + 2 * RECORD and not link.has_catch_up_room()
-    [frame] = link.frames([PartitionPush(*[0] * 11, data=bytes(2 * MIB))], [], bench.now.seconds)
-    assert link.record_frame(PeerFrame(3, 1, 1, frame.seq))
-    bench.advance(BACKLOG_RETRY_SECONDS)
-    assert deliver_pushes(bench) >= MIB
+    assert 0 <= deliver_pushes(bench) - INITIAL_WINDOW_BYTES < RECORD and not link.catch_up.has_room(bench.now)
+    bench.produce("b")
+    bench.run()
+    assert any(push.data for push in bench.pushes(2))
+
+
+def test_the_window_lets_a_follower_gain_on_the_producers_however_late_its_echoes_are() -> None:
+    bench = lagging(0)
+    engine, sent = engine_of(bench), 0
+    bench.ack(3, 1, round=1)
+    for _ in range(10):
+        bench.produce("a" * RECORD)
+        engine.tick(bench.now)
+        bench.run()
+        sent += sum(push.size for peer, frame in engine.take(bench.now).frames if peer == 3 for push in frame.pushes)
+    assert 11 * RECORD < sent < 15 * RECORD
+
+
+def test_a_disk_read_counts_against_the_window() -> None:
+    bench = lagging(0)
+    bench.replica.leader.move_start(1, bench.now)
+    window = engine_of(bench).shared.links[3].catch_up
+    window.pushed(INITIAL_WINDOW_BYTES - 1, bench.now)
+    bench.ack(3, -1, -1, code=GAP, hint=0, round=1)
+    assert [type(step) for _, step in bench.out.steps] == [ReadAhead] and not window.has_room(bench.now)
+
+
+@pytest.mark.parametrize(("isr", "echoes"), [((1, 3), [7]), ((1, 2, 3), [])])
+def test_only_a_follower_that_is_catching_up_confirms_a_frame_before_its_flush(isr, echoes) -> None:
+    bench = Bench(2)
+    bench.apply_state(isr=isr, partition_epoch=9)
+    bench.push(batch(0, 1))
+    engine = engine_of(bench)
+    push = PartitionPush(*bench.replica.id, 1, 0, 0, 1, 0, 0, 0, 0, 0, batch(1, 1))
+    engine.received(PeerFrame(1, 1, 7, 0, (push,)), bench.now)
+    assert [frame.echo for _, frame in engine.take(bench.now).frames] == echoes
 
 
 @pytest.mark.interpreted
