@@ -25,6 +25,7 @@ from pathlib import Path
 
 from tests.chaos.campaign import ALL, MIN_ACKNOWLEDGED_SHARE, PRIVILEGED, Outcome, Plan, campaign
 from tests.chaos.environment import why_unprivileged
+from tests.chaos.hangs import STACKS_PREFIX
 from tests.chaos.rounds import plan_rounds
 from tests.chaos.swarm import NAMES, Choices, Draw, draw
 from tests.chaos.tuning import Tuning
@@ -125,7 +126,7 @@ def run_cluster(args: argparse.Namespace, seed: int, drawn: Draw, *, privileged:
         if "outbox" in drawn.workloads:
             conda.program("postgres")  # It cannot be installed from inside the network namespaces.
         outcome = asyncio.run(_run_cancellable(directory / "cluster", plan, privileged=privileged))
-        keep_directory = bool(outcome.violations)
+        keep_directory = bool(outcome.violations) or any(directory.glob(f"cluster/{STACKS_PREFIX}*"))
         return outcome
     except (KeyboardInterrupt, asyncio.CancelledError):
         return None

@@ -6,9 +6,11 @@ The throughput check and the faults that need an idle cluster follow, without th
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import sys
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -32,6 +34,7 @@ from tests.chaos import (
 )
 from tests.chaos.context import LIMITS, RECOVERY_SECONDS, FaultContext, Limits, NoEffect, log_tail
 from tests.chaos.environment import open_environment
+from tests.chaos.hangs import deadline
 from tests.chaos.schedule import Step, schedule
 from tests.chaos.slowdown import slowed_down
 from tests.chaos.transactions import sole_tail
@@ -60,6 +63,7 @@ QUIET = frozenset(
 )
 """These run after the workload has ended, for `QUIET_SHARE` of the time."""
 QUIET_SHARE = 0.25
+CLOSE_SECONDS = 300.0
 MIN_ACKNOWLEDGED_SHARE = 0.36
 """Of the records that the workload would send without faults. A nearly idle cluster would pass without proving much."""
 
@@ -137,8 +141,20 @@ def phases(plan: Plan) -> tuple[Plan, Plan]:
     )
 
 
+@contextlib.asynccontextmanager
+async def _running_workload(context: FaultContext, plan: Plan) -> AsyncIterator[Workload]:
+    stack = contextlib.AsyncExitStack()
+    try:
+        yield await stack.enter_async_context(
+            open_workload(context.cluster, plan.workloads, plan.tuning, seed=plan.seed)
+        )
+    finally:
+        with deadline(CLOSE_SECONDS, "closing the workload", context.cluster.directory, context.violation):
+            await stack.__aexit__(*sys.exc_info())
+
+
 async def _under_load(context: FaultContext, plan: Plan) -> Outcome:
-    async with open_workload(context.cluster, plan.workloads, plan.tuning, seed=plan.seed) as workload:
+    async with _running_workload(context, plan) as workload:
         begin = time.monotonic()
         async with slowed_down(context, plan.tuning):
             faults = await _inject_faults(context, workload, plan)
@@ -150,8 +166,7 @@ async def _under_load(context: FaultContext, plan: Plan) -> Outcome:
         except (TimeoutError, NodeExited, FlyqError) as error:
             context.violation(f"no recovery: {error}")
         else:
-            for text in await workload.final_check(RECOVERY_SECONDS):
-                context.violation(text)
+            await workload.final_check(RECOVERY_SECONDS, context.violation)
         return Outcome(faults, workload.acknowledged, offered, context.violations)
 
 

@@ -10,9 +10,11 @@ import logging
 import threading
 import time
 from collections.abc import Collection
+from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaError, Producer
 
+from tests.chaos.hangs import save_stacks
 from tests.support.clusters.history import History
 from tests.support.clusters.history_check import Report, check
 from tests.support.clusters.traffic import Traffic
@@ -59,8 +61,11 @@ class Member:
         return f"{self.name}, {time.monotonic() - self._reported_at:.0f} s ago: {last.get('cgrp')}, {brokers}"
 
 
-def close_members(members: Collection[Member], timeout: float = _CLOSE_SECONDS) -> list[str]:
-    """Close the members concurrently. Return a line for each that did not close, unless it had deadlocked before."""
+def close_members(members: Collection[Member], directory: Path, timeout: float = _CLOSE_SECONDS) -> list[str]:
+    """Close the members concurrently. Return a line for each that did not close, unless it had deadlocked before.
+
+    In both cases, the stacks are saved in `directory`.
+    """
     deadlocked = [member for member in members if member.is_deadlocked]
     for member in members:
         member.closer.start()
@@ -72,13 +77,15 @@ def close_members(members: Collection[Member], timeout: float = _CLOSE_SECONDS) 
         member.closer.join(max(0, deadline - time.monotonic()))
         if member.closer.is_alive():
             problems.append(f"a Kafka consumer did not close within {timeout:g} s: {member.describe()}")
+    if problems or deadlocked:
+        print(f"saved the stacks in {save_stacks(directory)}", flush=True)
     return problems
 
 
 class KafkaClients(threading.Thread):
     """Idempotent confluent-kafka producers, and two members of each group."""
 
-    def __init__(self, bootstrap: str, topic: str, history: History) -> None:
+    def __init__(self, bootstrap: str, topic: str, history: History, directory: Path) -> None:
         super().__init__(name="kafka-clients", daemon=True)
         self.producing = self.running = True
         self.flushed = False
@@ -86,7 +93,7 @@ class KafkaClients(threading.Thread):
         self.problems: list[str] = []
         self.consumed: dict[str, set[tuple[int, int]]] = {group: set() for group in GROUPS}
         self._settings = {"bootstrap.servers": bootstrap, "reconnect.backoff.max.ms": 1000, "logger": _log}
-        self._topic, self._history = topic, history
+        self._topic, self._history, self._directory = topic, history, directory
 
     def run(self) -> None:
         members = {(group, f"{group}.{n}"): self._member(group, f"{group}.{n}") for group in GROUPS for n in (1, 2)}
@@ -99,7 +106,7 @@ class KafkaClients(threading.Thread):
             self.problems.append(f"the Kafka clients stopped: {error!r}")
             self.flushed = True
         finally:
-            self.problems += close_members(members.values())
+            self.problems += close_members(members.values(), self._directory)
 
     def _produce(self):
         producers, replace_at, numbers = [], 0.0, itertools.count()
@@ -160,32 +167,34 @@ class MixedTraffic(Traffic):
         await super().__aenter__()
         for tp in self.tps:  # enough data for throttled moves to take seconds
             await self.fill(150, 10_000, tp.partition)
-        self.kafka = KafkaClients(self.cluster.kafka_bootstrap, self.topic, self.history)
+        self.kafka = KafkaClients(self.cluster.kafka_bootstrap, self.topic, self.history, self.cluster.directory)
         self.kafka.start()  # a new thread inherits this one's network namespace
         return self
 
     async def __aexit__(self, *error) -> None:
-        await self._close_kafka_clients()
+        await self.close_kafka_clients()
         await super().__aexit__(*error)
 
-    async def _close_kafka_clients(self) -> None:
+    async def close_kafka_clients(self) -> list[str]:
+        """Return the clients' first problems, which include a failure to close."""
         self.kafka.running = False
-        await asyncio.to_thread(self.kafka.join, _CLOSE_SECONDS + 10)
+        await asyncio.to_thread(self.kafka.join, 2 * _CLOSE_SECONDS)
+        if self.kafka.is_alive():
+            stacks = await asyncio.to_thread(save_stacks, self.cluster.directory)
+            self.kafka.problems.append(f"the thread of the Kafka clients is blocked; see {stacks}")
+        return self.kafka.problems[:3]
 
     async def stop(self, timeout: float = 150.0) -> None:
         self.kafka.producing = False
         await super().stop(timeout)
         await self.cluster.until(lambda: self.kafka.flushed, "the Kafka producers have flushed", timeout)
 
-    async def final_report(self, timeout: float = 60.0) -> Report:
-        await super().final_report(timeout)
+    async def kafka_report(self, timeout: float) -> Report:
+        """After `final_report`, wait for the Kafka groups too, and check the history again."""
         assert not self.kafka.problems, self.kafka.problems[:3]
         assert self.kafka.acknowledged, "no Kafka record was acknowledged"
         stored = {(tp.partition, offset) for tp, end in self._ends.items() for offset in range(end)}
         for group, consumed in self.kafka.consumed.items():
             await self.cluster.until(functools.partial(stored.issubset, consumed), f"{group} has every record", timeout)
-        await self._close_kafka_clients()
-        assert not self.kafka.problems, self.kafka.problems[:3]
-        assert not self.kafka.is_alive(), "the thread of the Kafka clients is blocked outside `Consumer.close`"
         print(f"{self.topic}: {self.kafka.acknowledged} acknowledged to Kafka producers", flush=True)
         return check(self.history.events())

@@ -79,14 +79,18 @@ def test_the_phases_share_the_kinds_and_the_time():
 
 
 @pytest.mark.parametrize(("silent_seconds", "count"), [(0, 1), (60, 0)])
-def test_a_kafka_consumer_must_close_unless_librdkafka_has_deadlocked(silent_seconds, count, capsys):
+def test_a_kafka_consumer_must_close_unless_librdkafka_has_deadlocked(
+    silent_seconds, count, capsys, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("PATH", "")  # gdb takes seconds
     member, released = Member("m", {"group.id": "g", "log_level": 0}), threading.Event()
     member.polled_at += silent_seconds
     member.closer = threading.Thread(target=released.wait)
     try:
-        problems = close_members([member], timeout=0.01)
+        problems = close_members([member], tmp_path, timeout=0.01)
     finally:
         released.set()
         member.consumer.close()
     assert [line.startswith("a Kafka consumer did not close within 0.01 s: m") for line in problems] == [True] * count
     assert ("librdkafka has deadlocked: m" in capsys.readouterr().out) == (not count)
+    assert len([*tmp_path.glob("stacks-*")]) == 1

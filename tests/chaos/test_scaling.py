@@ -36,4 +36,5 @@ async def test_three_to_six_to_four_brokers(tmp_path):
             await scaling.decommission(context, next(steps))
         assert len(cluster.brokers) == 4 and await hosts() <= set(cluster.brokers)
         assert context.kills_during_moves == 3
-        assert [*context.violations, *await workload.final_check(RECOVERY_SECONDS)] == []
+        await workload.final_check(RECOVERY_SECONDS, context.violation)
+        assert context.violations == []

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections.abc import AsyncIterator, Collection, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
 from typing import NamedTuple
 
 import flyq
 from flyq.model.errors import FlyqError
 from tests.chaos.context import RECOVERY_SECONDS
+from tests.chaos.hangs import deadline
 from tests.chaos.kafka_traffic import MixedTraffic
 from tests.chaos.outbox.workload import OutboxWorkload, open_outbox_workload
 from tests.chaos.queues.worker import GROUPS
@@ -31,6 +32,8 @@ from tests.support.groups.workload import GroupWorkload
 
 _ADMIN_SECONDS = 0.5
 _MAX_TOPICS = 5
+_WAITS_PER_STEP = 10
+"""A step of the final check has hung if it takes as long as this many timeouts."""
 
 
 class ProducerProfile(NamedTuple):
@@ -176,25 +179,46 @@ class Workload:
         for each in filter(None, (self.transactions, self.queues, self.outbox)):
             await each.progress(RECOVERY_SECONDS)
 
-    async def final_check(self, timeout: float) -> list[str]:
-        """Stop all clients and return one line per violation. `timeout` applies to each wait separately."""
-        found: list[str] = []
+    async def final_check(self, timeout: float, violation: Callable[[str], None]) -> None:
+        """Stop all clients, and report each violation as soon as it is found. `timeout` applies to each wait."""
         self.stop_administrator()
         self.stop_worker_faults()
+        reported = set()
+        for name, step in self._final_steps(timeout):
+            with deadline(_WAITS_PER_STEP * timeout, name, self.cluster.directory, violation):
+                try:
+                    found = await step
+                except (AssertionError, TimeoutError, FlyqError, NodeExited) as error:
+                    found = [f"{name} was aborted: {type(error).__name__}: {error}"]
+                for text in found:
+                    if text not in reported:
+                        reported.add(text)
+                        violation(text)
+
+    def _final_steps(self, timeout: float) -> Iterator[tuple[str, Awaitable[list[str]]]]:
+        """Yield the steps by name. Closing Kafka clients can hang, so it is a step of its own, after their check."""
+        mixed = next((traffic for profile, traffic in self.traffics if profile is MIXED), None)
+        yield "stopping the producers", self._stop_producers()
+        for profile, traffic in self.traffics:
+            yield f"the check of {profile.topic}", self._check_traffic(profile, traffic, timeout)
+        if mixed is not None:
+            yield "the check of the Kafka groups", self._check_kafka_groups(mixed, timeout)
+            yield "closing the Kafka groups", mixed.close_kafka_clients()
+        yield "the check of topic changes", self._check_topic_changes(timeout)
+        yield "the check of the group", self._check_group(timeout)
+        for each in filter(None, (self.table, self.takeovers, self.transactions, self.queues, self.outbox)):
+            yield f"the check of {type(each).__name__}", each.final_check(timeout)
+        yield "the check of topics", self._check_topics()
+        yield "the check of replicas", self._check_replicas(timeout)
+        if self.transactions is not None:
+            yield "closing the readers of transactions", self.transactions.close_readers()
+
+    async def _stop_producers(self) -> list[str]:
         await asyncio.gather(*(traffic.stop() for _, traffic in self.traffics))
-        steps = [self._check_traffic(profile, traffic, timeout) for profile, traffic in self.traffics]
-        steps.append(self._check_topic_changes(timeout))
-        steps.append(self._check_group(timeout))
-        steps += [
-            each.final_check(timeout)
-            for each in filter(None, (self.table, self.takeovers, self.transactions, self.queues, self.outbox))
-        ]
-        for step in (*steps, self._check_topics(), self._check_replicas(timeout)):
-            try:
-                found += await step
-            except (AssertionError, TimeoutError, FlyqError, NodeExited) as error:
-                found.append(f"the check was aborted: {type(error).__name__}: {error}")
-        return found
+        return []
+
+    async def _check_kafka_groups(self, traffic: MixedTraffic, timeout: float) -> list[str]:
+        return find_violations(MIXED, await traffic.kafka_report(timeout), traffic.history.events())
 
     async def _check_traffic(self, profile: ProducerProfile, traffic: Traffic, timeout: float) -> list[str]:
         report = await traffic.final_report(timeout)

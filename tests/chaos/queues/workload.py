@@ -51,6 +51,7 @@ class QueueWorkload:
         self._last_due_ms = self._most_waiting = 0
         self._unfinished = math.inf  # in the partition with long delays, once its workers have started
         self._offsets: dict[str, list[tuple[float, dict[int, int]]]] = {group: [(0.0, {})] for group in groups}
+        self._clients = contextlib.AsyncExitStack()
         self._stopping = False
         fed = self._acknowledged.keys() - {TOPICS[PERIODIC]}
         self._feeders = [asyncio.create_task(self._feed(topic, random.Random(seed), tuning.backlog)) for topic in fed]
@@ -112,32 +113,36 @@ class QueueWorkload:
         for task in self._faults:
             task.cancel()
 
-    async def aclose(self) -> None:
+    async def _stop_workers(self) -> None:
         await cancel_all(self._tasks)
         for workers in self._groups:
             await workers.kill_all()
+
+    async def aclose(self) -> None:
+        await self._stop_workers()
         await cancel_all(self._feeders)
+        await self._clients.aclose()
 
     async def final_check(self, timeout: float) -> list[str]:
         """Let the queues drain, and return one line per kind of anomaly. `timeout` applies to each wait."""
         self.stop_faults()
         await asyncio.gather(*self._feeders)
         await asyncio.sleep(self._last_due_ms / 1000 - time.time())
-        async with flyq.connect(self._cluster.bootstrap, client_id="final") as client:
-            found = await self._check_schedules(client, timeout) if PERIODIC in self._offsets else []
-            ends = {}
-            for group in self._offsets:
-                listed = await client.admin.list_offsets(dict.fromkeys(_partitions(group), "latest"))
-                ends[group] = {tp.partition: end.offset for tp, end in listed.items()}
-            # The delayed queue has thousands of jobs more than the others.
-            await wait_until(partial(self._is_drained, ends), timeout * (3 if DELAYED in ends else 1))
-            await self.aclose()
-            found += [f"queues: a task failed: {task.exception()!r}" for task in self._tasks if not task.cancelled()]
-            for workers in self._groups:
-                dead = await _read_dead_letters(client, group := workers.group, self._tick_names, timeout)
-                jobs = self._acknowledged[TOPICS[group]]
-                history = History(jobs, workers.events(), dead, self._offsets[group], ends[group])
-                found += self._report(workers, history)
+        client = await self._clients.enter_async_context(flyq.connect(self._cluster.bootstrap, client_id="final"))
+        found = await self._check_schedules(client, timeout) if PERIODIC in self._offsets else []
+        ends = {}
+        for group in self._offsets:
+            listed = await client.admin.list_offsets(dict.fromkeys(_partitions(group), "latest"))
+            ends[group] = {tp.partition: end.offset for tp, end in listed.items()}
+        # The delayed queue has thousands of jobs more than the others.
+        await wait_until(partial(self._is_drained, ends), timeout * (3 if DELAYED in ends else 1))
+        await self._stop_workers()
+        found += [f"queues: a task failed: {task.exception()!r}" for task in self._tasks if not task.cancelled()]
+        for workers in self._groups:
+            dead = await _read_dead_letters(client, group := workers.group, self._tick_names, timeout)
+            jobs = self._acknowledged[TOPICS[group]]
+            history = History(jobs, workers.events(), dead, self._offsets[group], ends[group])
+            found += self._report(workers, history)
         return found
 
     async def _check_schedules(self, client: flyq.Client, timeout: float) -> list[str]:

@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import json
 import logging
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
 import confluent_kafka
@@ -17,6 +18,7 @@ from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.transaction import DescribeTransactionsRequest, DescribeTransactionsResponse
 from flyq.protocol import apis
+from tests.chaos.kafka_traffic import Member, close_members
 from tests.chaos.transactions.check import History, Partition, Read, Write, check, last_offsets
 from tests.chaos.transactions.journal import INPUT, OUTPUT, PARTITIONS, STATE
 from tests.chaos.transactions.reading import read_to_end
@@ -64,6 +66,8 @@ class TransactionWorkload:
         self._cluster, self._client = cluster, client
         self._groups = [Workers(cluster, kind, seed, tuning) for kind in kinds]
         self._readers: dict[str, list[Read]] = {"the native reader": [], "the Kafka reader": []}
+        self._kafka_readers: list[Member] = []
+        self._clients = contextlib.AsyncExitStack()
         self._stopping = False
         self._committed: dict[str, dict[int, int]] = {kind: {} for kind in kinds}
         self._active: list[str] = ["the description of transactions"]
@@ -104,20 +108,18 @@ class TransactionWorkload:
 
     async def _read_kafka(self, reads: list[Read], rack: str = "") -> None:
         settings = {"bootstrap.servers": self._cluster.kafka_bootstrap, "reconnect.backoff.max.ms": 1000}
-        consumer = confluent_kafka.Consumer(
-            settings | {"group.id": "txn-reader", "enable.auto.commit": False, "logger": _log, "client.rack": rack}
-        )
-        try:
-            consumer.assign([confluent_kafka.TopicPartition(*tp, confluent_kafka.OFFSET_BEGINNING) for tp in _OUTPUTS])
-            while True:
-                while (r := consumer.poll(0)) is not None:
-                    if r.error():
-                        _log.warning("the Kafka reader of transactions: %s", r.error())
-                    else:
-                        reads.append(_as_read(r.topic(), r.partition(), r.offset(), r.key(), r.value()))
-                await asyncio.sleep(_POLL_SECONDS)
-        finally:
-            await asyncio.to_thread(consumer.close)
+        settings |= {"group.id": "txn-reader", "enable.auto.commit": False, "logger": _log, "client.rack": rack}
+        self._kafka_readers.append(member := Member(f"txn-reader {rack}".strip(), settings))
+        consumer = member.consumer
+        consumer.assign([confluent_kafka.TopicPartition(*tp, confluent_kafka.OFFSET_BEGINNING) for tp in _OUTPUTS])
+        while True:
+            member.polled_at = time.monotonic()
+            while (r := consumer.poll(0)) is not None:
+                if r.error():
+                    _log.warning("the Kafka reader of transactions: %s", r.error())
+                else:
+                    reads.append(_as_read(r.topic(), r.partition(), r.offset(), r.key(), r.value()))
+            await asyncio.sleep(_POLL_SECONDS)
 
     async def progress(self, timeout: float) -> None:
         """Wait until workers have begun or ended an attempt. One of several kinds may be waiting for a timeout."""
@@ -142,14 +144,23 @@ class TransactionWorkload:
 
     async def aclose(self) -> None:
         await self._stop_workers()
-        await cancel_all([self._feeder, *self._reading])
+        await cancel_all([self._feeder])
+        for text in await self.close_readers():  # They are still open only if the run has already failed.
+            print(text, flush=True)
+        await self._clients.aclose()
+
+    async def close_readers(self) -> list[str]:
+        """Return a line for each Kafka reader that did not close in time."""
+        await cancel_all(self._reading)
+        members, self._kafka_readers = self._kafka_readers, []
+        return await asyncio.to_thread(close_members, members, self._cluster.directory)
 
     async def final_check(self, timeout: float) -> list[str]:
         """Let everything finish, and return one line per kind of anomaly. `timeout` applies to each wait."""
         self.stop_faults()
         await self._feeder
-        async with flyq.connect(self._cluster.bootstrap, client_id="final") as client:
-            history = await self._finish(client, timeout)
+        client = await self._clients.enter_async_context(flyq.connect(self._cluster.bootstrap, client_id="final"))
+        history = await self._finish(client, timeout)
         for group in self._groups:
             print(f"transactions: {group.summary()}", flush=True)
         anomalies = check(history)
@@ -161,7 +172,6 @@ class TransactionWorkload:
             found.append("there is no output")
         if found:
             (self._cluster.directory / "transactions.json").write_text(json.dumps([anomalies, history._asdict()]))
-        await self.aclose()
         return [f"transactions: {text}" for text in found]
 
     async def _finish(self, client: Client, timeout: float) -> History:
