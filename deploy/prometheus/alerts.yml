@@ -1,4 +1,4 @@
-# Alert rules. `runbook` links to the fix. Severities: critical = act now, warning = act today.
+# Alert rules. `runbook` links to the fix. Severities: critical = act now, warning = act today, info = may be intended.
 # Detecting lag that grows without commits requires flyq exporter, and the outbox rules need flyq outbox relay --listen.
 # Other conditions need only the brokers.
 # List topics that must always receive records in FlyqTopicSilent.
@@ -421,17 +421,29 @@ groups:
 
   - name: flyq-groups
     rules:
+      # Lag that needs no attention: the group is not expected to commit, or it commits in time without having members.
+      # See docs/reference/groups.md#when-lag-needs-attention.
+      - record: group_topic:flyq_harmless_lag:group
+        expr: |
+          group by (cluster, group, topic) (flyq_consumer_group_usage{usage!~"running|manual"})
+          or (
+            group by (cluster, group, topic) (flyq_consumer_group_usage{usage="manual"})
+            and max by (cluster, group, topic) (flyq_consumer_group_wait_seconds) <= 300
+          )
+
       - alert: FlyqGroupLate
         expr: |
           (
             max by (cluster, group, topic) (flyq_queue_wait_seconds)
+            or max by (cluster, group, topic) (flyq_consumer_group_wait_seconds)
             or max by (cluster, group, topic) (flyq_consumer_group_lag_seconds)
           ) > 300
+          unless on (cluster, group, topic) group_topic:flyq_harmless_lag:group
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "Group {{ $labels.group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}"
-          description: "This is the age of the next record that the group will consume."
+          description: "The next record that the group will consume has waited for this long."
           runbook: docs/runbook.md#consumer-lag
 
       - alert: FlyqGroupStuck
@@ -440,6 +452,8 @@ groups:
             kafka_consumergroup_lag > kafka_consumergroup_lag offset 10m
             and kafka_consumergroup_current_offset == kafka_consumergroup_current_offset offset 10m
           )
+          unless on (cluster, consumergroup, topic)
+          label_replace(group_topic:flyq_harmless_lag:group, "consumergroup", "$1", "group", "(.*)")
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -456,8 +470,11 @@ groups:
               or flyq_queue_due_jobs{partition=""}
             )
             or sum by (cluster, group) (
-              max by (cluster, group, topic, partition) (flyq_consumer_group_lag{partition!=""})
-              or flyq_consumer_group_lag{partition=""}
+              (
+                max by (cluster, group, topic, partition) (flyq_consumer_group_lag{partition!=""})
+                or flyq_consumer_group_lag{partition=""}
+              )
+              unless on (cluster, group, topic) group_topic:flyq_harmless_lag:group
             )
           ) > 0
           and on (cluster, group) max by (cluster, group) (flyq_consumer_group_members) == 0
@@ -466,6 +483,32 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} has no members and a lag of {{ $value }} records"
           description: "Start its consumers, or remove an unused group with flyq admin groups delete."
+          runbook: docs/runbook.md#consumer-lag
+
+      - alert: FlyqGroupWithoutCommits
+        # Raise the severity if all your consumers commit.
+        expr: |
+          max by (cluster, group, topic) (flyq_consumer_group_wait_seconds) > 300
+          and on (cluster, group, topic) flyq_consumer_group_usage{usage="uncommitted"}
+        for: 1m
+        labels: {severity: info}
+        annotations:
+          summary: "Group {{ $labels.group }} reads {{ $labels.topic }}, but has committed nothing"
+          description: "It never commits, or is stuck at its first records."
+          runbook: docs/runbook.md#consumer-lag
+
+      - alert: FlyqSchedulesWithoutWorker
+        # The empty group soon expires, so it is remembered for a day.
+        expr: |
+          max by (cluster, group) (max_over_time(flyq_consumer_group_members{group=~"flyq-schedules-.+"}[1d])) > 0
+          and on (cluster, group)
+          label_replace(flyq_partition_high_watermark{topic=~"flyq-schedules-.+"}, "group", "$1", "topic", "(.*)")
+          unless on (cluster, group) flyq_consumer_group_members > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "No worker sends the periodic jobs of {{ $labels.group }}"
+          description: "Start a worker with these schedules. If none is left, delete the topic {{ $labels.group }}."
           runbook: docs/runbook.md#consumer-lag
 
       - alert: FlyqQueueAtLimit
@@ -508,7 +551,11 @@ groups:
           runbook: docs/runbook.md#dead-letters-expiring
 
       - alert: FlyqJobsExpiring
-        expr: max by (cluster, group, topic) (flyq_queue_retention_ratio) > 0.5
+        expr: |
+          (
+            max by (cluster, group, topic) (flyq_queue_unscheduled_retention_ratio)
+            or max by (cluster, group, topic) (flyq_queue_retention_ratio)
+          ) > 0.5
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -529,7 +576,9 @@ groups:
           runbook: docs/runbook.md#jobs-expiring
 
       - alert: FlyqRecordsExpiring
-        expr: max by (cluster, group, topic) (flyq_consumer_group_retention_ratio) > 0.5
+        expr: |
+          max by (cluster, group, topic) (flyq_consumer_group_retention_ratio) > 0.5
+          unless on (cluster, group, topic) flyq_consumer_group_usage{usage!~"running|manual"}
         for: 1m
         labels: {severity: warning}
         annotations:

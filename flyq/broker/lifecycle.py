@@ -31,6 +31,7 @@ from flyq.broker.groups.manager import Groups
 from flyq.broker.heap import state_blocks
 from flyq.broker.initial_topics import create_initial_topics
 from flyq.broker.monitoring.describe_broker import BrokerDescriber
+from flyq.broker.monitoring.group_usage import RetiredGroupsFile
 from flyq.broker.monitoring.health import HealthFacts, PluginProblems, failures, warnings
 from flyq.broker.monitoring.history import History
 from flyq.broker.monitoring.monitoring import start_monitoring
@@ -133,6 +134,7 @@ class BrokerCore:
         self._task_failures, self._loop_time = task_failures(), asyncio.get_running_loop().time
         self._workers = ThreadPoolExecutor(_WORKERS, thread_name_prefix="flyq-work")
         self._monitor_threads = ThreadPoolExecutor(_MONITOR_THREADS, thread_name_prefix="flyq-monitor")
+        self._retired_groups = RetiredGroupsFile(self._fs, settings.data_dir, self._monitor_threads)
         self._services: BrokerServices | None = None
         self._pipeline: Pipeline | None = None
         self._logs: LogManager | None = None
@@ -207,6 +209,7 @@ class BrokerCore:
         )
         await asyncio.to_thread(self._defaults.load, has_partitions=bool(self._logs.owned))
         settings, is_new = self._settings, not self._logs.incarnation_tracker.previous
+        await self._retired_groups.load()
         self._lineage = await asyncio.to_thread(
             record_start, self._fs, data_dir, settings.broker_id, settings.volume_id, is_new=is_new
         )
@@ -397,6 +400,7 @@ class BrokerCore:
             settings.certificates,
             manager.transactions.activity,
             self._monitor_threads,
+            self._retired_groups,
             by_topic=settings.metrics_by_topic,
         )
         describer = BrokerDescriber(

@@ -45,10 +45,12 @@ class GroupReports:
     def __init__(self, responses: Iterable[DescribeHistoryResponse | FlyqError] = (), *, complete: bool = True) -> None:
         self.by_group: dict[bytes, dict[tuple[str, int], GroupPartitionReport]] = {}
         self.complete = complete
+        self.stopped: set[bytes] = set()
         for response in responses:
             if isinstance(response, FlyqError) or response.group_partitions is None:
                 self.complete = False
                 continue
+            self.stopped.update(response.stopped_groups)
             for report in response.group_partitions:
                 found, key = self.by_group.setdefault(report.group, {}), (report.topic, report.partition)
                 found[key] = _merged(found[key], report) if key in found else report

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from flyq.model.errors import FlyqError
 from flyq.model.group_lag import backlog, is_lagging, lag_seconds, offsets_behind, queue_fields, queue_state, total_jobs
 from flyq.model.group_reports import GroupReports, uncommitted_partitions
+from flyq.model.lag_rules import LATE, ON_TIME, UNKNOWN, worse_status
 from flyq.model.messages.history import GroupPartitionReport, GroupTrend, JobCounts
 from flyq.model.messages.offset import NO_OFFSET, CommittedPartition, GroupInfo
 from flyq.model.retention_notice import deleted_offsets
@@ -170,6 +171,8 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
         unknown_starts: Further partitions without one. They only make the total a minimum.
         wait_seconds: For a queue, the longest time that a job has been due without being delivered.
         retention_ratio: For a queue, the greatest fraction of its topic's retention that an unfinished job has used.
+        statuses: A consumer group's worst `lag_status` in each topic.
+        age_without_status: The time lag on the leaders that gave no statuses.
     """
 
     records: int = 0
@@ -182,6 +185,8 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
     jobs: JobCounts | None = None
     wait_seconds: float = 0.0
     retention_ratio: float = 0.0
+    statuses: dict[str, str] = {}
+    age_without_status: GreatestAge = msgspec.field(default_factory=GreatestAge)
 
     @classmethod
     def of(cls, rows: Iterable[PartitionLag]) -> LagTotal:
@@ -212,12 +217,19 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
         self.wait_seconds = max(self.wait_seconds, wait_seconds or 0.0)
         self.retention_ratio = max(self.retention_ratio, ratio)
 
+    def add_status(self, topic: str, status: str) -> None:
+        self.statuses[topic] = worse_status(self.statuses.get(topic, ON_TIME), status)
+
     def add_trend(self, part: GroupTrend) -> None:
         """Add one leader's sum."""
         self.partitions += part.partitions
         self.uncommitted += part.uncommitted
         self.records += part.lag
         self.age.add(_seconds(part.lag_ms, part.lag))
+        for topic, status in part.statuses.items():
+            self.add_status(topic, status)
+        if not part.statuses:
+            self.age_without_status.add(_seconds(part.lag_ms, part.lag))
         if part.jobs is not None:
             unscheduled_ms = part.unscheduled_lag_ms if part.jobs.scheduled else part.lag_ms
             self.add_jobs(part.jobs, _seconds(unscheduled_ms, part.lag), part.wait_ms / 1000, part.retention_ratio)
@@ -235,6 +247,7 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
             lag=self.records,
             lag_ms=self.age.at_least_ms,
             trend=trend,
+            statuses=self.statuses,
             jobs=self.jobs,
             wait_ms=round(self.wait_seconds * 1000),
             retention_ratio=self.retention_ratio,
@@ -257,8 +270,16 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
 
     @property
     def late(self) -> bool:
-        """Whether the group needs attention."""
-        return is_lagging(self.age.known if self.jobs is None else self.wait_seconds)
+        """Whether the group needs attention, according to the leaders' sums."""
+        if self.jobs is not None:
+            return is_lagging(self.wait_seconds)
+        return LATE in self.statuses.values() or is_lagging(self.age_without_status.known)
+
+    def is_late_in(self, topic: str, seconds: float) -> bool:
+        """Return whether a time lag that the caller has measured needs attention, given the leaders' sums."""
+        other_seconds = self.age_without_status.exact
+        is_complete = not self.unknown_ends and other_seconds is not None and not is_lagging(other_seconds)
+        return is_lagging(seconds) and (not is_complete or self.statuses.get(topic, UNKNOWN) in (UNKNOWN, LATE))
 
     def queue_fields(self) -> dict[str, Any]:
         """Return a queue's JSON fields, unless the jobs of a partition are unknown."""

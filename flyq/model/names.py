@@ -9,6 +9,8 @@ from flyq.model.limits import MAX_TOPIC_NAME
 
 _TOPIC = re.compile(r"[A-Za-z0-9._-]+\Z")
 _TEXT_MEMBER = re.compile(rb"(?![0-9A-Fa-f ]*\Z)[ -~]{17,}\Z")
+SCHEDULES_PREFIX = "flyq-schedules-"
+OUTBOX_PREFIX = "flyq-outbox-"
 INTERNAL_TOPICS = frozenset({"__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata"})
 """Only `__consumer_offsets` exists in FlyQ. The names of Kafka's other internal topics are reserved for future use."""
 

@@ -16,6 +16,7 @@ from flyq.client.api import Client
 from flyq.model import cbor
 from flyq.model.errors import CorruptState, UnknownGroup
 from flyq.model.ids import TopicPartition
+from flyq.model.names import OUTBOX_PREFIX
 from flyq.outbox.blocking import BlockedRow
 
 MAX_LISTED_ROWS = 100
@@ -61,7 +62,7 @@ def checkpoint_key(location: str | None) -> bytes:
 
 def outbox_name(identity: UUID) -> str:
     """Return the name of the checkpoint topic, the relays' group and their transactional id."""
-    return f"flyq-outbox-{identity.hex[:16]}"
+    return f"{OUTBOX_PREFIX}{identity.hex[:16]}"
 
 
 async def create_topic(client: Client, name: str) -> None:

@@ -207,6 +207,12 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
         Metric("flyq_consumer_group_lag_seconds", GAUGE,
                "Age of a group's first uncommitted record; reported by the partition leader", _GROUP_PARTITION,
                "above 300"),
+        Metric("flyq_consumer_group_wait_seconds", GAUGE,
+               "The time lag, limited to the time since the record arrived; absent for a stopped group",
+               ("group", "topic"), "above 300"),
+        Metric("flyq_consumer_group_usage", GAUGE,
+               "1 for how a group uses a topic (`running`, `manual`, `uncommitted`, `unsubscribed`, `used-once`, "
+               "`replaced`); absent for a stopped group", ("group", "topic", "usage")),
         Metric("flyq_consumer_group_retention_ratio", GAUGE,
                "Fraction of `retention.ms` or `retention.bytes` that a group's oldest unread record has used",
                ("group", "topic"), "above 0.5"),
@@ -241,6 +247,9 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
         Metric("flyq_queue_retention_ratio", GAUGE,
                "Fraction of `retention.ms` or `retention.bytes` that the oldest unfinished job has used",
                _GROUP_PARTITION, "above 0.5"),
+        Metric("flyq_queue_unscheduled_retention_ratio", GAUGE,
+               "Like `flyq_queue_retention_ratio`, but a scheduled job that is due before it expires does not raise "
+               "it above 0.5", ("group", "topic"), "above 0.5"),
         Metric("flyq_queue_outcomes_total", COUNTER,
                "Jobs `delivered`, `accepted`, `released`, `expired`, `dead_lettered` by the broker, `dropped`, or "
                "`removed` by retention", ("group", "outcome"), "`dropped` or `removed` increases"),

@@ -12,6 +12,7 @@ from flyq.groups.priority import group_batches, priority_of
 from flyq.groups.state import GroupStateCache
 from flyq.metadata.image.group_image import GroupState
 from flyq.model.group_lag import JOB_STATES
+from flyq.model.lag_rules import Usage
 from flyq.model.names import group_text
 from flyq.model.report_limits import Shortlist
 from flyq.telemetry.exposition import Snapshot
@@ -58,14 +59,15 @@ class GroupMetrics:
                 retention.add(labels, row.retention_ratio)
                 for state in JOB_STATES:
                     jobs.add((*labels, state), getattr(row.jobs, state))
-            if row.wait_seconds is not None:
-                wait.add(labels, row.wait_seconds)
+                if row.wait_seconds is not None:
+                    wait.add(labels, row.wait_seconds)
             if number % _ROWS_PER_YIELD == _ROWS_PER_YIELD - 1:
                 yield None
         yield from (series.snapshot() for series in (lag, seconds, jobs, due, scheduled, at_limit, wait, retention))
         yield single_snapshot("flyq_consumer_group_lag_left_out", self._lag.left_out)
         yield _left_out("lag_seconds", sum(row.seconds is None for row in self._lag.rows))
         yield from self._retention_metrics()
+        yield from self._alert_metrics()
         yield from self._group_metrics()
 
     def _retention_metrics(self) -> Iterator[Snapshot | None]:
@@ -86,6 +88,23 @@ class GroupMetrics:
                 yield None
         yield metric_snapshot("flyq_consumer_group_retention_ratio", list(ratios.items()))
         yield metric_snapshot("flyq_consumer_group_missed_records", list(missed.items()))
+
+    def _alert_metrics(self) -> Iterator[Snapshot | None]:
+        """Yield the series, by group and topic, with which alerts recognize harmless lag."""
+        wait = Series("flyq_consumer_group_wait_seconds", by_topic=True)
+        retention = Series("flyq_queue_unscheduled_retention_ratio", by_topic=True)
+        usage = Series("flyq_consumer_group_usage")
+        for number, row in enumerate(self._lag.rows, 1):
+            if row.jobs is not None:
+                retention.add((group_text(row.group), row.topic), row.unscheduled_ratio)
+            elif row.usage is not Usage.STOPPED:
+                labels = group_text(row.group), row.topic
+                usage.add((*labels, row.usage.value), 1)
+                if row.wait_seconds is not None:
+                    wait.add(labels, row.wait_seconds)
+            if number % _ROWS_PER_YIELD == 0:
+                yield None
+        yield from (series.snapshot() for series in (wait, retention, usage))
 
     def _group_metrics(self) -> Iterator[Snapshot | None]:
         """Yield the metrics of the groups that this broker coordinates, for the first `MAX_GROUPS` by priority."""

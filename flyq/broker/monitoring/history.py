@@ -16,9 +16,8 @@ from flyq.broker.monitoring.recent_metrics import read_totals, sample
 from flyq.host.pacing import Paced
 from flyq.host.tasks import start_loop
 from flyq.model.errors import FlyqError
-from flyq.model.lag_rows import (
-    LagTotal,
-)
+from flyq.model.lag_rows import LagTotal
+from flyq.model.lag_rules import LATE, Usage
 from flyq.model.messages.history import DescribeHistoryRequest, DescribeHistoryResponse, GroupTrend, SampleInfo
 from flyq.model.request import Reply, ServiceRequest
 from flyq.telemetry.metrics import Metrics
@@ -86,6 +85,7 @@ class History:
         response.groups = await self.group_trends(rows)
         if message.group_partitions:
             response.group_partitions = await self._lag.reports(rows, set(message.only_groups))
+            response.stopped_groups = self._lag.usage.stopped
         if message.dead_letters and self._dead_letters is not None:
             await self._dead_letters.refresh()
             response.dead_letters = self._dead_letters.topics()
@@ -113,6 +113,7 @@ class History:
             with contextlib.suppress(FlyqError):
                 await self.record_lags(await self._lag.lags_of_in_sync_replicas())
             await self._lag.prune()
+            await self._lag.observe()
 
     async def record_lags(self, lags: Mapping[GroupPartition, int]) -> None:
         """Append a lag value to the trend of each group partition in `lags`, and drop all other trends."""
@@ -130,7 +131,9 @@ class History:
             total = totals[row.group]
             total.add(row.records, row.seconds, committed=row.uncommitted is None)
             if row.jobs is not None:
-                total.add_jobs(row.jobs, row.unscheduled_seconds, row.wait_seconds, row.retention_ratio)
+                total.add_jobs(row.jobs, row.unscheduled_seconds, row.wait_seconds, row.unscheduled_ratio)
+            elif (status := row.status) == LATE or row.usage is not Usage.STOPPED:
+                total.add_status(row.topic, status)
             trend = self._trends.get((row.group, row.topic, row.partition), ())
             trends[row.group] = sum_trends(trends.get(row.group, ()), trend)
         return [total.as_trend(group, trends[group]) async for group, total in Paced(totals.items())]

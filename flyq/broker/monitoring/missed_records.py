@@ -10,12 +10,14 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from functools import partial
+from enum import Enum, auto
+from functools import cache, partial
 from itertools import pairwise
 from typing import NamedTuple
 
 from flyq.broker.monitoring.assumed_starts import AssumedStarts
 from flyq.broker.monitoring.dead_letters import MAX_COUNTING_READS, RETENTION_WAIT_SECONDS
+from flyq.broker.monitoring.group_usage import GroupUsage
 from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.broker.services.reads.visible_reads import Reader, read_visible
@@ -26,6 +28,7 @@ from flyq.metadata.image.group_image import GroupState, PartitionKey
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
+from flyq.model.lag_rules import Usage
 from flyq.model.limits import KIB, OFFSETS_RETENTION_MS
 from flyq.model.messages.history import GroupPartitionReport
 from flyq.model.names import group_text
@@ -46,6 +49,18 @@ MAX_LOSSES = 10_000
 _READ_BYTES = 256 * KIB
 
 
+class _State(Enum):
+    """What a loss means at present."""
+
+    STOPPED_IN_GAP = auto()
+    """The group has stopped before the removed records."""
+    RECENT = auto()
+    """The loss was confirmed within `URGENT_MS`."""
+    REMEMBERED = auto()
+    """The loss is older, a commit may still follow, or the group is not expected to commit."""
+    FORGOTTEN = auto()
+
+
 class _Loss(NamedTuple):
     records: int
     end: int
@@ -60,6 +75,17 @@ class _Loss(NamedTuple):
         """Return this loss, confirmed if the group's next commit is overdue."""
         overdue = committed == self.committed and now_ms - self.committed_since_ms >= COMMIT_WAIT_MS
         return self._replace(confirmed_ms=self.at_ms) if overdue else self
+
+    def state(self, group: GroupState, key: PartitionKey, usage: Usage, now_ms: int) -> _State:
+        if usage.expects_commits:
+            committed = _committed(group, key)
+            # A running consumer skips the gap, but may commit only when another record arrives.
+            if 0 <= committed < self.end and not len(group.members) and is_watched(group, key, now_ms, assigned=False):
+                return _State.STOPPED_IN_GAP
+            confirmed_ms = self.checked(committed, now_ms).confirmed_ms
+            if confirmed_ms is not None and now_ms - confirmed_ms < URGENT_MS:
+                return _State.RECENT
+        return _State.REMEMBERED if now_ms - self.at_ms < REMEMBERED_MS else _State.FORGOTTEN
 
 
 def _committed(group: GroupState | None, key: PartitionKey) -> int:
@@ -82,9 +108,10 @@ def is_watched(group: GroupState, key: PartitionKey, now_ms: int, *, assigned: b
 class MissedRecords:
     """The losses that this broker has counted."""
 
-    def __init__(self, context: LogContext, starts: AssumedStarts) -> None:
+    def __init__(self, context: LogContext, starts: AssumedStarts, usage: GroupUsage) -> None:
         self._context = context
         self._starts = starts
+        self._usage = usage
         self._pacer = ReadPacer()
         self._losses: dict[tuple[bytes, PartitionId], _Loss] = {}
         self._counted: dict[PartitionId, tuple[int, int]] = {}
@@ -191,27 +218,33 @@ class MissedRecords:
 
     def reports(self) -> Iterator[GroupPartitionReport]:
         """Yield the current losses. The caller may let other tasks run in between."""
-        return filter(None, (self._report(*key, loss) for key, loss in list(self._losses.items())))
+        usages = cache(self._usages)
+        return filter(None, (self._report(*key, loss, usages(key[0])) for key, loss in list(self._losses.items())))
 
-    def _report(self, group_id: bytes, key: PartitionId, loss: _Loss) -> GroupPartitionReport | None:
+    def _usages(self, group_id: bytes) -> Mapping[int, Usage]:
+        group = self._group(group_id)
+        return {} if group is None else self._usage.of(group_id, group, owners_of(self._context.image(), group))
+
+    def _report(
+        self, group_id: bytes, key: PartitionId, loss: _Loss, usages: Mapping[int, Usage]
+    ) -> GroupPartitionReport | None:
         image, now_ms = self._context.image(), self._context.wall_ms()
         group, topic = self._group(group_id), image.topic_by_id(key.topic_id)
         if group is None or topic is None:
             return None
-        entry, age_ms = group.offsets.get(key), now_ms - loss.at_ms
-        # A running consumer skips the gap, but may commit only when another record arrives.
-        stopped_in_gap = entry is not None and entry.offset < loss.end and not len(group.members)
-        confirmed_ms = loss.checked(_committed(group, key), now_ms).confirmed_ms
-        urgent = confirmed_ms is not None and now_ms - confirmed_ms < URGENT_MS
-        urgent |= stopped_in_gap and is_watched(group, key, now_ms, assigned=False)
-        if not urgent and age_ms >= REMEMBERED_MS:
+        # Without offsets or an assignment, as after `delete-offsets`, a running group has given up the topic.
+        usage = usages.get(key.topic_id, Usage.UNSUBSCRIBED if len(group.members) else Usage.STOPPED)
+        state = loss.state(group, key, usage, now_ms)
+        if state is _State.FORGOTTEN:
             return None
+        urgent = state in (_State.STOPPED_IN_GAP, _State.RECENT)
         return GroupPartitionReport(group_id, topic.name, key.partition, missed=loss.records, urgent=urgent)
 
     async def prune(self) -> None:
         """Forget old losses, and deleted groups and topics."""
+        usages = cache(self._usages)
         async for key in Paced(list(self._losses)):
-            if key in self._losses and self._report(*key, self._losses[key]) is None:
+            if key in self._losses and self._report(*key, self._losses[key], usages(key[0])) is None:
                 del self._losses[key]
         async for partition in Paced(list(self._counted)):
             if self._context.image().topic_by_id(partition.topic_id) is None:

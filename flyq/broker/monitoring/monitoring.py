@@ -12,6 +12,7 @@ from flyq.broker.monitoring.collectors import BrokerCollector
 from flyq.broker.monitoring.dead_letters import DeadLetterMonitor
 from flyq.broker.monitoring.expired_offsets import ExpiredOffsets
 from flyq.broker.monitoring.group_metrics import GroupMetrics
+from flyq.broker.monitoring.group_usage import RetiredGroupsFile
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.monitoring.lag import GroupLag
 from flyq.broker.monitoring.missed_records import MissedRecords
@@ -41,6 +42,7 @@ def start_monitoring(
     certificates: Callable[[], Sequence[CertificateInfo]],
     transactions: TransactionActivity,
     threads: Executor,
+    retired_groups: RetiredGroupsFile,
     *,
     by_topic: bool,
 ) -> tuple[ProcessMonitor, GroupLag, GroupMetrics, DeadLetterMonitor]:
@@ -51,11 +53,12 @@ def start_monitoring(
     monitor.start()
     groups.report_deletion = ExpiredOffsets(context, groups.offsets_retention_ms).report
     logs = PartitionCollector(partitions, context.secondary, context.wall_ms, by_topic=by_topic)
-    lag = GroupLag(context)
+    lag = GroupLag(context, retired_groups)
     group_metrics = GroupMetrics(context, lag, groups, by_topic=by_topic)
     dead_letters = DeadLetterMonitor(context, by_topic=by_topic)
     partitions.context.before_retention = partial(_before_retention, dead_letters, lag.missed)
     control_plane.add_listener(lag.starts.changed)
+    control_plane.add_listener(lag.usage.changed)
     context.offset_listed = lag.starts.offset_listed
     for prepare in (monitor.prepare, logs.prepare, lag.refresh, dead_letters.refresh):
         metrics.before_scrape(prepare)

@@ -25,12 +25,14 @@ _TIMEOUT_SECONDS = 5.0
 
 
 class LeaderReports(NamedTuple):
-    """`queues` has an entry for each queue and broker. `errors` has the brokers that did not report."""
+    """`queues` and `consumer_groups` have an entry per group and broker. `errors` has the brokers that gave none."""
 
     dead_letters: list[WaitingDeadLetters]
     queues: list[GroupTrend]
     errors: dict[int, FlyqError]
     group_partitions: Sequence[GroupPartitionReport] = ()
+    consumer_groups: Sequence[GroupTrend] = ()
+    stopped_groups: Sequence[bytes] = ()
 
 
 async def leader_reports(client: AdminClient, *, dead_letters: bool = False, queues: bool = False) -> LeaderReports:
@@ -45,9 +47,12 @@ async def leader_reports(client: AdminClient, *, dead_letters: bool = False, que
 
     results = await client.admin.ask_brokers(ask)
     responses = [result for result in results.values() if not isinstance(result, FlyqError)]
+    reports = GroupReports(responses)
     return LeaderReports(
         merge_waiting(row for response in responses for row in response.dead_letters),
         [group for response in responses for group in response.groups if group.jobs is not None],
         {broker: result for broker, result in results.items() if isinstance(result, FlyqError)},
-        [report for found in GroupReports(responses).by_group.values() for report in found.values()],
+        [report for found in reports.by_group.values() for report in found.values()],
+        [group for response in responses for group in response.groups if group.jobs is None],
+        sorted(reports.stopped),
     )

@@ -176,10 +176,13 @@ def group_lag(facts: Facts) -> Iterator[Finding]:
     """Report groups that are far behind, each with its worst partition."""
     lagging: dict[bytes, tuple[float, str]] = {}
     committing = {listing.group for listing in facts.groups if listing.partitions}
+    reported = facts.reported_lags()
     for position in facts.lagging:
         if position.committed < 0 and position.group not in committing:
             continue  # see `unread_records.without_commit`
-        if position.jobs is None and position.seconds is not None and is_lagging(position.seconds):
+        if position.jobs is not None or position.seconds is None:
+            continue
+        if reported[position.group].is_late_in(position.topic, position.seconds):
             location = f"{position.topic}-{position.partition} ({position.lag:,} records)"
             observation = f"{_text(position.group)} is {short_seconds(position.seconds)} behind in {location}"
             lagging[position.group] = max(lagging.get(position.group, (0.0, "")), (position.seconds, observation))

@@ -10,6 +10,7 @@ from flyq.cli.doctor.finding import ERROR, INFO, Finding
 from flyq.model import reasons as codes
 from flyq.model.group_lag import is_lagging
 from flyq.model.group_reports import retention_fields
+from flyq.model.lag_rules import MAX_NOTICES, is_election, lag_notices, stopped_notice
 from flyq.model.messages.history import GroupPartitionReport
 from flyq.model.report_limits import abbreviate
 from flyq.model.retention_notice import group_notices
@@ -50,3 +51,18 @@ def without_commit(facts: Facts) -> Iterator[Finding]:
         advice = "if the consumers should have committed, check their logs; flyq admin groups describe names them"
         observation = f"nothing is committed, and {state}: {abbreviate(names)}"
         yield Finding(INFO, codes.CONSUMER_LAG, "groups", observation, advice)
+
+
+def possibly_unused(facts: Facts) -> Iterator[Finding]:
+    """Report the groups that have stopped or have lag, where a broker cannot tell whether that is intended."""
+    reported, visible = facts.reported_lags(), {listing.group for listing in facts.groups}
+    notices = [stopped_notice(id_text(it)) for it in facts.stopped_groups if it in visible or is_election(id_text(it))]
+    for listing in sorted(facts.groups, key=lambda listing: not listing.members):
+        if listing.partitions:  # `without_commit` reports the others
+            subject = f"group {id_text(listing.group)}"
+            notices += [(subject, *notice) for notice in lag_notices(reported[listing.group].statuses)]
+    for notice in notices[:MAX_NOTICES]:
+        yield Finding(INFO, codes.CONSUMER_LAG, *notice)
+    if rest := [subject for subject, _, _ in notices[MAX_NOTICES:]]:
+        advice = "see flyq admin groups list, and delete unused groups"
+        yield Finding(INFO, codes.CONSUMER_LAG, f"{len(rest)} more", f"possibly unused: {abbreviate(rest)}", advice)

@@ -9,10 +9,7 @@ from collections.abc import Iterable, Iterator
 
 from flyq.cli.state.snapshot import ClusterSnapshot
 from flyq.model.group_lag import JOB_STATES
-from flyq.model.lag_rows import (
-    LagTotal,
-    PartitionLag,
-)
+from flyq.model.lag_rows import LagTotal, PartitionLag
 from flyq.model.messages.cluster import PartitionDescription
 from flyq.model.names import group_text
 from flyq.telemetry.catalogue import GAUGE, METRICS, Metric

@@ -9,11 +9,7 @@ from flyq.cli.common.group_names import id_text
 from flyq.cli.state.sample import Sample
 from flyq.model.group_lag import jobs_field
 from flyq.model.group_reports import unknown_field
-from flyq.model.lag_rows import (
-    LagTotal,
-    counted_lags,
-    partition_lags,
-)
+from flyq.model.lag_rows import LagTotal, counted_lags, partition_lags
 from flyq.model.messages.cluster import PartitionDescription
 from flyq.model.messages.core import LogInfo
 from flyq.model.report_limits import fair_share

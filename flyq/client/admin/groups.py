@@ -18,21 +18,10 @@ from flyq.client.group.offsets import as_commit_partition, as_offset, fetch_comm
 from flyq.client.records import OffsetAndMetadata
 from flyq.client.settings import id_bytes
 from flyq.host.clock import SystemClock
-from flyq.model.errors import (
-    FlyqError,
-    InvalidRequest,
-    NotAvailable,
-    OffsetOutOfRange,
-    UsageError,
-    error_from_code,
-)
+from flyq.model.errors import FlyqError, InvalidRequest, NotAvailable, OffsetOutOfRange, UsageError, error_from_code
 from flyq.model.group_reports import GroupReports, uncommitted_partitions
 from flyq.model.ids import TopicPartition
-from flyq.model.lag_rows import (
-    OffsetLag,
-    committed_offsets,
-    partition_lags,
-)
+from flyq.model.lag_rows import OffsetLag, committed_offsets, partition_lags
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST
 from flyq.model.messages import offset as o
 from flyq.model.messages.core import AT_LATEST, PartitionRef, Result

@@ -11,13 +11,13 @@ from flyq.client.arguments import checked, to_seconds, wrong_type
 from flyq.client.periodic.cron import cron_tick_after
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, UsageError
-from flyq.model.names import check_changeable, check_topic_name
+from flyq.model.names import SCHEDULES_PREFIX, check_changeable, check_topic_name
 from flyq.model.units import parse_duration_ms
 from flyq.records.builder import record_size
 from flyq.records.message import HeadersLike, copy_headers
 
 SCHEDULE_HEADER, TICK_HEADER = "flyq-schedule", "flyq-tick"
-STATE_PREFIX = "flyq-schedules-"
+STATE_PREFIX = SCHEDULES_PREFIX
 """With the jobs' topic appended, this names the state's topic, the electing group and the transactional id."""
 
 _MAX_NAME = 255

@@ -19,6 +19,7 @@ from flyq.model.dead_letters import describe_waiting, merge_waiting
 from flyq.model.disk_health import disk_reasons
 from flyq.model.errors import FlyqError
 from flyq.model.group_lag import GROUP_LATE_SECONDS, QUEUE_LIMIT_TEXT
+from flyq.model.lag_rules import MAX_NOTICES
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import history as h
@@ -75,7 +76,7 @@ class RestCluster:
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
         with_lag = flag(request.query, "lag")
-        responses, unhealthy, (groups, offsets_left_out, missed), overdue, letters = await asyncio.gather(
+        responses, unhealthy, (groups, offsets_left_out, missed, notices), overdue, letters = await asyncio.gather(
             self._dispatch.broadcast(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), ids),
             asyncio.gather(*(self._unhealthy_partitions(request, broker) for broker in (None, *ids))),
             self._lagging_groups(request, with_lag),
@@ -96,14 +97,16 @@ class RestCluster:
         problems += [(f"topic {it.topic}", codes.DEAD_LETTERS, describe_waiting(it)) for it in letters if it.waiting]
         problems += _retention_problems(groups, letters) + overdue
         problems = [problem for problem in problems if problem[1] not in codes.ONLY_NOTED]
-        reasons = [
-            {"what": subject, "code": code, "reason": reason, "runbook": runbook(code)}
-            for subject, code, reason in fair_share(problems, lambda problem: problem[1], MAX_REASONS)
-        ]
+        reasons = [_reason(*problem) for problem in fair_share(problems, lambda problem: problem[1], MAX_REASONS)]
         counts = Counter(code for _, code, _ in problems)
         document = {"healthy": not problems, "reasons": reasons, "counts": dict(counts)}
         if with_lag:
             document["lagging"] = _most_lagging(groups)
+        if notices:
+            document["notices"] = [
+                _reason(subject, codes.CONSUMER_LAG, text) for subject, text in notices[:MAX_NOTICES]
+            ]
+            document |= _left_out(notices=len(notices) - MAX_NOTICES)
         return json_response(document | _left_out(reasons=len(problems) - len(reasons), offsets=offsets_left_out))
 
     async def _lagging_groups(self, request: web.Request, enabled: bool) -> LaggingGroups:
@@ -200,6 +203,10 @@ class RestCluster:
         events = sorted(rows.values(), key=lambda row: -row["at_ms"])
         document = {"events": events[:limit]} | _left_out(events=len(events) - limit)
         return json_response(document | _unavailable_brokers(histories))
+
+
+def _reason(subject: str, code: str, text: str) -> dict[str, str]:
+    return {"what": subject, "code": code, "reason": text, "runbook": runbook(code)}
 
 
 def _available(histories: _Histories) -> dict[int, h.DescribeHistoryResponse]:

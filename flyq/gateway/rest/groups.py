@@ -25,15 +25,8 @@ from flyq.host.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer
 from flyq.host.pacing import Paced
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
-from flyq.model.errors import (
-    FlyqError,
-    InvalidRequest,
-    error_from_code,
-)
-from flyq.model.group_lag import (
-    is_lagging,
-    queue_fields,
-)
+from flyq.model.errors import FlyqError, InvalidRequest, error_from_code
+from flyq.model.group_lag import queue_fields
 from flyq.model.group_reports import GroupReports, retention_fields, uncommitted_partitions, unknown_field
 from flyq.model.ids import TopicPartition
 from flyq.model.lag_rows import (
@@ -44,6 +37,7 @@ from flyq.model.lag_rows import (
     partition_lags,
     unscheduled_offsets,
 )
+from flyq.model.lag_rules import is_election, lag_notices, stopped_notice
 from flyq.model.limits import MAX_GROUP_ID, MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages import core as m
 from flyq.model.messages import history as h
@@ -81,11 +75,15 @@ class _GroupLags(NamedTuple):
 
 
 class LaggingGroups(NamedTuple):
-    """The groups with lag, the number of offsets that were not measured, and each group's urgent missed records."""
+    """The groups with lag, the number of offsets that were not measured, and each group's urgent missed records.
+
+    `notices` has a subject and an observation for each finding that is only information.
+    """
 
     rows: list[dict[str, Any]]
     offsets_left_out: int
     missed: dict[str, int]
+    notices: Sequence[tuple[str, str]] = ()
 
 
 class RestGroups:
@@ -130,9 +128,12 @@ class RestGroups:
         listings: list[o.GroupListing] = []
         message = o.ListGroupsRequest()
         missed: dict[str, int] = {}
-        while lags or measured.reports.by_group:
+        # An election is reported as its topic, because its group may have expired.
+        stopped = {group for group in measured.reports.stopped if is_election(group_text(group))}
+        while lags or measured.reports.by_group or measured.reports.stopped - stopped:
             page, _ = await self._dispatch(request, apis.LIST_GROUPS, message)
             listings += [listing for listing in page.groups if listing.group in lags]
+            stopped |= measured.reports.stopped.intersection(listing.group for listing in page.groups)
             for listing in page.groups:
                 if records := sum(it.missed for it in measured.reports.of(listing.group) if it.urgent):
                     missed[group_text(listing.group)] = records
@@ -143,7 +144,12 @@ class RestGroups:
         # Sort by whole minutes: brokers measure at different moments, so an exact order would keep changing.
         listings.sort(key=lambda listing: (-lags[listing.group].age.known // 60, -lags[listing.group].records))
         rows = [_summary(listing) | measured.fields(listing) async for listing in Paced(listings)]
-        return LaggingGroups(rows, measured.offsets_left_out, missed)
+        notices = [stopped_notice(group_text(group))[:2] for group in sorted(stopped)]
+        async for listing in Paced(sorted(listings, key=lambda it: (not it.members, lags[it.group].age.known // 60))):
+            notices += [
+                (f"group {group_text(listing.group)}", text) for text, _ in lag_notices(lags[listing.group].statuses)
+            ]
+        return LaggingGroups(rows, measured.offsets_left_out, missed, notices)
 
     async def topic_groups(self, request: web.Request) -> web.Response:
         """List the groups that subscribe to a topic or have offsets in it, with their lag in that topic."""
@@ -168,12 +174,14 @@ class RestGroups:
             of_leaders, *_, reports = await self._group_lags(request, wanted)
         for listing, info, committed in readers:
             total = LagTotal.of(await self._partition_lags(request, info, {topic.topic_id: topic.name}, reports))
+            reported = of_leaders[info.group]
+            reported.expect(listing.partitions, listing.uncommitted)
             is_measured = total.partitions or total.uncommitted
             row = _summary(listing) | {
                 "partitions": len(committed),
                 "lag": total.lag if is_measured else None,
                 "lag_seconds": total.least_seconds if is_measured else None,
-                "late": is_lagging(total.age.known) and (not info.share or of_leaders[info.group].late),
+                "late": reported.is_late_in(topic.name, total.age.known) and (reported.late or not info.share),
                 **total.queue_fields(),
                 **unknown_field(total.unknown_starts),
             }

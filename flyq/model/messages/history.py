@@ -101,6 +101,7 @@ class GroupTrend(Message):
         retention_ratio: For a queue, the greatest fraction of its topic's retention that an unfinished job has used.
         unscheduled_lag_ms: Like `lag_ms`, without a queue's scheduled jobs. Brokers before 0.6 omit it.
         uncommitted: The further partitions that `lag` covers: assigned ones without a committed offset.
+        statuses: A consumer group's `lag_status` by topic. If it is empty, as before 0.9, `lag_ms` decides.
     """
 
     group: bytes
@@ -113,6 +114,7 @@ class GroupTrend(Message):
     retention_ratio: float = 0.0
     unscheduled_lag_ms: int = -1
     uncommitted: int = 0
+    statuses: dict[str, str] = field(default_factory=dict)
 
 
 class GroupPartitionReport(Message):
@@ -158,6 +160,7 @@ class DescribeHistoryResponse(Message):
     `sample_ms` is the time between two samples, and `trend_ms` the time between two values of `GroupTrend.trend`.
     `offsets_left_out` counts the committed offsets that `groups` does not cover because of its size limit.
     `group_partitions` has only the partitions with something to report, some twice. Brokers before 0.8 omit it.
+    `stopped_groups` comes with it, and names groups that have stopped but show no lag. Several brokers may name one.
     """
 
     broker_id: int
@@ -169,3 +172,4 @@ class DescribeHistoryResponse(Message):
     dead_letters: list[WaitingDeadLetters] = field(default_factory=list)
     offsets_left_out: int = 0
     group_partitions: list[GroupPartitionReport] | None = None
+    stopped_groups: list[bytes] = field(default_factory=list)

@@ -29,6 +29,12 @@ def delays_of(state: ShareState, wall_ms: int) -> Delays:
     return Delays(not_due, wall_ms - earliest_ms)
 
 
+def first_due_ms(offset: int, state: ShareState) -> int | None:
+    """Return the due time of the oldest unfinished record, which is at the stored `offset`."""
+    times = [run.due_ms for run in decode_runs(offset, state) if run.first == offset]
+    return next(filter(None, times or (page.due_ms_of(offset) for page in read_pages(state.pages))), None)
+
+
 def with_scheduled(offset: int, state: ShareState, wall_ms: int) -> ShareState:
     """Fill in `scheduled` and `first_unscheduled` in a stored state with this offset, whose `not_due` is set."""
     if not state.not_due:

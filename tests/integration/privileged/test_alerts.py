@@ -61,6 +61,14 @@ KEYS_AGE = 'flyq_oauth_keys_age_seconds{provider="sso"}'
 BACKUP = "flyq_last_backup_timestamp_seconds"
 STARTED = "process_start_time_seconds"
 USED, MISSED = "flyq_consumer_group_retention_ratio", "flyq_consumer_group_missed_records"
+WAIT, AGE = 'flyq_consumer_group_wait_seconds{group="g",topic="t"}', f"flyq_consumer_group_lag_seconds{{{AT}}}"
+SCHEDULERS = 'flyq_consumer_group_members{group="flyq-schedules-t"}'
+
+
+def usage(name: str) -> dict[str, tuple[float, float]]:
+    return {f'flyq_consumer_group_usage{{group="g",topic="t",usage="{name}"}}': (1, 0)}
+
+
 CASES = [
     Case("FlyqClusterDown", 1, {'up{job="flyq"}': (0, 0)}, {"flyq_raft_voters": (3, 0)}),
     Case("FlyqTargetDown", 5, {'up{job="flyq"}': (0, 0)}, {'up{job="flyq"}': (1, 0)}),
@@ -148,9 +156,20 @@ CASES = [
         "FlyqGroupLate", 1,
         {f"flyq_consumer_group_lag_seconds{{{AT}}}": (301, 15)}, {f"flyq_consumer_group_lag_seconds{{{AT}}}": (299, 0)},
     ),
+    Case("FlyqGroupLate", 1, {AGE: (3600, 0), WAIT: (301, 0), **usage("running")}, {WAIT: (299, 0)}),
+    Case("FlyqGroupLate", 1, {AGE: (3600, 0)}, usage("unsubscribed")),
     Case("FlyqGroupStuck", 11, {BEHIND: (5, 1), COMMITTED: (7, 0)}, {COMMITTED: (7, 1)}),
     Case("FlyqGroupWithoutMembers", 10, {LAG: (5, 0), MEMBERS: (0, 0)}, {MEMBERS: (1, 0)}),
     Case("FlyqGroupWithoutMembers", 10, {LAG: (5, 0), DUE: (1, 0), MEMBERS: (0, 0)}, {DUE: (0, 0)}),
+    Case(
+        "FlyqGroupWithoutMembers", 10,
+        {LAG: (5, 0), MEMBERS: (0, 0), WAIT: (301, 0), **usage("manual")}, {WAIT: (9, 0)},
+    ),
+    Case("FlyqGroupWithoutCommits", 1, {WAIT: (301, 0), **usage("uncommitted")}, {WAIT: (299, 0)}),
+    Case(
+        "FlyqSchedulesWithoutWorker", 5.25,
+        {SCHEDULERS: (1, -1), 'flyq_partition_high_watermark{topic="flyq-schedules-t"}': (9, 0)}, {SCHEDULERS: (1, 0)},
+    ),
     above_zero("FlyqQueueAtLimit", 1, f"flyq_queue_at_limit{{{AT}}}"),
     above_zero("FlyqDeadLetters", 1, f"flyq_dead_letters_waiting{{{AT}}}"),
     *retention("DeadLetters", "flyq_dead_letters_retention_ratio", "flyq_dead_letters_removed_total"),

@@ -204,7 +204,8 @@ async def test_bounds(world: Any, lag: GroupLag, make_partition: Any, monkeypatc
         "flyq_queue_jobs": 0, "flyq_queue_at_limit": 0, "flyq_queue_wait_seconds": 0, "flyq_queue_retention_ratio": 0,
         "flyq_consumer_group_lag": 5, "flyq_consumer_group_lag_seconds": 2, "flyq_consumer_group_lag_left_out": 1,
         "flyq_consumer_group_members": 5, "flyq_consumer_group_state": 5, "flyq_consumer_group_rebalances_total": 5,
-        "flyq_group_metrics_left_out": 1,
+        "flyq_group_metrics_left_out": 1, "flyq_queue_unscheduled_retention_ratio": 0,
+        "flyq_consumer_group_wait_seconds": 0, "flyq_consumer_group_usage": 0,
         "flyq_consumer_group_retention_ratio": 5, "flyq_consumer_group_missed_records": 5,
     }  # fmt: skip
     assert samples(metrics(lag).snapshots(), "flyq_group_metrics_left_out") == {("lag_seconds",): 3, ("groups",): 3}

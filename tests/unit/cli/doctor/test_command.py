@@ -18,9 +18,7 @@ from flyq.cli.doctor.facts import BrokerFacts, Facts
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, by_severity
 from flyq.cli.doctor.probes import Probe
 from flyq.model import reasons as codes
-from flyq.model.lag_rows import (
-    PartitionLag,
-)
+from flyq.model.lag_rows import PartitionLag
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m

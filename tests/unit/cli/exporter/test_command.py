@@ -8,9 +8,7 @@ from flyq.cli.exporter.metrics import ALL, SECTIONS, snapshots
 from flyq.cli.state.sample import Sample
 from flyq.cli.state.snapshot import ClusterSnapshot, compile_name_filter
 from flyq.model.errors import UsageError
-from flyq.model.lag_rows import (
-    PartitionLag,
-)
+from flyq.model.lag_rows import PartitionLag
 from flyq.model.messages.cluster import (
     BrokerDescription,
     DescribeClusterResponse,

@@ -1,0 +1,92 @@
+"""Decides whether a consumer group's lag needs attention. No I/O.
+
+A group is late if a record has waited too long, and the group is expected to commit that record. Other lag is only
+reported as information.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from enum import StrEnum
+
+from flyq.model.group_lag import is_lagging
+from flyq.model.names import OUTBOX_PREFIX, SCHEDULES_PREFIX
+from flyq.model.report_limits import abbreviate
+
+
+class Usage(StrEnum):
+    """How a consumer group uses a topic. The values are metric labels, and appear in messages and in a file."""
+
+    RUNNING = "running"
+    MANUAL = "manual"
+    """Its consumers commit without joining it."""
+    STOPPED = "stopped"
+    UNCOMMITTED = "uncommitted"
+    UNSUBSCRIBED = "unsubscribed"
+    USED_ONCE = "used-once"
+    REPLACED = "replaced"
+
+    @property
+    def expects_commits(self) -> bool:
+        return self not in _NOTICES
+
+
+MAX_NOTICES = 20
+"""How many groups a report names for information. Those in use come first."""
+
+_DELETE = "delete it with flyq admin groups delete, unless it is still needed"
+_NOTICES: Mapping[str, tuple[str, str]] = {
+    Usage.UNCOMMITTED: (
+        "has committed nothing in {}: it never commits, or is stuck at its first records",
+        "if the consumers should have committed, check their logs; flyq admin groups describe names them",
+    ),
+    Usage.UNSUBSCRIBED: (
+        "has unread records in {}, to which no member subscribes",
+        "if that is intended, run flyq admin groups delete-offsets",
+    ),
+    Usage.USED_ONCE: ("was used only once, and has unread records in {}", _DELETE),
+    Usage.REPLACED: ("has stopped reading {}, and a group with a similar ID has replaced it", _DELETE),
+}
+
+ON_TIME, UNKNOWN, LATE = "on-time", "unknown", "late"
+"""The statuses of lag. A group that would be late, but is not expected to commit, has its `Usage` instead."""
+_RANKS = {ON_TIME: 0, UNKNOWN: 2, LATE: 3}
+
+
+def record_wait(age_seconds: float | None, stored_seconds: float | None) -> float | None:
+    """Return how long a record has waited. Its timestamp can be much older than its arrival in the log."""
+    return age_seconds if age_seconds is None or stored_seconds is None else min(age_seconds, stored_seconds)
+
+
+def lag_status(usage: Usage, wait_seconds: float | None) -> str:
+    if wait_seconds is not None and not is_lagging(wait_seconds):
+        return ON_TIME
+    if not usage.expects_commits:
+        return usage.value
+    return UNKNOWN if wait_seconds is None else LATE
+
+
+def worse_status(first: str, second: str) -> str:
+    return second if _RANKS.get(second, 1) > _RANKS.get(first, 1) else first
+
+
+def lag_notices(statuses: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Yield (observation, advice) for a group's lag that is only information, given its status in each topic."""
+    for usage in sorted(_NOTICES.keys() & statuses.values()):
+        text, advice = _NOTICES[usage]
+        yield text.format(abbreviate(sorted(topic for topic in statuses if statuses[topic] == usage))), advice
+
+
+def is_election(name: str) -> bool:
+    """Return whether FlyQ's schedulers or outbox relays elect one of them with the group and topic of this name."""
+    return name.startswith((SCHEDULES_PREFIX, OUTBOX_PREFIX))
+
+
+def stopped_notice(group: str) -> tuple[str, str, str]:
+    """Return the subject, observation and advice for a group that has stopped, although it shows no lag."""
+    if group.startswith(SCHEDULES_PREFIX):
+        observation = f"no worker sends the periodic jobs of {group.removeprefix(SCHEDULES_PREFIX)}"
+        return f"topic {group}", observation, "start a worker; if no schedule is left, delete this topic"
+    if group.startswith(OUTBOX_PREFIX):
+        return f"topic {group}", "no relay of this outbox is running", "start a relay; see flyq outbox status"
+    return f"group {group}", "has stopped without committing anything", "start its consumers if they should run"

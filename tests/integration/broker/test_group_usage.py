@@ -1,0 +1,76 @@
+"""A broker tells harmless lag from a failure, also after a restart."""
+
+import asyncio
+import json
+import time
+from datetime import timedelta
+
+import pytest
+
+import flyq
+from tests.support.brokers.pages import page
+from tests.support.kafka.listener import kafka_broker
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def short_intervals(monkeypatch):
+    monkeypatch.setattr("flyq.broker.monitoring.history.TREND_MS", 50)
+    monkeypatch.setattr("flyq.broker.monitoring.lag.CACHE_SECONDS", 0)
+    monkeypatch.setattr("flyq.groups.usage.RESTART_MS", 0)
+
+
+async def problems(broker, code):
+    health = json.loads(await page(broker.address, "/v1/cluster/health?lag=1"))
+    return {row["what"].removeprefix("group ") for row in health["reasons"] if row["code"] == code}
+
+
+async def test_only_a_stopped_service_is_late_and_misses_records(tmp_path):
+    file = tmp_path / "data/retired-groups"
+    async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
+        await client.admin.create_topics(["t"])
+        async with client.producer() as producer:
+            for _ in range(5):
+                await producer.send("t", b"v", timestamp=int(time.time() - 3_600) * 1000)
+        for group, count in (("look", 1), ("service", 2)):
+            async with client.consumer("t", group_id=group, auto_offset_reset="earliest") as consumer:
+                for _ in range(count):
+                    await consumer.getone()
+                await consumer.commit()
+                assert await problems(broker, "consumer-lag") == set()  # the records have only just arrived
+        assert await problems(broker, "consumer-lag") == {"service"}
+        await until(file.exists)
+    intact = file.read_bytes()
+    file.write_bytes(intact[:-1])
+    async with kafka_broker(tmp_path) as broker:
+        assert await problems(broker, "consumer-lag") == {"look", "service"}
+    file.write_bytes(intact)
+    async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
+        await page(broker.address, "/v1/cluster/health?lag=1", "was used only once")
+        async with client.consumer("t", group_id="service", enable_auto_commit=False):
+            assert await problems(broker, "consumer-lag") == {"service"}  # a restart does not make records new
+        await client.admin.alter_topics({"t": {"set": {"retention.ms": 1}}})
+        assert await until(lambda: problems(broker, "records-missed"), pause=0.1) == {"service"}
+
+
+@pytest.mark.parametrize("count", [1, 3_000], ids=["in-runs", "parked"])
+async def test_a_delayed_job_is_expiring_only_if_it_is_due_too_late(tmp_path, count):
+    async def are_scheduled():
+        return [lag.jobs.scheduled for lag in (await client.admin.group_lag("q")).values()] == [count]
+
+    async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
+        await client.admin.create_topics(["t"])
+        async with client.producer() as producer:
+            for number in range(count):
+                headers = flyq.not_before(timedelta(days=2, seconds=-number))
+                await producer.send("t", b"v", timestamp=int(time.time() - 4 * 86_400) * 1000, headers=headers)
+        async with client.worker("t", group_id="q") as worker:
+            run = asyncio.create_task(worker.run(print, dead_letter_topic=None))
+            await until(are_scheduled)
+        await run
+        assert await problems(broker, "jobs-expiring") == set()
+        await page(broker.address, "/metrics", 'flyq_queue_retention_ratio{group="q",partition="0",topic="t"} 0.57')
+        await client.admin.alter_topics({"t": {"set": {"retention.ms": "5d"}}})
+        assert await until(lambda: problems(broker, "jobs-expiring")) == {"q"}

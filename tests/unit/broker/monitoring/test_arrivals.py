@@ -1,0 +1,26 @@
+"""The bound on how long a record has been stored."""
+
+from flyq.broker.monitoring.arrivals import MAX_SAMPLES, Arrivals
+
+
+def stored(ends, offsets, known_topics=(1,)):
+    arrivals = Arrivals(known_topics, 0)
+    for second, end in enumerate(ends, 1):
+        list(arrivals.sample([((1, 0), end)], {1}, second * 1000))
+    return [arrivals.stored_seconds((1, 0), offset, 100_000) for offset in offsets]
+
+
+def test_a_record_arrived_after_the_last_sample_without_it():
+    assert stored([5, 5, 8], [4, 5, 7, 8]) == [None, 98, 98, 97]
+
+
+def test_a_new_topic_began_empty():
+    assert stored([], [0], ()) == stored([5], [4], ()) == [100]
+
+
+def test_truncated_records_arrive_again():
+    assert stored([2, 9, 4], [3, 5]) == [99, 97]
+
+
+def test_old_samples_are_dropped():
+    assert stored(range(MAX_SAMPLES + 1), [0, 1]) == [None, 98]
