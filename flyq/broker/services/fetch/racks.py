@@ -12,7 +12,7 @@ from flyq.model.errors import FlyqError, LogTruncated, NotLeader, OffsetOutOfRan
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_RACK_LENGTH
 from flyq.model.listeners import CLIENT, KAFKA, endpoint_name
-from flyq.model.messages.core import FetchPartition, FetchResult
+from flyq.model.messages.core import NO_EPOCH, FetchPartition, FetchResult
 from flyq.model.request import Peer
 from flyq.replica.core.follower import Follower
 from flyq.replica.follower_view import FollowerView
@@ -81,6 +81,7 @@ class RackRouter:
         """Return the leader if a Kafka client should be redirected back instead of getting `NotLeader`, or else -1.
 
         After the error, franz-go and kafka-python find their metadata unchanged, and stay here for many minutes.
+        KafkaJS, which sends no leader epoch, rejoins its group and asks this broker again.
         """
         location, wanted = slot.owner.location, slot.wanted
         if location is None or not (location.is_local and slot.owner.reader.kafka):
@@ -88,6 +89,8 @@ class RackRouter:
         state = self._context.image().partition(PartitionId(wanted.topic_id, wanted.partition))
         if state is None or state.leader is None or state.leader == self._context.broker_id:
             return -1
+        if wanted.leader_epoch == NO_EPOCH:  # unless it was redirected here, its metadata is stale and needs the error
+            return state.leader if self._context.follower_reads else -1
         return state.leader if state.leader_epoch == wanted.leader_epoch else -1
 
     def _refuse_if_isolated(self, slots: SlotSet) -> None:

@@ -391,3 +391,11 @@ async def test_a_disk_read_is_discarded_if_the_log_has_changed(follower, change)
     found = await result(waiting)
     assert found.error == {"nothing": 0, "epoch": e.NotReady.code}.get(change, NOT_LEADER)
     assert bool(found.size) == (change == "nothing")
+
+
+@pytest.mark.parametrize(("follower_reads", "expected"), [(True, (0, 2)), (False, (NOT_LEADER, -1))])
+async def test_a_kafka_client_without_an_epoch_is_redirected_back_too(follower, follower_reads, expected):
+    follower.context.follower_reads = follower_reads
+    request = m.KafkaFetchRequest([m.KafkaFetchPartition(*follower.partition.id, 99)], rack="r1")
+    found = await result(follower.handler.fetch(ServiceRequest(follower.peer, request)))
+    assert (found.error, found.preferred_read_replica) == expected
