@@ -60,8 +60,8 @@ class Planner:
         replicas = self.replicas[tp]
 
         def keep_priority(broker: int) -> tuple[int, ...]:
-            racks_left = self._rack_count(other for other in replicas if other != broker)
-            return broker in isr, broker in self._available, -racks_left, broker == replicas[0], -self._load[broker]
+            in_rack = count_by_rack(self._racks, replicas)[self._rack(broker)]
+            return broker in isr, broker in self._available, -in_rack, broker == replicas[0], -self._load[broker]
 
         while len(replicas) > factor:
             replicas.remove(old := min(replicas, key=keep_priority))

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Callable, Sequence
 
 from flyq.metadata.image.image import BrokerState, MetadataImage
 
@@ -16,6 +17,16 @@ def place(brokers: Sequence[BrokerState], first: int, count: int, replication_fa
     the ring after a shift that grows with each round, which spreads each leader's followers. Brokers in racks that the
     partition does not use yet are preferred, and a broker without a rack counts as a separate rack.
     """
+    return _place(brokers, first, count, replication_factor, _choose_across_racks)
+
+
+def _place(
+    brokers: Sequence[BrokerState],
+    first: int,
+    count: int,
+    replication_factor: int,
+    choose: Callable[[Sequence[BrokerState], Sequence[BrokerState], int], list[BrokerState]],
+) -> list[tuple[int, ...]]:
     ring = _ring(brokers)
     size = len(ring)
     assignment = []
@@ -23,9 +34,7 @@ def place(brokers: Sequence[BrokerState], first: int, count: int, replication_fa
         leader = ring[number % size]
         shift = number // size % max(size - 1, 1)
         others = [ring[(number + 1 + (shift + step) % (size - 1)) % size] for step in range(size - 1)]
-        assignment.append(
-            tuple(broker.broker_id for broker in _choose_across_racks([leader], others, replication_factor))
-        )
+        assignment.append(tuple(broker.broker_id for broker in choose([leader], others, replication_factor)))
     return assignment
 
 
@@ -47,37 +56,66 @@ def place_on_usable(
     min_insync: int,
     last_leader: int | None = None,
 ) -> list[list[int]]:
-    """Like `place`, but avoid brokers that are fenced or impaired (their disk is full or stalled).
+    """Like `place`, but fill the racks evenly, and avoid brokers that are fenced or impaired.
 
     Such brokers are used only as followers: if there are too few others, or if a fenced one adds a rack and
     `min_insync` usable replicas remain. Impaired brokers are not avoided if every unfenced broker is impaired.
     Only the proposer of a command calls this, so unlike `place` it may change between releases.
 
     When partitions are added to a topic, `last_leader` is the preferred leader of its last existing partition. Returns
-    an empty list if no broker has to be avoided, or if the partitions cannot be placed at all.
+    an empty list if `place` is as good, or if the partitions cannot be placed at all.
     """
     brokers = image.assignable_brokers
     live = [broker for broker in brokers if not broker.fenced]
     usable = [broker for broker in live if broker.broker_id not in image.impaired] or live
-    if not 0 < len(usable) < len(brokers) or not 1 <= replication_factor <= len(brokers):
+    if not usable or not 1 <= replication_factor <= len(brokers):
         return []
     if last_leader is not None:
         first = position_after_leader(usable, last_leader, first)
+    if len(usable) == len(brokers) and _default_is_even(brokers, replication_factor):
+        return []
+    on_usable = _place(usable, first, count, min(replication_factor, len(usable)), _choose_evenly)
+    if len(usable) == len(brokers):
+        return [list(replicas) for replicas in on_usable]
     avoided = _ring([broker for broker in brokers if broker not in usable])
     assignment = []
-    for number, replicas in enumerate(place(usable, first, count, min(replication_factor, len(usable))), first):
+    for number, replicas in enumerate(on_usable, first):
         shift = number % len(avoided)
         preferred, others = [image.brokers[broker] for broker in replicas], avoided[shift:] + avoided[:shift]
         stopped = [broker for broker in others if broker.broker_id not in image.impaired]
-        chosen = _choose_across_racks(preferred[:min_insync], preferred[min_insync:] + stopped, replication_factor)
-        chosen = _choose_across_racks(chosen, [broker for broker in others if broker not in chosen], replication_factor)
+        chosen = _choose_evenly(preferred[:min_insync], preferred[min_insync:] + stopped, replication_factor)
+        chosen = _choose_evenly(chosen, [broker for broker in others if broker not in chosen], replication_factor)
         assignment.append([broker.broker_id for broker in chosen])
     return assignment
+
+
+def _default_is_even(brokers: Sequence[BrokerState], replication_factor: int) -> bool:
+    """Whether `place` fills the racks evenly at every position, since concurrent commands can change the position."""
+    sizes = Counter(map(_rack, brokers))
+    if replication_factor <= len(sizes) + 1 or len(sizes) == 1:
+        return True
+    racks = {broker.broker_id: _rack(broker) for broker in brokers}
+    for replicas in place(brokers, 0, len(brokers) * (len(brokers) - 1), replication_factor):
+        used = Counter(racks[broker] for broker in replicas)
+        if any(used[rack] < min(size, max(used.values()) - 1) for rack, size in sizes.items()):
+            return False
+    return True
+
+
+def _choose_evenly(initial: Sequence[BrokerState], others: Sequence[BrokerState], count: int) -> list[BrokerState]:
+    """Repeatedly add the first of `others` whose rack has the fewest replicas."""
+    chosen, remaining, used = list(initial), list(others), Counter(map(_rack, initial))
+    while remaining and len(chosen) < count:
+        counts = [used[_rack(broker)] for broker in remaining]
+        chosen.append(remaining.pop(counts.index(min(counts))))
+        used[_rack(chosen[-1])] += 1
+    return chosen
 
 
 def _choose_across_racks(
     initial: Sequence[BrokerState], others: Sequence[BrokerState], count: int
 ) -> list[BrokerState]:
+    """Add one broker of each unused rack, and then any. Stored commands replay with this, so it must not change."""
     chosen, racks = list(initial), set(map(_rack, initial))
     skipped = []
     for broker in others:

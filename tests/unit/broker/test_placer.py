@@ -68,3 +68,28 @@ def test_a_stopped_broker_keeps_its_rack_in_use_if_writes_are_possible(fault, mi
 
 def test_an_invalid_setting_is_left_to_the_controller():
     assert replicas(cluster(DOWN), c.CreateTopic("t", 1, 2, {"min.insync.replicas": "x"})) == [UNSET]
+
+
+def in_racks(racks, *commands):
+    brokers = [c.RegisterBroker(n, 1, b"n" * 8, {}, rack, level=6) for n, rack in enumerate(racks, 1)]
+    added = [command for broker in brokers[3:] for command in (c.AddBroker(broker.broker_id), broker)]
+    return apply(MetadataImage("c"), *brokers[:3], c.SetFeatureLevel(6), *added, *commands)
+
+
+@pytest.mark.parametrize("faults", [(), (DOWN,)])
+@pytest.mark.parametrize(("racks", "factor"), [("ababa", 4), ("aaabbb", 4), ("aaaabb", 4), ("abcabcaa", 6)])
+def test_every_rack_gets_two_replicas(racks, factor, faults):
+    image = in_racks(racks, *faults)
+    with Placer(lambda: image).placed(c.CreateTopic("t", 30, factor)) as command:
+        image = apply(image, command)
+    with Placer(lambda: image).placed(c.AddPartitions(image.topic("t").topic_id, 60, 30)) as command:
+        image = apply(image, command)
+    for partition in image.topic("t").partitions:
+        assert Counter(racks[broker - 1] for broker in partition.replicas) == dict.fromkeys(racks, 2)
+
+
+def test_stored_commands_and_even_defaults_keep_their_placement():
+    stored = in_racks("ababa", c.CreateTopic("t", 3, 4)).topic("t")
+    assert [partition.replicas for partition in stored.partitions] == [(1, 2, 3, 4), (2, 3, 4, 5), (3, 4, 5, 1)]
+    for racks, factor in ("ababa", 3), ("aaaab", 4), ("aaaaa", 4):
+        assert replicas(in_racks(racks), c.CreateTopic("t", 20, factor)) == [UNSET]

@@ -107,3 +107,12 @@ def test_no_rack_keeps_three_of_five_replicas():
     planner = Planner(racks, racks, {TP: [1, 2, 3, 4, 5]})
     planner.rebalance()
     assert sorted(map(racks.get, planner.replicas[TP])) == [*"aabbc"]
+
+
+def test_four_replicas_in_two_racks_end_two_and_two():
+    racks = dict(enumerate("ababa", 1))
+    shrunk, repaired = Planner(racks, racks, {TP: [1, 2, 3, 4, 5]}), Planner(racks, racks, {TP: [1, 2, 3, 5]})
+    shrunk.resize(TP, 4, racks)
+    repaired.rebalance()
+    for planner in shrunk, repaired:
+        assert sorted(map(racks.get, planner.replicas[TP])) == list("aabb")
