@@ -17,15 +17,23 @@ from flyq.model.errors import OffsetConflict, UnknownTopic
 from flyq.model.messages import backup as b
 from flyq.model.messages.core import AlterTopicsRequest, DeleteTopicsRequest, TopicAlteration
 from flyq.model.messages.offset import AlterGroupRequest, ResetOffsetsRequest
+from flyq.model.restored_epochs import reuse_warning
 from flyq.protocol import apis
 
 
 class Destination:
     """The FlyQ cluster. Methods retry across leader changes, and raise `FlyqError`."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, *, raise_feature_level: bool = False) -> None:
+        self._raise_feature_level = raise_feature_level
         self._admin = client.admin
         self._remote = Remote(client)
+        self._reusing_epochs: list[str] = []
+
+    @property
+    def warnings(self) -> list[str]:
+        """The warnings about the topics that were opened."""
+        return [reuse_warning(self._reusing_epochs)] if self._reusing_epochs else []
 
     @property
     def supported_level(self) -> int:
@@ -61,7 +69,12 @@ class Destination:
         raise_first_error(response.topics, UnknownTopic)
 
     async def open(self, topic: TopicCopy) -> None:
-        await self._remote.call(apis.RESTORE_TOPIC, b.RestoreTopicRequest(topic.new, topic.marker, topic.topic_id))
+        epoch = max(copy.last_epoch for copy in topic.partitions)
+        opening = b.Opening(epoch, raise_feature_level=self._raise_feature_level)
+        request = b.RestoreTopicRequest(topic.new, topic.marker, topic.topic_id, opening=opening)
+        response, _ = await self._remote.call(apis.RESTORE_TOPIC, request)
+        if response.reuses_epochs:
+            self._reusing_epochs.append(topic.name)
         topic.is_open = True
 
     async def read_bounds(self, copy: PartitionCopy) -> None:

@@ -84,6 +84,7 @@ class LostSourceRun:
             topic.state.final_ends = [copy.end for copy in topic.partitions]
         await self._state.save()
         await for_topics(closed, self._flyq.open, self.report)
+        self.report.warnings += self._flyq.warnings
 
     def closed_topics(self) -> list[TopicCopy]:
         """The selected topics that are not open yet."""

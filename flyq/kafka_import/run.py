@@ -335,6 +335,7 @@ class ImportRun:
             topic.state.final_ends = [copy.end for copy in topic.partitions]
         await self._state.save()
         await for_topics(self.closed_topics(), self._flyq.open, self.report)
+        self.report.warnings += self._flyq.warnings
 
     def _check_partitions(self, check: Callable[[PartitionCopy], FlyqError | None]) -> None:
         for copy in self._closed_partitions():

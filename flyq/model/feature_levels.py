@@ -75,6 +75,8 @@ WAITING_CONSUMERS_LEVEL = 13
 """Restoring a group's offsets while its members wait for a failover."""
 PROMPT_ECHO_LEVEL = 13
 """Confirming catch-up pushes before they are flushed. A follower does so if it supports this level, enabled or not."""
+SKIP_EPOCHS_LEVEL = 13
+"""Raising the leader epochs of one restored topic."""
 
 ROLLBACK_LEVEL = 5
 """The highest level of any release that lacks `BACKUP_LEVEL`. A cluster above it cannot roll back to such a release."""

@@ -3,6 +3,8 @@
 A batch sent under another user's id would make that user's next batch look like a duplicate: acknowledged, but not
 stored. With authentication enabled, an id therefore combines a unique number (P1) with a tag derived from the number,
 the owner and the cluster secret. Any leader can verify the tag without storing who owns each id.
+
+Without authentication, a restored cluster gives all its ids one tag, which separates them from its source's (M20).
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FencedProducer, InvalidRequest
 from flyq.model.feature_levels import PRODUCER_OWNERS_LEVEL
 from flyq.model.limits import PRODUCER_NUMBER_BITS
+from flyq.model.topic_config import RESTORED_FROM
 from flyq.records.header import BatchHeader
 
 _MAX_NUMBERS = 2**PRODUCER_NUMBER_BITS
@@ -35,6 +38,16 @@ def producer_id_for(number: int, principal: str, image: MetadataImage) -> int:
     text = b"producer %d %s" % (number, principal.encode())
     tag = blake2b(text, key=image.security.secret, digest_size=_TAG_BYTES).digest()
     return int.from_bytes(tag, "big") << PRODUCER_NUMBER_BITS | number
+
+
+def restore_tag(image: MetadataImage) -> int:
+    """Return the high bits of ids that have no owner. They are 0 unless a topic was restored or imported."""
+    restored = [topic.topic_id for topic in image.topics_by_id.values() if RESTORED_FROM in topic.configs]
+    if not restored:
+        return 0
+    # A rebuilt cluster can have the id of its source.
+    text = f"{image.cluster_id} {image.topics_by_id[min(restored)].created_ms}".encode()
+    return (int.from_bytes(blake2b(text, digest_size=_TAG_BYTES).digest(), "big") or 1) << PRODUCER_NUMBER_BITS
 
 
 def owner_of(principal: str, image: MetadataImage) -> bytes:

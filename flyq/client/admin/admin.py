@@ -1588,6 +1588,7 @@ class Admin:
         replace: bool = False,
         standby: bool = False,
         include_revoked: bool = False,
+        raise_feature_level: bool = False,
     ) -> list[str]:
         """Verify a backup and restore it. Requires a superuser. If it is interrupted, call it again.
 
@@ -1605,6 +1606,8 @@ class Admin:
             standby: Copy only the new records, and leave the topics closed. A later call without it opens them.
             include_revoked: Also restore the tokens that this cluster has deleted since the backup, and
                 the grants of users that were deleted and created again.
+            raise_feature_level: Open the topics in new leader epochs on any cluster, so that running Kafka consumers
+                notice lost records. This prevents a rollback to FlyQ 0.8.
 
         Returns:
             Warnings, such as settings that differ from the original cluster's.
@@ -1630,5 +1633,6 @@ class Admin:
             replace=replace,
             standby=standby,
             include_revoked=include_revoked,
+            raise_feature_level=raise_feature_level,
         )
         return await operations.restore(self._connections, os.fspath(location), backup_id, options)

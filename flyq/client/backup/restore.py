@@ -35,6 +35,7 @@ from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
 from flyq.model.messages.cluster import AlterConfigsRequest
 from flyq.model.messages.core import NO_EPOCH, PartitionRef, Result
+from flyq.model.restored_epochs import reuse_warning
 from flyq.protocol import apis
 
 T = TypeVar("T")
@@ -57,13 +58,15 @@ class RestoreRun:
         self._topic_ids: dict[int, int] = {}
         """Maps each topic ID in the backup to the ID of the restored topic."""
         self._kept: dict[str, str] = {}
+        self._reusing_epochs: list[str] = []
         self.failures: dict[str, str] = {}
         """The error of each topic that a standby run leaves behind because of a damaged or missing file."""
 
     @property
     def warnings(self) -> list[str]:
-        """Messages that say where this run has kept the records of the topics that it replaced."""
-        return [f"the records that topic {name} had before are in {kept}" for name, kept in sorted(self._kept.items())]
+        """Where this run has kept the records of replaced topics, and which topics use leader epochs again."""
+        kept = [f"the records that topic {name} had before are in {new}" for name, new in sorted(self._kept.items())]
+        return [*kept, reuse_warning(self._reusing_epochs)] if self._reusing_epochs else kept
 
     async def validate(self) -> None:
         """Check that the cluster would accept the topics, without changing it."""
@@ -161,8 +164,12 @@ class RestoreRun:
         request.failover = topic.new.name in self._plan.awaited
         if self._plan.standby:
             request.backup_id, request.standby = self._plan.backup_id, topic.marker
+        if complete_topic_id is not None:
+            request.opening = replace(self._plan.opening, renamed=topic.marker != self._plan.backup_id)
         with _named_errors(topic):
             response, _ = await self._remote.call(apis.RESTORE_TOPIC, request)
+        if response.reuses_epochs:
+            self._reusing_epochs.append(topic.new.name)
         self._topic_ids[topic.source_id] = response.topic_id
 
     async def _continue_standby(self, topic: TopicPlan, copy: StandbyCopy, *, validate_only: bool = False) -> None:

@@ -101,7 +101,8 @@ class SetAside:
             cluster = await remote.metadata()  # so that the client knows the new topic
             self._was_complete = any(t.topic_id == created.topic_id and not t.incomplete for t in cluster.topics)
             await for_each(numbers, lambda number: self._copy(number, created.topic_id))
-            await remote.call(apis.RESTORE_TOPIC, b.RestoreTopicRequest(self._kept, self._marker, created.topic_id))
+            request = b.RestoreTopicRequest(self._kept, self._marker, created.topic_id, opening=b.Opening(renamed=True))
+            await remote.call(apis.RESTORE_TOPIC, request)
             self.kept_as = self._kept.name
         return b.ReplacedTopic(self._topic.topic_id, sum(log.leader_epoch for log in self._logs.values()))
 

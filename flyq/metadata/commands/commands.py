@@ -173,7 +173,7 @@ class RemoveBroker(msgspec.Struct, frozen=True, tag="remove-broker", forbid_unkn
 
 
 class AbandonBrokers(msgspec.Struct, frozen=True, tag="abandon-brokers", forbid_unknown_fields=True):
-    """M17: continue without these brokers, at feature level 9 or higher. Written only by a forced recovery."""
+    """M17: continue without these brokers, at feature level 9 or higher. A restore names none (M20)."""
 
     lost: Annotated[list[BrokerId], Meta(max_length=MAX_BROKERS)]
     skipped_epochs: Epoch
@@ -364,6 +364,13 @@ class DeleteStandby(msgspec.Struct, frozen=True, tag="delete-standby", forbid_un
     time_ms: TimeMs
 
 
+class SkipEpochs(msgspec.Struct, frozen=True, tag="skip-epochs", forbid_unknown_fields=True):
+    """M20: start this recovery epoch in the partitions of a closed topic that are below it. Needs feature level 13."""
+
+    topic_id: TopicId
+    leader_epoch: Annotated[int, Meta(ge=0, le=MAX_SKIPPED_EPOCH)]
+
+
 Command: TypeAlias = (
     CreateTopic
     | DeleteTopic
@@ -396,6 +403,7 @@ Command: TypeAlias = (
     | ReplaceTopic
     | ContinueStandby
     | DeleteStandby
+    | SkipEpochs
     | GroupCommand
     | SecurityCommand
     | ChangeTransactions

@@ -1,6 +1,8 @@
-"""The controller's handlers for recording a backup, replacing a topic (M14), and changing standby topics (M19)."""
+"""The controller's handlers for recording a backup, and for replaced (M14), standby (M19) and restored topics (M20)."""
 
 from __future__ import annotations
+
+from msgspec.structs import replace
 
 from flyq.metadata.commands.commands import (
     ContinueStandby,
@@ -9,16 +11,17 @@ from flyq.metadata.commands.commands import (
     FreezeTopic,
     RecordBackup,
     ReplaceTopic,
+    SkipEpochs,
 )
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.configs import check_share_delay, checked_configs
-from flyq.metadata.controller.decision import Decision, apply_min_insync
+from flyq.metadata.controller.decision import Decision, apply_min_insync, changed_partitions
 from flyq.metadata.controller.topics import add_partitions, create_topic, delete_topic, require_topic
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.records import BackupRecorded, ConfigsChanged, Record
 from flyq.metadata.image.replay import replay_all
 from flyq.model.errors import InvalidRequest, MetadataConflict, TopicExists
-from flyq.model.feature_levels import BACKUP_LEVEL, STANDBY_LEVEL, WAITING_CONSUMERS_LEVEL
+from flyq.model.feature_levels import BACKUP_LEVEL, SKIP_EPOCHS_LEVEL, STANDBY_LEVEL, WAITING_CONSUMERS_LEVEL
 from flyq.model.standby import FAILOVER, STANDBY, is_standby, marker_conflict, no_longer_standby
 from flyq.model.topic_config import FROZEN, RESTORE_INCOMPLETE, RESTORED_FROM
 
@@ -72,6 +75,21 @@ def continue_standby(image: MetadataImage, index: int, command: ContinueStandby)
 def delete_standby(image: MetadataImage, index: int, command: DeleteStandby) -> Decision:
     topic = _require_standby(image, command.topic_id)
     return delete_topic(image, index, DeleteTopic(topic.topic_id, command.time_ms))
+
+
+def skip_epochs(image: MetadataImage, index: int, command: SkipEpochs) -> Decision:
+    """Start a recovery epoch with the same leaders. A late duplicate does nothing once the topic is open."""
+    _check_level(image, "skipping leader epochs", SKIP_EPOCHS_LEVEL)
+    topic, epoch = require_topic(image, command.topic_id), command.leader_epoch
+    if RESTORE_INCOMPLETE not in topic.configs:
+        return (), Reply({})
+    states = [
+        replace(state, leader_epoch=epoch, recovery_epoch=epoch, partition_epoch=state.partition_epoch + 1)
+        if state.leader_epoch < epoch
+        else state
+        for state in topic.partitions
+    ]
+    return tuple(changed_partitions(topic, states)), Reply({})
 
 
 def _require_standby(image: MetadataImage, topic_id: int) -> TopicState:

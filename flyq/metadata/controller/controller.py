@@ -70,6 +70,7 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
         commands.ReplaceTopic: backups.replace_topic,
         commands.ContinueStandby: backups.continue_standby,
         commands.DeleteStandby: backups.delete_standby,
+        commands.SkipEpochs: backups.skip_epochs,
         group_commands.CreateOffsetsTopic: coordinators.create_offsets_topic,
         group_commands.SpreadCoordinators: coordinators.spread_coordinators,
         group_commands.JoinGroup: group_membership.join_group,

@@ -80,7 +80,8 @@ class ClusterMetadata(Message):
 
     `brokers` is the number of brokers that can take new replicas. `broker_configs` are the topic defaults in the
     responding broker's config file, and `configs` are the cluster-wide topic defaults. `revocations` has the time of
-    each user's last deletion, except for some up to `forgotten_ms`.
+    each user's last deletion, except for some up to `forgotten_ms`. `leader_epoch` is the highest of any partition;
+    releases before 0.9 omit it.
     """
 
     cluster_id: str
@@ -96,6 +97,7 @@ class ClusterMetadata(Message):
     quotas: list[QuotaInfo] = field(default_factory=list)
     revocations: dict[Name, Time] = field(default_factory=dict)
     forgotten_ms: Time = 0
+    leader_epoch: Epoch = NO_EPOCH
 
     @property
     def has_revocations(self) -> bool:
@@ -238,12 +240,29 @@ class ReplacedTopic(Message):
     leader_epochs: Id
 
 
+class Opening(Message):
+    """Decides the leader epoch in which a restored topic opens (M20).
+
+    Attributes:
+        source_epoch: The highest known leader epoch of the source.
+        source_ms: When the source had that epoch.
+        raise_feature_level: Permits feature level 13, even if that prevents a rollback.
+        renamed: No client knows the topic from its source, so it keeps its epochs.
+    """
+
+    source_epoch: Epoch = NO_EPOCH
+    source_ms: Id = 0
+    raise_feature_level: bool = False
+    renamed: bool = False
+
+
 class RestoreTopicRequest(Message):
     """Create a topic for a restore. Until the restore is complete, only `restore_records` can use the topic.
 
     If `complete` is set to the topic's id, the request instead ends the restore and opens the topic to clients.
     `replaces` is a topic of the same name to delete in the step that creates the new one (M14).
     `standby` creates a standby topic with that marker (M19). `failover` is as in `ExportedTopic`.
+    `opening` accompanies `complete`.
     """
 
     topic: NewTopic
@@ -254,12 +273,14 @@ class RestoreTopicRequest(Message):
     replaces: ReplacedTopic | None = None
     standby: StandbyMarker | None = None
     failover: bool = False
+    opening: Opening | None = None
 
 
 class RestoreTopicResponse(Message):
-    """`topic_id` is 0 after a dry run."""
+    """`topic_id` is 0 after a dry run. `reuses_epochs` says that running Kafka consumers can skip records (M20)."""
 
     topic_id: int
+    reuses_epochs: bool = False
 
 
 class StandbyUpdate(Message):

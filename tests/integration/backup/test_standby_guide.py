@@ -4,65 +4,23 @@ from __future__ import annotations
 
 import contextlib
 import re
-import shlex
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 from confluent_kafka import Producer
 
 import flyq
-from flyq.host.ports import reserved_ports
 from flyq.model.security import Acl, Operation, ResourceKind
-from tests.support.backup.object_stores import BUCKET, READ_ONLY, cloud_environment, seaweedfs
-from tests.support.commands import ROOT, environment
+from tests.support.backup.object_stores import READ_ONLY, cloud_environment, seaweedfs
+from tests.support.backup.sites import Site, run
+from tests.support.commands import ROOT
 from tests.support.programs import conda
 from tests.support.timeouts import LONG_SECONDS
-from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.privileged, pytest.mark.heavy]
 
 PASSWORD = "a long enough password"
-
-
-def run(line: str, code: int | None = 0, **variables: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", *shlex.split(line.replace("my-bucket", BUCKET))]
-    done = subprocess.run(command, env=environment(**variables), capture_output=True, text=True, check=False)
-    assert code in (None, done.returncode), done.stdout + done.stderr
-    return done
-
-
-class Site:
-    """The brokers of the cluster directory `name`, which the command `init` writes."""
-
-    def __init__(self, stack: contextlib.ExitStack, name: str, init: str) -> None:
-        ports = stack.enter_context(reserved_ports(12))
-        self.name, self.address, self.kafka_address = name, f"127.0.0.1:{ports[0]}", f"127.0.0.1:{ports[3]}"
-        members = ",".join("{}@127.0.0.1:{}:{}:{}".format(n + 1, *ports[4 * n :]) for n in range(3))
-        run(f"{init} --brokers {members}" + "".join(f" --kafka-port {port}" for port in ports[3::4]))
-        self.brokers, log = [], Path(f"{name}.log")
-        stack.callback(self.destroy)
-        with log.open("a") as output:
-            for number in (1, 2, 3):
-                command = sys.executable, "-m", "flyq", "serve", "-c", f"{name}/{number}/flyq.toml"
-                self.brokers.append(subprocess.Popen(command, env=environment(), stdout=output, stderr=output))
-        block_until(lambda: log.read_text().count("is ready at") >= 3, seconds=LONG_SECONDS, details=log.read_text)
-        self.health()
-
-    def health(self) -> str:
-        def passes():
-            done = run(f"flyq admin cluster health --config {self.name}/client.toml", None)
-            return not done.returncode and done
-
-        return block_until(passes, seconds=LONG_SECONDS).stderr
-
-    def destroy(self) -> None:
-        for broker in self.brokers:
-            broker.kill()
-            broker.wait()
-        shutil.rmtree(self.name, ignore_errors=True)
 
 
 class Shop:

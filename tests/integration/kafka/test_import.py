@@ -29,6 +29,7 @@ from flyq.security.tls.identity import Identity
 from flyq.security.tls.port_tls import client_tls
 from tests.support import commands
 from tests.support.backup.backups import ORDERS, contents, produce
+from tests.support.backup.failover import end_of_epoch, new_producer_id
 from tests.support.clusters.cluster import TIMEOUT, ProcessCluster
 from tests.support.kafka.listener import kafka_broker
 from tests.support.kafka.migration import Interrupted, after, migration, produce_keys
@@ -493,3 +494,10 @@ async def test_logins(tmp_path):
         ):
             with pytest.raises(errors.FlyqError, match=message):
                 await topics(*arguments)
+
+
+async def test_an_import_uses_no_leader_epoch_or_producer_id_of_kafka(m):
+    await m.run(finish=True)
+    await produce(m.new, "new")
+    assert await end_of_epoch(m.new, 5000) == 3
+    assert await new_producer_id(m.new) > 2**32

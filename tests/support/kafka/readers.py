@@ -25,10 +25,14 @@ def aiokafka_reader() -> list[str]:
 
 
 def java_reader() -> list[str]:
+    return java_program("Read")
+
+
+def java_program(main: str) -> list[str]:
     compiler, runtime = (need_program(name, "openjdk-17-jdk-headless") for name in ("javac", "java"))
     jars = f"{maven_jars('org.apache.kafka', 'kafka-clients', VERSION)}/*"
-    classes = built("java-reader", _SOURCES / "java", [compiler, "-cp", jars, "Read.java", "Scenario.java"])
-    return [runtime, "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{classes}:{jars}", "Read"]
+    classes = built(f"java-{main.lower()}", _SOURCES / "java", [compiler, "-cp", jars, f"{main}.java", "Scenario.java"])
+    return [runtime, "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{classes}:{jars}", main]
 
 
 def go_reader() -> list[str]:

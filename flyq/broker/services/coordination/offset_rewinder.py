@@ -18,6 +18,7 @@ from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError
 from flyq.model.feature_levels import DATA_LOSS_LEVEL
 from flyq.model.names import group_text
+from flyq.model.restored_epochs import FIRST_OPENING_EPOCH
 
 _log = logging.getLogger("flyq.broker")
 
@@ -54,24 +55,33 @@ class OffsetRewinder:
         checked = None
         while True:
             image = self._context.image()
-            if image is not checked and await self._check(image):
+            if image is not checked and await self._check(image, checked):
                 checked = image
             await asyncio.sleep(_CHECK_SECONDS)
 
-    async def _check(self, image: MetadataImage) -> bool:
-        """Rewind the offsets that need it, and return whether every partition could be handled."""
+    async def _check(self, image: MetadataImage, checked: MetadataImage | None) -> bool:
+        """Rewind the offsets that need it, and return whether every partition could be handled.
+
+        Groups that have not changed since the image `checked` are skipped, unless the partitions have changed.
+        """
+        before = checked.groups if checked is not None and checked.topics_by_id is image.topics_by_id else None
         self._find_recovered_partitions(image)
         entries: dict[PartitionKey, dict[bytes, OffsetEntry]] = defaultdict(dict)
         for offsets in image.groups.partitions if image.groups is not None and self._recovered_partitions else ():
             for group_id, group in offsets.groups.items():
                 if group.share:  # its leader also checks the later records that it has finished (Q10)
                     continue
+                if before is not None and before.partitions[offsets.number].groups.get(group_id) is group:
+                    continue
                 for key in (
                     self._recovered_partitions
                     if len(self._recovered_partitions) < len(group.offsets)
                     else group.offsets
                 ):
-                    if key in self._recovered_partitions and (entry := group.offsets.get(key)) is not None:
+                    state, entry = self._recovered_partitions.get(key), group.offsets.get(key)
+                    if state is None or entry is None:
+                        continue
+                    if not _is_restore(state) or 0 <= entry.leader_epoch < state.recovery_epoch:
                         entries[key][group_id] = entry
             await asyncio.sleep(0)
         results = await asyncio.gather(*(self._rewind(key, group_entries) for key, group_entries in entries.items()))
@@ -127,6 +137,11 @@ class OffsetRewinder:
         command = RewindOffsets(state.topic_id, state.partition, state.leader_epoch, rewinds)
         changed = (await self._proposer.propose(command, deadline=deadline))["changed"]
         return [rewind for rewind, applied in zip(rewinds, changed, strict=True) if applied]
+
+
+def _is_restore(state: PartitionState) -> bool:
+    """Whether the recovery only opened a restored topic (M20), so that a wrong offset has an older epoch."""
+    return state.recovery_epoch >= FIRST_OPENING_EPOCH and not state.data_loss_possible
 
 
 def _is_first_leader(state: PartitionState, partition: ServedPartition, epoch: int) -> bool:

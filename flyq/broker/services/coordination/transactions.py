@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeVar
 
-from flyq.broker.cluster.producer_owners import owner_of, producer_id_for
+from flyq.broker.cluster.producer_owners import owner_of
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.coordination.groups import GroupDirectory
 from flyq.broker.services.coordination.kafka_offsets import NamedCommit
@@ -204,7 +204,7 @@ class TransactionHandlers:
     def _spare_id(self, request: ServiceRequest, number: int) -> decisions.SpareId:
         """Turn an allocated number into a producer id, for use if the transactional id needs a new one."""
         principal, image = request.peer.principal, self._context.image()
-        return decisions.SpareId(producer_id_for(number, principal, image), owner_of(principal, image))
+        return decisions.SpareId(self._ids.id_for(number, principal, image), owner_of(principal, image))
 
 
 def unknown_id(transactional_id: bytes) -> UnknownTransactionalId:

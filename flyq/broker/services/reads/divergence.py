@@ -5,6 +5,7 @@ from __future__ import annotations
 from flyq.broker.services.context import ServedPartition
 from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import LogTruncated, OffsetOutOfRange
+from flyq.model.restored_epochs import comparable_epoch
 
 
 def divergence(state: PartitionState, partition: ServedPartition, offset: int, epoch: int) -> int | None:
@@ -22,7 +23,7 @@ def divergence(state: PartitionState, partition: ServedPartition, offset: int, e
         if not state.data_loss_possible or offset <= partition.log_end_offset:
             return None
         epoch = state.recovery_epoch - 1
-    _, end = partition.log.leader_epochs.end_of(epoch, partition.log_end_offset)
+    _, end = partition.log.leader_epochs.end_of(comparable_epoch(epoch, state.leader_epoch), partition.log_end_offset)
     end = max(end, partition.log_start_offset)
     if offset <= end:
         return None

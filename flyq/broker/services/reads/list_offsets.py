@@ -24,6 +24,7 @@ from flyq.model.messages.core import (
     OffsetResult,
 )
 from flyq.model.request import Peer, Reply, ServiceRequest
+from flyq.model.restored_epochs import comparable_epoch
 
 _MAX_CONCURRENT_LOOKUPS = 16
 """Concurrent lookups per request. Each timestamp lookup may wait for the disk and hold a batch in memory."""
@@ -114,8 +115,9 @@ def _epoch_end(partition: ServedPartition, epoch: int) -> tuple[int, int]:
     partition.latest_offset()  # raises if this leader's high watermark may be stale
     if not 0 <= epoch <= partition.leader_epoch:
         return NO_EPOCH, -1
-    latest_epoch, end = partition.log.leader_epochs.end_of(epoch, partition.log_end_offset)
-    return epoch if latest_epoch < 0 or epoch == partition.leader_epoch else latest_epoch, end
+    comparable = comparable_epoch(epoch, partition.leader_epoch)
+    latest_epoch, end = partition.log.leader_epochs.end_of(comparable, partition.log_end_offset)
+    return epoch if latest_epoch < 0 or epoch == partition.leader_epoch else min(latest_epoch, epoch), end
 
 
 def check_epoch(partition: ServedPartition, leader_epoch: int) -> None:

@@ -1,0 +1,67 @@
+"""The epoch in which a restored topic opens, and the command that starts it (M20)."""
+
+import pytest
+
+from flyq.broker.services.admin.epoch_skips import choose_skip
+from flyq.metadata.commands import commands as c
+from flyq.model.errors import InvalidRequest
+from flyq.model.messages.backup import Opening
+from flyq.model.restored_epochs import opening_epoch
+from tests.support.metadata.cluster import MetadataCluster
+
+NOW, HOUR = 1_800_000_000_000, 3_600_000
+CLOSED = {"restore_backup_id": "a" * 16, "restore_incomplete": "true"}
+
+
+@pytest.mark.parametrize("source", [-1, 7, 200_000_000])
+def test_a_later_restore_of_the_same_backup_passes_the_elections_of_the_first(source):
+    assert opening_epoch(source, NOW, NOW + HOUR) > opening_epoch(source, NOW, NOW) + 500 > source + 50_000
+
+
+@pytest.mark.parametrize("clock", [0, 2**47])
+def test_a_wrong_clock_leaves_room_for_the_next_restore(clock):
+    first = opening_epoch(20_000_000, NOW, clock)
+    assert 20_000_000 < first < opening_epoch(first, clock, NOW) < c.MAX_SKIPPED_EPOCH
+
+
+@pytest.mark.parametrize(
+    ("level", "facts", "expected"),
+    [
+        (5, "", 9),
+        (5, "restarted", None),
+        (5, "mixed", None),
+        (12, "restarted mixed consent", 12),
+        (12, "restarted used", None),
+        (12, "restarted used consent", 13),
+        (13, "restarted used", 13),
+    ],
+)
+def test_a_skip_ends_no_rollback_without_consent(level, facts, expected):
+    cluster = MetadataCluster(0)
+    for broker in (1, 2, 3) * (1 + ("restarted" in facts)):
+        cluster.register(broker, level=12 if "mixed" in facts and broker == 3 else 13)
+    cluster.do(c.SetFeatureLevel(level))
+    live = cluster.create("live") if "used" in facts else None
+    topic, opening = cluster.create(**CLOSED), Opening(raise_feature_level="consent" in facts)
+    cluster.create("automatic")
+    skip = choose_skip(cluster.image, topic, opening, NOW)
+    assert (skip and max(level, skip.level)) == expected
+    if skip:
+        if skip.level > level:
+            cluster.do(c.SetFeatureLevel(skip.level))
+        cluster.do(skip.command)
+        state, before = cluster.state(), topic.partitions[0]
+        assert state.leader_epoch == state.recovery_epoch == opening_epoch(-1, 0, NOW)
+        assert (state.leader, state.isr, state.data_loss_possible) == (before.leader, before.isr, False)
+        assert cluster.image.topic("live") == live
+        assert choose_skip(cluster.image, cluster.image.topic("orders"), opening, NOW + HOUR) is None
+
+
+def test_the_command_never_lowers_an_epoch_or_changes_an_open_topic():
+    cluster = MetadataCluster.at_level(13)
+    for topic in cluster.create(**CLOSED), cluster.create("open"):
+        cluster.do(c.SkipEpochs(topic.topic_id, 50))
+        cluster.do(c.SkipEpochs(topic.topic_id, 40))
+    assert (cluster.state().leader_epoch, cluster.state("open").leader_epoch) == (50, 1)
+    with pytest.raises(InvalidRequest, match="level 13"):
+        MetadataCluster.at_level(12).do(c.SkipEpochs(1, 50))
