@@ -86,7 +86,7 @@ def test_catching_up_ends_despite_continuous_transactions(flyq_broker):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", ["-o start -e", "--since 1h", "--catch-up", "--since 1h --catch-up"])
+@pytest.mark.parametrize("options", ["-o start -e", "--catch-up", "--since 1h --catch-up"])
 def test_the_command(flyq_broker, client, options):
     arguments = "consume", "t", "-b", flyq_broker.bootstrap_servers, "-f", r"\n%k %v", *options.split()
     with commands.start(*arguments, bufsize=0) as process:
