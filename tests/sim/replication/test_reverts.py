@@ -289,9 +289,14 @@ def test_deleted_records_stay_deleted(away, writes):
     assert script.starts() == {1}
 
 
-@pytest.mark.parametrize("forget", [False, True], ids=["new epoch", "reused epoch"])
-def test_a_diverged_follower_deletes_nothing(forget):
-    """The same offsets are written twice, and broker 3 has deleted the first records."""
+@pytest.mark.parametrize(
+    ("forget", "restarts"), [(False, 1), (True, 1), (True, 3)], ids=["new epoch", "reused epoch", "earlier epoch"]
+)
+def test_a_diverged_follower_deletes_nothing(forget, restarts):
+    """The same offsets are written twice, and broker 3 has deleted the first records.
+
+    With several `restarts`, those have the later epoch whichever broker registers first.
+    """
     script = Script()
     world = script.world
 
@@ -305,7 +310,8 @@ def test_a_diverged_follower_deletes_nothing(forget):
 
     snapshots = [world.snapshot(script.nodes[broker]) for broker in (1, 2)]
     if forget:  # the same elections happen twice
-        restart_without_broker_3()
+        for _ in range(restarts):
+            restart_without_broker_3()
     script.write()
     world.begin(script.nodes[3])
     script.converge()
@@ -313,11 +319,12 @@ def test_a_diverged_follower_deletes_nothing(forget):
     restart_without_broker_3(snapshots)
     earlier = set(world.oracle.expected)
     script.write()
-    restart_without_broker_3()  # a leader considers only deletions from before its epoch
+    for _ in range(restarts):
+        restart_without_broker_3()  # a leader considers only deletions from before its epoch
     world.begin(script.nodes[3])
     script.converge()
-    assert world.counts["log start refused"]
     kept = world.oracle.reported()  # if broker 3 has a later epoch, it takes over
+    assert kept if restarts > 1 else world.counts["log start refused"]
     for value in set(world.oracle.expected) - earlier - kept:
         partition, offset = world.oracle.expected[value]
         assert all(node.log(partition).log_start_offset <= offset for node in world.all_nodes), f"{value} is deleted"
@@ -419,19 +426,19 @@ MUTANTS = {
     ),
     "L16: a leader trusts any log start offset": (
         FunctionEdit(steps._move_start, "if step.fingerprint != NONE and", "if False and"),
-        partial(test_a_diverged_follower_deletes_nothing, False),
+        partial(test_a_diverged_follower_deletes_nothing, False, 1),
     ),
     "L16: a fingerprint covers only offsets and the leader epoch": (
         FunctionEdit(fingerprints.start_fingerprint, '_digest(header, batch, b"%d" % log_start)[:7]', "batch[12:16]"),
-        partial(test_a_diverged_follower_deletes_nothing, True),
+        partial(test_a_diverged_follower_deletes_nothing, True, 1),
     ),
     "F8: a diverged log is discarded below the leader's log start": (
         Edit(Follower, "_handle_divergence", "if self._doubts_leader and", "if False and"),
-        partial(test_a_diverged_follower_deletes_nothing, True),
+        partial(test_a_diverged_follower_deletes_nothing, True, 3),
     ),
     "F9: deleted records are not compared": (
         Edit(Follower, "_must_compare_start", "if self._store.settled or", "if True or"),
-        partial(test_a_diverged_follower_deletes_nothing, True),
+        partial(test_a_diverged_follower_deletes_nothing, True, 1),
     ),
     "F10: any batch counts as the tail's": (
         Edit(tail_search.TailSearch, "advance", "discard(retry_fingerprint(batch))", "clear()"),
