@@ -146,6 +146,7 @@ sim: $(VENV)/.installed-test
 	$(RUN) -m tests.sim.raft.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 	$(RUN) -m tests.sim.replication.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 	$(RUN) -m tests.sim.replication.link_faults --first $(FIRST) --seeds $(SEEDS) $(ARGS)
+	$(RUN) -m tests.sim.replication.slow_brokers --first $(FIRST) --seeds $(SEEDS) $(ARGS)
 	$(RUN) -m tests.sim.groups.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 	$(RUN) -m tests.sim.transactions.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 	$(RUN) -m tests.sim.queues.run --first $(FIRST) --seeds $(SEEDS) $(ARGS)
@@ -155,6 +156,7 @@ sim-mutants: $(VENV)/.installed-test
 	$(PY) -m tests.sim.raft.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.replication.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.replication.link_mutants
+	$(PY) -m tests.sim.replication.slow_mutants
 	FLYQ_TEST_SEED=$(FIRST) $(PY) -m pytest -qs tests/sim/test_journal_crashes.py
 	$(PY) -m tests.sim.groups.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.transactions.mutants --first $(FIRST) $(ARGS)

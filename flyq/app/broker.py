@@ -205,6 +205,7 @@ class Broker:
             initial_topics=self.initial_topics,
             rack=config.broker.rack or None,
             follower_reads=config.broker.follower_reads,
+            auto_demote=config.broker.auto_demote,
             advertised=advertised,
             topic_defaults=config.topic_defaults(),
             explicit_topic_defaults=config.explicit_log_keys,

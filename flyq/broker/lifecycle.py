@@ -38,6 +38,7 @@ from flyq.broker.monitoring.monitoring import start_monitoring
 from flyq.broker.monitoring.plugins import PluginMonitor
 from flyq.broker.monitoring.process_monitor import ProcessMonitor
 from flyq.broker.monitoring.recent_events import ADMIN, DELETIONS, REPLICAS, SLOW_SECONDS, TRANSACTIONS, RecentEvents
+from flyq.broker.monitoring.recent_metrics import client_bytes
 from flyq.broker.native.dead_letters import DeadLetterProducer
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.retention_defaults import RetentionDefaults
@@ -62,6 +63,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.messages.backup import Lineage
 from flyq.model.plugin_status import PluginStatus
 from flyq.model.request import ServiceRequest, ServiceResult
+from flyq.model.slow_broker import slow_broker_notices
 from flyq.model.topic_config import TopicConfig, parse_topic_config
 from flyq.net.registry import ConnectionRegistry, NamedApi
 from flyq.protocol.request import Request, Stages
@@ -339,6 +341,8 @@ class BrokerCore:
             make_room=self._disk_reserve.make_room,
             on_journal_sync=self._broker_metrics.journal_fsync.observe,
             write_refused=self._disk_reserve.write_refused,
+            client_bytes=partial(client_bytes, self.metrics),
+            auto_demote=settings.auto_demote,
         )
         return StandaloneControlPlane(context) if self._cluster is None else ClusterControlPlane(context, self._cluster)
 
@@ -357,6 +361,7 @@ class BrokerCore:
             make_room=self._disk_reserve.make_room,
             disk_full=partitions.context.recheck_disk,
             raft=control_plane.raft,
+            slow_cause=control_plane.slow_cause,
             peer_calls=control_plane.calls,
             consensus_until=control_plane.consensus_until,
             max_transaction_timeout_ms=settings.max_transaction_timeout_ms,
@@ -404,7 +409,14 @@ class BrokerCore:
             by_topic=settings.metrics_by_topic,
         )
         describer = BrokerDescriber(
-            logs, self.cluster_id, settings, self.registry, self.facts, self.metrics.text, self._monitor_threads
+            logs,
+            self.cluster_id,
+            settings,
+            self.registry,
+            self.facts,
+            self.metrics.text,
+            self._monitor_threads,
+            self._process_monitor,
         )
         self._history = History(
             settings.broker_id,
@@ -576,6 +588,13 @@ class BrokerCore:
         """Why this broker cannot serve as a member of its cluster. Unlike `facts`, this visits no partitions."""
         return tuple(self._control_plane.not_ready()) if self._control_plane is not None else ()
 
+    def _slow_broker_notices(self) -> list[tuple[str, str]]:
+        broker = self.image.brokers.get(self._settings.broker_id)
+        if broker is None or self._control_plane is None:
+            return []
+        cause = self._control_plane.slow_cause(broker.broker_id)
+        return slow_broker_notices(broker.broker_id, cause, broker.demoted_by)
+
     def facts(self) -> HealthFacts:
         free, total = (self._process_monitor.disk if self._process_monitor is not None else None) or (None, None)
         backlogs = self._partitions.backlogs if self._partitions is not None else {}
@@ -601,6 +620,7 @@ class BrokerCore:
             disk_refusal=self._disk_reserve.refusal,
             disk_stalled=self._control_plane is not None and self._control_plane.disk_stalled(),
             slow_reads=self._control_plane is not None and self._control_plane.slow_reads(),
+            slow_broker=self._slow_broker_notices(),
             plugins=self._plugins.problems if self._plugins is not None else PluginProblems(),
             oauth_problems=self._security.oauth.problems() if self._security.oauth is not None else (),
             growing_backlogs={work: backlog.size for work, backlog in backlogs.items() if backlog.keeps_growing},

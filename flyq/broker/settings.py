@@ -70,6 +70,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     session_ms: int = 3_600_000
     validation: ValidationSettings = DEFAULT_VALIDATION_SETTINGS
     follower_reads: bool = False
+    auto_demote: bool | None = None
     metrics_by_topic: bool = False
     """Report metrics per topic instead of per partition."""
     key_file: str = ""

@@ -37,7 +37,9 @@ def _tags(*kinds: type[msgspec.Struct]) -> tuple[bytes, ...]:
 
 
 _TAGS_OVER_GROUPS = _tags(*COMMANDS_OVER_GROUPS)
-_TAGS_OVER_PARTITIONS = _tags(c.RegisterBroker, c.FenceBroker, c.UnfenceBroker, c.SetDiskState, c.AbandonBrokers)
+_TAGS_OVER_PARTITIONS = _tags(
+    c.RegisterBroker, c.FenceBroker, c.UnfenceBroker, c.SetDiskState, c.DemoteBroker, c.MarkSlow, c.AbandonBrokers
+)
 _TAGS_LISTING_PARTITIONS = _tags(
     c.AlterIsr, c.Resign, c.ElectPreferred, c.DropReplica, c.AdoptEpochs, c.ReassignPartitions
 )

@@ -77,6 +77,8 @@ PROMPT_ECHO_LEVEL = 13
 """Confirming catch-up pushes before they are flushed. A follower does so if it supports this level, enabled or not."""
 SKIP_EPOCHS_LEVEL = 13
 """Raising the leader epochs of one restored topic."""
+DEMOTION_LEVEL = 13
+"""Demoted brokers. Brokers that support this level exchange delay reports, even if it is not enabled."""
 
 ROLLBACK_LEVEL = 5
 """The highest level of any release that lacks `BACKUP_LEVEL`. A cluster above it cannot roll back to such a release."""

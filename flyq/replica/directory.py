@@ -115,8 +115,8 @@ class PartitionDirectory:
         state = self.image.partition(partition_id)
         if state is not None and self._broker_id not in state.replicas:
             return True
-        if state is not None and state.leader != self._broker_id and self._broker_id in self.image.impaired:
-            return True  # M12: this broker's disk is full or stalled, and the partition does not need this follower
+        if state is not None and state.leader != self._broker_id and self._broker_id in self.image.avoided:
+            return True  # M12, M21: this broker may be slow, and the partition does not need this follower
         if partition_id in self.offline:
             name = self.image.partition_name(partition_id)
             raise PartitionOffline(f"partition {name} is offline: {self.offline[partition_id].message}")

@@ -176,6 +176,11 @@ class PartitionManager:
         """Whether records are refused for lack of space (S7)."""
         return bool(self.context.disk_full)
 
+    @property
+    def replication(self) -> ReplicationState | None:
+        """The state that the replicas share, or None before `start`."""
+        return None if self.driver is None else self.driver.shared
+
     def disk_waits(self) -> DiskWaits:
         """Return how long the unfinished disk operations have taken so far (B6)."""
         if self.driver is None:

@@ -50,6 +50,7 @@ class Admin:
     delete_token = blocking(AsyncAdmin.delete_token)
     delete_topics = blocking(AsyncAdmin.delete_topics)
     delete_user = blocking(AsyncAdmin.delete_user)
+    demote_broker = blocking(AsyncAdmin.demote_broker)
     describe_acls = blocking(AsyncAdmin.describe_acls)
     describe_brokers = blocking(AsyncAdmin.describe_brokers)
     describe_cluster = blocking(AsyncAdmin.describe_cluster)

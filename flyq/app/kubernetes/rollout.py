@@ -17,8 +17,10 @@ def replicas_behind(image: MetadataImage, broker_id: int) -> int:
 
     A partition without a leader does not count: the broker cannot catch up with it, and must be able to become ready
     while another broker is down. Nor does a replica that a reassignment is adding, since the partition is complete
-    without it.
+    without it. A demoted broker has none, because leaders keep it out of the ISR even when it has caught up.
     """
+    if broker_id in image.demoted:
+        return 0
     return sum(p.leader is not None and broker_id not in p.isr for p in _partitions(image, broker_id))
 
 
@@ -191,7 +193,9 @@ def _update_blocker(image: MetadataImage, voters: Collection[int], broker_id: in
     # A StatefulSet with parallel pod management starts an update even if a pod with a lower ordinal is not ready.
     if down := [voter for voter in voters if voter != broker_id and voter in image.fenced]:
         return f"the update waits for broker {down[0]}, which is down"
-    if count := sum(bool({*p.original} - {*p.isr, broker_id}) for p in _partitions(image, broker_id)):
+    # A demoted broker rejoins the ISR only once this one has stopped, and the update may be what repairs it.
+    exempt = {broker_id, *(image.demoted - image.fenced - image.impaired)}
+    if count := sum(bool({*p.original} - {*p.isr, *exempt}) for p in _partitions(image, broker_id)):
         return f"the update waits for {count} partition(s) whose other replicas are not in sync"
     return ""
 

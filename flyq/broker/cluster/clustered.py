@@ -30,6 +30,7 @@ from flyq.broker.cluster.pending_growth import PendingGrowth
 from flyq.broker.cluster.proposals import Proposals
 from flyq.broker.cluster.raft_view import ClusterRaftView
 from flyq.broker.cluster.registrar import BrokerRegistrar
+from flyq.broker.cluster.slow_broker_monitor import SlowBrokerMonitor
 from flyq.broker.cluster.voter_check import VoterCheck
 from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import BrokerEndpoint, FenceBroker, encode_command
@@ -148,6 +149,7 @@ class ClusterControlPlane(ControlPlane):
             more_routes=lambda leader: [parts.control] if self.connectivity().peer_port_delivers(leader) else [],
         )
         self._disk_monitor = DiskMonitor(self._node, context.clock, self._image, self._proposals)
+        self._slow_brokers = SlowBrokerMonitor(context, self._node, parts.control, self.connectivity, self._proposals)
         self._partitions: Partitions | None = None
         self._dispatcher = PeerDispatcher(self._peer_refused)
         self._describe_quorum = raft.handle_describe_quorum
@@ -210,6 +212,7 @@ class ClusterControlPlane(ControlPlane):
         self.serve(Method.DESCRIBE_PEERS, self._addresses.respond)
         control.serve(Method.HEARTBEAT, self._handle_repeated_heartbeat)
         control.serve(Method.DESCRIBE_LINKS, self._link_queries.respond)
+        control.serve(Method.REPORT_DELAYS, self._controller_calls.for_members(self._slow_brokers.respond))
         on_both: dict[Method, CallHandler] = {
             Method.PROPOSE: self._consensus.handle_propose,
             Method.BARRIER: self._consensus.handle_barrier,
@@ -270,6 +273,7 @@ class ClusterControlPlane(ControlPlane):
         self._watch.registered(context.logs.incarnation_tracker)
         if self._partitions is not None:
             self._disk_monitor.start(self._partitions, context.logs.incarnation_tracker.incarnation)
+            await self._slow_brokers.start(self._partitions)
         await asyncio.to_thread(self._voter_check.store)
         await self._growth.start()
         # A heartbeat response grants the lease. Wait for one, so that the broker has the lease before requests arrive.
@@ -331,6 +335,16 @@ class ClusterControlPlane(ControlPlane):
 
     def connectivity(self) -> Connectivity:
         return Connectivity(self._parts.network.link_states(), self._parts.raft.link_states())
+
+    def flushed(self, seconds: float) -> None:
+        super().flushed(seconds)
+        self._slow_brokers.reporter.flushes.add(seconds)
+
+    def slow_cause(self, broker_id: int) -> str:
+        slow, broker = self._slow_brokers.detector.slow, self.machine.image.brokers.get(broker_id)
+        if broker is not None and broker.slow:
+            return broker.slow
+        return slow.cause if slow is not None and slow.broker_id == broker_id else ""
 
     def link_problems(self) -> Sequence[tuple[str, str]]:
         return [(problem.code, text) for problem, text in self._links.report.problems.items()]
@@ -429,6 +443,7 @@ class ClusterControlPlane(ControlPlane):
             await asyncio.gather(self._rejoin_task, return_exceptions=True)
         await self._growth.stop()
         await self._addresses.stop()
+        await self._slow_brokers.stop()
         await self._disk_monitor.stop()
         await self._metadata_check.stop()
         await self._membership.stop()

@@ -25,6 +25,7 @@ from flyq.raft.interfaces import Applied, Consensus
 from flyq.raft.standalone import StandaloneNode
 from flyq.raft.store.store import mark_standalone
 from flyq.replica.core.lease import Lease
+from flyq.replica.core.state import ReplicationState
 from flyq.replica.driver import FrameSender
 from flyq.replica.liveness.connectivity import Connectivity
 from flyq.replica.peers.calls import Method
@@ -58,6 +59,9 @@ class ControlPlaneContext(NamedTuple):
     """Called with the seconds that each write to the metadata journal took."""
     write_refused: Callable[[str], None] = lambda reason: None
     """Marks the disk as full, without releasing the reserved space."""
+    client_bytes: Callable[[], tuple[float, float]] = lambda: (0, 0)
+    """Returns the running totals of the bytes that clients have produced and fetched."""
+    auto_demote: bool | None = None
 
 
 class ConnectionCounts(NamedTuple):
@@ -70,6 +74,9 @@ class ConnectionCounts(NamedTuple):
 
 class Partitions(FrameReceiver, Replicas, Protocol):
     """This broker's partitions. Implemented by `flyq.replica.manager.PartitionManager`."""
+
+    @property
+    def replication(self) -> ReplicationState | None: ...
 
     def apply(self, image: MetadataImage, delta: Delta) -> None: ...
 
@@ -139,6 +146,10 @@ class ControlPlane(ABC):
     def slow_reads(self) -> bool:
         """Whether reads for clients are hung or very slow (B6)."""
         return self._disk_monitor.reads.slow
+
+    def slow_cause(self, broker_id: int) -> str:
+        """The likely reason why a broker is slow, or an empty string if it is not (B13)."""
+        return ""
 
     def has_successors(self) -> bool:
         """Whether another broker can take over the partitions that this one leads."""

@@ -128,6 +128,10 @@ class BrokerCollector:
         yield single_snapshot("flyq_cluster_brokers", len(image.brokers) - len(image.fenced))
         yield single_snapshot("flyq_cluster_brokers_configured", self._control_plane.connection_counts().brokers)
         yield single_snapshot("flyq_cluster_brokers_impaired", len(image.impaired))
+        slow = [((str(key), cause), 1) for key in image.brokers if (cause := self._control_plane.slow_cause(key))]
+        yield metric_snapshot("flyq_cluster_broker_slow", slow)
+        demoted = [((str(key), image.brokers[key].demoted_by), 1) for key in sorted(image.demoted)]
+        yield metric_snapshot("flyq_cluster_broker_demoted", demoted)
         yield single_snapshot("flyq_cluster_topics", len(image.topics_by_id))
         yield single_snapshot("flyq_cluster_partitions", image.partition_count)
         yield single_snapshot("flyq_partitions_leaderless", leaderless)

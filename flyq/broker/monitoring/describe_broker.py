@@ -12,6 +12,7 @@ import msgspec
 
 from flyq import _build
 from flyq.broker.monitoring.health import HealthFacts, failures, notices
+from flyq.broker.monitoring.process_monitor import ProcessMonitor
 from flyq.broker.services.context import LogContext
 from flyq.broker.settings import BrokerSettings
 from flyq.host import accelerator, process
@@ -50,6 +51,7 @@ class BrokerDescriber:
         facts: Callable[[], HealthFacts],
         metrics: Callable[[], Awaitable[bytes]],
         threads: Executor,
+        monitor: ProcessMonitor,
     ) -> None:
         """`metrics` renders all metrics as text."""
         self._context = context
@@ -59,6 +61,7 @@ class BrokerDescriber:
         self._health_facts = facts
         self._render_metrics = metrics
         self._threads = threads
+        self._monitor = monitor
         self._started_ms = context.wall_ms()
 
     async def describe(self, request: ServiceRequest[DescribeBrokerRequest]) -> Reply[DescribeBrokerResponse]:
@@ -96,6 +99,8 @@ class BrokerDescriber:
                 exposed=settings.exposed,  # whether remote clients can connect without encryption
                 fsync=latency(context.metrics.fsync),
                 loop_lag=latency(context.metrics.loop_lag),
+                recent_fsync=latency(self._monitor.recent_fsync.read()),
+                recent_loop_lag=latency(self._monitor.recent_loop_lag.read()),
                 certificates=list(certificates),
                 reasons=[ReasonInfo(code, text[:_MAX_TEXT]) for code, text in failures(facts)],
                 accelerator=accelerator.ENABLED,  # whether the compiled extension is in use

@@ -8,6 +8,7 @@ import logging
 from collections.abc import Iterable
 from concurrent.futures import Executor
 
+from flyq.broker.monitoring.recent_metrics import RecentHistogram
 from flyq.broker.monitoring.slow_clients import SlowClientEvictor
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host import process
@@ -41,6 +42,7 @@ class ProcessMonitor:
         self._disk_check: asyncio.Future[None] | None = None
         self._gc_started_at = 0.0
         self._process_stats: dict[str, float] = {}
+        self.recent_fsync, self.recent_loop_lag = RecentHistogram(metrics.fsync), RecentHistogram(metrics.loop_lag)
         self.disk: tuple[int, int] | None = None
         """The free and total bytes of the disk, or None until they have been read."""
 
@@ -61,6 +63,8 @@ class ProcessMonitor:
         now = self._loop.time()
         with reporting_failures("flyq-process-monitor"):
             self._metrics.loop_lag.observe(max(0.0, now - due))
+            self.recent_fsync.tick(now)
+            self.recent_loop_lag.tick(now)
             self._slow_clients.evict_stalled(now)
             self._clients.tick(now)
             # Start no new check while one is running, so that a hung disk blocks at most one worker.

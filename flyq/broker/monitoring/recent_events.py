@@ -137,6 +137,10 @@ def _broker_event(before: BrokerState | None, after: BrokerState | None) -> str:
         return "started"
     if after.fenced != before.fenced:
         return "is fenced and leads no partitions" if after.fenced else "is no longer fenced"
+    if after.demoted_by != before.demoted_by:
+        if after.slow:
+            return f"is demoted because it is slow; likely cause: {after.slow}"
+        return "is demoted" if after.demoted else "is no longer demoted"
     return ""
 
 

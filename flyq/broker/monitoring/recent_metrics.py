@@ -2,15 +2,38 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple
 
 from flyq.model.messages.history import SampleInfo
+from flyq.telemetry.cells import HistogramCell
 from flyq.telemetry.metrics import Metrics
 
 Histogram = tuple[Sequence[float], Sequence[int]]
 """Bucket upper bounds in seconds, and bucket counts. The last count is for values above every bound."""
 _EMPTY_HISTOGRAM: Histogram = ((), (0,))
+RECENT_SECONDS = 30.0
+
+
+class RecentHistogram:
+    """The values that a histogram has observed in the last `RECENT_SECONDS`. Call `tick` regularly."""
+
+    def __init__(self, cell: HistogramCell) -> None:
+        self._cell = cell
+        self._earlier = deque([(float("-inf"), [0] * len(cell.counts), 0.0)])
+
+    def tick(self, now: float) -> None:
+        self._earlier.append((now, list(self._cell.counts), self._cell.total))
+        while now - self._earlier[1][0] >= RECENT_SECONDS:
+            self._earlier.popleft()
+
+    def read(self) -> HistogramCell:
+        _, counts, total = self._earlier[0]
+        recent = HistogramCell(self._cell.bounds)
+        recent.counts = [now - before for now, before in zip(self._cell.counts, counts, strict=True)]
+        recent.total = self._cell.total - total
+        return recent
 
 
 class Totals(NamedTuple):
@@ -29,16 +52,22 @@ class Totals(NamedTuple):
 def read_totals(metrics: Metrics) -> Totals:
     """Read the counters. This runs on the event loop, and takes a few microseconds per hundred topics."""
     requests = _samples(metrics, "flyq_requests_total")
+    received_bytes, sent_bytes = client_bytes(metrics)
     return Totals(
-        received_bytes=_sum(metrics, "flyq_topic_received_bytes_total"),
+        received_bytes=received_bytes,
         received_records=_sum(metrics, "flyq_topic_received_records_total"),
-        sent_bytes=_sum(metrics, "flyq_topic_sent_bytes_total"),
+        sent_bytes=sent_bytes,
         requests=sum(value for _, value in requests),
         errors=sum(value for labels, value in requests if labels[-1] != "0"),  # the last label is the error code
         produce=_histogram(metrics, "flyq_request_duration_seconds", ("produce", "total")),
         fsync=_histogram(metrics, "flyq_log_fsync_duration_seconds", ()),
         loop_lag=_histogram(metrics, "flyq_event_loop_lag_seconds", ()),
     )
+
+
+def client_bytes(metrics: Metrics) -> tuple[float, float]:
+    """Return the bytes that clients have produced to and fetched from the existing topics."""
+    return _sum(metrics, "flyq_topic_received_bytes_total"), _sum(metrics, "flyq_topic_sent_bytes_total")
 
 
 def sample(before: Totals, now: Totals, at_ms: int, took_ms: int, leader_changes: int) -> SampleInfo:

@@ -255,6 +255,8 @@ class ClusterContext(BrokerContext):
     cluster_clock: ClusterClock = field(default_factory=lambda: ClusterClock(SystemClock()))
     """The clock of credentials."""
     clients: ClientTable = field(default_factory=ClientTable)
+    slow_cause: Callable[[int], str] = lambda broker_id: ""
+    """See `ControlPlane.slow_cause`."""
 
     def within(self, deadline: float | None) -> RequestConsensus:
         """Return the consensus interface to use for a request that times out at `deadline` (event loop time)."""

@@ -125,6 +125,9 @@ def _data_loss(state: PartitionState) -> Problem:
 def _why_not_in_sync(image: MetadataImage, replica: int, progress: FollowerProgress | None) -> str:
     if replica not in unfenced(image, (replica,)):
         return f"{describe_broker(image, replica)} and not in sync"
+    if replica in image.demoted:
+        behind = f", {_records(progress.lag_records)} behind" if progress and progress.lag_records > 0 else ""
+        return f"broker {replica} is demoted{behind}"
     if progress is None or progress.matched < 0:
         return f"broker {replica} is not in sync"
     if progress.lag_records <= 0:

@@ -19,6 +19,7 @@ from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.listeners import KAFKA, listener_protocols
 from flyq.model.messages.broker import DescribeBrokerResponse
 from flyq.model.report_limits import abbreviate
+from flyq.model.slow_broker import slow_broker_notices
 from flyq.model.units import format_size
 
 DISK_FREE_WARNING_FRACTION = 0.15
@@ -26,6 +27,8 @@ SLOW_FSYNC_US = 250_000
 SLOW_LOOP_US = 50_000
 MIN_SAMPLES = 100
 """Minimum sample count for a p99. With fewer samples, one outlier, such as at startup, would determine the p99."""
+MIN_RECENT_FLUSHES = 5
+"""Minimum sample count for a recent median. A slow disk completes few flushes."""
 OPEN_FILES_WARNING_FRACTION = 0.8
 CLOCK_SKEW_WARNING_MS, CLOCK_SKEW_ERROR_MS = 1_000, 30_000
 CERTIFICATE_WARNING_DAYS = 30
@@ -165,6 +168,10 @@ def brokers(facts: Facts) -> Iterator[Finding]:
         # Add the disk problems known from the cluster metadata, unless the broker has reported them itself.
         for code, observation in disk_reasons(described, [reason.code for reason in about.reasons] if about else ()):
             yield Finding(ERROR, code, f"broker {described.broker_id}", observation, "see the runbook")
+        # A slow broker may fail to respond, or to receive the reports that name it.
+        for code, observation in slow_broker_notices(described.broker_id, described.slow, described.demoted):
+            if about is None or all(notice.code != code for notice in about.notices):
+                yield Finding(INFO, code, f"broker {described.broker_id}", observation, "see the runbook")
     for broker_id, broker in sorted(facts.brokers.items()):
         subject = f"broker {broker_id}"
         if broker.about is None:
@@ -194,10 +201,12 @@ def _without_diagnostics(facts: Facts, broker_id: int, broker: BrokerFacts) -> I
 
 
 def _summary(diagnostics: DescribeBrokerResponse) -> str:
-    fsync = f"fsync p99 {diagnostics.fsync.p99_us / 1000:g} ms" if diagnostics.fsync.count else "nothing flushed yet"
+    flushes, lag = diagnostics.recent_fsync or diagnostics.fsync, diagnostics.recent_loop_lag or diagnostics.loop_lag
+    idle = "nothing flushed recently" if diagnostics.fsync.count else "nothing flushed yet"
+    fsync = f"fsync p99 {flushes.p99_us / 1000:g} ms" if flushes.count else idle
     return (
         f"{diagnostics.filesystem or 'disk'} {format_size(diagnostics.disk_free)} free, {fsync}, "
-        f"loop lag p99 {diagnostics.loop_lag.p99_us / 1000:g} ms, "
+        f"loop lag p99 {lag.p99_us / 1000:g} ms, "
         f"{diagnostics.open_files} of {diagnostics.open_files_limit} files open"
     )
 
@@ -244,10 +253,13 @@ def _disk(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse
 
 
 def _fsync(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
+    advice, recent = "acks=all waits for fsync: use a faster disk or reduce other I/O", diagnostics.recent_fsync
     if diagnostics.fsync.count >= MIN_SAMPLES and diagnostics.fsync.p99_us > SLOW_FSYNC_US:
         observation = f"fsync p99 exceeds {SLOW_FSYNC_US // 1000} ms (p50 {diagnostics.fsync.p50_us / 1000:g} ms)"
-        advice = "acks=all waits for fsync: use a faster disk or reduce other I/O"
         yield Finding(WARNING, codes.SLOW_FSYNC, subject, observation, advice)
+    elif recent is not None and recent.count >= MIN_RECENT_FLUSHES and recent.p50_us > SLOW_FSYNC_US:
+        observation = f"most recent flushes exceed {SLOW_FSYNC_US // 1000} ms (mean {recent.mean_us // 1000} ms)"
+        yield Finding(INFO, codes.SLOW_FSYNC, subject, observation, advice)
     if diagnostics.loop_lag.count >= MIN_SAMPLES and diagnostics.loop_lag.p99_us > SLOW_LOOP_US:
         observation = f"event loop lag p99 exceeds {SLOW_LOOP_US // 1000} ms: the broker is short of CPU"
         advice = "reduce other load, or use more brokers or a faster machine"

@@ -945,6 +945,31 @@ class Admin:
             c.AlterBrokerRequest(broker_id, "resume" if cancel else "drain", to_ms(timeout_ms), validate_only)
         )
 
+    async def demote_broker(
+        self, broker_id: int, *, cancel: bool = False, timeout_ms: int | timedelta = 30_000, validate_only: bool = False
+    ) -> bool:
+        """Take a broker out of the path of writes, without moving data.
+
+        The broker gives up its leaderships, and leaves each ISR in which `min.insync.replicas` other replicas remain,
+        but at least two. It keeps replicating. The demotion survives restarts.
+
+        Args:
+            broker_id: The broker, which need not be reachable.
+            cancel: End the demotion, even an automatic one.
+            timeout_ms: How long the cluster may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            False if nothing changed.
+
+        Raises:
+            UnknownBroker: There is no such broker.
+            InvalidRequest: Every broker would be demoted, or a broker does not support feature level 13.
+        """
+        return await self._cluster.demote_broker(
+            c.AlterBrokerRequest(broker_id, "cancel-demotion" if cancel else "demote", to_ms(timeout_ms), validate_only)
+        )
+
     async def remove_broker(
         self, broker_id: int, *, timeout_ms: int | timedelta = 30_000, validate_only: bool = False
     ) -> bool:

@@ -14,6 +14,7 @@ from flyq.model.errors import (
     BrokerUnreachable,
     ConnectionLost,
     FlyqError,
+    InvalidRequest,
     NotLeader,
     NotReady,
     OutcomeUnknown,
@@ -23,6 +24,7 @@ from flyq.model.errors import (
     UnknownPartition,
     error_from_code,
 )
+from flyq.model.feature_levels import DEMOTION_LEVEL
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages import broker as b
@@ -164,6 +166,17 @@ class ClusterAdmin:
 
     async def alter_broker(self, request: c.AlterBrokerRequest) -> bool:
         return (await self._executor.write(apis.ALTER_BROKER, request, request.timeout_ms)).changed
+
+    async def demote_broker(self, request: c.AlterBrokerRequest) -> bool:
+        try:
+            return await self.alter_broker(request)
+        except InvalidRequest:
+            # An older controller reports only an unknown action.
+            cluster = await self._executor.read(apis.DESCRIBE_CLUSTER, c.DescribeClusterRequest())
+            if old := [broker.broker_id for broker in cluster.brokers if broker.level < DEMOTION_LEVEL]:
+                message = f"demoting a broker needs feature level {DEMOTION_LEVEL}; upgrade brokers {old} first"
+                raise InvalidRequest(message) from None
+            raise
 
     async def describe_health(self, *, raise_errors: bool, strict: bool = False) -> dict[int, list[str]]:
         health: dict[int, list[str]] = {}

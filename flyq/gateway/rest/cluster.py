@@ -269,7 +269,7 @@ def _notices(responses: dict[int, b.DescribeBrokerResponse | FlyqError]) -> list
         for broker, response in sorted(responses.items())
         if not isinstance(response, FlyqError)
         for notice in response.notices
-        if not notice.advisory
+        if not notice.advisory or notice.code in (codes.SLOW_BROKER, codes.BROKER_DEMOTED)
     ]
 
 

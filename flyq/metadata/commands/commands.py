@@ -26,6 +26,7 @@ from flyq.model.limits import (
     MAX_TOPIC_NAME,
 )
 from flyq.model.messages.managed import ManagedKeys
+from flyq.model.slow_broker import Cause
 from flyq.model.standby import StandbyMarker
 from flyq.records import plain_cbor
 
@@ -151,6 +152,21 @@ class SetDiskState(msgspec.Struct, frozen=True, tag="set-disk-state", forbid_unk
     incarnation: Incarnation
     full: bool
     stalled: bool
+
+
+class DemoteBroker(msgspec.Struct, frozen=True, tag="demote-broker", forbid_unknown_fields=True):
+    """M21: an operator demotes a broker, or ends its demotion of either kind. Needs feature level 13."""
+
+    broker_id: BrokerId
+    demoted: bool
+
+
+class MarkSlow(msgspec.Struct, frozen=True, tag="mark-slow", forbid_unknown_fields=True):
+    """M21: the controller marks a broker as slow, or clears the mark with an empty `cause`. Needs feature level 13."""
+
+    broker_id: BrokerId
+    incarnation: Incarnation
+    cause: Cause
 
 
 class AddBroker(msgspec.Struct, frozen=True, tag="add-broker", forbid_unknown_fields=True):
@@ -380,6 +396,8 @@ Command: TypeAlias = (
     | FenceBroker
     | UnfenceBroker
     | SetDiskState
+    | DemoteBroker
+    | MarkSlow
     | AddBroker
     | DrainBroker
     | RemoveBroker

@@ -47,6 +47,8 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
         commands.FenceBroker: brokers.fence_broker,
         commands.UnfenceBroker: brokers.unfence_broker,
         commands.SetDiskState: brokers.set_disk_state,
+        commands.DemoteBroker: brokers.demote_broker,
+        commands.MarkSlow: brokers.mark_slow,
         commands.AddBroker: roster.add_broker,
         commands.DrainBroker: roster.drain_broker,
         commands.RemoveBroker: roster.remove_broker,

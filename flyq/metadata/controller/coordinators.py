@@ -1,6 +1,6 @@
 """Elect the coordinator of each `__consumer_offsets` partition (O5).
 
-A coordinator stays until it is fenced, or until its disk is full or stalled while another broker is healthy (M12).
+A coordinator stays until it is fenced, or until it is impaired or demoted while another broker is not (M12, M21).
 Partition p then goes to the first eligible broker in id order, starting at position p and wrapping around. The
 partition's leader epoch increases when its coordinator changes or registers a new incarnation (after a restart).
 Only `SpreadCoordinators` takes a partition from a healthy broker.
@@ -31,7 +31,7 @@ def create_offsets_topic(image: MetadataImage, index: int, command: CreateOffset
         return (), Reply({"topic_id": groups.topic_id, "partitions": len(groups.partitions)})
     if not set(image.brokers) - image.fenced:
         raise NotEnoughBrokers("no live broker is available to coordinate groups")
-    excluded = _ineligible_brokers(image.brokers, image.fenced, image.impaired)
+    excluded = _ineligible_brokers(image.brokers, image.fenced, image.impaired, image.demoted)
     partitions = tuple(
         OffsetsPartition(number, elect_coordinator(number, image.brokers, excluded), FIRST_COORDINATOR_EPOCH)
         for number in range(command.partitions)
@@ -50,7 +50,7 @@ def spread_coordinators(image: MetadataImage, index: int, command: SpreadCoordin
 
 def changes_to_spread(image: MetadataImage) -> tuple[CoordinatorChange, ...]:
     """Return the fewest changes that even out the coordinators over the healthy brokers that are not draining."""
-    eligible = sorted(image.brokers.keys() - image.fenced - image.impaired - image.roster.draining)
+    eligible = sorted(image.brokers.keys() - image.fenced - image.avoided - image.roster.draining)
     if image.groups is None or not eligible:
         return ()
     held = Counter(partition.coordinator for partition in image.groups.partitions)
@@ -68,13 +68,14 @@ def changes_to_spread(image: MetadataImage) -> tuple[CoordinatorChange, ...]:
     return tuple(changes)
 
 
-def _ineligible_brokers(brokers: Iterable[int], fenced: Collection[int], impaired: Collection[int]) -> Collection[int]:
-    """Return the brokers that may not coordinate: the fenced ones, and the impaired ones if any broker is healthy.
-
-    A broker is impaired if its disk is full or stalled.
-    """
-    unhealthy = {*fenced, *impaired}
-    return fenced if unhealthy.issuperset(brokers) else unhealthy
+def _ineligible_brokers(
+    brokers: Iterable[int], fenced: Collection[int], impaired: Collection[int], demoted: Collection[int]
+) -> Collection[int]:
+    """Return the brokers that may not coordinate: the fenced ones and, if a better broker remains, the others."""
+    for excluded in ({*fenced, *impaired, *demoted}, {*fenced, *impaired}):
+        if not excluded.issuperset(brokers):
+            return excluded
+    return fenced
 
 
 def elect_coordinator(number: int, brokers: Iterable[int], excluded: Collection[int]) -> int | None:
@@ -95,7 +96,7 @@ def coordinator_changes(
     if image.groups is None:
         return ()
     changes = []
-    excluded = _ineligible_brokers(brokers, fenced, image.impaired - {registered})
+    excluded = _ineligible_brokers(brokers, fenced, image.impaired - {registered}, image.demoted)
     for partition in image.groups.partitions:
         coordinator = partition.coordinator
         if coordinator is None or coordinator in excluded:

@@ -26,7 +26,7 @@ def change_isr(
     """Set the partition's ISR, update its eligible leader replicas (ELR) and elect a leader if needed (M0).
 
     `exclude_from_elr` is a broker whose replica may have lost records. `fenced` defaults to the image's fenced brokers.
-    Brokers with a full or stalled disk (`image.impaired`) lead only if no other broker can (M12).
+    Impaired and demoted brokers lead only if no other broker can (M12, M21).
     """
     fenced = image.fenced if fenced is None else fenced
     return apply_isr_change(
@@ -35,6 +35,7 @@ def change_isr(
         min_insync=min_insync,
         fenced=fenced,
         impaired=image.impaired,
+        demoted=image.demoted,
         exclude_from_elr=exclude_from_elr,
     )
 

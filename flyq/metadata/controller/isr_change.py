@@ -24,17 +24,25 @@ def apply_isr_change(
     min_insync: int,
     fenced: Collection[int] = (),
     impaired: Collection[int] = (),
+    demoted: Collection[int] = (),
     exclude_from_elr: int | None = None,
 ) -> PartitionState:
     """Set the ISR, update the ELR and elect a leader by rule M0. Return `partition` itself if nothing changes.
 
     `min_insync` is the effective min.insync.replicas. `exclude_from_elr` is a broker whose replica may have lost
     records. Only ISR and ELR members are elected. An `impaired` broker, whose disk is full or stalled,
-    is elected only as a last resort (M12).
+    is elected only as a last resort (M12), and a `demoted` one only before an impaired one (M21).
     """
     before = partition.isr, partition.elr, partition.leader
     isr, elr, leader = after = _elect(
-        partition.replicas, before, tuple(new_isr), min_insync, frozenset(fenced), frozenset(impaired), exclude_from_elr
+        partition.replicas,
+        before,
+        tuple(new_isr),
+        min_insync,
+        frozenset(fenced),
+        frozenset(impaired),
+        frozenset(demoted),
+        exclude_from_elr,
     )
     if after == before:
         return partition
@@ -56,20 +64,25 @@ def _elect(
     min_insync: int,
     fenced: frozenset[int],
     impaired: frozenset[int],
+    demoted: frozenset[int],
     exclude_from_elr: int | None,
 ) -> _Roles:
     """Results are cached, because the thousands of partitions of a failed broker have few different placements."""
     old_isr, old_elr, leader = before
     isr = set(new_isr)
     elr = set() if len(isr) >= min_insync else {*old_isr, *old_elr} - isr - {exclude_from_elr}
-    order = tuple(sorted(replicas, key=impaired.__contains__)) if impaired else replicas
+
+    def rank(broker: int | None) -> int:
+        return 2 if broker in impaired else 1 if broker in demoted else 0
+
+    order = tuple(sorted(replicas, key=rank))
     if leader not in isr or leader in fenced:
         leader = _first_unfenced(order, isr, fenced)
         if not isr and leader is None and (leader := _first_unfenced(order, elr, fenced)) is not None:
             isr, elr = {leader}, elr - {leader}
             if len(isr) >= min_insync:
                 elr = set()
-    elif leader in impaired and (successor := _first_unfenced(order, isr, fenced)) not in impaired:
+    elif rank(successor := _first_unfenced(order, isr, fenced)) < rank(leader):
         leader = successor
     return _in_replica_order(replicas, isr), _in_replica_order(replicas, elr), leader
 

@@ -111,7 +111,7 @@ def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Deci
 
 
 def elect_preferred(image: MetadataImage, index: int, command: ElectPreferred) -> Decision:
-    """Elect each partition's first replica if it is in the ISR, is unfenced and has a healthy disk (M8)."""
+    """Elect each partition's first replica if it is in the ISR, and is not fenced, impaired or demoted (M8)."""
 
     def transition(partition: PartitionState, min_insync: int, entry: PartitionAtEpoch) -> PartitionState:
         preferred = partition.replicas[0]
@@ -120,7 +120,7 @@ def elect_preferred(image: MetadataImage, index: int, command: ElectPreferred) -
             or partition.leader == preferred
             or preferred not in partition.isr
             or preferred in image.fenced
-            or preferred in image.impaired
+            or preferred in image.avoided
         ):
             return partition
         return msgspec.structs.replace(

@@ -13,6 +13,7 @@ from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry
 from flyq.metadata.image.image import BrokerState, PartitionState, ProducerIds, Roster, TopicState
 from flyq.metadata.image.transaction_image import TransactionHistory, TransactionState
 from flyq.model.security import SecurityView
+from flyq.model.slow_broker import Cause
 
 
 class WrittenOffset(msgspec.Struct, frozen=True, gc=False):
@@ -85,6 +86,14 @@ class DiskStateChanged(msgspec.Struct, frozen=True):
     broker_id: int
     full: bool
     stalled: bool
+
+
+class DemotionChanged(msgspec.Struct, frozen=True):
+    """A broker was demoted or marked as slow, or has returned (M21)."""
+
+    broker_id: int
+    demoted: bool
+    slow: Cause
 
 
 class RosterChanged(msgspec.Struct, frozen=True):
@@ -186,6 +195,7 @@ Record: TypeAlias = (
     BrokerRegistered
     | BrokerFencingChanged
     | DiskStateChanged
+    | DemotionChanged
     | RosterChanged
     | TopicCreated
     | TopicRecord

@@ -23,6 +23,7 @@ from flyq.metadata.image.records import (
     ClusterConfigsChanged,
     ConfigsChanged,
     CoordinatorsChanged,
+    DemotionChanged,
     DiskStateChanged,
     GroupRecord,
     GroupsChanged,
@@ -62,6 +63,9 @@ def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
     if isinstance(record, DiskStateChanged):
         broker = image.brokers[record.broker_id]
         broker = msgspec.structs.replace(broker, disk_full=record.full, disk_stalled=record.stalled)
+        return image.with_broker(index, broker)
+    if isinstance(record, DemotionChanged):
+        broker = msgspec.structs.replace(image.brokers[record.broker_id], demoted=record.demoted, slow=record.slow)
         return image.with_broker(index, broker)
     if isinstance(record, RosterChanged):
         return image.with_roster(index, record.roster)

@@ -1,7 +1,8 @@
 """Encode and decode the metadata image as one strict CBOR array.
 
     snapshot  = [version, cluster_id, index, brokers, topics, configs, producers, feature_level, groups, security]
-    broker    = [id, incarnation, nonce, {purpose: [host, port]}, rack or null, fenced, level, disk_full, disk_stalled]
+    broker    = [id, incarnation, nonce, {purpose: [host, port]}, rack or null, fenced, level, disk_full, disk_stalled,
+                 demoted, slow]
     topic     = [name, topic_id, configs, created_ms, [partition ...]]
     partition = [replicas, isr, elr, leader or null, leader_epoch, partition_epoch, recovery_epoch, data_loss_possible,
                  null or [original, target, throttle, started_ms], [[removed broker, leader_epoch] ...]]
@@ -12,17 +13,17 @@
 Version 7 always has `roster` and `settings`, and ends with `transactions` (see `transaction_snapshot`).
 Version 8 adds `last_backup_ms` after that, and version 9 the `history` of transactions and any `managed` keys.
 Version 10 has the same fields, but its share groups can have pages, which older releases would drop.
-In version 11, `security` can list deleted users.
+In version 11, `security` can list deleted users. In version 13, a broker can have `demoted` and `slow`.
 
 `index` is the Raft index of the last change. A broker's `level` is the highest feature level that it supports. In a
 partition, `elr` lists the eligible leader replicas, and the last two fields hold the reassignment in progress and the
 former replicas. The roster lists the brokers that were added as observers, are draining, or were permanently removed.
 In `settings`, the id -1 holds the defaults for all brokers.
 
-See `group_snapshot` and `security_snapshot` for `groups` and `security`. A broker or partition omits its last two
-fields if they are empty. Brokers and topics are sorted by id, so the encoding is deterministic. Raft adds checksums.
+See `group_snapshot` and `security_snapshot` for `groups` and `security`. A broker or partition omits trailing pairs of
+empty fields. Brokers and topics are sorted by id, so the encoding is deterministic. Raft adds checksums.
 
-Versions 5 to 11 are written at the feature levels with those numbers, and 11 also at level 12. Below level 5, the
+Versions from 5 are written at the feature levels with those numbers, but 11 at level 12. Below level 5, the
 lowest possible version is written, so that older releases can read the snapshot: 4 if it has `security`, 3 if it ends
 after `groups`, and 2 if it has neither.
 Version 1 is still read: it ends after `topics`, its brokers after `fenced` and its partitions after `partition_epoch`.
@@ -67,8 +68,9 @@ from flyq.model.feature_levels import (
     TRANSACTIONS_LEVEL,
 )
 from flyq.model.security import NO_SECURITY
+from flyq.model.slow_broker import Cause
 
-VERSION = 11
+VERSION = 13
 _VERSION_WITH_HISTORY = 9
 _VERSION_WITH_BACKUP = 8
 _VERSION_WITH_TRANSACTIONS = 7
@@ -77,7 +79,7 @@ _VERSION_WITH_ROSTER = 5
 _VERSION_WITH_SECURITY = 4
 _VERSION_WITHOUT_SECURITY = 3
 _VERSION_WITHOUT_GROUPS = 2
-_READABLE_VERSIONS = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11)
+_READABLE_VERSIONS = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 13)
 
 
 class _Broker(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -90,6 +92,8 @@ class _Broker(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     level: int = 1
     disk_full: bool = False
     disk_stalled: bool = False
+    demoted: bool = False
+    slow: Cause = ""
 
 
 class _Partition(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -156,7 +160,7 @@ def _image_fields(image: MetadataImage) -> list[Any]:
             rest = [roster, broker_config_fields(image), transactions_fields(image.transactions)]
             if image.feature_level >= TRANSACTION_HISTORY_LEVEL:
                 added = [history_fields(image.transactions.history), *([image.managed] if image.managed else [])]
-                version = min(image.feature_level, VERSION)
+                version = max(known for known in _READABLE_VERSIONS if known <= image.feature_level)
                 return [version, *content, groups, security, *rest, image.last_backup_ms, *added]
             if image.feature_level >= BACKUP_LEVEL:
                 return [_VERSION_WITH_BACKUP, *content, groups, security, *rest, image.last_backup_ms]
@@ -191,7 +195,8 @@ def broker_fields(b: BrokerState) -> list[Any]:
     """Convert a broker to plain values for the snapshot."""
     endpoints = {name: [endpoint.host, endpoint.port] for name, endpoint in b.endpoints.items()}
     disk = [b.disk_full, b.disk_stalled]
-    return [b.broker_id, b.incarnation, b.nonce, endpoints, b.rack, b.fenced, b.level, *(disk if any(disk) else [])]
+    optional = [*disk, b.demoted, b.slow] if b.demoted_by else disk if any(disk) else []
+    return [b.broker_id, b.incarnation, b.nonce, endpoints, b.rack, b.fenced, b.level, *optional]
 
 
 def _partition_fields(p: PartitionState) -> list[Any]:
@@ -293,6 +298,8 @@ def _broker(row: _Broker) -> BrokerState:
         row.level,
         row.disk_full,
         row.disk_stalled,
+        row.demoted,
+        row.slow,
     )
 
 

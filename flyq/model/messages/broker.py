@@ -16,7 +16,7 @@ class DescribeBrokerRequest(Message):
 
 
 class LatencyInfo(Message):
-    """Latencies since the broker started, in microseconds. Quantiles are the upper bounds of histogram buckets."""
+    """Latencies in microseconds. Quantiles are the upper bounds of histogram buckets."""
 
     count: int = 0
     mean_us: int = 0
@@ -87,7 +87,10 @@ class DescribeBrokerResponse(Message):
         feature_level: The cluster's active feature level.
         encrypted: Whether its connections to other brokers are encrypted.
         exposed: Whether clients on other machines can connect without encryption.
-        loop_lag: How late the event loop runs scheduled callbacks.
+        fsync: How long flushes have taken since the broker started.
+        loop_lag: How late the event loop has run scheduled callbacks since then.
+        recent_fsync: Like `fsync`, for the last 30 seconds; None from an older broker.
+        recent_loop_lag: The same for `loop_lag`.
         reasons: Why the broker needs attention; empty if it is healthy.
         accelerator: Whether the optional compiled extension is in use.
         expired: Per topic, the records that were already older than `retention.ms` when they arrived.
@@ -130,3 +133,5 @@ class DescribeBrokerResponse(Message):
     notices: list[NoticeInfo] = field(default_factory=list)
     disk_full: bool = False
     disk_reserve: int = -1
+    recent_fsync: LatencyInfo | None = None
+    recent_loop_lag: LatencyInfo | None = None

@@ -47,6 +47,9 @@ class BrokerDescription(Message):
     `in_sync` count the partitions that the broker leads, holds a replica of, and is in sync for. `incarnation`
     identifies the broker's current run, and `level` is the highest feature level that it supports. A `voter` votes in
     Raft. A `draining` broker gets no new replicas.
+
+    If the broker is much slower than the others, `slow` is the likely cause: `disk`, `cpu` or `network`. If it is out
+    of the path of writes, `demoted` is `operator` or `automatic`. Both are otherwise empty.
     """
 
     broker_id: int
@@ -64,6 +67,8 @@ class BrokerDescription(Message):
     draining: bool = False
     disk_full: bool = False
     disk_stalled: bool = False
+    slow: str = ""
+    demoted: str = ""
 
 
 class DescribeClusterResponse(Message):
@@ -372,10 +377,11 @@ class AlterBrokerRequest(Message):
     """Adds or removes an observer, which is a broker that does not vote in Raft (M10).
 
     The action `drain` starts draining the observer, so that it gets no new replicas, and `resume` stops draining it.
+    `demote` takes any broker out of the path of writes, and `cancel-demotion` returns it (M21).
     """
 
     broker_id: Number
-    action: Literal["add", "drain", "resume", "remove"]
+    action: Literal["add", "drain", "resume", "remove", "demote", "cancel-demotion"]
     timeout_ms: Millis = 30_000
     validate_only: bool = False
 

@@ -14,8 +14,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
+from msgspec.structs import replace
+
 from flyq.metadata.commands.commands import IsrProposal
-from flyq.metadata.image.image import PartitionState
+from flyq.metadata.controller.reassignments import can_complete
+from flyq.metadata.image.image import MetadataImage, PartitionState
+from flyq.model.slow_broker import needs_demoted
 from flyq.replica.core.messages import NONE
 from flyq.replica.core.progress import Progress
 
@@ -144,6 +148,15 @@ def without_impaired(isr: Collection[int], me: int, impaired: Collection[int], m
     """
     healthy = {broker for broker in isr if broker not in impaired}
     return healthy | {me} if len(healthy) >= min_insync else set(isr)
+
+
+def without_demoted(isr: Collection[int], state: PartitionState, image: MetadataImage, min_insync: int) -> set[int]:
+    """Return `isr` without its demoted followers, unless the partition or its reassignment needs them (L18)."""
+    if needs_demoted(len(set(isr) - image.avoided), min_insync):
+        return set(isr)
+    if state.reassignment is not None and can_complete(image, replace(state, isr=tuple(isr))):
+        return set(isr)
+    return {broker for broker in isr if broker == state.leader or broker not in image.demoted}
 
 
 def without_unreachable(

@@ -1,4 +1,4 @@
-"""The leader state machine for one partition and leader epoch (L1, L2, L5 to L16, C1 to C4, T4, T7).
+"""The leader state machine for one partition and leader epoch (L1, L2, L5 to L18, C1 to C4, T4, T7).
 
 Invariants: the high watermark never exceeds what every quorum member has acknowledged in this epoch (L5), and only the
 leader advances it. `epoch_start` is the leader epoch start offset: the log end offset when the epoch began.
@@ -44,6 +44,7 @@ from flyq.replica.core.isr import (
     must_leave,
     new_high_watermark,
     quorum,
+    without_demoted,
     without_impaired,
     without_unreachable,
 )
@@ -141,6 +142,7 @@ class Leader:
         """End the role and fail its pending requests (L1)."""
         self.serving = False
         self.pusher.tail.clear()
+        self._shared.ack_timer.forget(self._store.id)
         self.produce_queue.fail()
         for _, request in self._pending_deletes:
             self._store.out.outcomes.append(WriteOutcome(request, error=_not_leader(self._store)))
@@ -288,6 +290,8 @@ class Leader:
         """
         log, pusher = self._store.log, self.pusher
         position = self._store.position
+        if self._store.id in self._shared.ack_timer.pending:
+            self._shared.ack_timer.reached(self._store.id, self._shared.me, position, now.seconds)
         target = new_high_watermark(
             position, self._shared.me, self.state.isr, self._members, self.min_insync, pusher.position
         )
@@ -396,6 +400,9 @@ class Leader:
                 new_isr = None if new_isr == set(isr) else new_isr
             if impaired := self._shared.image.impaired:
                 new_isr = without_impaired(new_isr or isr, self._shared.me, impaired, self.min_insync)
+                new_isr = None if new_isr == set(isr) else new_isr
+            if self._shared.image.demoted:
+                new_isr = without_demoted(new_isr or isr, self.state, self._shared.image, self.min_insync)
                 new_isr = None if new_isr == set(isr) else new_isr
             if new_isr is None and self.state.reassignment is not None and can_complete(self._shared.image, self.state):
                 # Propose the unchanged ISR, because an accepted proposal is what completes the reassignment (A4).
@@ -602,7 +609,7 @@ class Leader:
             if (
                 peer in self.state.isr
                 and peer not in self.state.removing
-                and peer not in shared.image.impaired
+                and peer not in shared.image.avoided
                 and broker.level >= FOLLOWER_READS_LEVEL
                 and endpoint in broker.endpoints
                 and now.seconds - link.reached_at < REDIRECT_CONTACT_SECONDS

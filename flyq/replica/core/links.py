@@ -84,6 +84,11 @@ class Link:
         """When the next heartbeat is due, if nothing else is sent."""
         return self._sent_at + HEARTBEAT_SECONDS
 
+    @property
+    def confirmed_bytes(self) -> int:
+        """The running total of pushed bytes that are no longer in flight."""
+        return self._pushed_confirmed
+
     def heartbeat_due(self, now: float) -> bool:
         """Return whether nothing has been sent for a heartbeat interval."""
         return now - self._sent_at >= HEARTBEAT_SECONDS

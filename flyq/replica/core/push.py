@@ -72,6 +72,8 @@ class Pusher:
                 progress.not_before = now.seconds
             self._update_new_replica(broker, self.followers[broker], now)
         self._members = members
+        if self._store.id in self._shared.ack_timer.pending:
+            self._shared.ack_timer.keep_only(self._store.id, self._timed_replicas(), now.seconds)
 
     def _update_new_replica(self, broker: int, progress: Progress, now: Now) -> None:
         reassignment, new_replica_tracker = self._state.reassignment, self._shared.new_replica_tracker
@@ -157,6 +159,14 @@ class Pusher:
                 for peer in self.followers:
                     if peer not in self._members and (link := self._shared.links.get(peer)) is not None:
                         link.catch_up.appended += len(data)
+            if now.seconds >= self._shared.ack_timer.next_sample_at:
+                self._shared.ack_timer.start(self._store.id, self._timed_replicas(), next_offset, now.seconds)
+
+    def _timed_replicas(self) -> list[int]:
+        """Return the replicas for which a write waits, or would wait if they were not demoted (B12)."""
+        image = self._shared.image
+        timed = self._members | (image.demoted - image.fenced).intersection(self._state.original)
+        return [broker for broker in timed if broker != self._shared.me or self._store.policy == "group"]
 
     # -- sending --------------------------------------------------------------------------------------------
 
@@ -387,6 +397,8 @@ class Pusher:
             ack.matched > progress.matched or ack.flushed > progress.flushed or ack.log_start > progress.log_start
         )
         progress.acknowledged(ack.matched, min(ack.flushed, ack.matched), ack.log_start, ack.high_watermark)
+        if self._store.id in self._shared.ack_timer.pending:
+            self._shared.ack_timer.reached(self._store.id, sender, self._acknowledged_offset(progress), now.seconds)
         progress.note_caught_up(end, now.seconds)
         if progress.new_replica is not None and sender not in self._members:
             progress.new_replica.acknowledged(end - progress.matched, now.seconds)

@@ -84,7 +84,13 @@ class ControllerSuspicion:
         # Ties go to the lowest id, so that a role that no broker can fill better soon returns to one in backoff.
         successor = min(
             candidates.difference(self._tried),
-            key=lambda voter: (voter in image.impaired, voter in failing, voter in image.fenced, voter),
+            key=lambda voter: (
+                voter in image.impaired,
+                voter in failing,
+                voter in image.fenced,
+                voter in image.demoted,
+                voter,
+            ),
         )
         self._tried.append(successor)
         self._transferred_at = now
@@ -104,7 +110,7 @@ def _best_connected(image: MetadataImage, links: Connectivity, successors: Seque
     counts = {
         voter: len(image.brokers.keys() & links.reached_by.get(voter, ()))
         for voter in successors
-        if voter not in image.impaired  # it would give the role back (B6)
+        if voter not in image.avoided  # it would give the role back (B6, B14)
     }
     needed = max([len(image.brokers.keys() & links.reached()) + 1, *counts.values()])
     return {voter for voter, count in counts.items() if count == needed}

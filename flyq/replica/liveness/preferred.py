@@ -44,7 +44,6 @@ class PreferredLeaderElection:
 def can_elect_preferred(image: MetadataImage, state: PartitionState) -> bool:
     """Return whether the preferred replica is eligible to replace a different current leader."""
     preferred = state.replicas[0]
-    # `impaired` brokers are those with a full or stalled disk.
-    if preferred in image.fenced or preferred in image.impaired:
+    if preferred in image.fenced or preferred in image.avoided:
         return False
     return state.leader is not None and state.leader != preferred and preferred in state.isr

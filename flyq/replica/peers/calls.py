@@ -45,6 +45,8 @@ class Method(IntEnum):
     """Ask a partition's leader how much of a removed replica's log it has (A11)."""
     DESCRIBE_CLOCK = 14
     """Request the receiver's wall clock."""
+    REPORT_DELAYS = 15
+    """Send the caller's delay report (B12)."""
 
 
 class Quota:

@@ -285,6 +285,13 @@ async def native_coordinators(ports):
     await ports.native(apis.SPREAD_COORDINATORS, apis.SPREAD_COORDINATORS.request(raise_feature_level=True))
 
 
+@case(13, "Demoting a broker")
+async def native_demotion(ports):
+    await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(99, "demote"), e.UnknownBroker)
+    await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(ports.broker_id, "demote"), e.InvalidRequest)
+    await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(ports.broker_id, "cancel-demotion"))
+
+
 @case(6, "Acknowledging a data loss")
 async def native_acknowledgement(ports):
     await ports.native(apis.ACKNOWLEDGE_LOSS, cluster.AcknowledgeLossRequest(ports.topic_id, 9), e.UnknownPartition)

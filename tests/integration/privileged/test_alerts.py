@@ -81,6 +81,7 @@ CASES = [
         {"flyq_cluster_brokers": (2, 0), "flyq_cluster_brokers_configured": (3, 0)}, {"flyq_cluster_brokers": (3, 0)},
     ),
     above_zero("FlyqBrokersImpaired", 0.5, "flyq_cluster_brokers_impaired"),
+    above_zero("FlyqSlowBroker", 0.5, 'flyq_cluster_broker_slow{broker_id="2",cause="disk"}'),
     above_zero("FlyqHealthProblem", 5, 'flyq_health_problems{code="clock"}'),
     above_zero("FlyqPartitionsLeaderless", 0.5, "flyq_partitions_leaderless"),
     above_zero("FlyqPartitionsUnderMinIsr", 0.5, "flyq_partitions_under_min_isr"),

@@ -39,7 +39,7 @@ class LinkMonitor:
             self._ping_at = now + SETTINGS.heartbeat_interval / 2 - 0.001
             for (peer, port), round_trips in self._round_trips.items():
                 self._send(port, world.nodes[peer].links._on_ping, port, round_trips.ping(now))
-        measured = self._connectivity()
+        measured = self.connectivity()
         for peer in self._survey.due_queries(measured, bool(broker.successors()), now):
             if world.has_control_channel:
                 self._send(RAFT, world.nodes[peer].links._on_query, now)
@@ -55,7 +55,7 @@ class LinkMonitor:
             world.propose(broker.id, resign)
         return links.delayed_by_load().union(self._suspicion.spared)
 
-    def _connectivity(self) -> Connectivity:
+    def connectivity(self) -> Connectivity:
         network, now, states = self._world.network, self._world.now, {port: {} for port in PORTS}
         for peer, port in self._received_at:
             link = peer, self._broker.id, port
@@ -101,12 +101,12 @@ class LinkMonitor:
     # -- the control channel ----------------------------------------------------------------------------------
 
     def repeat_heartbeat(self, controller, heartbeat) -> None:
-        if self._world.has_control_channel and self._connectivity().peer_port_delivers(controller):
+        if self._world.has_control_channel and self.connectivity().peer_port_delivers(controller):
             self._send(RAFT, self._world.nodes[controller].links._on_heartbeat, heartbeat)
 
     def _on_heartbeat(self, sender, heartbeat) -> None:
         broker, peer = self._broker, sender._broker.id
-        if peer == self.relief.ignored or not self._connectivity().peer_port_delivers(peer):
+        if peer == self.relief.ignored or not self.connectivity().peer_port_delivers(peer):
             return
         sessions = broker.sessions if broker.leads_raft() else None
         if sessions is not None and sessions.record_heartbeat(peer, heartbeat, self._world.now):
@@ -116,11 +116,11 @@ class LinkMonitor:
         self._broker.lease.acknowledged(number)
 
     def _on_query(self, sender, sent_at) -> None:
-        view = self._survey.view(sender._broker.id, self._connectivity(), self._world.now)
+        view = self._survey.view(sender._broker.id, self.connectivity(), self._world.now)
         self._send(RAFT, sender._on_view, view, sent_at)
 
     def _on_view(self, sender, view, sent_at) -> None:
         peer, engine = sender._broker.id, self._broker.engine
-        delivered_at = self._survey.record(peer, view, sent_at, self._connectivity(), self._world.now)
+        delivered_at = self._survey.record(peer, view, sent_at, self.connectivity(), self._world.now)
         if delivered_at is not None and engine is not None and peer in engine.shared.links:
             engine.shared.links[peer].record_full(delivered_at)

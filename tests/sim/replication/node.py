@@ -402,10 +402,11 @@ class Node:
             return
         self.world.count("io")
         result = perform(log, self.manager, step, self.clock.wall_ms())
+        self.world.after(self.flush_delay(), self.sync_done, process_number, partition, step, result)
+
+    def flush_delay(self) -> float:
         delay_factor = self.world.rng.choices((0.5, 30, 500), (90, 7, 3))[0]
-        self.world.after(
-            min(delay_factor * self.world.io_delay(), 1.0), self.sync_done, process_number, partition, step, result
-        )
+        return min(delay_factor * self.world.io_delay(), 1.0)
 
     def sync_done(self, process_number: int, partition: PartitionId, step: Sync, result: Any) -> None:
         if process_number != self.process_number or self.state == DOWN or self.engine is None:

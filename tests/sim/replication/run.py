@@ -26,6 +26,7 @@ import random
 import sys
 
 from tests.sim.replication.compacting import CompactingFaults, CompactingWorld
+from tests.sim.replication.demotions import Demotions
 from tests.sim.replication.disks import DiskFaults
 from tests.sim.replication.faults import Faults
 from tests.sim.replication.liveness import Liveness
@@ -61,6 +62,7 @@ def run_seed(
     outage: bool | None = False,
     trap: str | None = None,
     racks: bool | None = False,
+    demotions: bool | None = False,
 ) -> World:
     """Run one seed, then heal the cluster. Raises `AssertionError` with the command that replays the run.
 
@@ -96,6 +98,9 @@ def run_seed(
         DiskFaults(faults).schedule()
     racks = random.Random(f"racks {seed}").random() < 0.5 if racks is None else racks
     rack_readers = RackReaders(world) if racks else None
+    demotions = random.Random(f"demotions {seed}").random() < 0.3 if demotions is None else demotions
+    if demotions:
+        Demotions(faults).schedule()
     liveness = Liveness(faults)
     try:
         with world.clients.producers.patched_limits():
@@ -117,7 +122,7 @@ def run_seed(
             f"{'--compact' if compact else '--raft' if raft else '--ideal'} --{'' if late_acks else 'no-'}late-acks"
             f"{' --evict' if evict else ''} --{'' if moves else 'no-'}moves "
             f"--{'' if disks else 'no-'}disks --{'' if outage else 'no-'}outage{f' --trap {trap}' if trap else ''}"
-            f" --{'' if racks else 'no-'}racks"
+            f" --{'' if racks else 'no-'}racks --{'' if demotions else 'no-'}demotions"
         ) from error
     return world
 
@@ -147,6 +152,7 @@ def main() -> int:
     trap = "delayed acknowledgements in every seed or in none"
     parser.add_argument("--late-acks", action=argparse.BooleanOptionalAction, help=trap)
     parser.add_argument("--evict", action="store_true", help="evict producers in every seed")
+    parser.add_argument("--demotions", action=argparse.BooleanOptionalAction, help="demotions in every seed or in none")
     parser.add_argument("--moves", action=argparse.BooleanOptionalAction, help="reassignments in every seed or in none")
     parser.add_argument("--disks", action=argparse.BooleanOptionalAction, help="disk reports in every seed or in none")
     parser.add_argument("--outage", action=argparse.BooleanOptionalAction, help="an outage in every seed or in none")
@@ -155,7 +161,7 @@ def main() -> int:
     parser.add_argument("--racks", action=argparse.BooleanOptionalAction, help="rack readers in every seed or in none")
     options = parser.parse_args()
     logging.disable(logging.WARNING)  # full disks are expected
-    modes = ("raft", "compact", "late_acks", "evict", "moves", "disks", "outage", "trap", "racks")
+    modes = ("raft", "compact", "late_acks", "evict", "moves", "disks", "outage", "trap", "racks", "demotions")
     chosen = {name: getattr(options, name) for name in modes}
     is_mixed = all(getattr(options, name) == parser.get_default(name) for name in (*modes, "reverts"))
 

@@ -219,7 +219,7 @@ class Traffic:
         await self.stop()
         await self.cluster.in_sync(timeout)
         async with (
-            flyq.connect(self.cluster.bootstrap, client_id="final") as client,
+            self.cluster.connect(self.cluster.access.user, self.cluster.access.password) as client,
             client.consumer(self.topic, auto_offset_reset="earliest") as consumer,
         ):
             self._ends = await consumer.end_offsets(self.tps)

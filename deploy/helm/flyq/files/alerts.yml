@@ -99,6 +99,15 @@ groups:
           description: "flyq admin cluster health names the brokers and the cause."
           runbook: docs/runbook.md#disk-stalled
 
+      - alert: FlyqSlowBroker
+        expr: max by (cluster, broker_id, cause) (flyq_cluster_broker_slow) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Broker {{ $labels.broker_id }} of {{ $labels.cluster }} is slow; likely cause: {{ $labels.cause }}"
+          description: "Unless broker.auto_demote has demoted it, run flyq admin brokers demote {{ $labels.broker_id }}."
+          runbook: docs/runbook.md#slow-broker
+
       - alert: FlyqHealthProblem
         expr: |
           max by (cluster, instance, code) (flyq_health_problems) > 0

@@ -70,7 +70,10 @@ def describe_cluster(
             cluster_id=context.cluster_id,
             index=image.index,
             controller=context.consensus.leader(),
-            brokers=[_describe(broker, image, counts, voters) for broker in sorted(addresses, key=_broker_id)],
+            brokers=[
+                _describe(broker, image, counts, voters, context.slow_cause(broker.broker_id))
+                for broker in sorted(addresses, key=_broker_id)
+            ],
             feature_level=image.feature_level,
             topics=len(image.topics_by_id),
             partitions=image.partition_count,
@@ -107,7 +110,9 @@ def _count_partitions(image: MetadataImage) -> _Counts:
     return _Counts(leads, replicas, in_sync, leaderless, under_min_isr, under_replicated, reassigning)
 
 
-def _describe(broker: BrokerInfo, image: MetadataImage, counts: _Counts, voters: tuple[int, ...]) -> BrokerDescription:
+def _describe(
+    broker: BrokerInfo, image: MetadataImage, counts: _Counts, voters: tuple[int, ...], slow: str
+) -> BrokerDescription:
     state = image.brokers.get(broker.broker_id)
     endpoints = state.endpoints if state is not None else {}
     return BrokerDescription(
@@ -126,6 +131,8 @@ def _describe(broker: BrokerInfo, image: MetadataImage, counts: _Counts, voters:
         draining=broker.broker_id in image.roster.draining,
         disk_full=state is not None and state.disk_full,
         disk_stalled=state is not None and state.disk_stalled,
+        slow=slow,
+        demoted=state.demoted_by if state is not None else "",
     )
 
 

@@ -1,0 +1,128 @@
+"""Exchange delay reports (B12), name a slow broker (B13) and, on the controller, demote it (B14).
+
+A REPORT_DELAYS request is a `DelayReport` in JSON, and its response is empty.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable
+
+import msgspec
+
+from flyq.broker.cluster.cluster_consensus import Calls
+from flyq.broker.cluster.control_plane import ControlPlaneContext, Partitions
+from flyq.broker.cluster.peer_dispatcher import CallResponse
+from flyq.host.clock import process_time
+from flyq.host.tasks import start_loop
+from flyq.metadata.commands.commands import Command
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import FlyqError, InvalidRequest
+from flyq.model.feature_levels import DEMOTION_LEVEL
+from flyq.raft.node import ClusterNode
+from flyq.replica.core.state import ReplicationState
+from flyq.replica.liveness.connectivity import Connectivity
+from flyq.replica.liveness.delay_report import REPORT_SECONDS, DelayReport, DelayReporter, Usage
+from flyq.replica.liveness.slow_broker import Demoter, SlowBrokerDetector
+from flyq.replica.peers.calls import Method
+from flyq.storage.datadir.auto_demote import has_auto_demote, write_auto_demote
+
+_log = logging.getLogger("flyq.broker")
+
+TICK_SECONDS = 0.25
+
+
+class SlowBrokerMonitor:
+    """Runs from the broker's registration until `stop`. `calls` must not wait behind records (B10)."""
+
+    def __init__(
+        self,
+        context: ControlPlaneContext,
+        node: ClusterNode,
+        calls: Calls,
+        connectivity: Callable[[], Connectivity],
+        propose: Callable[[Command], None],
+    ) -> None:
+        self.reporter, self.detector = DelayReporter(), SlowBrokerDetector()
+        self._context, self._node, self._calls = context, node, calls
+        self._connectivity, self._propose = connectivity, propose
+        self._demoter = Demoter(context.broker_id)
+        self._is_on_by_default = False
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def start(self, partitions: Partitions) -> None:
+        if await asyncio.to_thread(has_auto_demote, self._context.fs, self._context.data_dir):
+            self._is_on_by_default = True
+        self._tasks.add(start_loop("flyq-slow-broker-monitor", self._run, partitions))
+
+    async def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    async def respond(self, peer: int, body: bytes, payload: memoryview) -> CallResponse:
+        """Handle REPORT_DELAYS. Raises `InvalidRequest`."""
+        try:
+            report = msgspec.json.decode(body, type=DelayReport)
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise InvalidRequest(f"invalid delay report: {error}") from None
+        self.detector.record(peer, report, self._context.clock.monotonic())
+        if report.auto_demote and not self._is_on_by_default:  # this broker was added, or has a new disk
+            self._is_on_by_default = True
+            with contextlib.suppress(OSError, FlyqError):  # the other brokers report it again after a restart
+                await asyncio.to_thread(write_auto_demote, self._context.fs, self._context.data_dir)
+        return b"", ()
+
+    async def _run(self, partitions: Partitions) -> None:
+        clock = self._context.clock
+        report_at = clock.monotonic()
+        while True:
+            due = clock.monotonic() + TICK_SECONDS
+            await asyncio.sleep(TICK_SECONDS)
+            now = clock.monotonic()
+            self.reporter.loop_lags.add(max(0.0, now - due))
+            if (shared := partitions.replication) is None:
+                continue
+            self.detector.observe(shared.image, now)
+            if now >= report_at:
+                # Late timers must not slow the checks, and a pause must not cause a burst of them.
+                report_at = max(report_at + REPORT_SECONDS, now + REPORT_SECONDS / 2)
+                self._report(shared, now)
+                self._check(now)
+            if self._node.is_leader():
+                self._act(shared.image, now)
+
+    def _report(self, shared: ReplicationState, now: float) -> None:
+        usage = Usage(process_time(), *self._context.client_bytes())
+        report = self.reporter.report(shared, self._connectivity(), usage, now)
+        self.detector.record(shared.me, report, now)
+        body = msgspec.json.encode(msgspec.structs.replace(report, auto_demote=self._is_on_by_default))
+        for peer, broker in shared.image.brokers.items():
+            if peer != shared.me and broker.level >= DEMOTION_LEVEL:
+                task = asyncio.create_task(self._send(peer, body), name="flyq-delay-report")
+                self._tasks.add(task)
+                task.add_done_callback(self._tasks.discard)
+
+    async def _send(self, peer: int, body: bytes) -> None:
+        with contextlib.suppress(FlyqError):  # the next report replaces a lost one
+            await self._calls.call(peer, Method.REPORT_DELAYS, body, timeout=REPORT_SECONDS)
+
+    def _check(self, now: float) -> None:
+        before = self.detector.slow
+        self.detector.check(now)
+        after = self.detector.slow
+        if before is None and after is not None:
+            extra = {"fields": {"event": "slow_broker", "peer": after.broker_id}}
+            _log.warning("broker %d is much slower than the others; likely cause: %s", *after, extra=extra)
+        elif before is not None and after is None:
+            _log.info("broker %d is no longer slow", before.broker_id)
+
+    def _act(self, image: MetadataImage, now: float) -> None:
+        is_on = self._is_on_by_default if self._context.auto_demote is None else self._context.auto_demote
+        if (command := self._demoter.command(image, self.detector.slow if is_on else None, now)) is not None:
+            self._propose(command)
+        if (successor := self._demoter.successor(image, self._node.successors(), now)) is not None:
+            _log.warning("broker %d takes over as the controller, because this broker is demoted", successor)
+            self._node.begin_transfer(successor)

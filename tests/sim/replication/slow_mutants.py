@@ -1,0 +1,86 @@
+"""Mutants of the rules for slow and demoted brokers, each with a scenario that must expose it:
+
+python -m tests.sim.replication.slow_mutants
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from typing import NamedTuple
+
+from flyq.metadata.controller.brokers import register_broker
+from flyq.metadata.controller.decision import change_isr
+from flyq.model.slow_broker import needs_demoted
+from flyq.replica.core.isr import without_demoted
+from flyq.replica.core.push import Pusher
+from flyq.replica.liveness.delay_comparison import Comparison
+from flyq.replica.liveness.delay_report import DelayReporter
+from flyq.replica.liveness.slow_broker import Demoter, SlowBrokerDetector
+from tests.sim.replication.slow_brokers import run_scenario
+from tests.support.mutation import FunctionEdit, check_detection
+
+DEMOTED, MARKED = "operator of 3, then power", "disk of 3, then kill"
+
+
+class Mutant(NamedTuple):
+    scenario: str
+    edit: FunctionEdit
+
+
+MUTANTS = {
+    "l18_demoted_followers_stay": Mutant(DEMOTED, FunctionEdit(without_demoted, "broker not in image.demoted", "True")),
+    "l18_min_insync_is_ignored": Mutant(DEMOTED, FunctionEdit(needs_demoted, "max(min_insync, 2)", "2")),
+    "l18_one_member_is_enough": Mutant(DEMOTED, FunctionEdit(needs_demoted, "max(min_insync, 2)", "min_insync")),
+    "l18_a_dead_replica_counts": Mutant(
+        DEMOTED, FunctionEdit(without_demoted, "set(isr) - image.avoided", "set(state.replicas) - image.avoided")
+    ),
+    "l6_demoted_members_need_not_flush": Mutant(
+        DEMOTED,
+        FunctionEdit(
+            Pusher.acknowledged,
+            "progress.acknowledged(ack.matched, min(ack.flushed, ack.matched),",
+            "progress.acknowledged(ack.matched, end + 9 if sender in self._shared.image.demoted else ack.flushed,",
+        ),
+    ),
+    "m21_demoted_leaders_stay": Mutant(DEMOTED, FunctionEdit(change_isr, "demoted=image.demoted", "demoted=()")),
+    "m21_a_restart_cancels": Mutant(DEMOTED, FunctionEdit(register_broker, "previous.demoted", "False")),
+    "b12_distance_counts": Mutant("distant zone", FunctionEdit(DelayReporter.report, "ROUND_TRIPS * lowest", "0")),
+    "b12_demoted_followers_are_not_timed": Mutant(
+        MARKED, FunctionEdit(Pusher._timed_replicas, "self._members |", "self._members -")
+    ),
+    "b13_brokers_are_not_compared": Mutant("all disks", FunctionEdit(Comparison.is_late, "self._usual_delay()", "0")),
+    "b13_one_link_is_enough": Mutant(
+        "one link", FunctionEdit(Comparison._delay, "median_low(self._delays_of(", "max(self._delays_of(")
+    ),
+    "b13_one_pause_is_enough": Mutant("one pause", FunctionEdit(SlowBrokerDetector.check, ">= LATE_CHECKS", ">= 4")),
+    "b13_marks_never_end": Mutant(MARKED, FunctionEdit(SlowBrokerDetector._check_recovery, "self._clear(now)", "pass")),
+    "b14_a_demoted_controller_stays": Mutant(
+        DEMOTED, FunctionEdit(Demoter.successor, "self._me not in image.demoted", "True")
+    ),
+}
+
+
+def hunt(name: str) -> str | None:
+    """Return the violation that the mutant causes, or None."""
+    with MUTANTS[name].edit.applied():
+        try:
+            run_scenario(MUTANTS[name].scenario, 0)
+        except AssertionError as error:
+            check_detection(error)
+            return str(error).partition("\n")[0]
+    return None
+
+
+def main() -> int:
+    logging.disable(logging.WARNING)
+    for scenario in {mutant.scenario for mutant in MUTANTS.values()}:
+        run_scenario(scenario, 0)
+    found = {name: hunt(name) for name in MUTANTS}
+    for name, violation in found.items():
+        print(f"{name}: {(violation or 'NOT CAUGHT')[:150]}")
+    return 0 if all(found.values()) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,35 @@
+"""Slow and demoted brokers in the simulation (I25). `make sim` runs every scenario."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.sim.replication.run import run_seed
+from tests.sim.replication.slow_brokers import SCENARIOS, run_scenario
+from tests.sim.replication.slow_mutants import DEMOTED, MARKED, MUTANTS, hunt
+from tests.support.seed import FIRST
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("name", [DEMOTED, MARKED, "operator of 3, then full"])
+def test_the_cluster_serves_when_a_second_broker_fails(name):
+    assert run_scenario(name, FIRST).counts["probe served"]
+
+
+@pytest.mark.parametrize("name", [name for name, scenario in SCENARIOS.items() if not scenario.second])
+def test_no_broker_is_named(name):
+    assert run_scenario(name, FIRST).counts["idle"] == 1
+
+
+def test_arbitrary_demotions_break_no_invariant():
+    runs = (run_seed(seed, moves=True, disks=True, demotions=True) for seed in range(FIRST, FIRST + 20))
+    assert any(world.counts["demoted"] for world in runs)
+
+
+@pytest.mark.heavy
+@pytest.mark.interpreted
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_scenario_passes_only_with_its_rule(name):
+    run_scenario(MUTANTS[name].scenario, 0)
+    assert hunt(name) is not None

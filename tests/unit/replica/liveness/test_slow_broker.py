@@ -1,0 +1,162 @@
+"""Which delay reports name a broker (B13), and what the controller proposes (B14). The suspect is broker 3."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from flyq.metadata.commands import commands as c
+from flyq.model.limits import MIB
+from flyq.replica.liveness.delay_report import REPORT_SECONDS, DelayReport
+from flyq.replica.liveness.slow_broker import Demoter, SlowBroker, SlowBrokerDetector
+from tests.support.metadata.cluster import MetadataCluster
+
+IDS = (1, 2, 3)
+INBOUND, OUTBOUND, OWN = [(1, 3), (2, 3)], [(3, 1), (3, 2)], [(3, 3)]
+ALL = INBOUND + OUTBOUND + OWN
+
+
+def reports(late=(), leaders=IDS, usual=0.01, others=None, **suspect):
+    """`late` has pairs of leader and replica."""
+    found = {}
+    for broker in IDS:
+        delays = {replica: 1.0 if (broker, replica) in late else usual for replica in IDS if broker in leaders}
+        ordinary = DelayReport(delays, flush=0.005, loop_lag=0.002, cpu=0.05)
+        found[broker] = replace(ordinary, **(suspect if broker == 3 else others or {}))
+    return found
+
+
+SLOW_DISK = reports(INBOUND + OWN, flush=0.5)
+
+
+class Controller:
+    def __init__(self, count=3):
+        self.cluster, self.now = MetadataCluster.at_level(13, count), 0.0
+        self.cluster.do(c.CreateTopic("orders", 1, 3, replicas=[[1, 2, 3]]))
+        self.detector, self.demoter = SlowBrokerDetector(), Demoter(1)
+
+    def run(self, seconds, received):
+        for _ in range(int(seconds / REPORT_SECONDS)):
+            self.now += REPORT_SECONDS
+            self.detector.observe(self.cluster.image, self.now)
+            for broker, report in received.items():
+                self.detector.record(broker, report, self.now)
+            self.detector.check(self.now)
+            if command := self.demoter.command(self.cluster.image, self.detector.slow, self.now):
+                self.cluster.do(command)
+            self.detector.observe(self.cluster.image, self.now)
+        return {broker: self.cluster.image.brokers[broker].slow for broker in self.cluster.image.demoted}
+
+
+SLOW = {
+    "disk": SLOW_DISK,
+    "disk of the only leader": reports(OWN, leaders=[3], flush=0.5),
+    "disk with one other leader": reports(INBOUND, leaders=[1], flush=0.5),
+    "disk in a busy cluster": reports(INBOUND, others={"produced": 50 * MIB}, flush=0.5, produced=50 * MIB, cpu=0.6),
+    "disk among mediocre ones": reports(INBOUND, usual=0.25, flush=0.5),
+    "cpu, outside every ISR": reports(others={"delays": {1: 0.01, 2: 0.01}}, delays={}, loop_lag=1, latest_lag=1),
+    "cpu": reports(ALL, flush=0.4, loop_lag=0.3),
+    "cpu of the only leader": reports(ALL, leaders=[3], loop_lag=0.3),
+    "cpu in a busy cluster": reports(ALL, others={"cpu": 0.6}, loop_lag=0.3, cpu=0.25),
+    "network": reports(INBOUND + OUTBOUND),
+    "network, outbound": reports(OUTBOUND),
+    "network, narrower than the others": reports(OUTBOUND, others={"fetched": 30 * MIB}, fetched=10 * MIB),
+    "network, with one follower left": reports(others={"delays": {1: 0.01, 2: 0.01}}, delays={1: 9.0, 3: 0.01}),
+}
+HEALTHY = {
+    "idle": reports(leaders=[], flush=0.5, loop_lag=0.3, latest_lag=0.3),
+    "all slow": reports(ALL, usual=0.25),
+    "saturated disks": reports(ALL, usual=0.16, others={"produced": 90 * MIB}, flush=0.5, produced=90 * MIB),
+    "two slow": reports([*INBOUND, (1, 2), (3, 2)], flush=0.5),
+    "one link": reports([(1, 3), (3, 1)]),
+    "the only leader's network": reports(OUTBOUND, leaders=[3]),
+    "saturated cpu": reports(ALL, others={"cpu": 0.9}, loop_lag=0.2, cpu=0.7),
+    "shared cores": reports(ALL, others={"cpu": 0.3}, loop_lag=0.2, cpu=0.3),
+    "more writes": reports(INBOUND, others={"produced": 20 * MIB}, flush=0.5, produced=90 * MIB),
+    "more readers": reports(ALL, fetched=100 * MIB),
+    "saturated links": reports(ALL, others={"produced": 11 * MIB}, produced=10 * MIB),
+}
+
+
+@pytest.mark.parametrize("name", SLOW)
+def test_a_slow_broker_is_marked_with_its_cause(name):
+    controller = Controller()
+    assert controller.run(18, SLOW[name]) == {}
+    assert controller.run(2, SLOW[name]) == {3: name.split()[0].strip(",")}
+
+
+@pytest.mark.parametrize("name", HEALTHY)
+def test_no_broker_is_marked(name):
+    assert Controller().run(60, HEALTHY[name]) == {}
+
+
+def test_a_leader_that_blocks_all_producers_is_compared_with_earlier_delays():
+    controller = Controller()
+    controller.run(2, reports())
+    assert controller.run(20, reports(OUTBOUND, leaders=[3])) == {3: "network"}
+
+
+def test_one_long_pause_marks_no_broker():
+    controller, paused = Controller(), reports(INBOUND)
+    del paused[3]
+    controller.run(2, reports())
+    controller.run(12, paused)
+    assert controller.run(12, reports(OUTBOUND + OWN, loop_lag=12)) == {}
+
+
+def test_a_slow_leaders_only_follower_is_not_blamed():
+    fast = {1: DelayReport(), 2: DelayReport({4: 0.01}), 4: DelayReport({2: 0.01})}
+    assert Controller(4).run(60, {**fast, 3: DelayReport({1: 1.0, 3: 1.0}, loop_lag=0.3)}) == {3: "cpu"}
+
+
+def test_a_restarted_broker_is_judged_once_it_has_caught_up():
+    controller = Controller()
+    controller.run(18, SLOW_DISK)
+    controller.cluster.register(3, level=13)
+    assert controller.run(60, SLOW_DISK) == {}
+    controller.cluster.set_isr([1, 2, 3])
+    assert controller.run(20, SLOW_DISK)
+
+
+def test_the_target_of_a_move_is_not_judged():
+    controller = Controller()
+    controller.cluster.do(c.CreateTopic("moved", 1, 1, replicas=[[1]]))
+    controller.cluster.do(c.ReassignPartitions([c.PartitionTarget(*controller.cluster.state("moved").id, [3])]))
+    assert controller.run(60, SLOW_DISK) == {}
+
+
+def test_the_time_for_recovery_doubles_up_to_a_limit():
+    controller = Controller()
+    for seconds in (60, 120, 240, 480, 900, 900):
+        assert controller.run(20, SLOW_DISK)
+        assert controller.run(seconds - 12, reports())
+        assert not controller.run(2, reports())
+
+
+def test_a_restarted_controller_adopts_the_mark_and_an_operator_can_cancel_it():
+    controller = Controller()
+    controller.run(20, SLOW_DISK)
+    controller.detector = SlowBrokerDetector()
+    assert controller.run(2, {}) == controller.run(100, SLOW_DISK) == {3: "disk"}
+    controller.cluster.do(c.DemoteBroker(3, False))
+    assert not controller.run(18, SLOW_DISK)
+
+
+def test_turning_the_setting_off_clears_the_mark():
+    controller = Controller()
+    controller.run(20, SLOW_DISK)
+    controller.cluster.do(Demoter(1).command(controller.cluster.image, None, 0))
+    assert not controller.cluster.image.demoted
+
+
+def test_a_decommissioned_broker_leaves_no_mark_behind():
+    controller = Controller(4)
+    controller.cluster.do(c.MarkSlow(4, controller.cluster.image.brokers[4].incarnation, "cpu"))
+    assert controller.run(2, {**reports(), 4: DelayReport()}) == {4: "cpu"}
+    controller.cluster.do(c.DrainBroker(4, draining=True))
+    controller.cluster.do(c.RemoveBroker(4))
+    assert controller.run(20, SLOW_DISK) == {3: "disk"}
+
+
+def test_nothing_is_proposed_while_a_broker_is_too_old():
+    assert Demoter(1).command(MetadataCluster.at_level(12).image, SlowBroker(3, "disk"), 0) is None
