@@ -5,6 +5,8 @@ import { get } from "./live.js";
 import { MAX_LISTED_PER_KIND, CRITICAL_CODES, linkFor, state } from "./status.js";
 import { arrange } from "./table.js";
 
+const MAX_NAMED_GROUPS = 10;
+
 let runbook = null;
 
 const codeSpans = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
@@ -16,6 +18,15 @@ async function advice(code, node) {
   runbook ??= get("runbook.json");
   const entry = (await runbook)[code];
   setChildren(node, entry ? entry.map((part) => (Array.isArray(part) ? h("ul", {}, part.map((item) => h("li", {}, inline(item)))) : h("p", {}, inline(part)))) : h("p", {}, `docs/runbook.md#${code}`));
+}
+
+/** Describe the first of many problems. Further groups are named, because each is a separate application. */
+function examples([first, ...others], total) {
+  const text = `${first.what}: ${first.reason}`;
+  if (!first.what.startsWith("group ") || !others.length) return text;
+  const names = others.slice(0, MAX_NAMED_GROUPS - 1).map((reason) => reason.what.slice("group ".length));
+  const more = total - 1 - names.length;
+  return `${text}. Also affected: ${names.join(", ")}${more ? ` and ${more} more` : ""}`;
 }
 
 /** The list of health problems. Many problems of one kind share an entry, with their count and the first example. */
@@ -34,7 +45,7 @@ export class Reasons {
     const bySeverity = [...kinds].sort(([first], [other]) => CRITICAL_CODES.has(other) - CRITICAL_CODES.has(first));
     const lines = bySeverity.flatMap(([code, reasons]) => {
       const total = response.counts[code] ?? reasons.length;
-      return total <= MAX_LISTED_PER_KIND ? reasons.map((first) => this.line(`${code} ${first.what}`, first, first.what, first.reason)) : [this.line(code, reasons[0], plural(total, /^(broker|group|topic|transaction) /.exec(reasons[0].what)?.[1] ?? "partition"), `${reasons[0].what}: ${reasons[0].reason}`)];
+      return total <= MAX_LISTED_PER_KIND ? reasons.map((first) => this.line(`${code} ${first.what}`, first, first.what, first.reason)) : [this.line(code, reasons[0], plural(total, /^(broker|group|topic|transaction) /.exec(reasons[0].what)?.[1] ?? "partition"), examples(reasons, total))];
     });
     this.node.replaceChildren(...lines);
     this.node.hidden = !lines.length;

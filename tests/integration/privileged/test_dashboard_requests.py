@@ -136,3 +136,14 @@ async def test_a_page_without_a_stream_polls(cluster, browser):
     await node.kill()
     await shows(browser, "is not responding")
     await shows(browser, "Reconnecting", "#foot")
+
+
+async def test_many_late_groups_are_named(cluster, browser):
+    await dashboard.show(browser, cluster, "groups", "Groups")
+    text = await browser.evaluate("""import('/ui/health.js').then(({ Reasons }) => {
+        const list = new Reasons();
+        const reasons = [...'abcdefghijkl'].map((id) => ({ code: 'lag', what: `group ${id}`, reason: 'late' }));
+        list.set({ reasons, counts: { 'lag': 30 } });
+        return list.node.textContent;
+    })""")
+    assert "group a: late. Also affected: b, c, d, e, f, g, h, i, j and 20 more" in text
