@@ -11,7 +11,7 @@ import msgspec
 
 from flyq.broker.services.context import LogContext
 from flyq.groups.usage import Retired, UsageTracker, may_be_restarting
-from flyq.host.filesystem import FileSystem, write_durably
+from flyq.host.filesystem import FileSystem
 from flyq.host.pacing import Paced
 from flyq.metadata.image.group_image import GroupState, PartitionKey
 from flyq.metadata.image.image import MetadataImage
@@ -19,10 +19,12 @@ from flyq.metadata.image.records import GroupsChanged, Record
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.lag_rules import Usage, is_election
+from flyq.storage.files.checked_file import read_checked, write_checked
 
 _log = logging.getLogger("flyq.broker")
 
 MAX_STOPPED = 200
+_KIND = b"FQRG"
 
 
 class RetiredGroupsFile:
@@ -36,19 +38,23 @@ class RetiredGroupsFile:
 
     async def load(self) -> None:
         try:
-            data = await asyncio.get_running_loop().run_in_executor(self._threads, self._fs.read_bytes, self._path)
-            self.stored = msgspec.msgpack.decode(data, type=Retired)
+            content = await asyncio.to_thread(read_checked, self._fs, self._path, _KIND)
+            rows = msgspec.convert(content, list[tuple[bytes, Usage, int]])
+            self.stored = {group_id: (usage, active_ms) for group_id, usage, active_ms in rows}
         except FileNotFoundError:
             pass
-        except (OSError, FlyqError, ValueError, msgspec.DecodeError) as error:
+        except (OSError, FlyqError, msgspec.ValidationError) as error:
             _log.warning("ignoring %s: %s", self._path, error)
 
     async def save(self, retired: Retired) -> None:
-        if retired == self.stored:
-            return
-        self.stored, data = dict(retired), msgspec.msgpack.encode(retired)
+        if retired != self.stored:
+            self.stored = dict(retired)
+            await asyncio.get_running_loop().run_in_executor(self._threads, self._write)
+
+    def _write(self) -> None:
+        rows = [(group_id, usage.value, active_ms) for group_id, (usage, active_ms) in self.stored.items()]
         try:
-            await asyncio.get_running_loop().run_in_executor(self._threads, write_durably, self._fs, self._path, data)
+            write_checked(self._fs, self._path, _KIND, rows)
         except OSError as error:
             _log.warning("cannot write %s: %s", self._path, error)
 
