@@ -183,16 +183,13 @@ def extend(accumulator: Accumulator, queue: PartitionQueue, columns: Columns, ti
 def extend_sticky(
     accumulator: Accumulator, topic: TopicQueues, columns: Columns, timestamp: int, now: float
 ) -> list[Span]:
-    """Like `extend`, for keyless records: after each turn, the partitioner chooses the next partition.
-
-    If the records are enough for several turns of every partition, each takes its turns at once, which is faster.
-    """
-    share = columns.size // topic.count if columns.size > topic.count * STICKY_BYTES else 0
+    """Like `extend`, for keyless records: after each turn, the partitioner chooses the next partition."""
+    long_turn = topic.start_bulk(columns.size, now)
     spans: list[Span] = []
     cursor = _ColumnCursor(columns)
     while cursor.index < cursor.count:
         queue = topic.keyless_queue(topic.batch_limit - cursor.next_size())
-        turn = share or topic.run_end - (0 if queue.open is None else queue.open.size)
+        turn = long_turn or topic.run_end - (0 if queue.open is None else queue.open.size)
         spans.append(_fill(accumulator, queue, cursor, timestamp, now, turn if topic.count > 1 else None))
     return spans
 

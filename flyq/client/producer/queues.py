@@ -17,6 +17,9 @@ STICKY_BYTES = 16 * KIB
 open for its next turn, so that a burst still fills large batches."""
 _MAX_SKIPS = 100
 """Otherwise one large record or burst could keep a slow stream from its partition for days."""
+_BURST_GAP_SECONDS = 0.1
+_BURST_IMBALANCE = 0.25
+"""In a burst of bulk calls, a turn may grow to this fraction of the bytes that each partition has got."""
 
 
 class PartitionQueue:
@@ -86,8 +89,9 @@ class TopicQueues:
     """
 
     __slots__ = (
-        "_sticky", "_sticky_from", "_sticky_total", "batch_limit", "count", "name", "old_queues", "partitioner",
-        "partitioner_name", "pending_calls", "queues", "recently_used", "record_limit", "run", "run_end", "view",
+        "_burst_at", "_burst_bytes", "_sticky", "_sticky_from", "_sticky_total", "batch_limit", "count", "name",
+        "old_queues", "partitioner", "partitioner_name", "pending_calls", "queues", "recently_used", "record_limit",
+        "run", "run_end", "view",
     )  # fmt: skip
 
     def __init__(self, view: TopicView, partitioner: Partitioner, batch_size: int, max_batch_bytes: int) -> None:
@@ -104,6 +108,7 @@ class TopicQueues:
         self._sticky: PartitionQueue | None = None
         self._sticky_from = 0  # that queue's `appended_bytes` when it was chosen
         self._sticky_total = 0  # the sum of the queues' `sticky_bytes`
+        self._burst_at, self._burst_bytes = 0.0, 0
         self.update(view, batch_size, max_batch_bytes)
 
     def update(self, view: TopicView, batch_size: int, max_batch_bytes: int) -> None:
@@ -142,6 +147,17 @@ class TopicQueues:
             self.run = queue
             self.run_end = self._sticky_from + STICKY_BYTES - queue.closed_bytes if self.count > 1 else self.batch_limit
         return queue
+
+    def start_bulk(self, size: int, now: float) -> int | None:
+        """Count a call with `size` bytes of keyless records. Return the bytes of its turns, if more than usual.
+
+        Each partition takes its share of a large call at once. Calls in quick succession spread by taking turns, so
+        they are split less and less: a caller that waits for each would otherwise send only small batches.
+        """
+        earlier = self._burst_bytes if now - self._burst_at < _BURST_GAP_SECONDS else 0
+        self._burst_at, self._burst_bytes = now, earlier + size
+        turn = max(size, int(earlier * _BURST_IMBALANCE)) // self.count
+        return turn if turn > STICKY_BYTES else None
 
     def _next_sticky_queue(self) -> PartitionQueue:
         """Switch partitions, skipping those above the mean. A slow partition's batches are larger than the others'."""

@@ -570,7 +570,14 @@ def test_a_burst_without_keys_spreads_evenly_in_one_batch_each(records_per_call:
         elif acc.append_value(t, value, 1) is None:
             put(acc, t, value, partition=None)
     sizes = [batch.size for batch in acc.unfinished()]
-    assert len(sizes) == 6 and max(sizes) - min(sizes) < 18_000, sizes
+    assert len(sizes) == 6 and max(sizes) - min(sizes) < (18_000 if records_per_call == 1 else sum(sizes) / 6 / 4), sizes
+
+
+def test_bulk_calls_are_split_again_after_a_pause() -> None:
+    acc = machine(batch_size=MIB, max_request_bytes=MIB, buffer_memory=64 * MIB)
+    t, columns = topic(acc, 6), bulk.columns_of(None, [bytes(1000)] * 100)
+    splits = [len(bulk.extend_sticky(acc, t, columns, 1, now)) for now in [*[0.0] * 30, 1.0]]
+    assert (splits[0], splits[-2], splits[-1]) == (6, 1, 6)
 
 
 @pytest.mark.parametrize("step", [1, -1])
