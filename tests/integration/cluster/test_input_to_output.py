@@ -151,6 +151,7 @@ WAYS = {
     ways.asyncio_client: (UP, PAST_CLOSE_TIMEOUT, quota),
     ways.sync_client: (UP, PAST_CLOSE_TIMEOUT, slow_link),
     ways.unclosed_client: (UP, PAST_CLOSE_TIMEOUT, more_than_the_buffer),
+    ways.shared_producer: (UP, PAST_CLOSE_TIMEOUT, defaults),
     ways.produce: (UP, PAST_REQUEST_TIMEOUT, failover),
     ways.consume: (DOWN, PAST_REQUEST_TIMEOUT, defaults),
     ways.group_worker: (UP, PAST_CLOSE_TIMEOUT, defaults),
@@ -173,7 +174,8 @@ CASES = [
 async def test_the_whole_input_arrives(tmp_path, way, condition):
     async with Site(tmp_path, way, condition).started() as site:
         output = await way(site)
-    if condition is failover and way in (ways.group_worker, ways.queue_worker):  # they promise at least once
+    if condition is failover and way in (ways.group_worker, ways.queue_worker, ways.shared_producer):
+        # Handlers promise at least once.
         output = list(dict.fromkeys(output))
     order = None if way is ways.queue_worker else itemgetter(0)  # a stable sort keeps the order of each key
     sent, arrived = len(site.records), len(output)

@@ -49,8 +49,9 @@ async def _create(client, topic, records=()):
         assert (await producer.send_many(topic, records)).first_error is None
 
 
-async def _load_file(site, *arguments):
-    (site.directory / "input").write_bytes(b"".join(b"%s %s\n" % record for record in site.records))
+async def _load_file(site, *arguments, without=()):
+    lines = (b"%s %s\n" % record for record in site.records if record not in without)
+    (site.directory / "input").write_bytes(b"".join(lines))
     await _create(site.client, "out")
     await site.run(*arguments)
     return await site.stored()
@@ -70,6 +71,15 @@ async def sync_client(site):
 
 async def unclosed_client(site):
     return await _load_file(site, "-c", _NEVER_CLOSED)
+
+
+async def shared_producer(site):
+    handled = [record for record in site.records if record[0].endswith((b"0", b"1", b"2"))]
+    await _create(site.client, "in", handled)
+    await site.client.admin.create_topics({"small": {"configs": {"max.message.bytes": 2000}}})
+    return await _load_file(
+        site, "-m", "tests.support.clients.shared_producer", str(len(handled)), without=set(handled)
+    )
 
 
 async def produce(site):

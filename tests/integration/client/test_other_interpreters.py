@@ -1,0 +1,79 @@
+"""The client in a PyInstaller build and on free-threaded Python."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.commands import CHECKOUT, environment
+from tests.support.deployment.distributions import UNOPTIMIZED
+from tests.support.programs import conda
+
+APPLICATION = """
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import flyq
+
+def send(thread):
+    for number in range(2000):
+        producer.send(topic, [thread, number], key=b"%d" % thread)
+    producer.flush()
+
+def handle(record):
+    handled.append(record.value)
+    if len(handled) == 8000:
+        consumer.close()
+
+topic, codec, handled = sys.argv[1], flyq.codecs.json(), []
+with flyq.sync.connect(**flyq.connection_settings()) as client:
+    client.admin.create_topics({topic: {"num_partitions": 3}})
+    with client.producer(value_serializer=codec, compression="zstd", raise_errors=True) as producer:
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(send, range(4)))
+    assert sum(len(batch.records) for batch in client.read(topic)) == 8000
+    with client.consumer(topic, group_id=topic, auto_offset_reset="earliest", value_deserializer=codec) as consumer:
+        consumer.run(handle, concurrency=4)
+assert sorted(handled, key=lambda value: value[0]) == [[thread, n] for thread in range(4) for n in range(2000)]
+has_gil = getattr(sys, "_is_gil_enabled", lambda: True)()
+print(f"GIL: {has_gil}, accelerator: {sys.modules['flyq.host.accelerator'].ENABLED}")
+"""
+_LIST_EXTENSIONS = """
+import sys
+sys._is_gil_enabled = lambda: False
+import flyq
+flyq.connect, flyq.sync.connect
+print([name for name, module in sys.modules.items() if name.startswith("flyq") and module.__file__.endswith(".so")])
+"""
+
+
+def run(directory, *command, **variables):
+    done = subprocess.run(command, cwd=directory, env=environment(**variables), capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.strip()
+
+
+@pytest.mark.heavy
+def test_a_plain_pyinstaller_build(flyq_broker, tmp_path):
+    (tmp_path / "app.py").write_text(APPLICATION)
+    run(tmp_path, sys.executable, "-m", "PyInstaller", "app.py", PYINSTALLER_CONFIG_DIR=str(tmp_path))
+    variables = {"FLYQ_BOOTSTRAP_SERVERS": flyq_broker.bootstrap_servers}
+    expected = run(tmp_path, sys.executable, "app.py", "source", **variables)
+    assert run(tmp_path, tmp_path / "dist/app/app", "frozen", **variables) == expected
+
+
+@pytest.mark.slow
+def test_no_extension_is_imported_without_the_gil(tmp_path):
+    assert run(tmp_path, sys.executable, "-c", _LIST_EXTENSIONS) == "[]"
+
+
+@pytest.mark.heavy
+@pytest.mark.privileged
+def test_free_threaded_python(flyq_broker, tmp_path):
+    variables = {"PYTHONPATH": "", "FLYQ_NO_EXTENSIONS": "", "FLYQ_BOOTSTRAP_SERVERS": flyq_broker.bootstrap_servers}
+    run(tmp_path, conda.program("python@free-threaded"), "-m", "venv", "venv", **variables)
+    python = tmp_path / "venv/bin/python"
+    run(tmp_path, python, "-m", "pip", "install", "--no-compile", CHECKOUT, CFLAGS=UNOPTIMIZED, **variables)
+    for setting, has_gil in (("", False), ("0", False), ("1", True)):
+        output = run(tmp_path, python, "-c", APPLICATION, f"topic{setting}", PYTHON_GIL=setting, **variables)
+        assert output == f"GIL: {has_gil}, accelerator: {has_gil}"
