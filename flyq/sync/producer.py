@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Generic, Protocol
 
 from flyq.client.arguments import checked, to_ms
+from flyq.client.producer.origins import Origin
 from flyq.client.producer.producer import NOT_TRANSACTIONAL
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.producer.results import SendResults
@@ -53,6 +54,8 @@ class Producer(Generic[K, V]):
     def __init__(self, client: ProducerOwner, settings: ProducerSettings, serializer: RecordSerializer | None) -> None:
         self._client = client  # keeps the client alive, because a garbage-collected client is closed
         self._settings = settings
+        if settings.raise_errors:  # the writer may not exist until a handler is running
+            Origin.is_needed = True
         # A transactional writer serializes by itself, because a failure must abort the transaction.
         self._serializer = serializer if settings.transactional_id is None else None
         self._transaction_serializer = serializer
