@@ -19,7 +19,8 @@ RUNNERS = {
 
 
 @pytest.fixture
-def address(flyq_broker):
+def address(flyq_broker, monkeypatch):
+    monkeypatch.setattr("flyq.client.producer.origins.Origin.is_needed", False)  # as in a new process
     with flyq.sync.connect(flyq_broker.bootstrap_servers) as client, client.producer() as producer:
         client.admin.create_topics(["in", "out"])
         producer.send_many("in", [(b"missing", b""), (b"out", b"")])
@@ -69,6 +70,8 @@ def test_a_thread_flushes_for_ended_calls_but_not_for_running_ones(address, runn
             source.close()
 
     raised, turns = [], threading.Barrier(concurrency)
-    with flyq.sync.connect(address) as client, client.producer(raise_errors=True) as producer, runner(client) as source:
+    client = flyq.sync.connect(address)
+    producer = client.producer(raise_errors=True)  # as at import, before the client connects
+    with client, runner(client) as source:
         source.run(handle, concurrency=concurrency, dead_letter_topic="out")
     assert raised == [expected]

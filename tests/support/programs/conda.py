@@ -24,7 +24,7 @@ PACKAGES = {
     "oauth2-proxy": "oauth2-proxy=7.15.1",
     "postgres": "postgresql=18.6",
     "python": "python=3.15.1",
-    "python@free-threaded": "python-freethreading=3.14.7",
+    "python@free-threaded": "python-freethreading=3.14.3",
     "weed": "seaweedfs=4.18",
 }
 """The pinned package that provides each program. `@` marks another version of a program."""
