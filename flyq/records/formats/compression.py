@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import struct
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
@@ -19,6 +20,7 @@ from flyq.model.nearest import did_you_mean
 _SIZE = struct.Struct(">I")
 _STREAM_BLOCK_BYTES = 256 * KIB
 """The input size for one call of a streaming compressor. Small, because the call holds the GIL."""
+_IS_FREE_THREADED_BUILD = "t" in getattr(sys, "abiflags", "")
 
 
 class Codec(NamedTuple):
@@ -158,6 +160,21 @@ def load_codec(number: int, fast: bool = False) -> Codec:
         "snappy": Codec(snappy.compress_raw, snappy.decompress_raw_into),
     }
     try:
-        return codecs[codec_name(number)]
+        codec = codecs[codec_name(number)]
     except KeyError:
         raise UnsupportedCodec(f"compression codec {number} is not supported by this version") from None
+    if _IS_FREE_THREADED_BUILD:
+        # A Kafka batch can have many snappy blocks, each much smaller than the target.
+        size_of = snappy.decompress_raw_len if codec is codecs["snappy"] else None
+        return Codec(codec.compress, functools.partial(_decompress_and_copy, codec, size_of))
+    return codec
+
+
+def _decompress_and_copy(
+    codec: Codec, size_of: Callable[[Buffer], int] | None, source: Buffer, target: bytearray | memoryview
+) -> int:
+    """On a free-threaded build, with or without the GIL, cramjam does not write to a `memoryview`."""
+    plain = bytearray(len(target) if size_of is None else min(len(target), size_of(source)))
+    written = codec.decompress_into(source, plain)
+    target[:written] = memoryview(plain)[:written]
+    return written

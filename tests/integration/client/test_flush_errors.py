@@ -1,7 +1,6 @@
 """With `raise_errors`, which of the callers that share a producer gets a failure."""
 
 import asyncio
-import gc
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from contextvars import Context
@@ -148,6 +147,5 @@ async def test_a_task_that_only_flushes_acts_for_its_creator(producer):
 async def test_the_failures_of_ended_tasks_are_counted_in_limited_memory(producer):
     for _ in range(500):
         await asyncio.create_task(producer.send_many("t", [7]))
-        gc.collect(0)
     assert len(producer._writer.failures._histories) < 150
     assert await failures(producer.flush()) == 500

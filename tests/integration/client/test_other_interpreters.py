@@ -9,6 +9,7 @@ from tests.support.commands import CHECKOUT, environment
 from tests.support.deployment.distributions import UNOPTIMIZED
 from tests.support.programs import conda
 
+OPTIONAL_PACKAGES = ("gevent", "gunicorn", "obstore", "opentelemetry", "pydantic", "setuptools", "sqlalchemy")
 APPLICATION = """
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -56,7 +57,9 @@ def run(directory, *command, **variables):
 @pytest.mark.heavy
 def test_a_plain_pyinstaller_build(flyq_broker, tmp_path):
     (tmp_path / "app.py").write_text(APPLICATION)
-    run(tmp_path, sys.executable, "-m", "PyInstaller", "app.py", PYINSTALLER_CONFIG_DIR=str(tmp_path))
+    # FlyQ imports these only if the application has them, and their analysis takes minutes.
+    absent = [f"--exclude-module={name}" for name in OPTIONAL_PACKAGES]
+    run(tmp_path, sys.executable, "-m", "PyInstaller", *absent, "app.py", PYINSTALLER_CONFIG_DIR=str(tmp_path))
     variables = {"FLYQ_BOOTSTRAP_SERVERS": flyq_broker.bootstrap_servers}
     expected = run(tmp_path, sys.executable, "app.py", "source", **variables)
     assert run(tmp_path, tmp_path / "dist/app/app", "frozen", **variables) == expected
