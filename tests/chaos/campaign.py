@@ -27,6 +27,7 @@ from tests.chaos import (
     recovery,
     reverts,
     scaling,
+    slow_broker,
     slow_disks,
     slowed,
     storm,
@@ -46,7 +47,7 @@ Fault = Callable[[FaultContext, Step], Awaitable[None]]
 UNPRIVILEGED: dict[str, Fault] = {
     **processes.FAULTS, **disks.FAULTS, **damage.FAULTS, **scaling.FAULTS, **outages.FAULTS, **outages.QUIET,
     **quiet.FAULTS, **recovery.FAULTS, **sole_tail.FAULTS, **voters.FAULTS, **reverts.FAULTS, **reverts.QUIET,
-    **slow_disks.QUIET, **storm.FAULTS,
+    **slow_disks.QUIET, **storm.FAULTS, **slow_broker.FAULTS,
 }  # fmt: skip
 PRIVILEGED: dict[str, Fault] = (
     disks.PRIVILEGED
@@ -55,9 +56,13 @@ PRIVILEGED: dict[str, Fault] = (
     | outages.PRIVILEGED
     | outages.QUIET_PRIVILEGED
     | narrow.PRIVILEGED
+    | slow_broker.PRIVILEGED
 )
 ALL = UNPRIVILEGED | PRIVILEGED
-LONG_OUTAGES = frozenset({*outages.FAULTS, *outages.PRIVILEGED, *narrow.PRIVILEGED, *reverts.FAULTS, *storm.FAULTS})
+LONG_OUTAGES = frozenset({
+    *outages.FAULTS, *outages.PRIVILEGED, *narrow.PRIVILEGED, *reverts.FAULTS, *storm.FAULTS, *slow_broker.FAULTS,
+    *slow_broker.PRIVILEGED,
+})  # fmt: skip
 QUIET = frozenset(
     {*outages.QUIET, *outages.QUIET_PRIVILEGED, *quiet.FAULTS, *recovery.FAULTS, *reverts.QUIET, *slow_disks.QUIET}
 )
@@ -104,23 +109,29 @@ async def campaign(directory: Path, plan: Plan, *, privileged: bool) -> Outcome:
     ) as env:
         context = FaultContext(env, 1 + plan.seed % len(env.cluster.nodes), plan.limits)
         context.has_sole_replicas = plan.tuning.replicas == 1
-        loaded, without_load = phases(plan)
-        outcome = Outcome(Counter(), 0, 0.0, context.violations)
-        if loaded.kinds:
-            outcome = await _under_load(context, loaded)
-        is_intact = not context.violations  # Otherwise keep the data as the violation left it.
-        if is_intact and (names := _slowed(plan)):
-            outcome.faults.update(await slowed.check_throughput(context, names, plan.tuning))
-        if is_intact and without_load.kinds:
-            context.log("no workload from now on")
-            await scaling.retried(context, lambda admin: admin.create_topics(["idle"], raise_errors=False))
-            outcome.faults.update(await _inject_faults(context, None, without_load))
-            await quiet.expect_converged(context, "at the end")
+        async with slow_broker.cancelling_marks(context):
+            outcome = await _run_phases(context, plan)
         _check_unexpected_exits(context)
         if outcome.violations:
             await env.cluster.close()
             await asyncio.to_thread(env.preserve_data)
         return outcome
+
+
+async def _run_phases(context: FaultContext, plan: Plan) -> Outcome:
+    loaded, without_load = phases(plan)
+    outcome = Outcome(Counter(), 0, 0.0, context.violations)
+    if loaded.kinds:
+        outcome = await _under_load(context, loaded)
+    is_intact = not context.violations  # Otherwise keep the data as the violation left it.
+    if is_intact and (names := _slowed(plan)):
+        outcome.faults.update(await slowed.check_throughput(context, names, plan.tuning))
+    if is_intact and without_load.kinds:
+        context.log("no workload from now on")
+        await scaling.retried(context, lambda admin: admin.create_topics(["idle"], raise_errors=False))
+        outcome.faults.update(await _inject_faults(context, None, without_load))
+        await quiet.expect_converged(context, "at the end")
+    return outcome
 
 
 def _slowed(plan: Plan) -> list[str]:

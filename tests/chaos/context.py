@@ -45,6 +45,8 @@ class FaultContext:
         self.violations: list[str] = []
         self.kills_during_moves = 0
         self.has_sole_replicas = False
+        self.marks_kept = asyncio.Lock()
+        """Held by a fault during which a slow broker must stay demoted."""
         self._begin = time.monotonic()
 
     @property

@@ -38,7 +38,8 @@ async def dead(context, node):
 
 
 @contextlib.asynccontextmanager
-async def _injected(fault, context, node):
+async def injected(fault, context, node):
+    """Apply a fault of `Node.inject_disk_fault`."""
     marker = node.disk_file.with_name(f"{node.disk_file.name}.seen")
     marker.unlink(missing_ok=True)
     node.inject_disk_fault(fault)
@@ -52,17 +53,17 @@ async def _injected(fault, context, node):
 
 def slow(context, node):
     """Each fsync takes 5 s."""
-    return _injected(f"slow {SLOW_FLUSH_SECONDS}", context, node)
+    return injected(f"slow {SLOW_FLUSH_SECONDS}", context, node)
 
 
 def hung(context, node):
     """Each fsync blocks until the fault ends."""
-    return _injected("hang", context, node)
+    return injected("hang", context, node)
 
 
 def disk_quota(context, node):
     """Writes fail with EDQUOT."""
-    return _injected(f"write {errno.EDQUOT}", context, node)
+    return injected(f"write {errno.EDQUOT}", context, node)
 
 
 @contextlib.asynccontextmanager
@@ -118,7 +119,7 @@ async def flush_queue(context, node):
         await write(b"x")
         writer = asyncio.create_task(keep_writing())
         try:
-            async with _injected(f"slow {QUEUED_FLUSH_SECONDS}", context, node):
+            async with injected(f"slow {QUEUED_FLUSH_SECONDS}", context, node):
                 yield _check_of_queued_flushes(context, node)
         finally:
             writer.cancel()
@@ -176,7 +177,7 @@ async def frozen(context, node):
         raise NoEffect("a write did not block")
 
 
-async def _choose_broker(context, step, probe):
+async def choose_broker(context, step, probe):
     """The controller in half of the steps. Otherwise another voter, if possible one that coordinates a probe group."""
     rng, controller = step.random(), await context.cluster.raft_leader()
     others = context.cluster.others(controller)
@@ -225,7 +226,7 @@ async def outage(impair, context, step, *, quiet=False):
     """Impair one broker of a healthy cluster. If `quiet`, nothing is written before the fault or between two rounds."""
     await context.wait_until_healthy()
     async with open_probe(context.cluster, RECOVERY_SECONDS) as probe:
-        node = await _choose_broker(context, step, probe)
+        node = await choose_broker(context, step, probe)
         async with impair(context, node) as check_stall:
             await _check_service(context, step, probe, node, quiet=quiet, check_stall=check_stall)
         await context.wait_until_healthy()
@@ -236,7 +237,7 @@ async def link_fault(impair, context, step, *, pair):
     """Impair one broker's links to one other broker, or to all. Service must continue, and the reports show a link."""
     await context.wait_until_healthy()
     async with open_probe(context.cluster, RECOVERY_SECONDS) as probe:
-        node, rng = await _choose_broker(context, step, probe), step.random()
+        node, rng = await choose_broker(context, step, probe), step.random()
         rng.random()  # The first number chose the broker.
         chosen = links.choose(context, node, rng, pair=pair)
         async with impair(context, chosen) as codes:

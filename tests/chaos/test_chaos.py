@@ -113,3 +113,11 @@ async def test_a_reconnect_storm_ends_and_loses_nothing(tmp_path: Path) -> None:
     outcome = await campaign(tmp_path / "cluster", plan, privileged=False)
     assert not outcome.violations
     assert outcome.faults == {"reconnect-storm": 1}
+
+
+@pytest.mark.heavy
+async def test_service_recovers_while_a_disk_stays_slow(tmp_path: Path) -> None:
+    plan = Plan(SEED, ["lasting-demote"], steps=1, workloads=["exact"])
+    outcome = await campaign(tmp_path / "cluster", plan, privileged=False)
+    assert not outcome.violations
+    assert outcome.faults == {"lasting-demote": 1}

@@ -18,6 +18,7 @@ from tests.chaos.reports import (
     wrong_reports,
 )
 from tests.chaos.service import late_operations
+from tests.chaos.timed_writes import is_replicated
 
 
 async def test_stalled_and_failed_operations_are_named():
@@ -69,6 +70,16 @@ async def test_every_source_must_agree(shown, wrong):
     }
     found = await wrong_reports(None, None, about_broker(1), shown=shown, timeout=-1, sources=sources)
     assert [line.split()[0] for line in found] == wrong
+
+
+@pytest.mark.parametrize(
+    ("second", "expected"), [(b"other", False), (b"value", True), (b"value" + bytes(1 << 18), True)], ids=range(3)
+)
+def test_a_record_is_replicated_once_two_logs_hold_it(tmp_path, second, expected):
+    for broker, content in (("1", b"value"), ("2", second)):
+        (tmp_path / broker).mkdir()
+        (tmp_path / broker / "0.log").write_bytes(content)
+    assert is_replicated([tmp_path / broker for broker in "123"], b"value") == expected
 
 
 def test_the_phases_share_the_kinds_and_the_time():
