@@ -1,6 +1,6 @@
 """A slow or demoted broker in a cluster with real Raft, and then a second broker's failure (I25):
 
-    python -m tests.sim.replication.slow_brokers --seeds 100
+    python -m tests.sim.replication.slow_brokers --seeds 29
 
 Consecutive seeds go through `SCENARIOS`. A seed also draws the timing and the brokers.
 """
