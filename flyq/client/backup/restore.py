@@ -176,7 +176,8 @@ class RestoreRun:
         """A final restore ends the standby here, because no later backup could fill the holes that it writes."""
         backup_id = None if self._plan.standby else topic.marker
         update = b.StandbyUpdate(copy.marker, topic.new.configs, topic.new.partitions, backup_id)
-        update.failover = self._plan.has_waiting_members and topic.new.name in self._plan.awaited
+        may_raise_level = self._plan.has_waiting_members or self._plan.opening.raise_feature_level
+        update.failover = may_raise_level and topic.new.name in self._plan.awaited
         request = b.AlterStandbyRequest(copy.topic.topic_id, update, validate_only=validate_only)
         with _named_errors(topic):
             await self._remote.call(apis.ALTER_STANDBY, request)

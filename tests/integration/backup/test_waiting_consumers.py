@@ -16,6 +16,7 @@ from flyq.client.backup import planning
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore import RestoreRun
 from flyq.model.feature_levels import STANDBY_LEVEL, WAITING_CONSUMERS_LEVEL
+from tests.support.backup.applications import application, java_application
 from tests.support.backup.backups import ORDERS, produce
 from tests.support.kafka.listener import kafka_broker
 from tests.support.waiting import until
@@ -180,6 +181,33 @@ async def test_a_kafka_consumer_waits_while_its_topic_is_absent(sites, monkeypat
         await sites.standby.admin.restore_backup(sites.path)
         await until(lambda: 2 in offsets)
     assert offsets == [1, 2]
+
+
+async def test_a_member_that_joins_during_the_failover(sites, monkeypatch):
+    async def join():
+        readers.append(await stack.enter_async_context(running(native, sites)))
+        await until(sites.has_members)
+
+    async with contextlib.AsyncExitStack() as stack:
+        readers = []
+        after_each(monkeypatch, "_restore_records", join)
+        await sites.standby.admin.restore_backup(sites.path, raise_feature_level=True)
+        await until(lambda: 2 in readers[0])
+    assert readers == [[1, 2]]
+
+
+@pytest.mark.heavy
+async def test_waiting_java_consumers(sites):
+    async with application(*await asyncio.to_thread(java_application), sites.kafka_address, "orders") as java:
+        await until(sites.has_members)
+        await sites.next_offset_fetch()
+        await produce(sites.primary, "d", b"unread")
+        for role in "assigned", "member":
+            await sites.primary.admin.reset_group_offsets(f"java-{role}", {ORDERS: 3})
+        await sites.follow()
+        await sites.standby.admin.restore_backup(sites.path)
+        await until(lambda: java.events["assigned"] and java.events["member"])
+    assert java.events["assigned"] == java.events["member"] == ["unread"]
 
 
 async def test_a_waiting_worker_gets_only_the_unfinished_jobs(sites):

@@ -374,6 +374,16 @@ async def native_standby(ports):
     return ports.native(apis.RESTORE_TOPIC, request)
 
 
+@case(13, "a failover")
+async def native_failover_with_waiting_members(ports):
+    marker, ports.expected_level = "a" * 16 + "-1", 12
+    await ports.native(apis.RESTORE_TOPIC, backup.RestoreTopicRequest(core.NewTopic("u"), "b" * 16, standby=marker))
+    topic_id = (await ports.client.admin.describe_topics(["u"]))["u"].topic_id
+    request = backup.AlterStandbyRequest(topic_id, backup.StandbyUpdate(marker, {}, 1, "b" * 16, failover=True))
+    await ports.native(apis.ALTER_STANDBY, dry(request))
+    return ports.native(apis.ALTER_STANDBY, request)
+
+
 @case(9)
 async def native_explicit_request_of_apply(ports):
     return ports.native(apis.ALTER_MANAGED, managed.AlterManagedRequest())

@@ -11,7 +11,8 @@ LIST = obstore.list
 
 
 def unsorted(store, **options):
-    return [LIST(store, **options).collect()[::-1]]
+    objects = LIST(store, **options).collect()[::-1]
+    return [objects[:3], objects[3:]]
 
 
 def without_offset(store, offset, **options):
