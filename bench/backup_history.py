@@ -49,7 +49,7 @@ class Site:
             await client.admin.create_topics({TOPIC: {"num_partitions": self._options.partitions}})
             await self._produce(self._count, b"")
             await client.admin.create_backup(self._url, keep=self._count, raise_feature_level=True)
-        GeneratedHistory(self._store, f"{self._count}/", self._options.record_size).write(merge=self._options.merge)
+        GeneratedHistory(self._store, f"{self._count}/", self._options.record_size).write()
         objects = sum(key.startswith(f"{self._count}/") for key in self._store.objects)
         size = format_size(self._store.objects[self._manifest].size)
         print(f"{self._count} backups: {objects} objects, a manifest of {size}", flush=True)
@@ -84,8 +84,6 @@ class Site:
         listed = await self._measure("list", "list")
         if len(listed["backups"]) != self._count:
             raise SystemExit("the list is incomplete")
-        if not self._options.merge:  # the manifests have many gigabytes
-            return
         latest = decode_manifest(self._store.objects[self._manifest].read(), MANIFEST)
         for backup in latest.history or ():
             backup.summary = None
@@ -141,9 +139,6 @@ def main() -> None:
     parser.add_argument("--baseline", type=int, default=20, help="the number of backups to compare with")
     parser.add_argument("--partitions", type=int, default=100)
     parser.add_argument("--record-size", type=parse_size, default="1KiB", help="a standby stores all records")
-    parser.add_argument(
-        "--merge", action=argparse.BooleanOptionalAction, default=True, help="merge the history's small files"
-    )
     parser.add_argument("--runs", type=int, default=3, help="standby runs before the failover")
     parser.add_argument("--round-trip-ms", type=float, default=80)
     parser.add_argument("--directory", help="data directory")

@@ -42,7 +42,7 @@ class GeneratedHistory:
         self._copies: dict[str, list[DataFile]] = {}
         """Each partition's equivalent of a simulated file."""
 
-    def write(self, *, merge: bool) -> None:
+    def write(self) -> None:
         for file in self._real.files():
             del self._store.objects[self._prefix + file.name]
         count = self._real.partitions[self._topic.name][0].end_offset
@@ -50,10 +50,10 @@ class GeneratedHistory:
         for offset in range(count):
             previous = replace(partition, files=list(partition.files))
             partition.files.append(self._file(offset, offset + 1))
-            for _, files in plan_merges({0: partition}) if merge else ():
+            for _, files in plan_merges({0: partition}):
                 partition.replace_files(self._file(files[0].base_offset, files[-1].next_offset))
             for file in partition.files:
-                file.listings += merge
+                file.listings += 1
                 if file.name not in self._copies:
                     self._store_copies(file)
             if previous.files:
