@@ -200,7 +200,9 @@ def _last_commits(group: GroupState) -> dict[int, int]:
     """Return when a consumer last committed in each topic that has offsets, or 0."""
     times: dict[int, int] = {}
     for (topic_id, _), entry in group.offsets.items():
-        times[topic_id] = max(times.get(topic_id, 0), 0 if entry.member in _NOT_CONSUMERS else entry.time_ms)
+        time_ms = 0 if entry.member in _NOT_CONSUMERS else entry.time_ms
+        if time_ms >= times.get(topic_id, 0):
+            times[topic_id] = time_ms
     return times
 
 

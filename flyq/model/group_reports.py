@@ -19,7 +19,9 @@ def uncommitted_partitions(info: GroupInfo, *, of_queues: bool = False) -> list[
 
     With `of_queues`, also return those that a queue's workers have not started to read.
     """
-    assigned = {key for member in info.members for key in member.assigned} if of_queues or not info.share else set()
+    if not info.members or (info.share and not of_queues):
+        return []
+    assigned = {key for member in info.members for key in member.assigned}
     return sorted(assigned.difference((entry.topic_id, entry.partition) for entry in info.offsets))
 
 
@@ -77,7 +79,9 @@ def _merged(first: GroupPartitionReport, second: GroupPartitionReport) -> GroupP
 
 def retention_fields(*reports: GroupPartitionReport) -> dict[str, Any]:
     """Return the JSON fields about retention for some partitions of a group. Only those that need notice appear."""
-    ratio = max((report.retention_ratio for report in reports), default=0.0)
+    if not reports:
+        return {}
+    ratio = max(report.retention_ratio for report in reports)
     fields = {
         "missed_records": sum(report.missed for report in reports),
         "deleted_offsets": sum(report.deleted_offsets for report in reports if not report.missed),

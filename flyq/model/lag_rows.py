@@ -86,12 +86,8 @@ def uncommitted_offsets(info: GroupInfo, *, of_queues: bool = False) -> list[Off
 
 def counted_lags(infos: Iterable[GroupInfo], ranges: LogRanges) -> dict[OffsetKey, OffsetLag]:
     """Measure groups without reading records. Ages are unknown, and final transaction markers count as lag."""
-    return {
-        key: OffsetLag(*log, offsets_behind(key[2], *log))
-        for info in infos
-        for key in committed_offsets(info) + uncommitted_offsets(info)
-        if (log := ranges.get(key[:2])) is not None
-    }
+    keys = {key for info in infos for key in committed_offsets(info) + uncommitted_offsets(info)}
+    return {key: OffsetLag(*log, offsets_behind(key[2], *log)) for key in keys if (log := ranges.get(key[:2]))}
 
 
 def partition_lags(

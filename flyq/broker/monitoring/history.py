@@ -8,6 +8,7 @@ from array import array
 from collections import defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
+from operator import add
 
 from flyq.broker.monitoring.dead_letters import DeadLetterMonitor
 from flyq.broker.monitoring.lag import TREND_PAUSE_SECONDS, GroupLag, GroupPartition, Lag
@@ -17,7 +18,7 @@ from flyq.host.pacing import Paced
 from flyq.host.tasks import start_loop
 from flyq.model.errors import FlyqError
 from flyq.model.lag_rows import LagTotal
-from flyq.model.lag_rules import LATE, Usage
+from flyq.model.lag_rules import Usage
 from flyq.model.messages.history import DescribeHistoryRequest, DescribeHistoryResponse, GroupTrend, SampleInfo
 from flyq.model.request import Reply, ServiceRequest
 from flyq.telemetry.metrics import Metrics
@@ -127,13 +128,14 @@ class History:
         """Return the lag and trend of each group in `rows`, summed over its partitions there."""
         totals: dict[bytes, LagTotal] = defaultdict(LagTotal)
         trends: dict[bytes, list[int]] = {}
+        with_status = {row.group for row in rows if row.usage is not Usage.STOPPED}  # otherwise `lag_ms` decides
         async for row in Paced(rows):
             total = totals[row.group]
             total.add(row.records, row.seconds, committed=row.uncommitted is None)
             if row.jobs is not None:
                 total.add_jobs(row.jobs, row.unscheduled_seconds, row.wait_seconds, row.unscheduled_ratio)
-            elif (status := row.status) == LATE or row.usage is not Usage.STOPPED:
-                total.add_status(row.topic, status)
+            elif row.group in with_status:
+                total.add_status(row.topic, row.status)
             trend = self._trends.get((row.group, row.topic, row.partition), ())
             trends[row.group] = sum_trends(trends.get(row.group, ()), trend)
         return [total.as_trend(group, trends[group]) async for group, total in Paced(totals.items())]
@@ -141,6 +143,7 @@ class History:
 
 def sum_trends(first: Sequence[int], second: Sequence[int]) -> list[int]:
     """Sum two trends that both end now. The shorter one is padded at the front with its first value."""
-    short, long = sorted((first, second), key=len)
-    missing = len(long) - len(short)
-    return [a + b for a, b in zip(long, [*short[:1]] * missing + [*short], strict=True)] if short else [*long]
+    short, long = (first, second) if len(first) <= len(second) else (second, first)
+    if not short:
+        return [*long]
+    return list(map(add, long, [short[0]] * (len(long) - len(short)) + [*short]))

@@ -132,7 +132,8 @@ class LagCache:
 
 def _first_unread(counted: Mapping[OffsetKey, OffsetLag], offsets: Iterable[OffsetKey]) -> dict[OffsetKey, OffsetKey]:
     """Map each offset that has lag to itself, or to the log start if that is higher."""
-    return {key: (*key[:2], max(key[2], counted[key].start)) for key in offsets if key in counted and counted[key].lag}
+    lagging = (key for key in dict.fromkeys(offsets) if key in counted and counted[key].lag)
+    return {key: (*key[:2], max(key[2], counted[key].start)) for key in lagging}
 
 
 def _skips(key: OffsetKey, read: OffsetLag) -> bool:
