@@ -227,5 +227,13 @@ def test_retention_alerts_combine_the_brokers(
     prometheus.check("test", "rules", write_rule_tests(tmp_path / "values", [test], STEP))
 
 
+def test_failed_scrapes_of_a_broker_do_not_make_harmless_lag_stuck(prometheus: Programs, tmp_path: Path) -> None:
+    series = {BEHIND: (5, 1), COMMITTED: (7, 0)}
+    exported = {name.replace("{group", "{consumergroup"): values for name, values in series.items()}
+    test = unit_test(Case("FlyqGroupStuck", 11, {}, {}), exported, {12: False, 16: False, 20: True})
+    test["input_series"] += [{"series": name, "values": "1+0x48 stale"} for name in usage("replaced")]
+    prometheus.check("test", "rules", write_rule_tests(tmp_path, [test], STEP))
+
+
 def test_the_alert_rules_pass_validation(prometheus: Programs) -> None:
     prometheus.check("check", "rules", "--lint=all", "--lint-fatal", RULES)

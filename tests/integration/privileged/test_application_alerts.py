@@ -32,9 +32,9 @@ SPEED = 20
 LATE_SECONDS = GROUP_LATE_SECONDS // SPEED
 LONGEST_WINDOW_SECONDS = 15 * 60 // SPEED
 WAIT = {"seconds": 240, "pause": 1}
-MACHINE_ALERTS = "Flyq(ProduceSlow|FsyncSlow|EventLoopLag|DiskLow|DiskFullSoon)"
+MACHINE_ALERTS = "Flyq(ProduceSlow|FsyncSlow|EventLoopLag|DiskLow|DiskFullSoon|ClusterDown|TargetDown)"
 MACHINE_FINDINGS = "slow-fsync,event-loop-lag,disk-full,filesystem,open-files"
-"""These depend on the test's machine, and not on the applications."""
+"""These depend on the test's machine, and not on the applications. A busy one exceeds the short scrape timeout."""
 DJANGO_QUEUE = "tasks"
 SCHEDULED = {
     "current-scheduled": "current-scheduled",
@@ -172,4 +172,4 @@ async def test_failing_applications_are_named(site, failure):
         patch.setattr("flyq.cli.doctor.cluster.abbreviate", ", ".join)
         code, findings = await site.doctor()
     assert (code, [name for name in late | named if name not in findings]) == (10, [])
-    assert not {"look", OLD_POD} & {subject for _, subject in await site.alerts()}
+    assert [alert for alert in await site.alerts() if alert[1] in ("look", OLD_POD)] == []

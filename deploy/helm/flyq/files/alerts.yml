@@ -457,13 +457,14 @@ groups:
           runbook: docs/runbook.md#consumer-lag
 
       - alert: FlyqGroupStuck
+        # The exporter's series continue when a broker's scrape fails, so harmless lag is remembered for five minutes.
         expr: |
           count by (cluster, consumergroup, topic) (
             kafka_consumergroup_lag > kafka_consumergroup_lag offset 10m
             and kafka_consumergroup_current_offset == kafka_consumergroup_current_offset offset 10m
           )
           unless on (cluster, consumergroup, topic)
-          label_replace(group_topic:flyq_harmless_lag:group, "consumergroup", "$1", "group", "(.*)")
+          label_replace(last_over_time(group_topic:flyq_harmless_lag:group[5m]), "consumergroup", "$1", "group", "(.*)")
         for: 1m
         labels: {severity: warning}
         annotations:
