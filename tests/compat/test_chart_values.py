@@ -18,6 +18,7 @@ from tests.compat.versions import (
     CURRENT,
     JOURNAL_RELEASES,
     OAUTH_RELEASES,
+    STANDBY_RELEASES,
     TRANSACTION_RELEASES,
     VOTER_RELEASES,
     Version,
@@ -122,6 +123,11 @@ ADDED_IN_0_7: dict[str, Any] = {
         },
     }
 }
+ADDED_IN_0_8: dict[str, Any] = {
+    "fullnameOverride": "queue",
+    "config": {"broker": {"follower_reads": True}, "oauth": {"sso": PROVIDER | {"allow_unverified_email": True}}},
+    "backup": CHANGED["backup"] | {"standbySchedule": "*/5 * * * *"},
+}
 TYPE_OF_KEYWORD = {"items": "array", "maxLength": "string"}
 
 
@@ -209,6 +215,8 @@ def test_released_values_render_the_same_objects(release: Version, values: dict[
         assert_same_objects(release, ADDED_IN_0_5)
     if values is ALTERNATIVES and release.name in OAUTH_RELEASES:
         assert_same_objects(release, ADDED_IN_0_7)
+    if values is ALTERNATIVES and release.name in STANDBY_RELEASES:
+        assert_same_objects(release, ADDED_IN_0_8)
 
 
 def assert_same_objects(release: Version, values: dict[str, Any]) -> None:
