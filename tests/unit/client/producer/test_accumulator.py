@@ -570,7 +570,9 @@ def test_a_burst_without_keys_spreads_evenly_in_one_batch_each(records_per_call:
         elif acc.append_value(t, value, 1) is None:
             put(acc, t, value, partition=None)
     sizes = [batch.size for batch in acc.unfinished()]
-    assert len(sizes) == 6 and max(sizes) - min(sizes) < (18_000 if records_per_call == 1 else sum(sizes) / 6 / 4), sizes
+    assert len(sizes) == 6 and max(sizes) - min(sizes) < (18_000 if records_per_call == 1 else sum(sizes) / 6 / 4), (
+        sizes
+    )
 
 
 def test_bulk_calls_are_split_again_after_a_pause() -> None:
