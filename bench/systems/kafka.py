@@ -166,7 +166,7 @@ class Kafka(System):
 
             producer.produce(topic.name, value, partition=0, on_delivery=report)
 
-        with _polling_thread(lambda: producer.poll(_POLL_SECONDS)):
+        with polling_thread(lambda: producer.poll(_POLL_SECONDS)):
             yield send
         producer.purge()
 
@@ -189,12 +189,12 @@ class Kafka(System):
         with closing(Consumer(settings)) as consumer:
             consumer.list_topics(topic.name, timeout=_TIMEOUT_SECONDS)
             consumer.assign([TopicPartition(topic.name, 0, 0)])
-            with _polling_thread(poll):
+            with polling_thread(poll):
                 yield
 
 
 @contextmanager
-def _polling_thread(poll: Callable[[], object]) -> Iterator[None]:
+def polling_thread(poll: Callable[[], object]) -> Iterator[None]:
     """Call a blocking function repeatedly in a thread, for the duration of the block."""
     stopped = threading.Event()
 

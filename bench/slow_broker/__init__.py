@@ -1,0 +1,1 @@
+"""Write latency while one of three brokers is slow."""
