@@ -11,7 +11,7 @@ from flyq.replica.liveness.delay_report import DelayReport
 from flyq.replica.liveness.disk_state import CPU_DELAY_FACTOR
 
 LATE_SECONDS = 0.15
-LATE_FACTOR = 5
+LATE_FACTOR = 3
 """A broker is late if its delay reaches `LATE_SECONDS`, and this multiple of the delay among the other brokers."""
 CAUSE_SECONDS = 0.03
 CAUSE_FACTOR = 3
@@ -84,20 +84,16 @@ class Comparison:
         # If the other brokers have replicated nothing between themselves, their network may be just as slow.
         return None if self._earlier is None else max(self._earlier, local)
 
-    def _factor(self) -> int:
-        """A smaller difference suffices if the broker's own measurements confirm it."""
-        return LATE_FACTOR if self.cause() == "network" else CAUSE_FACTOR
-
     def is_late(self) -> bool:
         """Return whether the broker delays writes much more than any other."""
         if self.delay is None or self.delay < LATE_SECONDS:
             return False
         usual = self._usual_delay()
-        return usual is not None and self.delay >= self._factor() * usual
+        return usual is not None and self.delay >= LATE_FACTOR * usual
 
     def has_recovered(self) -> bool:
         """Return whether the delay is below half of either limit, or nothing is written."""
-        return self.delay is None or 2 * self.delay < max(LATE_SECONDS, self._factor() * (self._usual_delay() or 0.0))
+        return self.delay is None or 2 * self.delay < max(LATE_SECONDS, LATE_FACTOR * (self._usual_delay() or 0.0))
 
     def cause(self) -> Cause:
         """Return the likely cause of a delay. It is the network if the broker's own measurements are ordinary."""

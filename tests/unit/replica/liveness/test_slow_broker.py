@@ -58,6 +58,7 @@ SLOW = {
     "cpu": reports(ALL, flush=0.4, loop_lag=0.3),
     "cpu of the only leader": reports(ALL, leaders=[3], loop_lag=0.3),
     "cpu in a busy cluster": reports(ALL, others={"cpu": 0.6}, loop_lag=0.3, cpu=0.25),
+    "network among mediocre ones": reports(INBOUND, usual=0.25),
     "network": reports(INBOUND + OUTBOUND),
     "network, outbound": reports(OUTBOUND),
     "network, narrower than the others": reports(OUTBOUND, others={"fetched": 30 * MIB}, fetched=10 * MIB),
@@ -65,7 +66,7 @@ SLOW = {
 }
 HEALTHY = {
     "idle": reports(leaders=[], flush=0.5, loop_lag=0.3, latest_lag=0.3),
-    "all slow": reports(ALL, usual=0.25),
+    "all slow": reports(ALL, usual=0.4),
     "saturated disks": reports(ALL, usual=0.16, others={"produced": 90 * MIB}, flush=0.5, produced=90 * MIB),
     "two slow": reports([*INBOUND, (1, 2), (3, 2)], flush=0.5),
     "one link": reports([(1, 3), (3, 1)]),
