@@ -55,10 +55,14 @@ export class Reasons {
     return CRITICAL_CODES.has(code) ? "bad" : "warn";
   }
 
+  link(subject) {
+    return linkFor(subject);
+  }
+
   line(key, reason, what, text) {
     const entries = this.entries.get(key) ?? this.createEntry(reason);
     this.entries.set(key, entries);
-    const href = linkFor(reason.what);
+    const href = this.link(reason.what);
     setChildren(entries.what, state(this.severity(reason.code), href ? h("a", { href: what === reason.what ? href : href.startsWith("#/topics/") ? "#/partitions?problems=1" : href.split("/", 2).join("/") }, what) : what));
     setChildren(entries.why, text);
     return entries.line;
@@ -81,6 +85,11 @@ export class Reasons {
 export class Notices extends Reasons {
   severity() {
     return "off";
+  }
+
+  /** Unlike a problem, a notice about a topic does not concern dead letters. */
+  link(subject) {
+    return subject.startsWith("topic ") ? `#/topics/${encodeURIComponent(subject.slice("topic ".length))}` : linkFor(subject);
   }
 
   set(notices) {

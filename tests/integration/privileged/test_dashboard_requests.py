@@ -147,3 +147,13 @@ async def test_many_late_groups_are_named(cluster, browser):
         return list.node.textContent;
     })""")
     assert "group a: late. Also affected: b, c, d, e, f, g, h, i, j and 20 more" in text
+
+
+async def test_schedules_without_a_worker_link_to_their_topic(cluster, browser):
+    await dashboard.show(browser, cluster, "groups", "Groups")
+    link = await browser.evaluate("""import('/ui/health.js').then(({ Notices }) => {
+        const list = new Notices();
+        list.set([{ code: 'consumer-lag', what: 'topic flyq-schedules-t', reason: 'no worker' }]);
+        return list.node.querySelector('a').hash;
+    })""")
+    assert link == "#/topics/flyq-schedules-t"
