@@ -60,6 +60,7 @@ BOUNDED = {
     "OffsetsPartition.tombstones",
     "KafkaOffsetsReader._deleted_topic_names",
     "DeliveryLease._changes",
+    "DepartureHistory._groups",
     "SecurityView.revocations",
     # Caches and tables that drop entries when they are full
     "Authorizer._cache",
@@ -77,6 +78,7 @@ BOUNDED = {
     # Replaced at their next use
     "Authorizer._cached_view",
     "PartitionCollector._dirty_ratios",
+    "ProducerIds._tagged_topics",
     "RequestAuthorizer._granted",
     "RequestAuthorizer._granted_view",
 }

@@ -55,6 +55,8 @@ ONLY_WITH_OAUTH = "flyq_oauth_keys_age_seconds"
 """This cluster has no provider. `tests/integration/security/test_oauth_keys.py` checks the series."""
 ONLY_WITH_APPLICATIONS = ("flyq_consumer_group_usage", "flyq-schedules-")
 """`test_application_alerts.py` checks these series."""
+ONLY_WITH_A_SLOW_BROKER = "flyq_cluster_broker_slow"
+"""`tests/integration/cluster/test_slow_broker.py` checks the series."""
 AT_WORK = ("RequestErrors", "PartitionErrors", "GroupWithoutMembers", "DeadLetters")
 """Alerts whose condition `work` and `prepare` make true."""
 WITH_BROKERS = {
@@ -275,7 +277,13 @@ async def check_series(server: Prometheus, cluster: ProcessCluster, exporter_por
     try:
         wanted = [expression.replace("@", f"127.0.0.1:{exporter_port}") for expression in OF_KAFKA]
         wanted += [CONDITIONS[name] for name in AT_WORK]
-        absent = [*ONLY_IN_TROUBLE, ONLY_AFTER_A_BACKUP, ONLY_WITH_OAUTH, *ONLY_WITH_APPLICATIONS]
+        absent = [
+            *ONLY_IN_TROUBLE,
+            ONLY_AFTER_A_BACKUP,
+            ONLY_WITH_OAUTH,
+            ONLY_WITH_A_SLOW_BROKER,
+            *ONLY_WITH_APPLICATIONS,
+        ]
         await server.until(cluster, [*wanted, *split(QUERIES, absent)[1]])
     finally:
         working.cancel()
