@@ -15,7 +15,7 @@ from typing import Any
 from flyq.client.producer.batch import EMPTY_SIZE
 from flyq.client.producer.columns import encode_headers
 from flyq.client.producer.final_flush import closing_producers
-from flyq.client.producer.origins import forwarded_origin
+from flyq.client.producer.origins import current_owner, forwarded_origin
 from flyq.client.producer.results import SendResults
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record, as_sequence
@@ -122,7 +122,7 @@ class BlockingWriter:
             raise TimeoutError("room() timed out waiting for delivery callbacks")
 
     def flush(self, timeout_ms: int | None) -> None:
-        with self._inner.failures.raising():
+        with self._inner.failures.raising(current_owner()):
             self._flush(timeout_ms)
 
     def _flush(self, timeout_ms: int | None) -> None:

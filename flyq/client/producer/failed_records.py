@@ -15,11 +15,11 @@ from dataclasses import dataclass
 from itertools import count
 from operator import attrgetter
 from typing import NamedTuple
-from weakref import ref
+from weakref import WeakKeyDictionary, ref
 
 from flyq.client.events import log
 from flyq.client.producer.batch import Batch, copy_without_traceback
-from flyq.client.producer.origins import Origin, context_origin, current_owner
+from flyq.client.producer.origins import HandlerScope, Origin, context_origin, current_owner
 from flyq.model.errors import DeliveryFailed, FlyqError
 
 _MIN_HISTORIES_TO_MERGE = 100
@@ -41,6 +41,23 @@ class _Position:
 
     records: int = 0
     following: Failures | None = None
+
+
+class _Caller(NamedTuple):
+    """A call of `flush` or `close`. `is_owner` is false if its thread or task has only inherited the origin."""
+
+    origin: Origin | None
+    is_owner: bool
+    is_closing: bool
+
+    @classmethod
+    def of(cls, owner: int, *, is_closing: bool) -> _Caller:
+        origin = context_origin.get()
+        return cls(origin, origin is not None and origin.owner == owner, is_closing)
+
+    @property
+    def handler(self) -> HandlerScope | None:
+        return None if self.origin is None else self.origin.handler
 
 
 class _History:
@@ -67,42 +84,71 @@ class _History:
         """Whether the origin can neither fail nor flush again."""
         return self.origin is not None and self.origin() is None and (self.handler is None or self.handler() is None)
 
-    def take(self, start: _Position, caller: Origin | None, *, is_closing: bool) -> list[Failures]:
+    def take(self, start: _Position, caller: _Caller) -> list[Failures]:
         """Return the failures that a call must raise. `start` is the value of `raised` when that call began."""
-        end, handler = self.end, None if caller is None else caller.handler
-        has_origin = caller is not None and self.origin is not None and self.origin() is caller
-        if has_origin or (handler is not None and handler is self.handler):
-            start, self.raised_in_scope = min(start, self.raised_in_scope, key=_by_position), end
-            if caller is not None and has_origin and caller.owner == current_owner():
-                if not is_closing:  # the end of a block must not repeat the error of `wait_for(producer.flush())`
-                    start = min(start, self.raised_to_owner, key=_by_position)
-                self.raised_to_owner = end
-        elif handler is not None and self.handler is not None and not is_closing:
-            if self._record is not None and self.handler() is self._record:  # that call is still running
+        end = self.end
+        if caller.handler is not None and caller.handler is self.handler:
+            start = min(start, self.advance_in_scope(end, caller), key=_by_position)
+        elif caller.handler is not None and self.handler is not None and not caller.is_closing:
+            if self._record is not None and self.handler() == self._record:  # that call is still running
                 return []
             start = max(start, self.raised_in_scope, key=_by_position)
         self.raised = max(self.raised, end, key=_by_position)
         return _between(start, end)
 
+    def advance_in_scope(self, end: _Position, caller: _Caller) -> _Position:
+        """Note that a call in this origin's scope gets the failures up to `end`, and return where they start."""
+        start, self.raised_in_scope = self.raised_in_scope, end
+        if caller.is_owner and self.origin is not None and self.origin() is caller.origin:
+            if not caller.is_closing:  # the end of a block must not repeat the error of `to_thread(producer.flush)`
+                start = min(start, self.raised_to_owner, key=_by_position)
+            self.raised_to_owner = end
+        return start
+
+
+class _SenderHistory(_History):
+    """The failures of a thread or task outside a handler, which are also counted in the shared history.
+
+    Only that sender reads this one, so the cost of a flush does not grow with the number of other senders.
+    """
+
+    def __init__(self, origin: Origin, shared: _History) -> None:
+        super().__init__(origin)
+        self._shared, self._end_in_shared = shared, 0
+
+    def add(self, failures: Failures) -> None:
+        """Call this before the shared history gets the same failures."""
+        self.raised = self.raised_from_shared()
+        self._end_in_shared = self._shared.end.records + failures.records
+        super().add(failures)
+
+    def raised_from_shared(self) -> _Position:
+        end = self.end
+        return end if self._shared.raised.records >= self._end_in_shared else self.raised
+
 
 class FailedRecords:
-    """One producer's failures. Those without an origin, or whose origin has ended, share the history at None."""
+    """One producer's failures. Each origin in a running handler has a history, and all others share the one at None."""
 
     def __init__(self, raise_errors: bool) -> None:
         self._raise_errors = raise_errors
         self._histories: dict[ref[Origin] | None, _History] = {None: _History(None)}
+        self._senders: WeakKeyDictionary[Origin, _SenderHistory] = WeakKeyDictionary()
         self._flushes: dict[object, dict[_History, _Position]] = {}  # where each running flush starts to count
+        self._raised_to_sender_at = 0  # the `_sequence` when a flush last raised to a handler, or a caller that sends
         self._merge_at = _MIN_HISTORIES_TO_MERGE
         if raise_errors:
             Origin.is_needed = True
 
     def add(self, records: int, error: FlyqError, origin: Origin | None) -> None:
-        key = None if origin is None else ref(origin)
-        if (history := self._histories.get(key)) is None:
-            history = self._histories[key] = _History(origin)
-        for starts in self._flushes.copy().values():
-            starts.setdefault(history, history.raised)
-        history.add(Failures(records, next(_sequence), copy_without_traceback(error)))
+        failures, history = Failures(records, next(_sequence), copy_without_traceback(error)), self._histories[None]
+        if origin is not None and origin.handler is None:
+            self._senders.setdefault(origin, _SenderHistory(origin, history)).add(failures)
+        elif origin is not None:
+            history = self._histories.setdefault(ref(origin), _History(origin))
+            for starts in self._flushes.copy().values():
+                starts.setdefault(history, history.raised)
+        history.add(failures)
         if len(self._histories) > self._merge_at and not self._flushes:
             self._merge_ended()
 
@@ -114,7 +160,7 @@ class FailedRecords:
             self.add(records, error, origin)
 
     def _merge_ended(self) -> None:
-        """Limit the memory of a program that sends from many short tasks, and never flushes."""
+        """Limit the memory of a program that sends from handlers, and never flushes."""
         ended = [history for history in self._histories.copy().values() if history.has_ended]
         for history in ended:
             for failures in _between(history.raised, history.end):
@@ -123,32 +169,49 @@ class FailedRecords:
         self._merge_at = _MIN_HISTORIES_TO_MERGE + 2 * len(self._histories)
 
     @contextmanager
-    def raising(self) -> Iterator[None]:
-        """Enclose the wait of an application's flush, and then raise any `DeliveryFailed`."""
+    def raising(self, owner: int) -> Iterator[None]:
+        """Enclose the wait of a flush that the thread or task `owner` has called, then raise any `DeliveryFailed`."""
         if not self._raise_errors:
             yield
             return
-        token = object()
+        token, caller = object(), _Caller.of(owner, is_closing=False)
         try:
             starts = self._flushes[token] = {}
             for history, position in self._raised_positions().items():
                 starts.setdefault(history, position)
+            raised = self._own_raised(caller)
             yield
-            failures = self._take(self._raised_positions() | starts.copy(), is_closing=False)
+            failures = self._take_own(raised, caller) + self._take(self._raised_positions() | starts.copy(), caller)
         finally:
             self._flushes.pop(token, None)
+        if failures and (caller.is_owner or caller.handler is not None):
+            self._raised_to_sender_at = next(_sequence)
         raise_failures(failures)
 
     def take_at_close(self) -> list[Failures]:
-        return self._take(self._raised_positions(), is_closing=True) if self._raise_errors else []
+        """Closing repeats only failures that another sender may have taken for its own."""
+        if not self._raise_errors:
+            return []
+        caller, starts = _Caller.of(current_owner(), is_closing=True), self._raised_positions()
+        own = self._take_own(self._own_raised(caller), caller)
+        return [each for each in own if each.sequence < self._raised_to_sender_at] + self._take(starts, caller)
+
+    def _own_raised(self, caller: _Caller) -> _Position:
+        history = None if caller.origin is None else self._senders.get(caller.origin)
+        return _Position() if history is None else history.raised_from_shared()
+
+    def _take_own(self, raised: _Position, caller: _Caller) -> list[Failures]:
+        """Return the caller's failures that only others have got. The shared history has those after `raised`."""
+        history = None if caller.origin is None else self._senders.get(caller.origin)
+        return [] if history is None else _between(history.advance_in_scope(history.end, caller), raised)
 
     def _raised_positions(self) -> dict[_History, _Position]:
         return {history: history.raised for history in self._histories.copy().values()}
 
-    def _take(self, starts: dict[_History, _Position], *, is_closing: bool) -> list[Failures]:
-        caller, failures = context_origin.get(), []
+    def _take(self, starts: dict[_History, _Position], caller: _Caller) -> list[Failures]:
+        failures = []
         for history, start in starts.items():
-            failures += history.take(start, caller, is_closing=is_closing)
+            failures += history.take(start, caller)
             if history.has_ended and history.raised is history.end:
                 self._histories.pop(history.origin, None)
         return failures

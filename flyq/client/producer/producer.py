@@ -5,14 +5,18 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+from contextvars import ContextVar
 from datetime import datetime, timedelta
+from functools import wraps
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from flyq.client.arguments import checked, to_ms
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.batch import Delivery
 from flyq.client.producer.final_flush import closing_producers
+from flyq.client.producer.origins import current_owner
 from flyq.client.producer.results import RecordLocations, SendResults
 from flyq.client.producer.send_tracing import TRACING_API, SendTracing
 from flyq.client.producer.transaction import Transaction
@@ -35,6 +39,8 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 NOT_TRANSACTIONAL = "the producer has no transactional id; pass transactional_id to client.producer()"
 
+_calling_owner: ContextVar[int] = ContextVar("flyq_calling_owner")
+
 
 def marked_as_coroutine_function(function: F) -> F:
     """Make `inspect.iscoroutinefunction` true, which retry decorators and `unittest.mock` rely on."""
@@ -43,6 +49,24 @@ def marked_as_coroutine_function(function: F) -> F:
     # In Python 3.11, the flag does not affect a call: an instruction of the function creates the coroutine.
     function.__code__ = function.__code__.replace(co_flags=function.__code__.co_flags | inspect.CO_COROUTINE)
     return function
+
+
+def _with_calling_owner(function: F) -> F:
+    """Set `_calling_owner` to the task that makes the call. `wait_for` or `gather` may run it in another."""
+
+    async def run(owner: int, *args: Any, **kwargs: Any) -> Any:
+        token = _calling_owner.set(owner)
+        try:
+            return await function(*args, **kwargs)
+        finally:
+            with suppress(ValueError):  # the task is being garbage collected, in another context
+                _calling_owner.reset(token)
+
+    def call(*args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+        return run(current_owner(), *args, **kwargs)
+
+    run.__qualname__ = function.__qualname__  # for the warning about a coroutine that was never awaited
+    return cast(F, marked_as_coroutine_function(wraps(function)(call)))
 
 
 class Producer(Generic[K, V]):
@@ -306,6 +330,7 @@ class Producer(Generic[K, V]):
         """
         await self._writer.room(size)
 
+    @_with_calling_owner
     @checked
     async def flush(self, timeout_ms: int | timedelta | None = None) -> None:
         """Wait until every record enqueued so far is acknowledged or has failed.
@@ -318,7 +343,7 @@ class Producer(Generic[K, V]):
             DeliveryFailed: Only with `raise_errors`: a record of this thread or task has failed since its last flush,
                 or another record whose failure no call had raised yet.
         """
-        with self._writer.failures.raising():
+        with self._writer.failures.raising(_calling_owner.get()):
             await self._writer.flush(to_ms(timeout_ms))
 
     @checked

@@ -1,6 +1,7 @@
 """With `raise_errors`, which of the callers that share a producer gets a failure."""
 
 import asyncio
+import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from contextvars import Context
@@ -109,6 +110,7 @@ async def test_each_sender_gets_its_failures_after_another_flush(fake, producer,
 async def test_closing_raises_a_record_that_never_reached_the_buffer(producer, callers):
     sender, other, _ = callers
     await sender(producer.send, "t", bytes(600_000))
+    await other(producer.send, "t", b"v")
     assert [await failures(other(producer.flush)), await failures(sender(producer.close))] == [1, 1]
 
 
@@ -147,5 +149,52 @@ async def test_a_task_that_only_flushes_acts_for_its_creator(producer):
 async def test_the_failures_of_ended_tasks_are_counted_in_limited_memory(producer):
     for _ in range(500):
         await asyncio.create_task(producer.send_many("t", [7]))
-    assert len(producer._writer.failures._histories) < 150
+    assert len(producer._writer.failures._histories) + len(producer._writer.failures._senders) < 150
     assert await failures(producer.flush()) == 500
+
+
+@ASYNC_ONLY
+async def test_a_flush_under_wait_for_is_its_callers_own(producer):
+    await producer.send("missing", b"v")
+    assert await failures(asyncio.wait_for(producer.flush(), 60)) == 1
+    await producer.flush()
+    async with one_task() as periodic:  # inherits this task's origin
+        await producer.send("missing", b"v")
+        assert await failures(periodic(lambda: asyncio.wait_for(producer.flush(), 60))) == 1
+    assert await failures(asyncio.wait_for(producer.flush(), 60)) == 1
+
+
+async def test_closing_does_not_repeat_the_error_of_a_caller_that_only_flushes(api, producer, callers):
+    sender, flusher, _ = callers
+    await sender(producer.send, "missing", b"v")
+    assert await failures(flusher(producer.flush)) == 1
+    assert await failures(sender(producer.aclose if api is flyq else producer.close)) == 0
+
+
+async def test_raised_and_unraised_failures_are_each_counted_once(producer, callers):
+    sender, other, _ = callers
+    for _ in range(2):
+        await sender(producer.send_many, "t", [7])
+        assert await failures(other(producer.flush)) == 1
+    for each in (sender, other):
+        await each(producer.send_many, "t", [7])
+    assert [await failures(each(producer.flush)) for each in (sender, other, sender)] == [4, 1, 0]
+
+
+@ASYNC_ONLY
+@pytest.mark.slow
+async def test_a_flush_does_not_keep_state_for_each_other_task(producer):
+    async def send_and_flush():
+        await producer.send_many("t", [7])
+        await have_failed.wait()
+        await producer.send("t", b"v")
+        return await failures(producer.flush())
+
+    have_failed = asyncio.Barrier(tasks := 700)
+    tracemalloc.start()
+    try:
+        counts = await asyncio.gather(*(send_and_flush() for _ in range(tasks)))
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert set(counts) == {tasks} and peak < tasks * 20_000
