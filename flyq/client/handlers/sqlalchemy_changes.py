@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import re
 import threading
-from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, partial
 from typing import Any
+from weakref import WeakKeyDictionary, WeakSet
 
 _WRITE = re.compile(r"\s*(INSERT|UPDATE|DELETE|MERGE|REPLACE)\b", re.IGNORECASE)
 _COMMIT = re.compile(r"\s*COMMIT\b", re.IGNORECASE)
@@ -27,17 +27,18 @@ class SqlAlchemyChanges:
         with _installing:
             _install_listeners()
         self._caller = _existing_session(app)
-        self._sessions: set[Any] = set()
-        self._committed: set[Any] = set()
+        # The references are weak, so that a dropped session or connection still returns to its pool.
+        self._sessions: WeakSet[Any] = WeakSet()
+        self._committers: set[int] = set()
         self._pending: set[Any] = set()
-        self._written: defaultdict[Any, list[bool]] = defaultdict(lambda: [False])
+        self._written: WeakKeyDictionary[Any, list[bool]] = WeakKeyDictionary()
         """For each connection, whether its transaction has written, and then the same for each open savepoint."""
         self._has_rolled_back = False
         _current.set(self)
 
     def before_teardown(self) -> None:
         self._has_rolled_back = False  # the handler's own rollbacks are deliberate
-        self._pending = {each for each in self._sessions - {self._caller} if _pending_rows(each)}
+        self._pending = {each for each in self._sessions if each is not self._caller and _pending_rows(each)}
 
     def were_discarded(self) -> bool:
         """Whether teardown has dropped changes. A session that outlasts the context may still commit its own."""
@@ -45,7 +46,7 @@ class SqlAlchemyChanges:
 
     def model_left_in_caller(self) -> str | None:
         """If the call has committed, return the class name of a changed row that only the caller's session has."""
-        if self._caller is None or not self._committed or self._caller in self._committed:
+        if self._caller is None or not self._committers or id(self._caller) in self._committers:
             return None
         for row in _pending_rows(self._caller):
             if (identity := _identity(row)) is not None and identity not in self._caller.info.get(_MERGED, ()):
@@ -63,17 +64,20 @@ class SqlAlchemyChanges:
             self._caller.info.setdefault(_MERGED, set()).update(merged)
 
     def _on_session_commit(self, session: Any) -> None:
-        self._committed.add(session)
+        self._committers.add(id(session))
         self._pending.discard(session)
 
     # -- connection events -----------------------------------------------------------------------------------
+
+    def _levels(self, connection: Any) -> list[bool]:
+        return self._written.setdefault(connection, [False])
 
     def _on_statement(self, connection: Any, cursor: Any, text: str, _parameters: Any, context: Any, _: bool) -> None:
         if _COMMIT.match(text):
             self._on_commit(connection)
         # With RETURNING, SQLite counts rows only as they are fetched.
         elif (_WRITE.match(text) or context.is_crud) and (cursor.rowcount != 0 or cursor.description):
-            self._written[connection][-1] = not connection._is_autocommit_isolation()
+            self._levels(connection)[-1] = not connection._is_autocommit_isolation()
 
     def _on_commit(self, connection: Any, *_: Any) -> None:
         self._written.pop(connection, None)
@@ -82,14 +86,14 @@ class SqlAlchemyChanges:
         self._has_rolled_back |= any(self._written.pop(connection, ()))
 
     def _on_savepoint(self, connection: Any, _name: str) -> None:
-        self._written[connection].append(False)
+        self._levels(connection).append(False)
 
     def _on_savepoint_release(self, connection: Any, *_: Any) -> None:
-        levels = self._written[connection]
+        levels = self._levels(connection)
         levels[-2:] = [any(levels[-2:])]
 
     def _on_savepoint_rollback(self, connection: Any, *_: Any) -> None:
-        if len(levels := self._written[connection]) > 1:
+        if len(levels := self._levels(connection)) > 1:
             self._has_rolled_back |= levels.pop()
 
 

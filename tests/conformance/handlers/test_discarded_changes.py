@@ -1,10 +1,12 @@
 """A Flask handler's database changes are stored, or an error names `context_scope`."""
 
 import asyncio
+import gc
 import logging
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from contextvars import Context
 from uuid import uuid4
 
 import flask
@@ -13,6 +15,7 @@ import sqlalchemy as sa
 from flask_sqlalchemy import SQLAlchemy
 
 import flyq
+from flyq.client.handlers.discarded_changes import ChangeWatch
 from tests.support.timeouts import HANG_SECONDS
 
 pytestmark = pytest.mark.slow
@@ -158,3 +161,17 @@ async def test_a_correct_handler_logs_none(run, program, total):
 
 async def test_the_advice_works(run):
     assert await run("increment commit", context_scope="shared") == (COUNT, [])
+
+
+@pytest.mark.parametrize("connect", [sa.orm.Session, sa.Engine.connect])
+def test_a_dropped_connection_returns_to_its_pool_during_the_call(tmp_path, connect):
+    def call():
+        ChangeWatch(flask.Flask("shop"))
+        connect(engine).execute(sa.text(INSERT))
+        gc.collect()
+        return engine.pool.checkedout()
+
+    engine = sa.create_engine(f"sqlite:///{tmp_path / 'db'}", isolation_level="AUTOCOMMIT")
+    db.metadata.create_all(engine)
+    assert Context().run(call) == 0
+    engine.dispose()
