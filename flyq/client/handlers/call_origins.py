@@ -29,7 +29,9 @@ async def _make_with_origin(make: MakeAttempt, call: Call, series: Series | None
     running: Call | None = call
 
     def current_record() -> object:
-        return getattr(running, "record", None)
+        # Not the record itself, which would stay in memory for as long as its output is undelivered.
+        record = getattr(running, "record", None)
+        return None if record is None else (record.topic, record.partition, record.offset)
 
     token = context_origin.set(Origin(current_record))
     # A series ends if the context differs from `call.context`.

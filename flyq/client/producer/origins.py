@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from typing import ClassVar
 
 HandlerScope = Callable[[], object]
-"""Stands for consecutive calls of a handler. It returns the record that is being handled, or None after the last."""
+"""Stands for consecutive calls of a handler. It returns the current record's position, or None after the last."""
 
 
 class Origin:

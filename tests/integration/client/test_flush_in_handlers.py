@@ -2,10 +2,15 @@
 
 import asyncio
 import threading
+import weakref
+from types import SimpleNamespace
 
 import pytest
 
 import flyq
+from flyq.client.handlers.call import Call
+from flyq.client.handlers.call_origins import with_origin
+from flyq.client.producer.origins import current_origin
 from flyq.errors import DeliveryFailed
 from tests.support.timeouts import HANG_SECONDS
 from tests.support.waiting import until
@@ -75,3 +80,15 @@ def test_a_thread_flushes_for_ended_calls_but_not_for_running_ones(address, runn
     with client, runner(client) as source:
         source.run(handle, concurrency=concurrency, dead_letter_topic="out")
     assert raised == [expected]
+
+
+async def test_undelivered_output_does_not_keep_its_input_in_memory(monkeypatch):
+    class Record(SimpleNamespace):
+        """Supports weak references."""
+
+    async def make(call, series):
+        return current_origin(), weakref.ref(call.record)
+
+    monkeypatch.setattr("flyq.client.producer.origins.Origin.is_needed", True)
+    origin, record = await with_origin(make)(Call(Record(topic="in", partition=0, offset=0), 1, 1))
+    assert origin.handler is not None and record() is None
