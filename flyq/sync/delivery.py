@@ -169,8 +169,10 @@ class Delivery:
     def _pass_to_producer(self, writer: Writer | TransactionalWriter, *, is_awaited: bool) -> None:
         """Pass the record to the producer. Raises only `BufferFull`; any other error fails the delivery."""
         size = self._size - batch.EMPTY_SIZE
-        token = forwarded_origin.set(self._origin) if writer.settings.raise_errors else None
+        token = None
         try:
+            if writer.settings.raise_errors:
+                token = forwarded_origin.set(self._origin)
             inner = writer.send_or_defer(
                 self._topic, self._value, self._key, self._headers, size, self._partition, self._timestamp
             )
@@ -354,9 +356,17 @@ class Inbox:
                     await self.drain()
         finally:
             self._stop_waiting()
+            self._fail_remaining()
+            await self.writer.aclose(max(0, round((deadline - loop.time()) * 1000)))
+
+    def _fail_remaining(self) -> None:
+        try:
             self._transfer(sys.maxsize, ClientClosed("the producer closed while the record waited for buffer space"))
             self.process()  # without the GIL, a thread may append one more record, which must fail too
-            await self.writer.aclose(max(0, round((deadline - loop.time()) * 1000)))
+        except Exception as error:  # even after a defect, closing must not report success
+            count = sum(isinstance(entry, Delivery) for entry in self._entries.copy())
+            count += 0 if self.handoff is None else self.handoff.in_blocks
+            self.writer.failures.add(count, UsageError(f"the record cannot be sent: {error!r}"), None)
 
     def process(self) -> None:
         """Pass the queued records to the producer, in steps, until none is left. Further calls are harmless."""

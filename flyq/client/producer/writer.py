@@ -14,6 +14,7 @@ from flyq.client.arguments import check_destination, wrong_type
 from flyq.client.closing import start_closing, wait_until_closed
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.event_loop import CooperativeYield, LoopOwner, caller_yields_soon, check_loop
+from flyq.client.events import log
 from flyq.client.partitioner import KeyHash, StickyKeyHash
 from flyq.client.producer import bulk
 from flyq.client.producer.accumulator import Accumulator
@@ -106,7 +107,9 @@ class Writer:
         # so the Python path must renew `now_ms` every millisecond, and None disables the appender.
         # `send` has its own appender, which is also disabled while other callers wait for buffer space.
         self.send_appender: _records.Appender | None = None
-        if accelerator.ENABLED:
+        if accelerator.ENABLED and not hasattr(_records, "origins"):  # an editable install whose source was updated
+            log.warning("the producer runs without the accelerator, which was built from older source; reinstall FlyQ")
+        elif accelerator.ENABLED:
             self.appender = _records.Appender(self.accumulator, self._topics, self._open_batch)
             self.send_appender = _records.Appender(self.accumulator, self._topics, self._open_batch)
 

@@ -12,6 +12,7 @@ import pytest
 
 import flyq
 from flyq.errors import DeliveryFailed, NotAuthorized, RecordTooLarge
+from flyq.host import accelerator
 from flyq.protocol import apis
 from tests.support.clients.fake_broker import FakeBroker
 
@@ -198,3 +199,28 @@ async def test_a_flush_does_not_keep_state_for_each_other_task(producer):
     finally:
         tracemalloc.stop()
     assert set(counts) == {tasks} and peak < tasks * 20_000
+
+
+@pytest.mark.parametrize("api", [flyq.sync], ids=["sync"])
+async def test_a_defect_in_passing_records_on_fails_them(producer, callers, monkeypatch):
+    monkeypatch.setattr("flyq.sync.delivery.forwarded_origin", None)
+    delivery = await callers[0](producer.send, "t", b"v")
+    assert await failures(callers[0](producer.close)) == 1
+    assert "AttributeError" in str(delivery.exception())
+
+
+@pytest.mark.parametrize("api", [flyq.sync], ids=["sync"])
+async def test_closing_counts_the_records_that_a_defect_has_left_queued(producer, callers, monkeypatch):
+    monkeypatch.setattr("flyq.sync.delivery.Inbox._take", None)
+    monkeypatch.setattr("asyncio.base_events.logger.disabled", True)
+    await callers[0](lambda: [producer.send("t", b"v") for _ in range(3)])
+    assert await failures(callers[0](producer.close)) == 3
+
+
+@pytest.mark.skipif(not accelerator.ENABLED, reason="needs the accelerator")
+@pytest.mark.parametrize("api", [flyq.sync], ids=["sync"])
+async def test_an_outdated_accelerator_is_not_used(producer, callers, monkeypatch, caplog):
+    monkeypatch.delattr("flyq.client.producer._records.origins")
+    await callers[0](lambda: [producer.send(topic, b"v") for topic in ("t", "missing")])
+    assert [await failures(each(producer.flush)) for each in callers[::-1]] == [1, 0, 1]
+    assert "reinstall FlyQ" in caplog.text
