@@ -215,6 +215,7 @@ async def test_closing_counts_the_records_that_a_defect_has_left_queued(producer
     monkeypatch.setattr("asyncio.base_events.logger.disabled", True)
     await callers[0](lambda: [producer.send("t", b"v") for _ in range(3)])
     assert await failures(callers[0](producer.close)) == 3
+    assert isinstance(producer._own_writer._inbox._close_task.exception(), TypeError)
 
 
 @pytest.mark.skipif(not accelerator.ENABLED, reason="needs the accelerator")
