@@ -198,7 +198,9 @@ class Pusher:
         log = self._store.log
         while max(progress.next, log.log_start_offset) < log.log_end_offset and progress.may_send(now.seconds):
             if progress.probing and progress.probe_is_empty and peer not in self._members:
-                break
+                if not self._needs_worker_read(progress.next):
+                    break
+                progress.probe_is_empty = False  # the log start has advanced since the rejection (F6)
             try:
                 if not self._push_data(peer, progress, now):
                     return
@@ -250,7 +252,8 @@ class Pusher:
                 return False  # a busy partition must not overtake those that have waited longer
             if not window.has_room(now):
                 window.waiting[self._store.id] = None
-                if window.needs_empty_push(now.seconds):
+                # An empty push at the log start could make the follower restart its log without producer state (F6).
+                if window.needs_empty_push(now.seconds) and not self._needs_worker_read(offset):
                     self._push(peer, progress, offset, _NO_DATA, 0, now)
                 return False
             size = min(size, window.push_bytes)
