@@ -29,7 +29,7 @@ PROPOSAL_RETRY_SECONDS: Final = 1.0
 NEARLY_CAUGHT_UP_SECONDS: Final = 0.25
 """A new replica at most this far behind may be proposed for the ISR before it reaches the high watermark (A10)."""
 PROPOSAL_DELAY_SECONDS: Final = 1.0
-"""During a reassignment, a proposal is delayed for up to this long while its members catch up (A10)."""
+"""A proposal is delayed for up to this long while its members catch up (A10, L18)."""
 
 
 def quorum(isr: Iterable[int], proposed: Iterable[int] | None) -> frozenset[int]:
@@ -73,7 +73,7 @@ class IsrProposer:
     def __init__(self) -> None:
         self.proposal: IsrProposal | None = None
         self.catch_up_offset = NONE
-        """During a reassignment, the log end offset that members should reach before the proposal is sent (A10)."""
+        """The log end offset that members should reach before a delayed proposal is sent (A10)."""
         self.delayed_until: float | None = None
         """When the delay expires, or None if no proposal is delayed. A delayed proposal has never been sent (A10)."""
         self.withdrawn_at = self._sent_at = float("-inf")
@@ -152,7 +152,8 @@ def without_impaired(isr: Collection[int], me: int, impaired: Collection[int], m
 
 def without_demoted(isr: Collection[int], state: PartitionState, image: MetadataImage, min_insync: int) -> set[int]:
     """Return `isr` without its demoted followers, unless the partition or its reassignment needs them (L18)."""
-    if needs_demoted(len(set(isr) - image.avoided), min_insync):
+    # New replicas do not count, because the reassignment may be cancelled (A5).
+    if needs_demoted(len(set(isr) - image.avoided - set(state.adding)), min_insync):
         return set(isr)
     if state.reassignment is not None and can_complete(image, replace(state, isr=tuple(isr))):
         return set(isr)

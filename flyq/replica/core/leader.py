@@ -349,14 +349,15 @@ class Leader:
         )
 
     def _is_nearly_in_sync(self, broker: int, now: Now) -> bool:
-        """Return whether a replica that a reassignment adds is close enough to be proposed for the ISR early (A10).
+        """Return whether a new replica (A10) or a needed demoted one (L18) may be proposed for the ISR early.
 
         Under constant writes the replica might otherwise never reach the high watermark, which advances without it.
         """
         progress = self.pusher.followers[broker]
+        is_close = progress.new_replica is not None and now.seconds - progress.caught_up_at <= NEARLY_CAUGHT_UP_SECONDS
+        is_needed = len(self.state.isr) == self.min_insync == 1 and broker in self._shared.image.demoted
         return (
-            progress.new_replica is not None
-            and now.seconds - progress.caught_up_at <= NEARLY_CAUGHT_UP_SECONDS
+            (is_close or is_needed)
             and now.seconds - self.isr_proposer.withdrawn_at > LAG_SECONDS
             and self._may_join(broker, 0)
         )
@@ -411,7 +412,8 @@ class Leader:
                 incarnations = {broker: p.incarnation for broker, p in self.pusher.followers.items()}
                 incarnations[self._shared.me] = self._shared.incarnation
                 self.isr_proposer.propose(self.state, new_isr, incarnations)
-                if self.state.reassignment is not None and not new_isr < set(isr):
+                is_early = any(not self._may_join(added, log.high_watermark) for added in new_isr.difference(isr))
+                if is_early or (self.state.reassignment is not None and not new_isr < set(isr)):
                     self.isr_proposer.delay(log.log_end_offset, now.seconds)
                 self._members = quorum(self.state.isr, self.isr_proposer.proposed)
                 self.pusher.update(self.state, self._members, now)
