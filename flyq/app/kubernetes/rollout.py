@@ -9,6 +9,7 @@ from flyq.app.kubernetes.pod import Pod, Release, ordinal_of
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.model.feature_levels import RACK_VOTERS_LEVEL
 from flyq.model.racks import Racks, choose_voters
+from flyq.model.slow_broker import needs_demoted
 from flyq.model.survival import Layout
 
 
@@ -17,11 +18,17 @@ def replicas_behind(image: MetadataImage, broker_id: int) -> int:
 
     A partition without a leader does not count: the broker cannot catch up with it, and must be able to become ready
     while another broker is down. Nor does a replica that a reassignment is adding, since the partition is complete
-    without it. A demoted broker has none, because leaders keep it out of the ISR even when it has caught up.
+    without it, or one that its demotion keeps out of the ISR.
     """
-    if broker_id in image.demoted:
-        return 0
-    return sum(p.leader is not None and broker_id not in p.isr for p in _partitions(image, broker_id))
+    return sum(p.leader is not None and broker_id in _awaited(image, p) for p in _partitions(image, broker_id))
+
+
+def _awaited(image: MetadataImage, state: PartitionState) -> set[int]:
+    """Return the replicas outside the ISR, except those that would stay out even if they had caught up (L18)."""
+    missing = {*state.original} - {*state.isr}
+    if not missing or needs_demoted(len({*state.original} - missing - image.avoided), image.min_insync(state)):
+        return missing
+    return missing - (image.demoted - image.fenced - image.impaired)
 
 
 def all_behind(image: MetadataImage) -> bool:
@@ -194,8 +201,7 @@ def _update_blocker(image: MetadataImage, voters: Collection[int], broker_id: in
     if down := [voter for voter in voters if voter != broker_id and voter in image.fenced]:
         return f"the update waits for broker {down[0]}, which is down"
     # A demoted broker rejoins the ISR only once this one has stopped, and the update may be what repairs it.
-    exempt = {broker_id, *(image.demoted - image.fenced - image.impaired)}
-    if count := sum(bool({*p.original} - {*p.isr, *exempt}) for p in _partitions(image, broker_id)):
+    if count := sum(bool(_awaited(image, p) - {broker_id}) for p in _partitions(image, broker_id)):
         return f"the update waits for {count} partition(s) whose other replicas are not in sync"
     return ""
 

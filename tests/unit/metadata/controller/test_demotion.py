@@ -98,3 +98,13 @@ def test_a_demotion_does_not_hold_up_a_kubernetes_update(cluster):
     assert not reason_not_ready(cluster.image, third, first, ()) and not _update_blocker(cluster.image, (), first)
     cluster.fence(third)
     assert _update_blocker(cluster.image, (), first)
+
+
+@pytest.mark.parametrize(("factor", "min_insync"), [(2, 1), (3, 3)])
+def test_a_kubernetes_update_waits_for_a_demoted_broker_that_a_partition_needs(cluster, factor, min_insync):
+    cluster.do(c.CreateTopic("needs", 1, factor, {"min.insync.replicas": str(min_insync)}))
+    *others, last = cluster.state("needs").replicas
+    demote(cluster, last)
+    cluster.set_isr(others, "needs")
+    assert reason_not_ready(cluster.image, last, others[0], ()) == "1 replica(s) are catching up"
+    assert "1 partition(s)" in _update_blocker(cluster.image, (), others[0])
