@@ -63,7 +63,6 @@ from flyq.model.ids import PartitionId
 from flyq.model.messages.backup import Lineage
 from flyq.model.plugin_status import PluginStatus
 from flyq.model.request import ServiceRequest, ServiceResult
-from flyq.model.slow_broker import slow_broker_notices
 from flyq.model.topic_config import TopicConfig, parse_topic_config
 from flyq.net.registry import ConnectionRegistry, NamedApi
 from flyq.protocol.request import Request, Stages
@@ -588,13 +587,6 @@ class BrokerCore:
         """Why this broker cannot serve as a member of its cluster. Unlike `facts`, this visits no partitions."""
         return tuple(self._control_plane.not_ready()) if self._control_plane is not None else ()
 
-    def _slow_broker_notices(self) -> list[tuple[str, str]]:
-        broker = self.image.brokers.get(self._settings.broker_id)
-        if broker is None or self._control_plane is None:
-            return []
-        cause = self._control_plane.slow_cause(broker.broker_id)
-        return slow_broker_notices(broker.broker_id, cause, broker.demoted_by)
-
     def facts(self) -> HealthFacts:
         free, total = (self._process_monitor.disk if self._process_monitor is not None else None) or (None, None)
         backlogs = self._partitions.backlogs if self._partitions is not None else {}
@@ -620,7 +612,6 @@ class BrokerCore:
             disk_refusal=self._disk_reserve.refusal,
             disk_stalled=self._control_plane is not None and self._control_plane.disk_stalled(),
             slow_reads=self._control_plane is not None and self._control_plane.slow_reads(),
-            slow_broker=self._slow_broker_notices(),
             plugins=self._plugins.problems if self._plugins is not None else PluginProblems(),
             oauth_problems=self._security.oauth.problems() if self._security.oauth is not None else (),
             growing_backlogs={work: backlog.size for work, backlog in backlogs.items() if backlog.keeps_growing},

@@ -85,8 +85,6 @@ class HealthFacts(msgspec.Struct, frozen=True):
     """A description of each identity provider whose keys the broker lacks."""
     growing_backlogs: Mapping[str, int] = {}
     """The kinds of background work that keep falling behind, each with its backlog in bytes."""
-    slow_broker: Sequence[tuple[str, str]] = ()
-    """The code and text of each notice that this broker is slow or demoted."""
 
 
 def warnings(*, reachable: bool, exposed: bool, peers_exposed: bool, enforced: bool) -> list[str]:
@@ -147,7 +145,6 @@ def notices(facts: HealthFacts) -> list[NoticeInfo]:
     for work, size in facts.growing_backlogs.items():
         found.append(Reason(reasons.BACKLOG_GROWING, f"the {work} backlog keeps growing, and is {format_size(size)}"))
     advice = _listed(reasons.PLUGIN_FAILING, facts.plugins.in_requests, "plugins failed in a request")
-    advice += map(Reason._make, facts.slow_broker)
     return [NoticeInfo(*reason) for reason in found] + [NoticeInfo(*reason, advisory=True) for reason in advice]
 
 

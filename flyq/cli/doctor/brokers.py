@@ -168,10 +168,8 @@ def brokers(facts: Facts) -> Iterator[Finding]:
         # Add the disk problems known from the cluster metadata, unless the broker has reported them itself.
         for code, observation in disk_reasons(described, [reason.code for reason in about.reasons] if about else ()):
             yield Finding(ERROR, code, f"broker {described.broker_id}", observation, "see the runbook")
-        # A slow broker may fail to respond, or to receive the reports that name it.
         for code, observation in slow_broker_notices(described.broker_id, described.slow, described.demoted):
-            if about is None or all(notice.code != code for notice in about.notices):
-                yield Finding(INFO, code, f"broker {described.broker_id}", observation, "see the runbook")
+            yield Finding(INFO, code, f"broker {described.broker_id}", observation, "see the runbook")
     for broker_id, broker in sorted(facts.brokers.items()):
         subject = f"broker {broker_id}"
         if broker.about is None:

@@ -26,6 +26,7 @@ from flyq.model.messages import history as h
 from flyq.model.reasons import runbook
 from flyq.model.report_limits import Priority, fair_share, group_priority
 from flyq.model.retention_notice import missed_notice, retention_notice
+from flyq.model.slow_broker import slow_broker_notices
 from flyq.protocol import apis
 
 MAX_REASONS = 200
@@ -102,10 +103,10 @@ class RestCluster:
         document = {"healthy": not problems, "reasons": reasons, "counts": dict(counts)}
         if with_lag:
             document["lagging"] = _most_lagging(groups)
-        if notices:
-            document["notices"] = [
-                _reason(subject, codes.CONSUMER_LAG, text) for subject, text in notices[:MAX_NOTICES]
-            ]
+        information = _slow_brokers(cluster) if with_lag else []
+        information += [_reason(subject, codes.CONSUMER_LAG, text) for subject, text in notices[:MAX_NOTICES]]
+        if information:
+            document["notices"] = information
             document |= _left_out(notices=len(notices) - MAX_NOTICES)
         return json_response(document | _left_out(reasons=len(problems) - len(reasons), offsets=offsets_left_out))
 
@@ -263,13 +264,21 @@ def _retention_problems(
     ]
 
 
+def _slow_brokers(cluster: c.DescribeClusterResponse) -> list[dict[str, str]]:
+    return [
+        _reason(f"broker {broker.broker_id}", code, text)
+        for broker in cluster.brokers
+        for code, text in slow_broker_notices(broker.broker_id, broker.slow, broker.demoted)
+    ]
+
+
 def _notices(responses: dict[int, b.DescribeBrokerResponse | FlyqError]) -> list[tuple[str, str, str]]:
     return [
         (f"broker {broker}", notice.code, notice.text)
         for broker, response in sorted(responses.items())
         if not isinstance(response, FlyqError)
         for notice in response.notices
-        if not notice.advisory or notice.code in (codes.SLOW_BROKER, codes.BROKER_DEMOTED)
+        if not notice.advisory
     ]
 
 

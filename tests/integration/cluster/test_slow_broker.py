@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from flyq.program.exit_codes import UNHEALTHY
@@ -84,3 +86,7 @@ async def test_the_setting_turns_the_demotion_off(tmp_path):
         await traffic.acknowledged(8)
         broker = await described(cluster, node)
         assert (broker.slow, broker.demoted, broker.in_sync) == ("disk", "", 3)
+        assert (await node.get("/healthz?strict=1", timeout=30))[0] == 200
+        assert (await admin(cluster, "cluster", "health", "--strict"))["healthy"]
+        health = json.loads((await node.get("/v1/cluster/health?lag=true", timeout=30))[1])
+        assert health["healthy"] and [notice["code"] for notice in health["notices"]] == ["slow-broker"]
