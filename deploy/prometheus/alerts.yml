@@ -444,8 +444,9 @@ groups:
         expr: |
           (
             max by (cluster, group, topic) (flyq_queue_wait_seconds)
-            or max by (cluster, group, topic) (flyq_consumer_group_wait_seconds)
-            or max by (cluster, group, topic) (flyq_consumer_group_lag_seconds)
+            or max by (cluster, group, topic) (
+              flyq_consumer_group_wait_seconds or ignoring (partition) flyq_consumer_group_lag_seconds
+            )
           ) > 300
           unless on (cluster, group, topic) group_topic:flyq_harmless_lag:group
         for: 1m
@@ -562,9 +563,8 @@ groups:
 
       - alert: FlyqJobsExpiring
         expr: |
-          (
-            max by (cluster, group, topic) (flyq_queue_unscheduled_retention_ratio)
-            or max by (cluster, group, topic) (flyq_queue_retention_ratio)
+          max by (cluster, group, topic) (
+            flyq_queue_unscheduled_retention_ratio or ignoring (partition) flyq_queue_retention_ratio
           ) > 0.5
         for: 1m
         labels: {severity: warning}

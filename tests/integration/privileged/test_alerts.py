@@ -227,6 +227,22 @@ def test_retention_alerts_combine_the_brokers(
     prometheus.check("test", "rules", write_rule_tests(tmp_path / "values", [test], STEP))
 
 
+@pytest.mark.parametrize(
+    ("alert", "older", "newer"),
+    [
+        ("FlyqGroupLate", "flyq_consumer_group_lag_seconds", "flyq_consumer_group_wait_seconds"),
+        ("FlyqJobsExpiring", "flyq_queue_retention_ratio", "flyq_queue_unscheduled_retention_ratio"),
+    ],
+)
+def test_an_upgraded_broker_does_not_hide_the_partitions_of_an_older_one(
+    prometheus: Programs, tmp_path: Path, alert: str, older: str, newer: str
+) -> None:
+    upgraded = {f'{older}{{{AT},instance="1"}}': (999, 0), f'{newer}{{group="g",topic="t",instance="1"}}': (0, 0)}
+    other = f'{older}{{group="g",topic="t",partition="9",instance="2"}}'
+    case = Case(alert, 1, upgraded | {other: (999, 0)}, {other: (0, 0)})
+    prometheus.check("test", "rules", write_test(case, tmp_path))
+
+
 def test_failed_scrapes_of_a_broker_do_not_make_harmless_lag_stuck(prometheus: Programs, tmp_path: Path) -> None:
     series = {BEHIND: (5, 1), COMMITTED: (7, 0)}
     exported = {name.replace("{group", "{consumergroup"): values for name, values in series.items()}
