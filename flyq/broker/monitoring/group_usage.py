@@ -34,6 +34,7 @@ class RetiredGroupsFile:
         self._fs = fs
         self._path = f"{data_dir}/retired-groups"
         self._threads = threads
+        self._has_failed = False
         self.stored: Retired = {}
 
     async def load(self) -> None:
@@ -47,7 +48,7 @@ class RetiredGroupsFile:
             _log.warning("ignoring %s: %s", self._path, error)
 
     async def save(self, retired: Retired) -> None:
-        if retired != self.stored:
+        if self._has_failed or retired != self.stored:
             self.stored = dict(retired)
             await asyncio.get_running_loop().run_in_executor(self._threads, self._write)
 
@@ -55,8 +56,11 @@ class RetiredGroupsFile:
         rows = [(group_id, usage.value, active_ms) for group_id, (usage, active_ms) in self.stored.items()]
         try:
             write_checked(self._fs, self._path, _KIND, rows)
+            self._has_failed = False
         except OSError as error:
-            _log.warning("cannot write %s: %s", self._path, error)
+            if not self._has_failed:
+                _log.warning("cannot write %s: %s", self._path, error)
+            self._has_failed = True
 
 
 class GroupUsage:

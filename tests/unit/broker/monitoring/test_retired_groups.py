@@ -1,0 +1,17 @@
+"""The file of retired groups catches up after a failed write."""
+
+from flyq.broker.monitoring.group_usage import RetiredGroupsFile
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.model.lag_rules import Usage
+
+
+async def test_a_failed_write_is_repeated_and_logged_once(tmp_path, caplog):
+    directory, retired = tmp_path / "missing", {b"g": (Usage.REPLACED, 7)}
+    file, reopened = (RetiredGroupsFile(OsFileSystem(), str(directory), None) for _ in range(2))
+    for _ in range(2):
+        await file.save(retired)
+    directory.mkdir()
+    await file.save(retired)
+    await reopened.load()
+    assert reopened.stored == retired
+    assert caplog.text.count("cannot write") == 1
