@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterator, Mapping
+from itertools import islice
 from typing import TypeAlias
 
 import msgspec
@@ -25,12 +26,15 @@ RESTART_MS = 45_000
 DEPLOY_MS = 300_000
 """In a deploy, an instance stops at most this long before or after its successor starts."""
 MAX_RETIRED = 10_000
+MAX_LOST_TOPICS = 1_000
+"""The limit on one group's `lost_topics`."""
 
 _CONSOLE_CLIENTS = frozenset({"flyq-cli", "console-consumer"})
 _NOT_CONSUMERS = frozenset({b"", START_MEMBER, REWOUND_MEMBER})
 _WORD = re.compile(rb"[0-9A-Za-z]+")
-_GENERATED_WORD = re.compile(rb".*[0-9].*|[a-f]{4,}|[b-df-hj-np-tv-xz]{5,}")
-"""A number, a part of a UUID, or a suffix of a Kubernetes pod, which has no vowels."""
+_NUMBER = re.compile(rb"[0-9]+")
+_GENERATED_WORD = re.compile(rb"[0-9a-fA-F]{4,}|[0-9b-df-hj-np-tv-z]{5,}|.*[0-9][A-Za-z]+[0-9].*")
+"""A part of a UUID, a suffix of a Kubernetes pod, which has no vowels, or a word with several numbers."""
 _NO_GROUP = GroupState()
 
 Retired: TypeAlias = dict[bytes, tuple[Usage, int]]
@@ -45,6 +49,7 @@ class _Run(msgspec.Struct, gc=False):
         created_ms: The start of the group's first run, or 0 for another run.
         topics: The subscription of that member, or finally of the last members.
         single_use: The run may still turn out to be one look at records.
+        lost_topics: When each topic lost a subscriber outside a deploy. If it has no other, its application has died.
     """
 
     deployed_ms: int
@@ -55,6 +60,23 @@ class _Run(msgspec.Struct, gc=False):
     is_console: bool = False
     records: int = 0
     has_predecessor: bool = False
+    lost_topics: dict[str, int] = {}
+
+    def deployed(self, topics: tuple[str, ...], now_ms: int) -> None:
+        """Note a new member or subscription. It replaces the members that have just left."""
+        self.deployed_ms, self.topics = now_ms, topics
+        self.lost_topics = {topic: at_ms for topic, at_ms in self.lost_topics.items() if now_ms - at_ms > DEPLOY_MS}
+
+    def departed(self, topics: tuple[str, ...], now_ms: int) -> None:
+        """Note that a member has left while others remain. It was replaced if a recent one lacks its topics."""
+        self.released(topics)
+        lost = topics if now_ms - self.deployed_ms > DEPLOY_MS else set(topics).intersection(self.topics)
+        self.lost_topics |= dict.fromkeys(islice(lost, MAX_LOST_TOPICS - len(self.lost_topics)), now_ms)
+
+    def released(self, topics: tuple[str, ...]) -> None:
+        """Note the end of a subscription, which shows that its application has run until now."""
+        for topic in topics:
+            self.lost_topics.pop(topic, None)
 
 
 class UsageTracker:
@@ -81,16 +103,13 @@ class UsageTracker:
         if new.members is old.members or not (len(old.members) or len(new.members)):
             return
         if not len(old.members):
-            self._runs[group_id] = _new_run(old, new, now_ms)
+            self._runs[group_id] = _new_run(run, old, new, now_ms)
             return
         run = self._runs.setdefault(group_id, _Run(self._since_ms))
-        for member in filter(None, map(new.members.get, new.members.changed_keys(old.members))):
-            earlier, topics = old.members.get(member.member_id), _subscription(member)
-            run.single_use &= earlier is not None
-            if earlier is None or _subscription(earlier) != topics:
-                run.deployed_ms, run.topics = now_ms, topics
+        _note_members(run, old, new, now_ms)
         if not len(new.members):
             run.stopped_ms, run.topics = now_ms, _subscriptions(old)
+            run.released(run.topics)
             if run.single_use and (run.is_console or run.records) and now_ms - run.created_ms <= SINGLE_USE_MS:
                 self._retire(group_id, new, Usage.USED_ONCE)
 
@@ -119,7 +138,7 @@ class UsageTracker:
             run = self._runs.get(group_id)
             if run is None or 0 < run.stopped_ms < now_ms - 2 * DEPLOY_MS:
                 self._runs.pop(group_id, None)
-            elif run.created_ms > max(0, now_ms - 3 * DEPLOY_MS) and not (run.has_predecessor or run.is_console):
+            elif run.created_ms > max(0, now_ms - 3 * DEPLOY_MS) and _may_replace(run, now_ms):
                 successors.setdefault((_pattern(group_id), run.topics), []).append(run)
         for runs in successors.values():
             runs.sort(key=lambda run: run.created_ms)
@@ -157,11 +176,10 @@ class UsageTracker:
         else:
             return dict.fromkeys(topic_ids, Usage.STOPPED)
         found = dict.fromkeys(topic_ids, usage if _has_committed(group) else Usage.UNCOMMITTED)
-        deployed_ms = self._since_ms if run is None else run.deployed_ms
+        lost_topics = () if run is None else run.lost_topics
         for topic_id in topic_ids - assigned_topics if subscribed else ():
             topic = image.topic_by_id(topic_id)
-            # Commits that ended without a deploy were those of another application in this group, which has died.
-            if topic is not None and topic.name not in subscribed and commits[topic_id] <= deployed_ms + DEPLOY_MS:
+            if topic is not None and topic.name not in subscribed and topic.name not in lost_topics:
                 found[topic_id] = Usage.UNSUBSCRIBED
         return found
 
@@ -170,12 +188,30 @@ def may_be_restarting(group: GroupState, now_ms: int) -> bool:
     return now_ms - group.emptied_ms < RESTART_MS
 
 
-def _new_run(old: GroupState, new: GroupState, now_ms: int) -> _Run:
-    run = _Run(now_ms, topics=_subscriptions(new))
+def _note_members(run: _Run, old: GroupState, new: GroupState, now_ms: int) -> None:
+    for member_id in new.members.changed_keys(old.members):
+        earlier, member = old.members.get(member_id), new.members.get(member_id)
+        earlier_topics = () if earlier is None else _subscription(earlier)
+        run.single_use &= earlier is not None
+        if member is None:
+            run.departed(earlier_topics, now_ms)
+        elif (topics := _subscription(member)) != earlier_topics:
+            run.released(earlier_topics)
+            run.deployed(topics, now_ms)
+
+
+def _new_run(previous: _Run | None, old: GroupState, new: GroupState, now_ms: int) -> _Run:
+    run = _Run(now_ms, lost_topics=previous.lost_topics if previous else {})
+    run.deployed(_subscriptions(new), now_ms)
     if old.is_unused or not (old.emptied_ms or _has_committed(old)):
         run.created_ms, run.single_use = now_ms, len(new.members) == 1
         run.is_console = all(member.client_id in _CONSOLE_CLIENTS for member in new.members.values())
     return run
+
+
+def _may_replace(run: _Run, now_ms: int) -> bool:
+    may_be_one_look = run.single_use and (run.stopped_ms or now_ms) - run.created_ms <= SINGLE_USE_MS
+    return not (run.has_predecessor or run.is_console or may_be_one_look)
 
 
 def _take_successor(stopped: _Run, candidates: list[_Run]) -> bool:
@@ -189,7 +225,7 @@ def _take_successor(stopped: _Run, candidates: list[_Run]) -> bool:
 
 
 def _pattern(group_id: bytes) -> bytes:
-    return _WORD.sub(lambda word: b"*" if _GENERATED_WORD.fullmatch(word[0]) else word[0], group_id)
+    return _WORD.sub(lambda word: b"*" if _GENERATED_WORD.fullmatch(word[0]) else _NUMBER.sub(b"*", word[0]), group_id)
 
 
 def _has_committed(group: GroupState) -> bool:

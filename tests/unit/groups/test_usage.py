@@ -74,6 +74,8 @@ def test_one_look_at_records(world, client, records, minutes, usage):
         (b"web-7d9f8-x2k4p", b"web-5c6b7-qwrtz", 1, -1, "replaced"), (b"web-1", b"web-2", 1, 4, "replaced"),
         (b"web-1", b"web-2", 1, 6, "stopped"), (b"web-1", b"web-2", 1, -6, "stopped"),
         (b"web-1", b"web-2", 2, 0, "stopped"), (b"prod-billing", b"prod-audit", 1, 0, "stopped"),
+        (b"sink-s3", b"sink-neo4j", 1, 0, "stopped"), (b"billingV2", b"auditV2", 1, 0, "stopped"),
+        (b"web9", b"web10", 1, 0, "replaced"), (b"web-3fa85f64-beef", b"web-u7Ko2i-4562", 1, 0, "replaced"),
     ],
 )  # fmt: skip
 def test_a_successor_starts_near_the_stop(world, old, new, topic, gap, usage):
@@ -84,8 +86,22 @@ def test_a_successor_starts_near_the_stop(world, old, new, topic, gap, usage):
     for step in steps if gap >= 0 else reversed(steps):
         step()
         world.wait(abs(gap))
+    world.wait(1)
     world.wait(60)
     assert world.usage(old) == usage
+
+
+def test_one_look_at_records_replaces_no_service(world):
+    world.members(b"web-1", a=1)
+    world.commit(9, b"web-1")
+    world.wait(60)
+    world.members(b"web-1")
+    world.members(b"web-2", a=1)
+    world.commit(1, b"web-2")
+    world.wait(0)
+    world.members(b"web-2")
+    world.wait(2)
+    assert (world.usage(b"web-1"), world.usage(b"web-2")) == ("stopped", "used-once")
 
 
 def test_a_peer_is_no_successor_and_a_successor_replaces_one_group(world):
@@ -111,6 +127,31 @@ def test_a_topic_is_dropped_only_in_a_deploy(world, overlap, usage):
     world.wait(overlap)
     world.commit(9)
     world.members(b=2)
+    assert world.usage() == usage
+
+
+@pytest.mark.parametrize(
+    ("steps", "usage"),
+    [
+        pytest.param(["ax", 60, "x"], "running", id="dies-while-its-topic-is-idle"),
+        pytest.param(["ax", 60, "x", "bx", "x"], "running", id="dies-after-its-own-restart"),
+        pytest.param(["ax", 60, "x", 6, "xy", "y"], "running", id="the-other-rolls"),
+        pytest.param(["ax", 60, "x", 6, "", "y"], "running", id="the-other-restarts"),
+        pytest.param(["ax", 60, "x", 6, "bx", 60, "x", "xy"], "unsubscribed", id="returns-and-is-replaced"),
+        pytest.param(["ab", 60, "b", 60, "bx", "x"], "unsubscribed", id="deploy-after-scaling-down"),
+        pytest.param(["ab", 60, "b", "", 6, "x"], "unsubscribed", id="deploy-with-downtime"),
+        pytest.param(["ab", 60, "b", "bx", 20, "x", "xy"], "unsubscribed", id="slow-deploy"),
+    ],
+)
+def test_a_dead_application_in_a_shared_group_has_not_dropped_its_topic(world, steps, usage):
+    """A step is a number of minutes, or the members. Only `a` and `b` subscribe to the topic."""
+    world.members(a=1)
+    world.commit(9)
+    for step in steps:
+        if isinstance(step, int):
+            world.wait(step)
+        else:
+            world.members(**{member: 1 if member in "ab" else 2 for member in step})
     assert world.usage() == usage
 
 
