@@ -9,6 +9,8 @@ from typing import Any, Protocol, TypeVar, cast
 import msgspec
 
 from flyq.client.backup.transfers import TransferProgress, UploadWindow
+from flyq.client.admin.executor import RequestExecutor
+from flyq.client.admin.groups import GroupAdmin
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
@@ -57,6 +59,7 @@ class Remote:
 
     def __init__(self, client: ClientLike | Cluster) -> None:
         self._cluster = client if isinstance(client, Cluster) else client._require_open_cluster()
+        self.groups = GroupAdmin(RequestExecutor(self._cluster))
         self.principal = ""
         """The authenticated principal of this client. Set by `metadata`."""
         self.supported_level = 0

@@ -17,6 +17,7 @@ from flyq.client.backup.planning import is_unused
 from flyq.client.backup.remote import SMALL_BYTES, SMALL_CONCURRENCY, Remote, for_each
 from flyq.client.backup.set_aside import SetAside, kept_name
 from flyq.client.backup.standby import StandbyCopy
+from flyq.client.backup.waiting_members import renew_memberships
 from flyq.model.errors import (
     CorruptState,
     FlyqError,
@@ -117,11 +118,24 @@ class RestoreRun:
             await remote.call(apis.RECORD_BACKUP, record)
 
     async def _finish(self, topics: list[TopicPlan], additions: b.ClusterMetadata) -> None:
+        if self._plan.awaited:
+            await self._renew_memberships(additions.groups)
         await for_each(additions.groups, self._restore_group)
         await self._restore_access(additions)
         await for_each(topics, lambda topic: self._restore_topic(topic, self._topic_ids[topic.source_id]), small=True)
         for quota in additions.quotas:  # restore quotas last, because they may throttle this client
             await self._remote.call(apis.ALTER_QUOTA, s.AlterQuotaRequest(quota.subject, quota.limits))
+
+    async def _renew_memberships(self, groups: list[b.ExportedGroup]) -> None:
+        cluster = await self._remote.metadata()  # members may have joined since the plan was made
+        active = {group.group for group in cluster.groups if group.members and not group.share}
+        failing_over = {topic.topic_id for topic in cluster.topics if topic.failover}
+        waiting = (
+            group.group
+            for group in groups
+            if group.group in active and any(self._topic_ids[entry.topic_id] in failing_over for entry in group.offsets)
+        )
+        await for_each(waiting, lambda group: renew_memberships(self._remote.groups, group), small=True)
 
     async def _create_topic(self, topic: TopicPlan) -> None:
         """Create the topic, or replace an existing one. A producer may have created it since the plan was made."""

@@ -236,8 +236,10 @@ async def store_ends_as_start_offsets(
     keys = {tp: (topic_id, tp.partition) for tp, topic_id in topic_ids.items()}
     unknown = set(keys.values())
     unstored: dict[PartitionKey, int] = {}
+    # `to_consume` saves waiting for the end of a standby topic, but its error would also affect other topics.
+    is_one_topic = len(set(topic_ids.values())) == 1
     try:
-        stored = await fetch_committed(cluster, group, keys.values(), timeout=timeout, to_consume=True)
+        stored = await fetch_committed(cluster, group, keys.values(), timeout=timeout, to_consume=is_one_topic)
         missing = {tp: AT_LATEST for tp, key in keys.items() if stored[key].offset < 0}
         ends = await list_offsets(cluster, missing, timeout=timeout, read_uncommitted=read_uncommitted)
         offsets = {keys[tp]: end.offset for tp, end in ends.items() if not isinstance(end, FlyqError)}

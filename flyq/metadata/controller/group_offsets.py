@@ -195,7 +195,7 @@ def reset_offsets(image: MetadataImage, index: int, command: ResetOffsets) -> De
 
 
 def _members_wait(image: MetadataImage, topic_id: int) -> bool:
-    """Whether members cannot have read their offsets in the topic yet (M19)."""
+    """Whether members will fetch their offsets in the topic after it opens (M19)."""
     topic = image.topics_by_id.get(topic_id)
     return image.feature_level >= WAITING_CONSUMERS_LEVEL and topic is not None and is_failing_over(topic.configs)
 

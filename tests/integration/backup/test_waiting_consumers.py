@@ -28,6 +28,7 @@ class Sites:
     def __init__(self, path, primary, standby, kafka_address):
         self.path, self.primary, self.standby, self.kafka_address = path, primary, standby, kafka_address
         self.offset_fetches = 0
+        self.topics = ["orders"]
 
     async def follow(self, **options):
         await self.primary.admin.create_backup(self.path, **options)
@@ -64,7 +65,7 @@ async def sites(tmp_path, monkeypatch):
 
 
 async def native(sites, offsets, stop, *, assign=False):
-    async with sites.standby.consumer(*["orders"] * (not assign), group_id="billing") as consumer:
+    async with sites.standby.consumer(*sites.topics * (not assign), group_id="billing") as consumer:
         if assign:
             await consumer.assign([ORDERS])
         while not stop.is_set():
@@ -81,7 +82,7 @@ async def librdkafka(sites, offsets, stop, *, assign=False, **settings):
             if assign:
                 consumer.assign([confluent_kafka.TopicPartition(*ORDERS)])
             else:
-                consumer.subscribe(["orders"])
+                consumer.subscribe(sites.topics)
             while not stop.is_set():
                 offsets.extend(message.offset() for message in consumer.consume(timeout=0.1) if not message.error())
 
@@ -163,6 +164,7 @@ async def test_a_waiting_consumer_starts_at_its_offset(sites, monkeypatch, consu
 async def test_an_interrupted_failover_that_copies_the_topic_again(sites, monkeypatch, consume):
     async with running(consume, sites) as offsets:
         await until(sites.has_members)
+        await sites.next_offset_fetch()  # a member that finds no topic to assign does not ask
         await sites.primary.admin.create_backup(sites.path, full=True)
         with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):
             after_each(patch, "_restore_records", lambda: 1 / 0)
@@ -171,6 +173,28 @@ async def test_an_interrupted_failover_that_copies_the_topic_again(sites, monkey
         await sites.standby.admin.restore_backup(sites.path)
         await until(lambda: 2 in offsets)
     assert offsets == [1, 2]
+
+
+@pytest.mark.parametrize(
+    "consume",
+    [
+        pytest.param(native, marks=pytest.mark.heavy),
+        librdkafka,
+        pytest.param(partial(librdkafka, **{"group.protocol": "consumer"}), id="kip-848", marks=pytest.mark.heavy),
+    ],
+)
+async def test_a_member_reads_its_open_topic_and_later_gets_its_restored_offset(sites, consume):
+    """Like a member that waited on FlyQ 0.8, it is first told that the standby topic has no offset."""
+    sites.topics.append("local")
+    await sites.standby.admin.create_topics(["local"])
+    await sites.standby.admin.reset_group_offsets("billing", {("local", 0): 0})
+    async with sites.standby.producer() as producer:
+        await producer.send("local", b"value")
+    async with running(consume, sites) as offsets:
+        await until(lambda: offsets == [0])
+        await sites.standby.admin.restore_backup(sites.path)
+        await until(lambda: 2 in offsets)
+    assert [offset for offset in offsets if offset] == [1, 2]
 
 
 async def test_a_kafka_consumer_waits_while_its_topic_is_absent(sites, monkeypatch):

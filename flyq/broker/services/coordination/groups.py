@@ -312,7 +312,8 @@ def _withheld_offsets(
     if not (message.to_consume or has_members):
         return {}
     topics = map(image.topics_by_id.get, {topic_id for topic_id, _ in keys})
-    withheld = {topic.topic_id for topic in withheld_topics(image, topics, has_members=has_members)}
+    is_member = has_members and not message.to_consume
+    withheld = {topic.topic_id for topic in withheld_topics(image, topics, has_members=is_member)}
     fields = error_fields(PartitionOffline("the topic is closed until a failover or restore has set its offsets"))
     return {key: CommittedPartition(topic_id=key[0], partition=key[1], **fields) for key in keys if key[0] in withheld}
 

@@ -21,6 +21,9 @@ def withheld_topics(
     is_unmarked = STANDBY_LEVEL <= image.feature_level < WAITING_CONSUMERS_LEVEL
     if is_unmarked and not has_members and all(map(_is_being_restored, topics)):
         return topics
+    if has_members and any(RESTORE_INCOMPLETE not in topic.configs for topic in topics):
+        # Clients wait for all offsets of a request. A member need not, because the failover makes it join again.
+        return [topic for topic in topics if is_failing_over(topic.configs)]
     return [topic for topic in topics if is_standby(topic.configs) or is_failing_over(topic.configs)]
 
 
