@@ -70,6 +70,7 @@ from flyq.raft.store.store import check_mode
 from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
+from flyq.storage.datadir.auto_demote import has_auto_demote
 from flyq.storage.datadir.directory import translate_os_errors
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.datadir.lineage import record_start
@@ -136,6 +137,7 @@ class BrokerCore:
         self._workers = ThreadPoolExecutor(_WORKERS, thread_name_prefix="flyq-work")
         self._monitor_threads = ThreadPoolExecutor(_MONITOR_THREADS, thread_name_prefix="flyq-monitor")
         self._retired_groups = RetiredGroupsFile(self._fs, settings.data_dir, self._monitor_threads)
+        self._created_since_0_9 = False
         self._services: BrokerServices | None = None
         self._pipeline: Pipeline | None = None
         self._logs: LogManager | None = None
@@ -211,6 +213,7 @@ class BrokerCore:
         await asyncio.to_thread(self._defaults.load, has_partitions=bool(self._logs.owned))
         settings, is_new = self._settings, not self._logs.incarnation_tracker.previous
         await self._retired_groups.load()
+        self._created_since_0_9 = await asyncio.to_thread(has_auto_demote, self._fs, data_dir)
         self._lineage = await asyncio.to_thread(
             record_start, self._fs, data_dir, settings.broker_id, settings.volume_id, is_new=is_new
         )
@@ -367,6 +370,7 @@ class BrokerCore:
             offsets_retention_ms=settings.offsets_retention_ms,
             monotonic=self._clock.monotonic,
             lineage=self._lineage,
+            created_since_0_9=self._created_since_0_9,
             cluster_clock=self._cluster_clock,
             clients=self.registry.clients,
         )

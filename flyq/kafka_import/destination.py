@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from flyq.client.api import Client
+from flyq.client.backup.opening import reuses_epochs
 from flyq.client.backup.planning import closed_log_bounds
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore import pages, raise_first_error
@@ -14,10 +15,11 @@ from flyq.kafka_import.plan import Action, PartitionCopy, TopicCopy
 from flyq.kafka_import.settings import PARTITIONER, effective
 from flyq.kafka_import.source.groups import SourceGroup
 from flyq.model.errors import OffsetConflict, UnknownTopic
+from flyq.model.feature_levels import SKIP_EPOCHS_LEVEL
 from flyq.model.messages import backup as b
 from flyq.model.messages.core import AlterTopicsRequest, DeleteTopicsRequest, TopicAlteration
 from flyq.model.messages.offset import AlterGroupRequest, ResetOffsetsRequest
-from flyq.model.restored_epochs import reuse_warning
+from flyq.model.restored_epochs import PRODUCER_IDS_WARNING, reuse_warning
 from flyq.protocol import apis
 
 
@@ -42,6 +44,17 @@ class Destination:
 
     async def metadata(self) -> b.ClusterMetadata:
         return await self._remote.metadata("imports")
+
+    def preview_warnings(self, cluster: b.ClusterMetadata, closed: list[TopicCopy], *, finish: bool) -> list[str]:
+        """Return the risks of these topics for running Kafka clients (M20)."""
+        risks, warnings = self._remote.risks, []
+        removed = {topic.existing.topic_id for topic in closed if topic.existing and topic.action is Action.RECOPY}
+        may_raise = self._raise_feature_level and self.supported_level >= SKIP_EPOCHS_LEVEL
+        if closed and finish and reuses_epochs(risks, cluster, removed, may_raise=may_raise):
+            warnings.append(reuse_warning([topic.name for topic in closed]))
+        if closed and risks.producer_ids:
+            warnings.append(PRODUCER_IDS_WARNING)
+        return warnings
 
     async def usable_space(self) -> dict[int, int | None]:
         return await self._remote.usable_space()

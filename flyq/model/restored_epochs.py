@@ -15,6 +15,11 @@ _MS_PER_EPOCH = 5_000
 _MAX_EPOCHS_FOR_TIME = 2**29
 """About 85 years. A clock that is far ahead must leave epochs for later restores."""
 
+PRODUCER_IDS_WARNING = (
+    "producers that already use this cluster can have the same ids as the source's, and their records can then be "
+    "dropped as duplicates; restart the source's Kafka producers before they reach this cluster"
+)
+
 
 def lowest_safe_epoch(source_epoch: int) -> int:
     """Return an epoch that the source cannot have reached, if its highest known one is `source_epoch`."""
@@ -43,9 +48,9 @@ def comparable_epoch(epoch: int, leader_epoch: int) -> int:
 
 
 def reuse_warning(topics: list[str]) -> str:
-    """Return the warning for topics that were opened without new epochs."""
+    """Return the warning for topics that open without new epochs."""
     others = f" and {len(topics) - 1} more" if len(topics) > 1 else ""
     return (
         f"running Kafka consumers can skip records of topic {min(topics)}{others}, because leader epochs are used "
-        "again; restart those consumers. Next time, --raise-feature-level avoids this, once every broker is upgraded"
+        "again; restart those consumers, or open the topics with --raise-feature-level once every broker is upgraded"
     )

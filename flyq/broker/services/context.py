@@ -257,6 +257,8 @@ class ClusterContext(BrokerContext):
     clients: ClientTable = field(default_factory=ClientTable)
     slow_cause: Callable[[int], str] = lambda broker_id: ""
     """See `ControlPlane.slow_cause`."""
+    created_since_0_9: bool = False
+    """Whether the cluster is known never to have run an earlier release, so that it needs no rollback to one."""
 
     def within(self, deadline: float | None) -> RequestConsensus:
         """Return the consensus interface to use for a request that times out at `deadline` (event loop time)."""

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from flyq.client.backup.disk_space import Addition, space_warnings
 from flyq.client.backup.manifest import Manifest
+from flyq.client.backup.opening import reuses_epochs
 from flyq.client.backup.parked_jobs import check_parking_support
 from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.remote import Remote, for_each
 from flyq.client.backup.standby import LogBounds
 from flyq.client.backup.takeover import is_same_or_copy
 from flyq.model.errors import FlyqError, UnsupportedVersion, UsageError
-from flyq.model.feature_levels import REVOCATION_LEVEL, STANDBY_LEVEL, WAITING_CONSUMERS_LEVEL
+from flyq.model.feature_levels import REVOCATION_LEVEL, SKIP_EPOCHS_LEVEL, STANDBY_LEVEL, WAITING_CONSUMERS_LEVEL
 from flyq.model.messages import backup as b
+from flyq.model.restored_epochs import PRODUCER_IDS_WARNING, reuse_warning
 from flyq.model.topic_config import FROZEN
 from flyq.protocol import apis
 
@@ -62,7 +64,22 @@ async def plan_restore(remote: Remote, manifest: Manifest, options: RestoreOptio
         plan.additions = b.ClusterMetadata(cluster.cluster_id)
     if additions := _additions(plan, logs):
         plan.warnings += space_warnings("restore", additions, await remote.usable_space())
+    if same_names := [topic.new.name for topic in plan.pending if topic.new.name not in options.rename.values()]:
+        if not plan.standby and _reuses_epochs(remote, cluster, plan, unused):
+            plan.warnings.append(reuse_warning(same_names))
+        is_later_run = plan.standby and any(topic.standby for topic in cluster.topics)
+        if remote.risks.producer_ids and not is_later_run and not await _is_original(remote, cluster, manifest):
+            plan.warnings.append(PRODUCER_IDS_WARNING)
     return plan
+
+
+def _reuses_epochs(remote: Remote, cluster: b.ClusterMetadata, plan: RestorePlan, unused: set[str]) -> bool:
+    # A replaced topic that has records stays, under another name.
+    removed = [*plan.obsolete, *(topic for topic in plan.replaced if topic.name in unused)]
+    removed += (topic.discards for topic in plan.pending if topic.discards)
+    raises_level = plan.opening.raise_feature_level or plan.has_waiting_members
+    may_raise = raises_level and remote.supported_level >= SKIP_EPOCHS_LEVEL
+    return reuses_epochs(remote.risks, cluster, {topic.topic_id for topic in removed}, may_raise=may_raise)
 
 
 def _additions(plan: RestorePlan, logs: dict[str, list[LogBounds]]) -> list[Addition]:

@@ -8,9 +8,9 @@ from typing import Any, Protocol, TypeVar, cast
 
 import msgspec
 
-from flyq.client.backup.transfers import TransferProgress, UploadWindow
 from flyq.client.admin.executor import RequestExecutor
 from flyq.client.admin.groups import GroupAdmin
+from flyq.client.backup.transfers import TransferProgress, UploadWindow
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
@@ -64,6 +64,8 @@ class Remote:
         """The authenticated principal of this client. Set by `metadata`."""
         self.supported_level = 0
         """That of the `ExportMetadataResponse`. Set by `metadata`."""
+        self.risks = b.RestoreRisks()
+        """Set by `metadata`."""
         self.index = 0
         """The Raft index of the latest result of `metadata`."""
         self._lineage: b.Lineage | None = None
@@ -81,7 +83,7 @@ class Remote:
         except NotAuthorized as error:
             raise NotAuthorized(f"{purpose} require a superuser: {error.message}") from None
         self.principal, self.index, self._lineage = first.principal, first.index, first.lineage
-        self.supported_level = first.supported_level
+        self.supported_level, self.risks = first.supported_level, first.risks or b.RestoreRisks()
 
         async def catch_up() -> None:
             await self._cluster.refresh(())

@@ -67,7 +67,9 @@ class RestoreRun:
     def warnings(self) -> list[str]:
         """Where this run has kept the records of replaced topics, and which topics use leader epochs again."""
         kept = [f"the records that topic {name} had before are in {new}" for name, new in sorted(self._kept.items())]
-        return [*kept, reuse_warning(self._reusing_epochs)] if self._reusing_epochs else kept
+        if self._reusing_epochs and (warning := reuse_warning(self._reusing_epochs)) not in self._plan.warnings:
+            return [*kept, warning]
+        return kept
 
     async def validate(self) -> None:
         """Check that the cluster would accept the topics, without changing it."""

@@ -139,6 +139,20 @@ class ExportMetadataRequest(Message):
     revocations: bool = False
 
 
+class RestoreRisks(Message):
+    """Which numbers of its source a restore would use again (M20). All are false without a Kafka listener.
+
+    Attributes:
+        epochs_if_used: Leader epochs, if an open topic precedes the restore and the feature level is not raised.
+        epochs_if_empty: The same if no topic does.
+        producer_ids: The cluster may have issued ids that do not depend on it.
+    """
+
+    epochs_if_used: bool = False
+    epochs_if_empty: bool = False
+    producer_ids: bool = False
+
+
 class ExportMetadataResponse(Message):
     """The payload is `ClusterMetadata` as JSON, at Raft index `index`. `principal` is the caller.
 
@@ -151,6 +165,7 @@ class ExportMetadataResponse(Message):
     lineage: Lineage | None = None
     supported_level: int = 0
     """The highest feature level that every broker supports. Releases before 0.5 omit it."""
+    risks: RestoreRisks | None = None
 
 
 class ExportRecordsRequest(PartitionRef):

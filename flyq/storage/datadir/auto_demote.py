@@ -1,6 +1,7 @@
 """The `auto-demote` file: the cluster was created with `broker.auto_demote` on by default (B14).
 
 The default is not in the configuration file or the metadata, where it would prevent a rollback to 0.8.0.
+The file also shows a restore that 0.9 or later created the cluster (M20).
 """
 
 from __future__ import annotations

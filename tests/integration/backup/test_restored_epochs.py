@@ -4,11 +4,13 @@ import pytest
 
 import flyq
 from flyq.client.backup.remote import Remote
+from flyq.client.backup.restore_steps import Reporter
 from flyq.model.feature_levels import RESTORE_LEVEL, SKIP_EPOCHS_LEVEL
 from flyq.model.messages import offset as o
 from flyq.model.messages.producer import InitProducerIdRequest
-from flyq.model.restored_epochs import FIRST_OPENING_EPOCH
+from flyq.model.restored_epochs import FIRST_OPENING_EPOCH, PRODUCER_IDS_WARNING, reuse_warning
 from flyq.protocol import apis
+from flyq.storage.datadir.auto_demote import AUTO_DEMOTE_FILE
 from tests.support.backup.backups import broker, produce
 from tests.support.backup.failover import end_of_epoch, new_producer_id
 from tests.support.kafka.listener import kafka_broker
@@ -82,3 +84,23 @@ async def test_a_cluster_in_use_warns_unless_it_may_raise_its_level(source, path
         assert await admin.restore_backup(path, ["orders"], raise_feature_level=True) == []
         assert (await admin.describe_cluster()).feature_level == SKIP_EPOCHS_LEVEL
         assert await epoch(target) >= FIRST_OPENING_EPOCH and await epoch(target, "live") == 1
+
+
+@pytest.mark.parametrize("is_recent", [False, True])
+@pytest.mark.parametrize("topics", [[], ["orders", "newer-than-the-backup"]])
+async def test_a_restarted_cluster_is_protected_or_warns_in_the_preview(
+    source, path, tmp_path, monkeypatch, topics, is_recent
+):
+    previewed = []
+    monkeypatch.setattr(Reporter, "approve", lambda _, plan: previewed.extend(plan.warnings) or True)
+    async with kafka_broker(tmp_path):
+        if is_recent:
+            (tmp_path / "data" / AUTO_DEMOTE_FILE).touch()
+    async with kafka_broker(tmp_path) as running, flyq.connect(running.address) as target:
+        if topics:
+            await target.admin.create_topics(topics)
+            await new_producer_id(target)
+        assert await target.admin.restore_backup(path) == previewed
+        assert (await epoch(target) >= FIRST_OPENING_EPOCH) == is_recent
+    assert (reuse_warning(["orders", "other"]) in previewed) != is_recent
+    assert (PRODUCER_IDS_WARNING in previewed) == bool(topics)

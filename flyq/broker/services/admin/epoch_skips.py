@@ -6,6 +6,9 @@ import asyncio
 import logging
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
+from flyq.broker.cluster.producer_owners import ids_have_owners, restore_tag
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.proposer import Proposer
 from flyq.metadata.commands.commands import MAX_SKIPPED_EPOCH, AbandonBrokers, Command, SkipEpochs
@@ -13,7 +16,7 @@ from flyq.metadata.controller.topics import require_topic
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.model.feature_levels import SKIP_EPOCHS_LEVEL, VOTERS_LEVEL
 from flyq.model.listeners import KAFKA
-from flyq.model.messages.backup import Opening
+from flyq.model.messages.backup import Opening, RestoreRisks
 from flyq.model.restored_epochs import lowest_safe_epoch, opening_epoch, reuse_warning
 from flyq.model.topic_config import FROZEN, RESTORE_INCOMPLETE, RESTORED_FROM
 
@@ -42,11 +45,14 @@ class EpochSkips:
             return False
         async with self._lock:
             image = context.image()
-            if skip := choose_skip(image, require_topic(image, topic_id), opening, context.wall_ms()):
+            topic, now_ms = require_topic(image, topic_id), context.wall_ms()
+            skip = choose_skip(image, topic, opening, now_ms)
+            if skip is None and context.created_since_0_9 and _serves_kafka(image):
+                skip = choose_skip(image, topic, replace(opening, raise_feature_level=True), now_ms)
+            if skip:
                 await self._proposer.change(skip.command, deadline, level=skip.level)
         topic = require_topic(context.image(), topic_id)
-        serves_kafka = any(name.startswith(KAFKA) for broker in image.brokers.values() for name in broker.endpoints)
-        if _has_new_epochs(topic, opening) or not serves_kafka:
+        if _has_new_epochs(topic, opening) or not _serves_kafka(image):
             return False
         _log.warning("%s", reuse_warning([topic.name]))  # commands before 0.9 ignore the result
         return True
@@ -60,13 +66,32 @@ def choose_skip(image: MetadataImage, topic: TopicState, opening: Opening, now_m
     is_upgraded = image.supports(SKIP_EPOCHS_LEVEL)
     if image.feature_level >= SKIP_EPOCHS_LEVEL or (is_upgraded and opening.raise_feature_level):
         return Skip(SkipEpochs(topic.topic_id, epoch), SKIP_EPOCHS_LEVEL)
-    # A cluster that has only run this version has no release to roll back to.
-    is_new = is_upgraded and all(broker.incarnation == 1 for broker in image.brokers.values())
-    if (image.feature_level >= VOTERS_LEVEL or is_new) and _serves_only_the_restore(image):
+    if _may_skip_all(image) and _serves_only_the_restore(image):
         # Without lost brokers, this command only skips epochs, but those of every partition and coordinator.
         lowest = min(_lowest_epoch(other) for other in image.topics_by_id.values())
         return Skip(AbandonBrokers([], max(1, epoch - lowest)), VOTERS_LEVEL)
     return None
+
+
+def restore_risks(image: MetadataImage, *, created_since_0_9: bool) -> RestoreRisks:
+    """Return what a preview must warn of."""
+    if not _serves_kafka(image):
+        return RestoreRisks()
+    skips_one = image.feature_level >= SKIP_EPOCHS_LEVEL or (created_since_0_9 and image.supports(SKIP_EPOCHS_LEVEL))
+    skips_all = _may_skip_all(image) and not len(image.transactions.active)
+    # If this version added the first restored topic, that run has warned of the earlier ids.
+    has_tags = ids_have_owners(image) or (created_since_0_9 and restore_tag(image) != 0)
+    return RestoreRisks(not skips_one, not (skips_one or skips_all), image.producers.next_id > 0 and not has_tags)
+
+
+def _serves_kafka(image: MetadataImage) -> bool:
+    return any(name.startswith(KAFKA) for broker in image.brokers.values() for name in broker.endpoints)
+
+
+def _may_skip_all(image: MetadataImage) -> bool:
+    # A cluster that has only run this version has no release to roll back to.
+    is_new = image.supports(SKIP_EPOCHS_LEVEL) and all(broker.incarnation == 1 for broker in image.brokers.values())
+    return image.feature_level >= VOTERS_LEVEL or is_new
 
 
 def _has_new_epochs(topic: TopicState, opening: Opening) -> bool:
