@@ -15,6 +15,7 @@ from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, list_offsets, raise_first_error, request_leaders
 from flyq.client.consumer.lag import LAG_TIMEOUT, Lag, measure_lag
 from flyq.client.group.offsets import as_commit_partition, as_offset, fetch_committed
+from flyq.client.group.removal import remove_members
 from flyq.client.records import OffsetAndMetadata
 from flyq.client.settings import id_bytes
 from flyq.host.clock import SystemClock
@@ -211,31 +212,8 @@ class GroupAdmin:
         return errors
 
     async def remove_group_members(self, group: GroupName, members: Iterable[bytes], *, timeout_ms: int) -> int:
-        group_id, member_ids = id_bytes("group", group), list(members)
-
-        async def attempt() -> int:
-            lookup: o.FindCoordinatorResponse = await self._cluster.request_any_broker(
-                apis.FIND_COORDINATOR, o.FindCoordinatorRequest(group_id), o.FindCoordinatorResponse
-            )
-            if (error := _error(lookup)) is not None:
-                raise error
-            if lookup.coordinator not in self._cluster.cache.brokers:
-                await self._cluster.refresh(())
-            connection = await self._cluster.connection(lookup.coordinator)
-            request = o.RemoveMembersRequest(group_id, member_ids, timeout_ms)
-            response, _ = await self._cluster.request(
-                connection,
-                apis.REMOVE_MEMBERS,
-                request,
-                o.RemoveMembersResponse,
-                timeout=timeout_ms / 1000 + GRACE_SECONDS,
-            )
-            if (error := _error(response)) is not None:
-                raise error
-            return response.removed
-
-        removed: int = await self._cluster.retrying(attempt, timeout=timeout_ms / 1000)
-        return removed
+        request = o.RemoveMembersRequest(id_bytes("group", group), list(members), timeout_ms)
+        return await remove_members(self._cluster, request, GRACE_SECONDS)
 
     async def reset_group_offsets(
         self,

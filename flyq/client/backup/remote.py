@@ -8,12 +8,11 @@ from typing import Any, Protocol, TypeVar, cast
 
 import msgspec
 
-from flyq.client.admin.executor import RequestExecutor
-from flyq.client.admin.groups import GroupAdmin
 from flyq.client.backup.transfers import TransferProgress, UploadWindow
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
+from flyq.client.group.removal import remove_members
 from flyq.host.filesystem import Buffer
 from flyq.model.disk_headroom import usable_bytes
 from flyq.model.errors import (
@@ -31,6 +30,7 @@ from flyq.model.messages import backup as b
 from flyq.model.messages.broker import DescribeBrokerRequest
 from flyq.model.messages.cluster import BrokerDescription, DescribeClusterRequest
 from flyq.model.messages.core import PartitionResult
+from flyq.model.messages.offset import RemoveMembersRequest
 from flyq.protocol import apis
 from flyq.protocol.apis import Api, Q, R
 from flyq.records.header import parse_header
@@ -59,7 +59,6 @@ class Remote:
 
     def __init__(self, client: ClientLike | Cluster) -> None:
         self._cluster = client if isinstance(client, Cluster) else client._require_open_cluster()
-        self.groups = GroupAdmin(RequestExecutor(self._cluster))
         self.principal = ""
         """The authenticated principal of this client. Set by `metadata`."""
         self.supported_level = 0
@@ -122,6 +121,9 @@ class Remote:
         except NotAuthorized:  # a deny ACL also applies to a superuser
             return {}
         return dict(await asyncio.gather(*(ask(broker) for broker in cluster.brokers if not broker.draining)))
+
+    async def remove_members(self, group: bytes, members: list[bytes]) -> None:
+        await remove_members(self._cluster, RemoveMembersRequest(group, members))
 
     async def _try_broker(self, broker_id: int, api: Api[Q, R], request: Q) -> R | None:
         try:

@@ -137,7 +137,7 @@ class RestoreRun:
             for group in groups
             if group.group in active and any(self._topic_ids[entry.topic_id] in failing_over for entry in group.offsets)
         )
-        await for_each(waiting, lambda group: renew_memberships(self._remote.groups, group), small=True)
+        await for_each(waiting, lambda group: renew_memberships(self._remote, group), small=True)
 
     async def _create_topic(self, topic: TopicPlan) -> None:
         """Create the topic, or replace an existing one. A producer may have created it since the plan was made."""
