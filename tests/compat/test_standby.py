@@ -1,15 +1,18 @@
 """A released standby continues after an upgrade, fails over safely, and can still be rolled back (M19, M20)."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
 
 from flyq.client.backup.remote import Remote
+from flyq.metadata.image.group_configs import SESSION_MS
 from flyq.model.feature_levels import STANDBY_LEVEL
 from tests.compat.deployment import deploy, replace
 from tests.compat.versions import CURRENT, STANDBY_RELEASES, Version, on_releases
-from tests.support.backup.backups import ORDERS, contents, produce
+from tests.support.backup.backups import ORDERS, broker, contents, produce
 from tests.support.backup.failover import end_of_epoch, new_producer_id
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -51,3 +54,27 @@ async def test_a_standby_continues_and_fails_over(release: Version, tmp_path: Pa
         await replace(standby, release, standby.nodes[1])
         await produce(target, "!")
         assert b"".join(record.key for record in (await contents(target))[2]) == b"abcnewer!"
+
+
+@pytest.mark.heavy
+@on_releases(*STANDBY_RELEASES)
+async def test_a_member_that_waited_before_the_upgrade_skips_nothing(release: Version, tmp_path: Path) -> None:
+    backups = tmp_path / "backups"
+    async with (
+        broker(tmp_path / "primary") as source,
+        deploy(release, tmp_path / "standby", "standalone") as standby,
+    ):
+        target = await standby.client()
+        await source.admin.create_topics(["orders"])
+        await produce(source, "abc")
+        await source.admin.reset_group_offsets("billing", {ORDERS: 1})
+        await source.admin.create_backup(backups)
+        await target.admin.restore_backup(backups, standby=True)
+        await target.admin.alter_group("billing", set={SESSION_MS: 60_000})  # so that the member outlasts the upgrade
+        async with target.consumer("orders", group_id="billing") as consumer:
+            first = asyncio.ensure_future(consumer.getone())
+            await until(lambda: consumer.assignment)
+            await replace(standby, CURRENT, standby.nodes[1])
+            await target.admin.restore_backup(backups)
+            await produce(target, "d")
+            assert (await first).offset == 1
