@@ -38,6 +38,7 @@ CASES = {
     "/v1/dead-letters/{name}": [f"/v1/dead-letters/{names.LONG_TOPIC}"],
     "/v1/groups": ["/v1/groups", "/v1/groups?lag=1"],
     "/v1/groups/{group}": [f"/v1/groups/{names.group_name(0)}", f"/v1/groups/{names.QUEUE}"],
+    "/v1/groups/{group}/departures": [f"/v1/groups/{names.group_name(0)}/departures"],
     "/v1/groups/{group}/jobs": [f"/v1/groups/{names.QUEUE}/jobs"],
     "/v1/history": ["/v1/history"],
     "/v1/live": ["/v1/live?path=/v1/cluster"],
@@ -57,6 +58,7 @@ CASES = {
         f"{_ABORTED}/records",
     ],
     "/v1/clients": ["/v1/clients"],
+    "/v1/clients/notices": ["/v1/clients/notices"],
     "/v1/transactions": ["/v1/transactions", "/v1/transactions?all=1"],
     "/v1/transactions/{id}": [f"/v1/transactions/{names.transactional_id(0)}"],
 }

@@ -23,8 +23,9 @@ from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
 from flyq.model.messages import transaction as t
 from flyq.model.messages.broker import DescribeBrokerRequest
-from flyq.model.messages.clients import ListClientsRequest
+from flyq.model.messages.clients import ClientProblemsRequest, ListClientsRequest
 from flyq.model.messages.compaction import DescribeCompactionRequest
+from flyq.model.messages.departures import MAX_GROUPS, DescribeDeparturesRequest
 from flyq.model.messages.history import DescribeHistoryRequest
 from flyq.model.messages.log_level import DescribeLogLevelRequest
 from flyq.model.messages.managed import DescribeManagedRequest
@@ -37,11 +38,12 @@ WRITES = frozenset(
     {
         "abort_transaction", "acknowledge_loss", "alter_acls", "alter_broker", "alter_configs", "alter_group",
         "alter_log_level", "alter_managed", "alter_quota", "alter_reassignments", "alter_standby", "alter_tokens",
-        "alter_topics", "alter_users", "alter_voters", "create_topics", "delete_groups", "delete_records",
-        "delete_topics", "elect_leaders", "end_transaction", "freeze_topic", "group_heartbeat", "init_producer_id",
-        "init_transactions", "offset_commit", "produce", "rebuild_indexes", "record_backup", "recover_partition",
-        "remove_members", "reset_offsets", "restore_records", "restore_revocations", "restore_topic", "rotate_password",
-        "run_compaction", "share_acknowledge", "share_fetch", "share_heartbeat", "spread_coordinators", "transfer_raft",
+        "alter_topics", "alter_users", "alter_voters", "create_topics", "delete_groups", "delete_offsets",
+        "delete_records", "delete_topics", "elect_leaders", "end_transaction", "freeze_topic", "group_heartbeat",
+        "init_producer_id", "init_transactions", "offset_commit", "produce", "rebuild_indexes", "record_backup",
+        "recover_partition", "remove_members", "reset_offsets", "restore_records", "restore_revocations",
+        "restore_topic", "rotate_password", "run_compaction", "share_acknowledge", "share_fetch", "share_heartbeat",
+        "spread_coordinators", "transfer_raft",
     }
 )  # fmt: skip
 LOGINS = frozenset({"authenticate"})
@@ -76,9 +78,11 @@ CASES: dict[str, Callable[[Subjects], m.Message]] = {
     "describe_compaction": lambda _: DescribeCompactionRequest(),
     "describe_configs": lambda _: c.DescribeConfigsRequest(),
     "describe_groups": lambda on: o.DescribeGroupsRequest([group.encode() for group in on.groups]),
+    "describe_departures": lambda on: DescribeDeparturesRequest([group.encode() for group in on.groups[:MAX_GROUPS]]),
     "describe_history": lambda _: DescribeHistoryRequest(groups=True, dead_letters=True),
     "describe_indexes": lambda on: i.DescribeIndexesRequest(_refs(on)),
     "describe_jobs": lambda on: DescribeJobsRequest(QUEUE.encode(), _refs(on, LONG_TOPIC)),
+    "describe_client_problems": lambda _: ClientProblemsRequest(),
     "list_clients": lambda _: ListClientsRequest(),
     "describe_log_level": lambda _: DescribeLogLevelRequest(),
     "describe_logs": lambda _: m.DescribeLogsRequest(),

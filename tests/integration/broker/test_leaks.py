@@ -78,7 +78,6 @@ BOUNDED = {
     # Replaced at their next use
     "Authorizer._cached_view",
     "PartitionCollector._dirty_ratios",
-    "ProducerIds._tagged_topics",
     "RequestAuthorizer._granted",
     "RequestAuthorizer._granted_view",
 }
