@@ -23,6 +23,8 @@ from flyq.storage.files.checked_file import read_checked, write_checked
 
 _log = logging.getLogger("flyq.broker")
 
+RETIRED_GROUPS_FILE = "retired-groups"
+
 MAX_STOPPED = 200
 _KIND = b"FQRG"
 
@@ -32,7 +34,7 @@ class RetiredGroupsFile:
 
     def __init__(self, fs: FileSystem, data_dir: str, threads: Executor) -> None:
         self._fs = fs
-        self._path = f"{data_dir}/retired-groups"
+        self._path = f"{data_dir}/{RETIRED_GROUPS_FILE}"
         self._threads = threads
         self._has_failed = False
         self.stored: Retired = {}

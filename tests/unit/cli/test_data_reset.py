@@ -6,8 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from  import 
-from flyq.storage.datadir.auto_demote import AUTO_DEMOTE_FILE
+from flyq.broker.monitoring.group_usage import RETIRED_GROUPS_FILE
 from flyq.broker.retention_defaults import RETENTION_DEFAULTS_FILE
 from flyq.cli import dev
 from flyq.cli.dev import LOCK, META_FILE, empty_data_directory
@@ -15,6 +14,7 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import DataFolderLocked, UsageError
 from flyq.raft.store.store import STANDALONE_FILE
 from flyq.storage.datadir import disk_reserve as disk_reserve
+from flyq.storage.datadir.auto_demote import AUTO_DEMOTE_FILE
 from flyq.storage.datadir.checkpoint import CHECKPOINT_FILE
 from flyq.storage.datadir.directory import DIRECTORY_META
 from flyq.storage.datadir.incarnation import CLEAN_FILE, INCARNATION_FILE
@@ -64,7 +64,7 @@ def test_names_are_those_of_the_storage() -> None:
     written = {disk_reserve.RESERVE_FILE, CHECKPOINT_FILE, CLEAN_FILE, INCARNATION_FILE, MANIFEST_FILE, REBUILD_FILE}
     written |= {UNFLUSHED_FILE, LOSSY_FILE, DAMAGED_FILE, DIRECTORY_META, LOCK, SCRUB_FILE}
     written |= {ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, STANDALONE_FILE, RETENTION_DEFAULTS_FILE, LINEAGE_FILE}
-    written |= {JOURNAL_FILE, PENDING_FILE, , AUTO_DEMOTE_FILE}
+    written |= {JOURNAL_FILE, PENDING_FILE, RETIRED_GROUPS_FILE, AUTO_DEMOTE_FILE}
     assert written == dev._FILES
 
 
