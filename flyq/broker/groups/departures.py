@@ -6,7 +6,7 @@ import logging
 
 from flyq.groups.recent import Recent
 from flyq.model.departures import reason_text
-from flyq.model.messages.departures import TIMEOUTS, Departure
+from flyq.model.messages.departures import Departure
 from flyq.model.names import group_text
 from flyq.model.token_bucket import TokenBucket
 
@@ -40,8 +40,7 @@ class DepartureHistory:
             self._not_logged += 1
             return
         self._log_lines.take(1, now)
-        _log.log(
-            logging.WARNING if departure.reason in TIMEOUTS else logging.INFO,
+        _log.info(
             "group %s: departure of client %r at %s: %s",
             group_text(group),
             departure.client_id,
