@@ -8,7 +8,7 @@ from random import Random
 
 import msgspec
 
-from flyq.client.arguments import to_ms, wrong_type
+from flyq.client.arguments import wrong_type
 from flyq.model.errors import ConfigError, UsageError
 from flyq.model.units import parse_duration_ms
 
@@ -45,8 +45,8 @@ class Retry(msgspec.Struct, frozen=True):
         backoff: The initial and maximum delay, as `"1s..1m"` or a pair of `timedelta`, or one fixed delay. The delay
             doubles after each attempt and has 20% jitter.
         on: The exception types to retry. Any other exception fails the record immediately.
-        outage_timeout_ms: For how long a record's last attempt is repeated while its deserializer meets an outage, as
-            of a schema registry. The record then fails, even if it is valid. None is no limit, and 0 repeats nothing.
+        max_outage: For how long a record's last attempt is repeated while its deserializer meets an outage, as `"10m"`
+            or a `timedelta`. The record then fails, even if it is valid. None is no limit, and `"0s"` repeats nothing.
 
     Raises:
         UsageError: An argument is invalid.
@@ -55,7 +55,7 @@ class Retry(msgspec.Struct, frozen=True):
     attempts: int = 5
     backoff: str | timedelta | tuple[timedelta, timedelta] = "1s..1m"
     on: tuple[type[Exception], ...] = (Exception,)
-    outage_timeout_ms: int | timedelta | None = None
+    max_outage: str | timedelta | None = None
 
     def __post_init__(self) -> None:
         if type(self.attempts) is not int or self.attempts < 1:
@@ -68,12 +68,23 @@ class Retry(msgspec.Struct, frozen=True):
         except TypeError:
             raise wrong_type("on", "a tuple of exception classes", self.on) from None
         self.bounds()  # validates `backoff`
-        if (timeout := to_ms(self.outage_timeout_ms)) is not None and (type(timeout) is not int or timeout < 0):
-            raise UsageError(f"outage_timeout_ms must be None, or an int or timedelta of at least 0, not {timeout!r}")
+        if self._outage_seconds < 0:
+            raise UsageError(f"max_outage must not be negative, not {self.max_outage!r}")
 
     @property
     def _outage_seconds(self) -> float:
-        return inf if self.outage_timeout_ms is None else to_ms(self.outage_timeout_ms) / 1000
+        limit: object = self.max_outage
+        match limit:
+            case None:
+                return inf
+            case timedelta():
+                return limit.total_seconds()
+            case str():
+                try:
+                    return parse_duration_ms(limit) / 1000
+                except ConfigError as error:
+                    raise UsageError(f"max_outage: {error.message}") from None
+        raise wrong_type("max_outage", "a string such as '10m', a timedelta or None", limit)
 
     def bounds(self) -> tuple[float, float]:
         """Return the initial and maximum delay in seconds.

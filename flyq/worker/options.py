@@ -52,10 +52,11 @@ class WorkerOptions(NamedTuple):
     schedules: str | None = None
     launch: Launch | None = None
     context_scope: ContextScope = "call"
-    outage_timeout_ms: int | None = None
+    max_outage_ms: int | None = None
 
     def retry(self, on: tuple[type[Exception], ...]) -> Retry:
-        return Retry(self.attempts, self.backoff, on, self.outage_timeout_ms)
+        max_outage = None if self.max_outage_ms is None else f"{self.max_outage_ms}ms"
+        return Retry(self.attempts, self.backoff, on, max_outage)
 
     @property
     def exit_seconds(self) -> float:

@@ -46,7 +46,7 @@ class RetryAfter(RetryDecision):
     """Raised by a handler to fail its attempt and set the delay before the next, whatever `Retry.on` is.
 
     A deserializer raises it to report an outage. The record is then neither skipped nor, within
-    `Retry.outage_timeout_ms`, written as a dead letter.
+    `Retry.max_outage`, written as a dead letter.
 
     Args:
         seconds: The delay, which is limited to between 0 and 24 days.

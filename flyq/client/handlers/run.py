@@ -307,7 +307,7 @@ class HandlerRun(ABC):
     def _report_outage(self, record: ConsumerRecord, attempt: int, failure: Failure, seconds_left: float) -> None:
         """Report a last attempt that is repeated because of its decoder's outage."""
         limit = "until the record can be decoded" if seconds_left == inf else f"for up to {seconds_left:.1f} s more"
-        option = "--outage-timeout" if self._is_supervised else "Retry(outage_timeout_ms=...)"
+        option = "--max-outage" if self._is_supervised else "Retry(max_outage=...)"
         note = f"; this looks like an outage, so the attempt is repeated {limit}; {option} limits the wait"
         self._report_retry(record, attempt, failure, note)
 

@@ -272,7 +272,7 @@ def prepare(client, source, name, limit_ms):
     else:
         reader = client.consumer(name, max_poll_interval_ms=limit_ms, auto_offset_reset="earliest", **common)
     producer = client.producer(transactional_id=name if source == "exactly_once" else None)
-    retry = flyq.Retry(ATTEMPTS, "10ms", outage_timeout_ms=OUTAGE_TIMEOUT_MS)
+    retry = flyq.Retry(ATTEMPTS, "10ms", max_outage=f"{OUTAGE_TIMEOUT_MS}ms")
     options = {"retry": retry, "dead_letter_topic": f"{name}.dlq", "producer": producer}
     return reader, options | ({"exactly_once": producer} if source == "exactly_once" else {})
 

@@ -85,22 +85,22 @@ async def test_an_outage_may_outlast_the_attempts(flyq_broker, client, registry,
 
 
 @pytest.mark.parametrize("source", ["group", "queue"])
-@pytest.mark.parametrize("timeout", [0, timedelta(milliseconds=300)])
+@pytest.mark.parametrize("timeout", [timedelta(0), "300ms"])
 async def test_the_wait_can_be_limited(flyq_broker, client, registry, source, timeout, caplog):
-    registry.failures, retry = [500] * 10_000, flyq.Retry(2, "1ms", outage_timeout_ms=timeout)
+    registry.failures, retry = [500] * 10_000, flyq.Retry(2, "1ms", max_outage=timeout)
     async with asyncio.timeout(HANG_SECONDS), reader(client, registry, source) as consumer:
         run = asyncio.create_task(consumer.run(asyncio.Queue().put, retry=retry, dead_letter_topic="dead"))
         assert len(await flyq_broker.aio.read_records("dead", 3)) == 3
     await run
-    is_named = re.search(r"numbers-0 offset 1: attempt 2 .*outage_timeout_ms", caplog.text)
+    is_named = re.search(r"numbers-0 offset 1: attempt 2 .*max_outage", caplog.text)
     lookups = 10_000 - len(registry.failures)
     assert (is_named and lookups >= 9) if timeout else (not is_named and lookups == 6)
 
 
-@pytest.mark.parametrize("timeout", [-1, "1m", 1.5, True, timedelta(seconds=-1)])
+@pytest.mark.parametrize("timeout", ["-1s", "soon", 600, True, timedelta(seconds=-1)])
 def test_an_invalid_limit_is_refused(timeout):
-    with pytest.raises(flyq.errors.UsageError, match="outage_timeout_ms"):
-        flyq.Retry(outage_timeout_ms=timeout)
+    with pytest.raises(flyq.errors.UsageError, match="max_outage"):
+        flyq.Retry(max_outage=timeout)
 
 
 async def test_a_queue_without_dead_letters_drops_no_valid_job(client, registry):
