@@ -154,7 +154,9 @@ async def test_the_kernel_probes_silent_hosts(secure, start, monkeypatch):
     methods, accepted = await start(), []
     counts = secure.broker._gateway.counts
     monkeypatch.setattr(
-        counts, "admit", lambda transport, admit=counts.admit: accepted.append(transport) or admit(transport)
+        counts,
+        "admit",
+        lambda owner, transport, admit=counts.admit: accepted.append(transport) or admit(owner, transport),
     )
     for _, port, tls in methods[::2]:
         async with silent_client(secure, port, tls):
