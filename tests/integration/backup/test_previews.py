@@ -11,9 +11,8 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(autouse=True)
 def small_disk(monkeypatch):
-    """Leave room for two records of `produce`."""
-    usable_bytes = remote.usable_bytes
-    monkeypatch.setattr(remote, "usable_bytes", lambda broker: min(usable_bytes(broker), 7000))
+    """Leave room for two records of `produce`, also on a broker that has not measured its disk yet."""
+    monkeypatch.setattr(remote, "usable_bytes", lambda broker: 7000)
 
 
 async def test_the_warnings_of_a_standby(tmp_path):

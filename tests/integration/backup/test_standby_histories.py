@@ -138,7 +138,7 @@ class Primary:
 
 
 async def state(client):
-    """Return everything but the ids and times that each cluster chooses itself."""
+    """Return everything but the ids, epochs and times that each cluster chooses itself."""
     metadata = await Remote(client).metadata()
     names = {topic.topic_id: topic.name for topic in metadata.topics}
     records = {(t.name, n): await contents(client, t.name, n) for t in metadata.topics for n in range(t.partitions)}
@@ -146,7 +146,7 @@ async def state(client):
         (g.group, names[o.topic_id], o.partition): (o.offset, o.initial) for g in metadata.groups for o in g.offsets
     }
     topics = {t.name: (t.configs, t.replication_factor, t.restored_from, t.incomplete) for t in metadata.topics}
-    metadata.cluster_id, metadata.topics, metadata.groups = "", [], []
+    metadata.cluster_id, metadata.topics, metadata.groups, metadata.leader_epoch = "", [], [], 0
     return topics, records, offsets, metadata
 
 

@@ -32,7 +32,7 @@ OF_TROUBLE = {
     "flyq_health_problems", "flyq_request_item_errors_total", "flyq_forwarded_requests_total",
     "flyq_validator_refusals_total", "flyq_partition_unstable_records",
     "flyq_dead_letters_waiting", "flyq_dead_letters_oldest_seconds", "flyq_dead_letters_retention_ratio",
-    "flyq_dead_letters_removed_total",
+    "flyq_dead_letters_removed_total", "flyq_cluster_broker_slow", "flyq_cluster_broker_demoted",
 }  # fmt: skip
 """A broker that is well has none."""
 OF_QUEUES = {name for name in METRICS if name.startswith("flyq_queue_")}
