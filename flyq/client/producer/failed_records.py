@@ -1,7 +1,8 @@
 """Counts a producer's failed records, and decides which of them a flush raises.
 
-A flush raises the failures of its own origin, whoever else has seen them. It may also be flushing for other threads or
-tasks, so it raises those that no flush had raised when it began. Only concurrent handlers are known to be independent.
+A flush raises the failures of its own origin, even if another flush has raised them. It may also be flushing for other
+threads or tasks, so it raises those that no flush had raised when it began. Only concurrent handlers are known to be
+independent.
 
 The event loop adds failures while any thread takes them. There is no lock, because a signal handler may flush.
 """
