@@ -606,10 +606,10 @@ async def test_only_a_change_raises_the_level(tmp_path, run, level):
 
 
 def test_every_operation_of_the_upgrade_guide_has_a_case():
-    table = GUIDE.read_text().split("| Level | Operations |")[1].split("\n\n")[0]
-    rows = re.findall(r"^\| (\d+) \| (.*) \|$", re.sub(r"\[(.*?)\]\(.*?\)", r"\1", table), re.MULTILINE)
-    documented = [(int(level), operation) for level, row in rows for operation in row.split("; ")]
-    tested = {(level, words) for _, level, operations, _ in CASES for words in operations}
+    page = re.sub(r"\[(.*?)\]\(.*?\)", r"\1", GUIDE.read_text())
+    rows = re.findall(r"^\| (\d+) \| (.*) \| Refused\b", page, re.MULTILINE)
+    documented = [(int(level), operation.lower()) for level, operation in rows]
+    tested = {(level, words.lower()) for _, level, operations, _ in CASES for words in operations}
     matches = {(entry, t) for entry in documented for t in tested if entry[0] == t[0] and entry[1].startswith(t[1])}
     assert {entry for entry, _ in matches} == set(documented)
     assert {t for _, t in matches} == tested
