@@ -16,8 +16,8 @@ _MAX_EPOCHS_FOR_TIME = 2**29
 """About 85 years. A clock that is far ahead must leave epochs for later restores."""
 
 PRODUCER_IDS_WARNING = (
-    "producers that already use this cluster can have the same ids as the source's, and their records can then be "
-    "dropped as duplicates; restart the source's Kafka producers before they reach this cluster"
+    "producers that have used this cluster since before FlyQ 0.9 can have the same ids as the source's, and records "
+    "can then be dropped as duplicates; restart those producers before the source's reach this cluster"
 )
 
 

@@ -4,7 +4,7 @@ A batch sent under another user's id would make that user's next batch look like
 stored. With authentication enabled, an id therefore combines a unique number (P1) with a tag derived from the number,
 the owner and the cluster secret. Any leader can verify the tag without storing who owns each id.
 
-Without authentication, a restored cluster gives all its ids one tag, which separates them from its source's (M20).
+Without authentication, a tag only separates an id from those that Kafka producers bring from another cluster (M20).
 """
 
 from __future__ import annotations
@@ -14,8 +14,9 @@ from hashlib import blake2b
 
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FencedProducer, InvalidRequest
-from flyq.model.feature_levels import PRODUCER_OWNERS_LEVEL
+from flyq.model.feature_levels import KAFKA_LEVEL, PRODUCER_OWNERS_LEVEL
 from flyq.model.limits import PRODUCER_NUMBER_BITS
+from flyq.model.listeners import KAFKA
 from flyq.model.topic_config import RESTORED_FROM
 from flyq.records.header import BatchHeader
 
@@ -40,14 +41,25 @@ def producer_id_for(number: int, principal: str, image: MetadataImage) -> int:
     return int.from_bytes(tag, "big") << PRODUCER_NUMBER_BITS | number
 
 
-def restore_tag(image: MetadataImage) -> int:
-    """Return the high bits of ids that have no owner. They are 0 unless a topic was restored or imported."""
-    restored = [topic.topic_id for topic in image.topics_by_id.values() if RESTORED_FROM in topic.configs]
-    if not restored:
-        return 0
-    # A rebuilt cluster can have the id of its source.
-    text = f"{image.cluster_id} {image.topics_by_id[min(restored)].created_ms}".encode()
+def broker_tag(broker_id: int, image: MetadataImage) -> int:
+    """Return the high bits of a broker's ids that have no owner. They change with each registration.
+
+    The cluster id alone would not do, because a rebuilt cluster can have that of its source.
+    """
+    broker = image.brokers.get(broker_id)
+    text = image.cluster_id.encode() + (broker.nonce if broker else b"")
     return (int.from_bytes(blake2b(text, digest_size=_TAG_BYTES).digest(), "big") or 1) << PRODUCER_NUMBER_BITS
+
+
+def may_meet_other_ids(image: MetadataImage) -> bool:
+    """Whether ids need a `broker_tag`. Other clusters may yet roll back to FlyQ 0.2, which cannot bump such an id."""
+    if serves_kafka(image) and image.supports(KAFKA_LEVEL):
+        return True
+    return any(RESTORED_FROM in topic.configs for topic in image.topics_by_id.values())
+
+
+def serves_kafka(image: MetadataImage) -> bool:
+    return any(name.startswith(KAFKA) for broker in image.brokers.values() for name in broker.endpoints)
 
 
 def owner_of(principal: str, image: MetadataImage) -> bytes:
@@ -62,7 +74,9 @@ def owner_of(principal: str, image: MetadataImage) -> bytes:
 
 def owned_producer_number(producer_id: int, principal: str, image: MetadataImage) -> int | None:
     """Return the number in a producer id, or None if the id is not valid for `principal`."""
-    number = producer_id % _MAX_NUMBERS
+    number: int = producer_id % _MAX_NUMBERS
+    if not ids_have_owners(image) and number < image.producers.next_id:
+        return number  # with any `broker_tag`
     return number if producer_id_for(number, principal, image) == producer_id else None
 
 

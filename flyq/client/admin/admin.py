@@ -1614,10 +1614,12 @@ class Admin:
         standby: bool = False,
         include_revoked: bool = False,
         raise_feature_level: bool = False,
+        offset_gap: int = 0,
     ) -> list[str]:
         """Verify a backup and restore it. Requires a superuser. If it is interrupted, call it again.
 
         The logger `flyq.backup` names the backup, and each credential and grant that it brings back, at level INFO.
+        At level WARNING, it names the running clients that need a restart.
 
         Args:
             location: A directory or a URL, as for `create_backup`.
@@ -1633,13 +1635,16 @@ class Admin:
                 the grants of users that were deleted and created again.
             raise_feature_level: Open the topics in new leader epochs on any cluster, so that running Kafka consumers
                 notice lost records. This prevents a rollback to FlyQ 0.8.
+            offset_gap: Leave this many offsets unused in each partition, so that new records do not take those of lost
+                ones, and no running consumer skips them. It has no effect with `standby`.
 
         Returns:
             Warnings, such as settings that differ from the original cluster's.
 
         Raises:
             CorruptState: The backup is damaged. Nothing was restored, except the other topics of a standby.
-            UsageError: `standby` is combined with `replace` or `rename`, or the cluster would be its own standby.
+            UsageError: `standby` is combined with `replace` or `rename`, the cluster would be its own standby, or
+                `offset_gap` is not from 0 to 2**31 - 1.
             UnsupportedVersion: The brokers are too old, or the backup is too old for `standby`.
             UnknownTopic: The backup lacks one of `topics`, or a topic in `rename` is not being restored.
             TopicExists: A topic exists in the cluster, and `replace` is not set. Without `topics`, a topic that has
@@ -1658,6 +1663,7 @@ class Admin:
             replace=replace,
             standby=standby,
             include_revoked=include_revoked,
+            offset_gap=offset_gap,
             raise_feature_level=raise_feature_level,
         )
         return await operations.restore(self._connections, os.fspath(location), backup_id, options)

@@ -64,11 +64,16 @@ class PartitionRestore:
                 offset, following = await asyncio.gather(send(chunk.data), self._next(chunks))
                 on_progress(size)
                 item = following if offset == chunk.next_offset else None
-        if offset > stop and not standby:  # another standby run may have followed a later backup
-            raise self._mismatch()
+        if offset == stop and (gap := self._plan.offset_gap):
+            # With an old timestamp, retention could delete the gap before the consumers have passed it.
+            offset = await send(memoryview(hole_batch(stop, stop + gap - 1, 0, self._plan.now_ms)))
+        # Another standby run may have followed a later backup.
+        if offset != stop + self._plan.offset_gap and not standby:
+            raise self._mismatch(f", unless an earlier run had --offset-gap {offset - stop}; then pass that again")
 
-    def _mismatch(self) -> CorruptState:
-        return CorruptState(f"{self._topic.new.name}-{self._number} does not match the backup; delete the topic")
+    def _mismatch(self, exception: str = "") -> CorruptState:
+        partition = f"{self._topic.new.name}-{self._number}"
+        return CorruptState(f"{partition} does not match the backup; delete the topic{exception}")
 
     async def _next(self, chunks: Iterator[_Sized]) -> _Sized | None:
         return await asyncio.wrap_future(self._workers.submit(lambda: next(chunks, None)))

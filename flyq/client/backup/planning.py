@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flyq.client.backup.disk_space import Addition, space_warnings
 from flyq.client.backup.manifest import Manifest
-from flyq.client.backup.opening import reuses_epochs
+from flyq.client.backup.opening import restart_advice, reuses_epochs
 from flyq.client.backup.parked_jobs import check_parking_support
 from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.remote import Remote, for_each
@@ -65,8 +65,12 @@ async def plan_restore(remote: Remote, manifest: Manifest, options: RestoreOptio
     if additions := _additions(plan, logs):
         plan.warnings += space_warnings("restore", additions, await remote.usable_space())
     if same_names := [topic.new.name for topic in plan.pending if topic.new.name not in options.rename.values()]:
-        if not plan.standby and _reuses_epochs(remote, cluster, plan, unused):
-            plan.warnings.append(reuse_warning(same_names))
+        if not plan.standby:
+            plan.restarts = restart_advice(
+                remote.risks, remote.supported_level, is_failover=plan.is_failover, has_gap=plan.offset_gap > 0
+            )
+            if _reuses_epochs(remote, cluster, plan, unused):
+                plan.warnings.append(reuse_warning(same_names))
         is_later_run = plan.standby and any(topic.standby for topic in cluster.topics)
         if remote.risks.producer_ids and not is_later_run and not await _is_original(remote, cluster, manifest):
             plan.warnings.append(PRODUCER_IDS_WARNING)

@@ -62,6 +62,8 @@ class Reporter:
         """Show the plan, and return whether to carry it out."""
         for line in announcement(plan):
             _log.info("%s", line)
+        for line in plan.restarts:
+            self.warn(line)
         return True
 
 

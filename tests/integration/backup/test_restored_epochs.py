@@ -3,6 +3,7 @@
 import pytest
 
 import flyq
+from flyq.app.config import BrokerSection
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore_steps import Reporter
 from flyq.model.feature_levels import RESTORE_LEVEL, SKIP_EPOCHS_LEVEL
@@ -13,7 +14,8 @@ from flyq.protocol import apis
 from flyq.storage.datadir.auto_demote import AUTO_DEMOTE_FILE
 from tests.support.backup.backups import broker, produce
 from tests.support.backup.failover import end_of_epoch, new_producer_id
-from tests.support.kafka.listener import kafka_broker
+from tests.support.kafka.listener import kafka_broker, raw_client
+from tests.support.kafka.requests import batch, produce_request, produced
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -103,4 +105,27 @@ async def test_a_restarted_cluster_is_protected_or_warns_in_the_preview(
         assert await target.admin.restore_backup(path) == previewed
         assert (await epoch(target) >= FIRST_OPENING_EPOCH) == is_recent
     assert (reuse_warning(["orders", "other"]) in previewed) != is_recent
-    assert (PRODUCER_IDS_WARNING in previewed) == bool(topics)
+    assert (PRODUCER_IDS_WARNING in previewed) == (bool(topics) and not is_recent)
+
+
+async def test_a_producer_that_precedes_the_restore_shares_no_id_with_the_sources(tmp_path, path):
+    async def send(running, producer_id):
+        async with raw_client(running.kafka_address) as raw:
+            records = batch(b"v", producer=(producer_id, 0, 0))
+            return produced(await raw.call(produce_request(records, "orders")))
+
+    def rebuilt(name):
+        return kafka_broker(tmp_path, broker=BrokerSection(data_dir=str(tmp_path / name), cluster_id="same"))
+
+    async with rebuilt("source") as running, flyq.connect(running.address) as source:
+        await source.admin.create_topics(["orders"])
+        await source.admin.create_backup(path)
+        theirs = await new_producer_id(source)
+    async with rebuilt("target") as running, flyq.connect(running.address) as target:
+        own = await new_producer_id(target)
+        assert await target.admin.restore_backup(path) == []
+        first, second = await send(running, own), await send(running, theirs)
+        assert (first, second) == ((0, 0), (0, 1))
+    async with rebuilt("target") as running, flyq.connect(running.address) as target:
+        bumped, _ = await Remote(target).call(apis.INIT_PRODUCER_ID, InitProducerIdRequest(own, 0))
+        assert (bumped.producer_id, bumped.producer_epoch) == (own, 1)

@@ -36,5 +36,13 @@ def java_program(main: str) -> list[str]:
 
 
 def go_reader() -> list[str]:
-    command = [need_program("go", "golang-go"), "build", "-o", "bin/", "./read"]
-    return [str(built("go-reader", _SOURCES / "go", command) / "bin" / "read")]
+    return _go_program("read")
+
+
+def sarama_reader() -> list[str]:
+    return [*_go_program("sarama"), "read"]
+
+
+def _go_program(name: str) -> list[str]:
+    command = [need_program("go", "golang-go"), "build", "-o", "bin/", f"./{name}"]
+    return [str(built(f"go-{name}", _SOURCES / "go", command) / "bin" / name)]

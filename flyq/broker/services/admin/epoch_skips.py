@@ -8,14 +8,13 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from flyq.broker.cluster.producer_owners import ids_have_owners, restore_tag
+from flyq.broker.cluster.producer_owners import ids_have_owners, serves_kafka
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.proposer import Proposer
 from flyq.metadata.commands.commands import MAX_SKIPPED_EPOCH, AbandonBrokers, Command, SkipEpochs
 from flyq.metadata.controller.topics import require_topic
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.model.feature_levels import SKIP_EPOCHS_LEVEL, VOTERS_LEVEL
-from flyq.model.listeners import KAFKA
 from flyq.model.messages.backup import Opening, RestoreRisks
 from flyq.model.restored_epochs import lowest_safe_epoch, opening_epoch, reuse_warning
 from flyq.model.topic_config import FROZEN, RESTORE_INCOMPLETE, RESTORED_FROM
@@ -47,12 +46,12 @@ class EpochSkips:
             image = context.image()
             topic, now_ms = require_topic(image, topic_id), context.wall_ms()
             skip = choose_skip(image, topic, opening, now_ms)
-            if skip is None and context.created_since_0_9 and _serves_kafka(image):
+            if skip is None and context.created_since_0_9 and serves_kafka(image):
                 skip = choose_skip(image, topic, replace(opening, raise_feature_level=True), now_ms)
             if skip:
                 await self._proposer.change(skip.command, deadline, level=skip.level)
         topic = require_topic(context.image(), topic_id)
-        if _has_new_epochs(topic, opening) or not _serves_kafka(image):
+        if _has_new_epochs(topic, opening) or not serves_kafka(image):
             return False
         _log.warning("%s", reuse_warning([topic.name]))  # commands before 0.9 ignore the result
         return True
@@ -75,23 +74,27 @@ def choose_skip(image: MetadataImage, topic: TopicState, opening: Opening, now_m
 
 def restore_risks(image: MetadataImage, *, created_since_0_9: bool) -> RestoreRisks:
     """Return what a preview must warn of."""
-    if not _serves_kafka(image):
-        return RestoreRisks()
+    is_recent = created_since_0_9 or _is_new(image)
+    if not serves_kafka(image):
+        return RestoreRisks(earlier_release=not is_recent)
     skips_one = image.feature_level >= SKIP_EPOCHS_LEVEL or (created_since_0_9 and image.supports(SKIP_EPOCHS_LEVEL))
     skips_all = _may_skip_all(image) and not len(image.transactions.active)
-    # If this version added the first restored topic, that run has warned of the earlier ids.
-    has_tags = ids_have_owners(image) or (created_since_0_9 and restore_tag(image) != 0)
-    return RestoreRisks(not skips_one, not (skips_one or skips_all), image.producers.next_id > 0 and not has_tags)
+    return RestoreRisks(
+        epochs_if_used=not skips_one,
+        epochs_if_empty=not (skips_one or skips_all),
+        producer_ids=image.producers.next_id > 0 and not (is_recent or ids_have_owners(image)),
+        offsets=True,
+        earlier_release=not is_recent,
+    )
 
 
-def _serves_kafka(image: MetadataImage) -> bool:
-    return any(name.startswith(KAFKA) for broker in image.brokers.values() for name in broker.endpoints)
+def _is_new(image: MetadataImage) -> bool:
+    """Whether the cluster has only run this version, and so has no release to roll back to."""
+    return image.supports(SKIP_EPOCHS_LEVEL) and all(broker.incarnation == 1 for broker in image.brokers.values())
 
 
 def _may_skip_all(image: MetadataImage) -> bool:
-    # A cluster that has only run this version has no release to roll back to.
-    is_new = image.supports(SKIP_EPOCHS_LEVEL) and all(broker.incarnation == 1 for broker in image.brokers.values())
-    return image.feature_level >= VOTERS_LEVEL or is_new
+    return image.feature_level >= VOTERS_LEVEL or _is_new(image)
 
 
 def _has_new_epochs(topic: TopicState, opening: Opening) -> bool:
