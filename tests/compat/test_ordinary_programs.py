@@ -1,4 +1,4 @@
-"""The programs in `ordinary/` use only the manual of 0.6.0, and have the same results there and on the working tree."""
+"""The programs in `ordinary/` use only the manual of a release, and have the same results there and on the source."""
 
 from __future__ import annotations
 
@@ -83,6 +83,11 @@ def version(request: pytest.FixtureRequest, extract: Callable[[str], Version]) -
     return CURRENT if request.param == "current" else extract(request.param)
 
 
+SINCE_0_8 = pytest.mark.parametrize(
+    "version", [pytest.param("0.8.0", marks=pytest.mark.heavy), "current"], indirect=True
+)
+
+
 @pytest.fixture
 def installation(version: Version, tmp_path: Path) -> Installation:
     site = shutil.copytree(HERE / "ordinary", tmp_path / "site")
@@ -152,6 +157,23 @@ async def test_a_loader(shop: Shop) -> None:
     async with shop.start("loader rows.csv") as loader:
         assert await outcome(loader) == (3, "5000 loaded, 1 refused\n")
     assert list(map(json.loads, await shop.results())) == [{"amount": str(number)} for number in range(5000)]
+
+
+@SINCE_0_8
+async def test_an_importer_that_catches_the_error_of_a_flush(shop: Shop) -> None:
+    async with shop.start("importer", PYTHONWARNINGS="error") as importer:
+        assert await outcome(importer) == (0, "tuesday 100 refused\nmonday 100 in order\nwednesday 100 in order\n")
+
+
+@SINCE_0_8
+async def test_a_script_that_continues_a_load(shop: Shop) -> None:
+    await shop.client.admin.alter_topics({"results": {"set": {"max.message.bytes": "2KiB"}}})
+    lines = ["a", "b", "c" * 5000, "d" * 5000]
+    (shop.installation.site / "lines.txt").write_text("\n".join(lines))
+    command = ["sh", "resume.sh", "results", "lines.txt"]
+    async with shop.installation.start(command, FLYQ_BOOTSTRAP_SERVERS=shop.cluster.bootstrap) as script:
+        assert await outcome(script) == (0, "")
+    assert await shop.results() == lines
 
 
 async def test_an_operators_cron_script(installation: Installation, tmp_path: Path) -> None:

@@ -78,17 +78,11 @@ class Outcome:
             note(f"flyq: error: record {number}: {message_with_hint(error)}")
 
     def note_where_to_continue(self) -> None:
-        """Print the refused lines if all others are stored, and otherwise the first line that is not confirmed.
+        """Print the first line that is not confirmed. Partitions are independent, so later lines may be written.
 
-        Partitions are independent, so later lines may be written.
+        If some are, and every line is either stored or refused, print the refused lines instead.
         """
         if not self.produced:
-            return
-        if self.has_read_all and 0 < self._refused.count == self.started - self.produced:
-            note(
-                f"flyq: {self.produced} record(s) were written and {self.failed} were refused; "
-                f"correct the cause, and send only {self._refused.describe()}"
-            )
             return
         first = min(filter(None, (self._first_failed, *self._pending.items())), default=None)
         if first is None:
@@ -97,6 +91,12 @@ class Outcome:
             )
             return
         later = self.produced - (first[0] - 1)
+        if later and self.has_read_all and self._refused.count == self.started - self.produced:
+            note(
+                f"flyq: {self.produced} record(s) were written and {self.failed} were refused; "
+                f"correct the cause, and send only {self._refused.describe()}"
+            )
+            return
         note(
             f"flyq: {self.produced} record(s) were written and {self.started - self.produced} were not confirmed; "
             f"continue from {_place(*first)}" + (f", which repeats at least {later} record(s)" if later else "")
