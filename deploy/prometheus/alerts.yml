@@ -458,10 +458,12 @@ groups:
 
       - alert: FlyqGroupStuck
         # The exporter's series continue when a broker's scrape fails, so harmless lag is remembered for five minutes.
+        # After a quiet period, a new record may wait as long for the next regular commit.
         expr: |
           count by (cluster, consumergroup, topic) (
             kafka_consumergroup_lag > kafka_consumergroup_lag offset 10m
             and kafka_consumergroup_current_offset == kafka_consumergroup_current_offset offset 10m
+            and kafka_consumergroup_lag offset 5m > 0
           )
           unless on (cluster, consumergroup, topic)
           label_replace(last_over_time(group_topic:flyq_harmless_lag:group[5m]), "consumergroup", "$1", "group", "(.*)")
@@ -597,8 +599,10 @@ groups:
           runbook: docs/runbook.md#records-expiring
 
       - alert: FlyqRecordsMissed
-        # Each broker reports the records that it removed as the leader.
-        expr: sum by (cluster, group, topic) (flyq_consumer_group_missed_records) > 0
+        # Each broker reports the records that it removed as the leader. No broker reports the usage during an election.
+        expr: |
+          sum by (cluster, group, topic) (flyq_consumer_group_missed_records) > 0
+          unless on (cluster, group, topic) last_over_time(flyq_consumer_group_usage{usage!~"running|manual"}[2m])
         labels: {severity: critical}
         annotations:
           summary: "Retention removed {{ $value }} records from {{ $labels.topic }} that group {{ $labels.group }} had not committed"

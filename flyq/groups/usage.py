@@ -8,13 +8,12 @@ from __future__ import annotations
 import re
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterator, Mapping
-from itertools import islice
 from typing import TypeAlias
 
 import msgspec
 
-from flyq.groups.classic.consumer_protocol import decode_subscription
-from flyq.metadata.image.group_image import GroupState, MemberState, PartitionKey
+from flyq.groups.dropped_topics import DEPLOY_MS, DroppedTopics, subscription_of
+from flyq.metadata.image.group_image import GroupState, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.ids import REWOUND_MEMBER, START_MEMBER
 from flyq.model.lag_rules import Usage
@@ -23,11 +22,7 @@ SINGLE_USE_MS = 60_000
 """A group that has run for longer was not only used to look at records."""
 RESTART_MS = 45_000
 """How long a member that has left may take to return. A killed one stays in its group for as long, by default."""
-DEPLOY_MS = 300_000
-"""In a deploy, an instance stops at most this long before or after its successor starts."""
 MAX_RETIRED = 10_000
-MAX_LOST_TOPICS = 1_000
-"""The limit on one group's `lost_topics`."""
 
 _CONSOLE_CLIENTS = frozenset({"flyq-cli", "console-consumer"})
 _NOT_CONSUMERS = frozenset({b"", START_MEMBER, REWOUND_MEMBER})
@@ -49,7 +44,6 @@ class _Run(msgspec.Struct, gc=False):
         created_ms: The start of the group's first run, or 0 for another run.
         topics: The subscription of that member, or finally of the last members.
         single_use: The run may still turn out to be one look at records.
-        lost_topics: When each topic lost a subscriber outside a deploy. If it has no other, its application has died.
     """
 
     deployed_ms: int
@@ -60,23 +54,6 @@ class _Run(msgspec.Struct, gc=False):
     is_console: bool = False
     records: int = 0
     has_predecessor: bool = False
-    lost_topics: dict[str, int] = {}
-
-    def deployed(self, topics: tuple[str, ...], now_ms: int) -> None:
-        """Note a new member or subscription. It replaces the members that have just left."""
-        self.deployed_ms, self.topics = now_ms, topics
-        self.lost_topics = {topic: at_ms for topic, at_ms in self.lost_topics.items() if now_ms - at_ms > DEPLOY_MS}
-
-    def departed(self, topics: tuple[str, ...], now_ms: int) -> None:
-        """Note that a member has left while others remain. It was replaced if a recent one lacks its topics."""
-        self.released(topics)
-        lost = topics if now_ms - self.deployed_ms > DEPLOY_MS else set(topics).intersection(self.topics)
-        self.lost_topics |= dict.fromkeys(islice(lost, MAX_LOST_TOPICS - len(self.lost_topics)), now_ms)
-
-    def released(self, topics: tuple[str, ...]) -> None:
-        """Note the end of a subscription, which shows that its application has run until now."""
-        for topic in topics:
-            self.lost_topics.pop(topic, None)
 
 
 class UsageTracker:
@@ -84,6 +61,7 @@ class UsageTracker:
 
     def __init__(self, now_ms: int, log_start: Callable[[PartitionKey], int]) -> None:
         self.retired: Retired = {}
+        self.dropped = DroppedTopics()
         self._since_ms = now_ms
         self._log_start = log_start
         self._runs: dict[bytes, _Run] = {}
@@ -91,6 +69,7 @@ class UsageTracker:
     def reset(self, now_ms: int) -> None:
         """Note that changes were missed."""
         self._since_ms, self._runs = now_ms, {}
+        self.dropped.reset()
 
     def changed(self, group_id: bytes, old: GroupState | None, new: GroupState | None, now_ms: int) -> None:
         if new is None or new.share:
@@ -102,14 +81,19 @@ class UsageTracker:
             run.single_use = run.records <= 1
         if new.members is old.members or not (len(old.members) or len(new.members)):
             return
+        members = [(old.members.get(key), new.members.get(key)) for key in new.members.changed_keys(old.members)]
+        subscriptions = ((subscription_of(earlier), subscription_of(later)) for earlier, later in members)
+        if changes := [(earlier, later) for earlier, later in subscriptions if earlier != later]:
+            self.dropped.changed(group_id, old, changes, now_ms)
         if not len(old.members):
-            self._runs[group_id] = _new_run(run, old, new, now_ms)
+            self._runs[group_id] = _new_run(old, new, now_ms)
             return
         run = self._runs.setdefault(group_id, _Run(self._since_ms))
-        _note_members(run, old, new, now_ms)
+        run.single_use &= all(earlier is not None for earlier, _ in members)
+        for topics in (later for _, later in changes if later):
+            run.deployed_ms, run.topics = now_ms, topics
         if not len(new.members):
             run.stopped_ms, run.topics = now_ms, _subscriptions(old)
-            run.released(run.topics)
             if run.single_use and (run.is_console or run.records) and now_ms - run.created_ms <= SINGLE_USE_MS:
                 self._retire(group_id, new, Usage.USED_ONCE)
 
@@ -153,6 +137,7 @@ class UsageTracker:
             yield
             if not self._retirement(group_id, find_group(group_id) or _NO_GROUP):
                 self.retired.pop(group_id, None)
+        yield from self.dropped.prune(find_group)
 
     def recently_stopped(self) -> list[bytes]:
         """Return the groups that have stopped in the last minutes, and are expected to run again."""
@@ -176,10 +161,9 @@ class UsageTracker:
         else:
             return dict.fromkeys(topic_ids, Usage.STOPPED)
         found = dict.fromkeys(topic_ids, usage if _has_committed(group) else Usage.UNCOMMITTED)
-        lost_topics = () if run is None else run.lost_topics
         for topic_id in topic_ids - assigned_topics if subscribed else ():
             topic = image.topic_by_id(topic_id)
-            if topic is not None and topic.name not in subscribed and topic.name not in lost_topics:
+            if topic and topic.name not in subscribed and self.dropped.has(group_id, topic.name, commits[topic_id]):
                 found[topic_id] = Usage.UNSUBSCRIBED
         return found
 
@@ -188,21 +172,8 @@ def may_be_restarting(group: GroupState, now_ms: int) -> bool:
     return now_ms - group.emptied_ms < RESTART_MS
 
 
-def _note_members(run: _Run, old: GroupState, new: GroupState, now_ms: int) -> None:
-    for member_id in new.members.changed_keys(old.members):
-        earlier, member = old.members.get(member_id), new.members.get(member_id)
-        earlier_topics = () if earlier is None else _subscription(earlier)
-        run.single_use &= earlier is not None
-        if member is None:
-            run.departed(earlier_topics, now_ms)
-        elif (topics := _subscription(member)) != earlier_topics:
-            run.released(earlier_topics)
-            run.deployed(topics, now_ms)
-
-
-def _new_run(previous: _Run | None, old: GroupState, new: GroupState, now_ms: int) -> _Run:
-    run = _Run(now_ms, lost_topics=previous.lost_topics if previous else {})
-    run.deployed(_subscriptions(new), now_ms)
+def _new_run(old: GroupState, new: GroupState, now_ms: int) -> _Run:
+    run = _Run(now_ms, topics=_subscriptions(new))
     if old.is_unused or not (old.emptied_ms or _has_committed(old)):
         run.created_ms, run.single_use = now_ms, len(new.members) == 1
         run.is_console = all(member.client_id in _CONSOLE_CLIENTS for member in new.members.values())
@@ -242,11 +213,5 @@ def _last_commits(group: GroupState) -> dict[int, int]:
     return times
 
 
-def _subscription(member: MemberState) -> tuple[str, ...]:
-    if member.classic is None or not member.classic.protocols:
-        return tuple(sorted(member.topics))
-    return tuple(sorted(decode_subscription(member.classic.protocols[0][1]) or ()))
-
-
 def _subscriptions(group: GroupState) -> tuple[str, ...]:
-    return tuple(sorted({topic for member in group.members.values() for topic in _subscription(member)}))
+    return tuple(sorted({topic for member in group.members.values() for topic in subscription_of(member)}))

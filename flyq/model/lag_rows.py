@@ -167,6 +167,7 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
         unknown_starts: Further partitions without one. They only make the total a minimum.
         wait_seconds: For a queue, the longest time that a job has been due without being delivered.
         retention_ratio: For a queue, the greatest fraction of its topic's retention that an unfinished job has used.
+        unscheduled_ratio: The same without the scheduled jobs that are due before they expire.
         statuses: A consumer group's worst `lag_status` in each topic.
         age_without_status: The time lag on the leaders that gave no statuses.
     """
@@ -181,6 +182,7 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
     jobs: JobCounts | None = None
     wait_seconds: float = 0.0
     retention_ratio: float = 0.0
+    unscheduled_ratio: float = 0.0
     statuses: dict[str, str] = {}
     age_without_status: GreatestAge = msgspec.field(default_factory=GreatestAge)
 
@@ -204,14 +206,15 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
         self.records += lag
         self.age.add(seconds)
 
-    def add_jobs(
-        self, jobs: JobCounts, unscheduled_seconds: float | None, wait_seconds: float | None = None, ratio: float = 0.0
-    ) -> None:
+    def add_jobs(self, jobs: JobCounts, unscheduled_seconds: float | None, wait_seconds: float | None = None) -> None:
         """Add the values that only a queue has."""
         self.jobs = total_jobs((self.jobs, jobs))
         self.unscheduled_age.add(unscheduled_seconds)
         self.wait_seconds = max(self.wait_seconds, wait_seconds or 0.0)
-        self.retention_ratio = max(self.retention_ratio, ratio)
+
+    def add_ratios(self, retention_ratio: float, unscheduled_ratio: float) -> None:
+        self.retention_ratio = max(self.retention_ratio, retention_ratio)
+        self.unscheduled_ratio = max(self.unscheduled_ratio, unscheduled_ratio)
 
     def add_status(self, topic: str, status: str) -> None:
         self.statuses[topic] = worse_status(self.statuses.get(topic, ON_TIME), status)
@@ -228,7 +231,8 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
             self.age_without_status.add(_seconds(part.lag_ms, part.lag))
         if part.jobs is not None:
             unscheduled_ms = part.unscheduled_lag_ms if part.jobs.scheduled else part.lag_ms
-            self.add_jobs(part.jobs, _seconds(unscheduled_ms, part.lag), part.wait_ms / 1000, part.retention_ratio)
+            self.add_jobs(part.jobs, _seconds(unscheduled_ms, part.lag), part.wait_ms / 1000)
+            self.add_ratios(part.retention_ratio, part.expiring_ratio)
 
     def expect(self, partitions: int, uncommitted: int) -> None:
         """State how many partitions the group has. Those that no leader has reported are unknown."""
@@ -247,6 +251,7 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
             jobs=self.jobs,
             wait_ms=round(self.wait_seconds * 1000),
             retention_ratio=self.retention_ratio,
+            unscheduled_ratio=None if self.unscheduled_ratio == self.retention_ratio else self.unscheduled_ratio,
             unscheduled_lag_ms=-1 if self.jobs is None else self.unscheduled_age.at_least_ms,
         )
 

@@ -223,7 +223,7 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                ("group", "topic"), "above 0.5"),
         Metric("flyq_consumer_group_missed_records", GAUGE,
                "Records that retention removed before a group committed them; reported until an hour after the last "
-               "loss, and while the group stays stopped; 0 where no commit is expected", ("group", "topic"), "above 0"),
+               "loss, and while the group stays stopped", ("group", "topic"), "above 0"),
         Metric("flyq_consumer_group_lag_left_out", GAUGE,
                "Committed offsets omitted from the lag metrics, which cover at most 10,000; groups in use come first",
                (), "above 0: delete abandoned groups"),

@@ -80,8 +80,8 @@ class GroupMetrics:
             if number % _ROWS_PER_YIELD == 0:
                 yield None
         missed = dict.fromkeys(ratios, 0)
-        for number, report in enumerate(self._lag.missed.reports(), 1):
-            if report.urgent:
+        for number, (report, is_current) in enumerate(self._lag.missed.findings(), 1):
+            if is_current:  # whatever the usage, which the alert considers
                 labels = group_text(report.group), report.topic
                 missed[labels] = missed.get(labels, 0) + report.missed
             if number % _ROWS_PER_YIELD == 0:

@@ -10,6 +10,7 @@ from concurrent.futures import Executor
 import msgspec
 
 from flyq.broker.services.context import LogContext
+from flyq.groups.dropped_topics import Dropped
 from flyq.groups.usage import Retired, UsageTracker, may_be_restarting
 from flyq.host.filesystem import FileSystem
 from flyq.host.pacing import Paced
@@ -27,6 +28,7 @@ RETIRED_GROUPS_FILE = "retired-groups"
 
 MAX_STOPPED = 200
 _KIND = b"FQRG"
+_Content = tuple[list[tuple[bytes, Usage, int]], list[tuple[bytes, str, int]]]
 
 
 class RetiredGroupsFile:
@@ -37,27 +39,30 @@ class RetiredGroupsFile:
         self._path = f"{data_dir}/{RETIRED_GROUPS_FILE}"
         self._threads = threads
         self._has_failed = False
-        self.stored: Retired = {}
+        self.retired: Retired = {}
+        self.dropped: Dropped = {}
 
     async def load(self) -> None:
         try:
             content = await asyncio.to_thread(read_checked, self._fs, self._path, _KIND)
-            rows = msgspec.convert(content, list[tuple[bytes, Usage, int]])
-            self.stored = {group_id: (usage, active_ms) for group_id, usage, active_ms in rows}
+            groups, topics = msgspec.convert(content, _Content)
+            self.retired = {group_id: (usage, active_ms) for group_id, usage, active_ms in groups}
+            self.dropped = {(group_id, topic): at_ms for group_id, topic, at_ms in topics}
         except FileNotFoundError:
             pass
         except (OSError, FlyqError, msgspec.ValidationError) as error:
             _log.warning("ignoring %s: %s", self._path, error)
 
-    async def save(self, retired: Retired) -> None:
-        if self._has_failed or retired != self.stored:
-            self.stored = dict(retired)
+    async def save(self, retired: Retired, dropped: Dropped) -> None:
+        if self._has_failed or retired != self.retired or dropped != self.dropped:
+            self.retired, self.dropped = dict(retired), dict(dropped)
             await asyncio.get_running_loop().run_in_executor(self._threads, self._write)
 
     def _write(self) -> None:
-        rows = [(group_id, usage.value, active_ms) for group_id, (usage, active_ms) in self.stored.items()]
+        groups = [(group_id, usage.value, active_ms) for group_id, (usage, active_ms) in self.retired.items()]
+        topics = [(*key, at_ms) for key, at_ms in self.dropped.items()]
         try:
-            write_checked(self._fs, self._path, _KIND, rows)
+            write_checked(self._fs, self._path, _KIND, [groups, topics])
             self._has_failed = False
         except OSError as error:
             if not self._has_failed:
@@ -73,7 +78,8 @@ class GroupUsage:
         self._file = file
         self._tracker = UsageTracker(context.wall_ms(), self._log_start)
         if file is not None:
-            self._tracker.retired.update(file.stored)
+            self._tracker.retired.update(file.retired)
+            self._tracker.dropped.found.update(file.dropped)
         self.stopped: list[bytes] = []
 
     def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
@@ -98,7 +104,7 @@ class GroupUsage:
         names += [it async for it in recent if (group := self._group(it)) is not None and group.is_unused]
         self.stopped = [name async for name in Paced(names) if self._is_stopped(name)][:MAX_STOPPED]
         if self._file is not None:
-            await self._file.save(self._tracker.retired)
+            await self._file.save(self._tracker.retired, self._tracker.dropped.found)
 
     def _is_stopped(self, group_id: bytes) -> bool:
         group = self._group(group_id)

@@ -133,7 +133,8 @@ class History:
             total = totals[row.group]
             total.add(row.records, row.seconds, committed=row.uncommitted is None)
             if row.jobs is not None:
-                total.add_jobs(row.jobs, row.unscheduled_seconds, row.wait_seconds, row.unscheduled_ratio)
+                total.add_jobs(row.jobs, row.unscheduled_seconds, row.wait_seconds)
+                total.add_ratios(row.retention_ratio, row.unscheduled_ratio)
             elif row.group in with_status:
                 total.add_status(row.topic, row.status)
             trend = self._trends.get((row.group, row.topic, row.partition), ())

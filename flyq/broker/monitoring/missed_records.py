@@ -47,6 +47,8 @@ COMMIT_WAIT_MS = 60_000
 MAX_LOSSES = 10_000
 """The limit on remembered pairs of group and partition. The oldest loss is forgotten first."""
 _READ_BYTES = 256 * KIB
+_NO_REMOVAL = -2
+"""Unlike -1, it equals no group's committed offset."""
 
 
 class _State(Enum):
@@ -57,7 +59,7 @@ class _State(Enum):
     RECENT = auto()
     """The loss was confirmed within `URGENT_MS`."""
     REMEMBERED = auto()
-    """The loss is older, a commit may still follow, or the group is not expected to commit."""
+    """The loss is older, a commit may still follow, or the group has given up the topic."""
     FORGOTTEN = auto()
 
 
@@ -67,7 +69,7 @@ class _Loss(NamedTuple):
     at_ms: int
     confirmed_ms: int | None = None
     """The last removal of records that were not just waiting for a running consumer's next commit."""
-    committed: int | None = None
+    committed: int = _NO_REMOVAL
     committed_since_ms: int = 0
     """The first removal at which the group's offset was `committed`."""
 
@@ -76,9 +78,10 @@ class _Loss(NamedTuple):
         overdue = committed == self.committed and now_ms - self.committed_since_ms >= COMMIT_WAIT_MS
         return self._replace(confirmed_ms=self.at_ms) if overdue else self
 
-    def state(self, group: GroupState, key: PartitionKey, usage: Usage, now_ms: int) -> _State:
-        if usage.expects_commits:
-            committed = _committed(group, key)
+    def state(self, group: GroupState, key: PartitionKey, usage: Usage | None, now_ms: int) -> _State:
+        committed = _committed(group, key)
+        was_deleted = usage is None and self.committed >= 0 and len(group.members)  # as by `delete-offsets`
+        if not (was_deleted or usage is Usage.UNSUBSCRIBED):
             # A running consumer skips the gap, but may commit only when another record arrives.
             if 0 <= committed < self.end and not len(group.members) and is_watched(group, key, now_ms, assigned=False):
                 return _State.STOPPED_IN_GAP
@@ -86,6 +89,13 @@ class _Loss(NamedTuple):
             if confirmed_ms is not None and now_ms - confirmed_ms < URGENT_MS:
                 return _State.RECENT
         return _State.REMEMBERED if now_ms - self.at_ms < REMEMBERED_MS else _State.FORGOTTEN
+
+
+class Finding(NamedTuple):
+    """A loss that `is_current` is `urgent` only if the group is expected to commit."""
+
+    report: GroupPartitionReport
+    is_current: bool
 
 
 def _committed(group: GroupState | None, key: PartitionKey) -> int:
@@ -216,35 +226,33 @@ class MissedRecords:
             return 0
         return deleted_offsets(offset, partition.log_start_offset)
 
-    def reports(self) -> Iterator[GroupPartitionReport]:
-        """Yield the current losses. The caller may let other tasks run in between."""
+    def findings(self) -> Iterator[Finding]:
+        """Yield the remembered losses. The caller may let other tasks run in between."""
         usages = cache(self._usages)
-        return filter(None, (self._report(*key, loss, usages(key[0])) for key, loss in list(self._losses.items())))
+        return filter(None, (self._finding(*key, loss, usages(key[0])) for key, loss in list(self._losses.items())))
 
     def _usages(self, group_id: bytes) -> Mapping[int, Usage]:
         group = self._group(group_id)
         return {} if group is None else self._usage.of(group_id, group, owners_of(self._context.image(), group))
 
-    def _report(
-        self, group_id: bytes, key: PartitionId, loss: _Loss, usages: Mapping[int, Usage]
-    ) -> GroupPartitionReport | None:
-        image, now_ms = self._context.image(), self._context.wall_ms()
-        group, topic = self._group(group_id), image.topic_by_id(key.topic_id)
+    def _finding(self, group_id: bytes, key: PartitionId, loss: _Loss, usages: Mapping[int, Usage]) -> Finding | None:
+        group, topic = self._group(group_id), self._context.image().topic_by_id(key.topic_id)
         if group is None or topic is None:
             return None
-        # Without offsets or an assignment, as after `delete-offsets`, a running group has given up the topic.
-        usage = usages.get(key.topic_id, Usage.UNSUBSCRIBED if len(group.members) else Usage.STOPPED)
-        state = loss.state(group, key, usage, now_ms)
+        usage = usages.get(key.topic_id)
+        state = loss.state(group, key, usage, self._context.wall_ms())
         if state is _State.FORGOTTEN:
             return None
-        urgent = state in (_State.STOPPED_IN_GAP, _State.RECENT)
-        return GroupPartitionReport(group_id, topic.name, key.partition, missed=loss.records, urgent=urgent)
+        is_current = state in (_State.STOPPED_IN_GAP, _State.RECENT)
+        urgent = is_current and (usage is None or usage.expects_commits)
+        report = GroupPartitionReport(group_id, topic.name, key.partition, missed=loss.records, urgent=urgent)
+        return Finding(report, is_current)
 
     async def prune(self) -> None:
         """Forget old losses, and deleted groups and topics."""
         usages = cache(self._usages)
         async for key in Paced(list(self._losses)):
-            if key in self._losses and self._report(*key, self._losses[key], usages(key[0])) is None:
+            if key in self._losses and self._finding(*key, self._losses[key], usages(key[0])) is None:
                 del self._losses[key]
         async for partition in Paced(list(self._counted)):
             if self._context.image().topic_by_id(partition.topic_id) is None:

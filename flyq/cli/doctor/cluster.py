@@ -237,7 +237,7 @@ def retention(facts: Facts) -> Iterator[Finding]:
         (codes.DEAD_LETTERS_EXPIRING, f"topic {it.topic}", "dead letter", it.retention_ratio, "replay or discard it")
         for it in facts.dead_letters
     ]
-    for group, ratio in dict(sorted((queue.group, queue.retention_ratio) for queue in facts.queues)).items():
+    for group, ratio in dict(sorted((queue.group, queue.expiring_ratio) for queue in facts.queues)).items():
         oldest.append((codes.JOBS_EXPIRING, f"queue {_text(group)}", "unfinished job", ratio, "check the workers"))
     for code, subject, record, ratio, fix in oldest:
         if notice := retention_notice(record, ratio):

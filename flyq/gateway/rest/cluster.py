@@ -253,11 +253,9 @@ def _most_lagging(groups: list[dict[str, Any]]) -> list[dict[str, Any]]:
 def _retention_problems(
     groups: list[dict[str, Any]], letters: list[h.WaitingDeadLetters]
 ) -> list[tuple[str, str, str]]:
-    oldest = [
-        (f"group {it['group']}", codes.JOBS_EXPIRING, "unfinished job", it.get("retention_ratio", 0))
-        for it in groups
-        if "queue" in it
-    ]
+    queues = (it for it in groups if "queue" in it)
+    ratios = ((it["group"], it.get("unscheduled_retention_ratio", it.get("retention_ratio", 0))) for it in queues)
+    oldest = [(f"group {group}", codes.JOBS_EXPIRING, "unfinished job", ratio) for group, ratio in ratios]
     oldest += [(f"topic {it.topic}", codes.DEAD_LETTERS_EXPIRING, "dead letter", it.retention_ratio) for it in letters]
     return [
         (subject, code, text) for subject, code, record, ratio in oldest if (text := retention_notice(record, ratio))

@@ -68,8 +68,7 @@ class _GroupLags(NamedTuple):
             "lag_seconds": total.least_seconds,
             "late": total.late,
             "trend": [] if total.lag is None else self.trends.get(listing.group, []),
-            **queue_fields(total.jobs, None if total.lag is None else total.unscheduled_age.at_least),
-            **({} if total.jobs is None else {"retention_ratio": total.retention_ratio}),
+            **({} if total.jobs is None else _queue_totals(total)),
             **retention_fields(*self.reports.of(listing.group)),
         }
 
@@ -303,6 +302,14 @@ def _summary(listing: o.GroupListing) -> dict[str, Any]:
         "partitions": listing.partitions,
         "coordinator": _broker(listing.coordinator),
     }
+
+
+def _queue_totals(total: LagTotal) -> dict[str, Any]:
+    fields = queue_fields(total.jobs, None if total.lag is None else total.unscheduled_age.at_least)
+    fields["retention_ratio"] = total.retention_ratio
+    if total.unscheduled_ratio != total.retention_ratio:
+        fields["unscheduled_retention_ratio"] = total.unscheduled_ratio
+    return fields
 
 
 def _partition(row: PartitionLag, reports: GroupReports) -> dict[str, Any]:

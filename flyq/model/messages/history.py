@@ -102,6 +102,7 @@ class GroupTrend(Message):
         unscheduled_lag_ms: Like `lag_ms`, without a queue's scheduled jobs. Brokers before 0.6 omit it.
         uncommitted: The further partitions that `lag` covers: assigned ones without a committed offset.
         statuses: A consumer group's `lag_status` by topic. If it is empty, as before 0.9, `lag_ms` decides.
+        unscheduled_ratio: `retention_ratio` without the scheduled jobs that are due in time, if that differs.
     """
 
     group: bytes
@@ -115,6 +116,12 @@ class GroupTrend(Message):
     unscheduled_lag_ms: int = -1
     uncommitted: int = 0
     statuses: dict[str, str] = field(default_factory=dict)
+    unscheduled_ratio: float | None = None
+
+    @property
+    def expiring_ratio(self) -> float:
+        """The fraction of the retention that decides whether a queue's jobs are expiring."""
+        return self.retention_ratio if self.unscheduled_ratio is None else self.unscheduled_ratio
 
 
 class GroupPartitionReport(Message):

@@ -3,11 +3,14 @@
 import asyncio
 import json
 import time
+from contextlib import AsyncExitStack
 from datetime import timedelta
 
 import pytest
 
 import flyq
+from flyq.broker.monitoring.group_usage import RetiredGroupsFile
+from flyq.host.os_filesystem import OsFileSystem
 from tests.support.brokers.pages import page
 from tests.support.kafka.listener import kafka_broker
 from tests.support.waiting import until
@@ -20,6 +23,7 @@ def short_intervals(monkeypatch):
     monkeypatch.setattr("flyq.broker.monitoring.history.TREND_MS", 50)
     monkeypatch.setattr("flyq.broker.monitoring.lag.CACHE_SECONDS", 0)
     monkeypatch.setattr("flyq.groups.usage.RESTART_MS", 0)
+    monkeypatch.setattr("flyq.broker.monitoring.missed_records.COMMIT_WAIT_MS", 0)
 
 
 async def problems(broker, code):
@@ -53,6 +57,42 @@ async def test_only_a_stopped_service_is_late_and_misses_records(tmp_path):
             assert await problems(broker, "consumer-lag") == {"service"}  # a restart does not make records new
         await client.admin.alter_topics({"t": {"set": {"retention.ms": 1}}})
         assert await until(lambda: problems(broker, "records-missed"), pause=0.1) == {"service"}
+        await page(broker.address, "/metrics", 'flyq_consumer_group_missed_records{group="look",topic="t"} 4')
+
+
+async def test_a_restart_hides_no_dead_application_and_forgets_no_dropped_topic(tmp_path):
+    async def read(stack, group, topic):
+        consumer = await stack.enter_async_context(client.consumer(topic, group_id=group, auto_offset_reset="earliest"))
+        await consumer.getone()
+        await consumer.commit()
+
+    async def is_stored():
+        file = RetiredGroupsFile(OsFileSystem(), str(tmp_path / "data"), None)
+        await file.load()
+        return (b"moved", "t") in file.dropped
+
+    async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
+        await client.admin.create_topics(["t", "u"])
+        async with client.producer() as producer:
+            for topic in "tttu":
+                await producer.send(topic, b"v")
+        for group, runs in (("shared", ["ut"]), ("moved", ["t", "u"])):
+            for topics in runs:
+                async with AsyncExitStack() as stack:
+                    for topic in topics:
+                        await read(stack, group, topic)
+        await until(is_stored)
+    async with (
+        kafka_broker(tmp_path) as broker,
+        flyq.connect(broker.address) as client,
+        client.consumer("u", group_id="shared"),
+        client.consumer("u", group_id="moved"),
+    ):
+        await client.admin.alter_topics({"t": {"set": {"retention.ms": 1}}})
+        assert await until(lambda: problems(broker, "records-missed"), pause=0.1) == {"shared"}
+        await page(broker.address, "/metrics", 'flyq_consumer_group_missed_records{group="moved",topic="t"} 0')
+        await client.admin.delete_group_offsets("shared", [flyq.TopicPartition("t", 0)])
+        assert await problems(broker, "records-missed") == set()
 
 
 @pytest.mark.parametrize("count", [1, 3_000], ids=["in-runs", "parked"])
@@ -72,5 +112,7 @@ async def test_a_delayed_job_is_expiring_only_if_it_is_due_too_late(tmp_path, co
         await run
         assert await problems(broker, "jobs-expiring") == set()
         await page(broker.address, "/metrics", 'flyq_queue_retention_ratio{group="q",partition="0",topic="t"} 0.57')
+        [listed] = json.loads(await page(broker.address, "/v1/groups?lag=1"))["groups"]
+        assert (round(listed["retention_ratio"], 2), listed["unscheduled_retention_ratio"]) == (0.57, 0)
         await client.admin.alter_topics({"t": {"set": {"retention.ms": "5d"}}})
         assert await until(lambda: problems(broker, "jobs-expiring")) == {"q"}

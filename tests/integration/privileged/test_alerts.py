@@ -177,6 +177,7 @@ CASES = [
     *retention("Jobs", "flyq_queue_retention_ratio", 'flyq_queue_outcomes_total{outcome="removed"}'),
     Case("FlyqRecordsExpiring", 1, {USED: (NOTICE_RATIO + 0.01, 0)}, {USED: (NOTICE_RATIO, 0)}),
     Case("FlyqRecordsMissed", 0.25, {MISSED: (0, 1)}, {MISSED: (0, 0)}),
+    Case("FlyqRecordsMissed", 0.25, {f'{MISSED}{{group="g",topic="t"}}': (0, 1)}, usage("used-once")),
 ]  # fmt: skip
 
 
@@ -248,6 +249,13 @@ def test_failed_scrapes_of_a_broker_do_not_make_harmless_lag_stuck(prometheus: P
     exported = {name.replace("{group", "{consumergroup"): values for name, values in series.items()}
     test = unit_test(Case("FlyqGroupStuck", 11, {}, {}), exported, {12: False, 16: False, 20: True})
     test["input_series"] += [{"series": name, "values": "1+0x48 stale"} for name in usage("replaced")]
+    prometheus.check("test", "rules", write_rule_tests(tmp_path, [test], STEP))
+
+
+def test_a_record_after_a_quiet_period_may_wait_for_a_regular_commit(prometheus: Programs, tmp_path: Path) -> None:
+    behind, committed = (name.replace("{group", "{consumergroup") for name in (BEHIND, COMMITTED))
+    test = unit_test(Case("FlyqGroupStuck", 11, {}, {}), {committed: (7, 0)}, {14: False, 19: True})
+    test["input_series"] += [{"series": behind, "values": "0x47 1x40"}]
     prometheus.check("test", "rules", write_rule_tests(tmp_path, [test], STEP))
 
 

@@ -25,8 +25,11 @@ class World:
         self.now_ms += 1
 
     def members(self, group=b"g", client="app", **topics):
-        """Replace the members. Each has the id of its topic."""
-        states = [MemberState(m.encode(), 1, {(t, 0): 1}, (f"t{t}",), 1, 1, None, client) for m, t in topics.items()]
+        """Replace the members. The digits of each one's number are the ids of its topics."""
+        states = [
+            MemberState(m.encode(), 1, {(int(t), 0): 1 for t in ids}, tuple(f"t{t}" for t in ids), 1, 1, None, client)
+            for m, ids in zip(topics, map(str, topics.values()), strict=True)
+        ]
         emptied = {} if topics else {"emptied_ms": self.now_ms}
         self.change(group, members=PersistentMap((it.member_id, it) for it in states), **emptied)
 
@@ -123,6 +126,7 @@ def test_a_peer_is_no_successor_and_a_successor_replaces_one_group(world):
 @pytest.mark.parametrize(("overlap", "usage"), [(1, "unsubscribed"), (60, "running")])
 def test_a_topic_is_dropped_only_in_a_deploy(world, overlap, usage):
     world.members(a=1)
+    world.wait(2)
     world.members(a=1, b=2)
     world.wait(overlap)
     world.commit(9)
@@ -137,27 +141,55 @@ def test_a_topic_is_dropped_only_in_a_deploy(world, overlap, usage):
         pytest.param(["ax", 60, "x", "bx", "x"], "running", id="dies-after-its-own-restart"),
         pytest.param(["ax", 60, "x", 6, "xy", "y"], "running", id="the-other-rolls"),
         pytest.param(["ax", 60, "x", 6, "", "y"], "running", id="the-other-restarts"),
-        pytest.param(["ax", 60, "x", 6, "bx", 60, "x", "xy"], "unsubscribed", id="returns-and-is-replaced"),
+        pytest.param(["ax", 60, "x", "xy", "y"], "running", id="dies-while-the-other-rolls"),
+        pytest.param(["ax", 60, "", "y"], "running", id="does-not-survive-a-common-deploy"),
+        pytest.param(["ax", 1, "x"], "running", id="dies-soon-after-both-have-started"),
+        pytest.param([600, "ax", 61, "x", "xy"], "running", id="the-other-is-younger"),
+        pytest.param([60, "ax", "x", 6, "bx", 60, "x"], "running", id="returns-and-dies"),
+        pytest.param(["ax", 60, "x", 6, "bx", 60, "x", "xz"], "unsubscribed", id="returns-and-is-replaced"),
+        pytest.param([60, "", 600, "x"], "unsubscribed", id="deploy-with-long-downtime"),
+        pytest.param(["", "x", "", "a", "", "x"], "unsubscribed", id="deploy-after-a-rollback"),
+        pytest.param(["c", 60, "cx", 600, "x", "xy"], "unsubscribed", id="deploy-after-a-long-canary"),
         pytest.param(["ab", 60, "b", 60, "bx", "x"], "unsubscribed", id="deploy-after-scaling-down"),
         pytest.param(["ab", 60, "b", "", 6, "x"], "unsubscribed", id="deploy-with-downtime"),
         pytest.param(["ab", 60, "b", "bx", 20, "x", "xy"], "unsubscribed", id="slow-deploy"),
     ],
 )
 def test_a_dead_application_in_a_shared_group_has_not_dropped_its_topic(world, steps, usage):
-    """A step is a number of minutes, or the members. Only `a` and `b` subscribe to the topic."""
+    """A step is a number of minutes, or the members. Only `a`, `b` and `c` subscribe to the topic."""
+    subscriptions = {"a": 1, "b": 1, "c": 12, "x": 2, "y": 2, "z": 3}
     world.members(a=1)
     world.commit(9)
     for step in steps:
         if isinstance(step, int):
             world.wait(step)
         else:
-            world.members(**{member: 1 if member in "ab" else 2 for member in step})
+            world.members(**{member: subscriptions[member] for member in step})
     assert world.usage() == usage
+
+
+def test_a_topic_is_dropped_only_if_the_broker_has_seen_that(world):
+    world.members(a=1)
+    world.commit(9)
+    world.members(a=2)
+    found = world.tracker.dropped.found
+    world.tracker = UsageTracker(world.now_ms, lambda key: 0)
+    assert world.usage() == "running"
+    world.tracker.dropped.found.update(found)
+    world.wait(6)
+    assert world.usage() == "unsubscribed"
+    world.commit(10)  # by a member that came and went while the broker was down
+    assert world.usage() == "running"
+    world.groups.clear()
+    world.wait(0)
+    assert not world.tracker.dropped.found
 
 
 @pytest.mark.parametrize(("topic", "member", "usage"), [(2, b"m", "unsubscribed"), (1, START_MEMBER, "uncommitted")])
 def test_harmless_lag_outlasts_a_restart_but_not_a_stop_or_a_crash_loop(world, topic, member, usage):
+    world.members(a=1)
     world.commit(9, member=member)
+    world.members()
     for minutes, after_stop in ((60, usage), (1, "stopped")):
         world.members(a=topic)
         world.wait(minutes)
