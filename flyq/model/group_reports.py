@@ -63,7 +63,8 @@ class GroupReports:
 
     def of(self, group: bytes, topic: str | None = None) -> list[GroupPartitionReport]:
         """Return a group's reports, for one topic or all."""
-        return [report for report in self.by_group.get(group, {}).values() if topic in (None, report.topic)]
+        found = self.by_group.get(group)
+        return [report for report in found.values() if topic in (None, report.topic)] if found else []
 
 
 def _merged(first: GroupPartitionReport, second: GroupPartitionReport) -> GroupPartitionReport:

@@ -6,7 +6,7 @@ A report only chooses names and a format. It neither combines lags nor replaces 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from flyq.model.errors import FlyqError
 from flyq.model.group_lag import backlog, is_lagging, lag_seconds, offsets_behind, queue_fields, queue_state, total_jobs
 from flyq.model.group_reports import GroupReports, uncommitted_partitions
-from flyq.model.lag_rules import LATE, ON_TIME, UNKNOWN, worse_status
+from flyq.model.lag_rules import LATE, UNKNOWN, worse_status
 from flyq.model.messages.history import GroupPartitionReport, GroupTrend, JobCounts
 from flyq.model.messages.offset import NO_OFFSET, CommittedPartition, GroupInfo
 from flyq.model.retention_notice import deleted_offsets
@@ -43,7 +43,7 @@ LogRanges: TypeAlias = Mapping[tuple[int, int], tuple[int, int]]
 """The log start offset and the high watermark, by topic id and partition."""
 
 
-class PartitionLag(NamedTuple):
+class PartitionLag(msgspec.Struct, frozen=True):
     """A group's lag in one partition.
 
     Attributes:
@@ -103,29 +103,45 @@ def partition_lags(
 
     `of_queues` is passed to `uncommitted_partitions`.
     """
-    keys = committed_offsets(info) + uncommitted_offsets(info, of_queues=of_queues)
-    entries = {(entry.topic_id, entry.partition): entry for entry in info.offsets}
-    rows = []
-    for topic_id, partition, offset in (key for key in keys if key[0] in names):
-        entry, outcome = entries.get((topic_id, partition)), measured.get((topic_id, partition, offset))
-        found, error = (outcome, outcome.damage) if isinstance(outcome, OffsetLag) else (None, outcome)
-        report = reports.get(info.group, names[topic_id], partition)
-        lag = jobs = seconds = None
-        if entry is None:
-            is_empty = found is not None and found.start == found.end
-            lag, seconds = (0, 0.0) if is_empty else (report.lag, report.lag_seconds)
-        elif found is not None:
+    group, rows = info.group, []
+    reported = reports.by_group.get(group, {})
+    for entry in info.offsets:
+        topic_id, partition, offset = entry.topic_id, entry.partition, entry.offset
+        if (topic := names.get(topic_id)) is None:
+            continue
+        found, error = _outcome(measured.get((topic_id, partition, offset)))
+        report, lag, jobs, seconds, end = reported.get((topic, partition)), None, None, None, None
+        if found is not None:
             lag, jobs = backlog(found.lag, found.end, queue_state(info.share, entry.share))
-            seconds = lag_seconds(lag, found.next_timestamp_ms, now_ms)
-            if not (reports.complete or info.share):
-                report = replace(report, deleted_offsets=deleted_offsets(offset, found.start))
-        unscheduled = seconds
-        if entry is not None and entry.share and entry.share.scheduled:
-            unscheduled = _age(measured.get((topic_id, partition, entry.share.first_unscheduled)), now_ms)
-        committed, end = NO_OFFSET if entry is None else offset, None if found is None else found.end
-        position = info.group, names[topic_id], partition, committed
-        rows.append(PartitionLag(*position, lag, seconds, jobs, unscheduled, end, topic_id, entry, report, error))
+            seconds, end = lag_seconds(lag, found.next_timestamp_ms, now_ms), found.end
+            if offset < found.start and not (reports.complete or info.share):
+                deleted = deleted_offsets(offset, found.start)
+                report = replace(reports.get(group, topic, partition), deleted_offsets=deleted)
+        age = seconds
+        if entry.share and entry.share.scheduled:
+            age = _age(measured.get((topic_id, partition, entry.share.first_unscheduled)), now_ms)
+        rows.append(
+            PartitionLag(group, topic, partition, offset, lag, seconds, jobs, age, end, topic_id, entry, report, error)
+        )
+    for topic_id, partition in uncommitted_partitions(info, of_queues=of_queues):
+        if topic_id in names:
+            report = reports.get(group, names[topic_id], partition)
+            rows.append(_uncommitted_row(report, topic_id, measured.get((topic_id, partition, 0))))
     return rows
+
+
+def _uncommitted_row(
+    report: GroupPartitionReport, topic_id: int, outcome: OffsetLag | FlyqError | None
+) -> PartitionLag:
+    found, error = _outcome(outcome)
+    is_empty = found is not None and found.start == found.end
+    lag, seconds = (0, 0.0) if is_empty else (report.lag, report.lag_seconds)
+    position, end = (report.group, report.topic, report.partition, NO_OFFSET), None if found is None else found.end
+    return PartitionLag(*position, lag, seconds, None, seconds, end, topic_id, None, report, error)
+
+
+def _outcome(outcome: OffsetLag | FlyqError | None) -> tuple[OffsetLag | None, FlyqError | None]:
+    return (outcome, outcome.damage) if isinstance(outcome, OffsetLag) else (None, outcome)
 
 
 def _age(found: OffsetLag | FlyqError | None, now_ms: int) -> float | None:
@@ -217,7 +233,8 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
         self.unscheduled_ratio = max(self.unscheduled_ratio, unscheduled_ratio)
 
     def add_status(self, topic: str, status: str) -> None:
-        self.statuses[topic] = worse_status(self.statuses.get(topic, ON_TIME), status)
+        if (earlier := self.statuses.setdefault(topic, status)) != status:
+            self.statuses[topic] = worse_status(earlier, status)
 
     def add_trend(self, part: GroupTrend) -> None:
         """Add one leader's sum."""

@@ -66,17 +66,25 @@ class GroupMetrics:
         yield from (series.snapshot() for series in (lag, seconds, jobs, due, scheduled, at_limit, wait, retention))
         yield single_snapshot("flyq_consumer_group_lag_left_out", self._lag.left_out)
         yield _left_out("lag_seconds", sum(row.seconds is None for row in self._lag.rows))
-        yield from self._retention_metrics()
-        yield from self._alert_metrics()
+        yield from self._topic_metrics()
         yield from self._group_metrics()
 
-    def _retention_metrics(self) -> Iterator[Snapshot | None]:
-        """Yield one series for each consumer group and topic, so that many partitions do not enlarge the scrape."""
+    def _topic_metrics(self) -> Iterator[Snapshot | None]:
+        """Yield one series for each group and topic, so that many partitions do not enlarge the scrape."""
         ratios: dict[tuple[str, ...], float] = {}
+        unscheduled: dict[tuple[str, ...], float] = {}
+        waits: dict[tuple[str, ...], float] = {}
+        usages: dict[tuple[str, ...], float] = {}
         for number, row in enumerate(self._lag.rows, 1):
-            if row.jobs is None:
-                labels = group_text(row.group), row.topic
+            labels = group_text(row.group), row.topic
+            if row.jobs is not None:
+                unscheduled[labels] = max(unscheduled.get(labels, 0.0), row.unscheduled_ratio)
+            else:
                 ratios[labels] = max(ratios.get(labels, 0.0), row.retention_ratio)
+                if row.usage is not Usage.STOPPED:
+                    usages[*labels, str(row.usage)] = 1
+                    if row.wait_seconds is not None:
+                        waits[labels] = max(waits.get(labels, 0.0), row.wait_seconds)
             if number % _ROWS_PER_YIELD == 0:
                 yield None
         missed = dict.fromkeys(ratios, 0)
@@ -86,25 +94,11 @@ class GroupMetrics:
                 missed[labels] = missed.get(labels, 0) + report.missed
             if number % _ROWS_PER_YIELD == 0:
                 yield None
-        yield metric_snapshot("flyq_consumer_group_retention_ratio", list(ratios.items()))
-        yield metric_snapshot("flyq_consumer_group_missed_records", list(missed.items()))
-
-    def _alert_metrics(self) -> Iterator[Snapshot | None]:
-        """Yield the series, by group and topic, with which alerts recognize harmless lag."""
-        wait = Series("flyq_consumer_group_wait_seconds", by_topic=True)
-        retention = Series("flyq_queue_unscheduled_retention_ratio", by_topic=True)
-        usage = Series("flyq_consumer_group_usage")
-        for number, row in enumerate(self._lag.rows, 1):
-            if row.jobs is not None:
-                retention.add((group_text(row.group), row.topic), row.unscheduled_ratio)
-            elif row.usage is not Usage.STOPPED:
-                labels = group_text(row.group), row.topic
-                usage.add((*labels, row.usage.value), 1)
-                if row.wait_seconds is not None:
-                    wait.add(labels, row.wait_seconds)
-            if number % _ROWS_PER_YIELD == 0:
-                yield None
-        yield from (series.snapshot() for series in (wait, retention, usage))
+        yield _snapshot("flyq_consumer_group_retention_ratio", ratios)
+        yield _snapshot("flyq_consumer_group_missed_records", missed)
+        yield _snapshot("flyq_consumer_group_wait_seconds", waits)
+        yield _snapshot("flyq_queue_unscheduled_retention_ratio", unscheduled)
+        yield _snapshot("flyq_consumer_group_usage", usages)
 
     def _group_metrics(self) -> Iterator[Snapshot | None]:
         """Yield the metrics of the groups that this broker coordinates, for the first `MAX_GROUPS` by priority."""
@@ -143,6 +137,11 @@ class GroupMetrics:
         kept = sorted(counts, key=lacks_members)[:MAX_GROUPS]
         samples = [((group_text(group), outcome), counts[group, outcome]) for group, outcome in kept]
         return [metric_snapshot("flyq_queue_outcomes_total", samples), _left_out("outcomes", len(counts) - len(kept))]
+
+
+def _snapshot(name: str, values: Mapping[tuple[str, ...], float]) -> Snapshot:
+    """Like `Series`, this builds no list of pairs, which could trigger a full garbage collection."""
+    return metric_snapshot(name, ())._replace(samples=values.items())
 
 
 def _left_out(what: str, count: int) -> Snapshot:
