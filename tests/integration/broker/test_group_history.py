@@ -127,9 +127,11 @@ async def test_a_running_group_forgets_a_dropped_topic(client, groups):
                 await client.admin.delete_group_offsets("g", partitions)
 
 
-async def test_the_offsets_of_a_queue_are_not_deleted(client):
+async def test_the_offsets_of_a_queue_are_not_deleted(client, groups):
     async with client.worker("t", group_id="q") as worker:
         await anext(aiter(worker))
+    code, _, err = await groups("delete-offsets q t -y")
+    assert code == 1 and "is a queue" in err
     for dry_run in (True, False):
         with pytest.raises(WrongGroupType):
             await client.admin.delete_group_offsets("q", [T], dry_run=dry_run)

@@ -164,6 +164,7 @@ def test_lag_with_few_permissions(flyq: Flyq, address: str, topic: str, monkeypa
     try:
         monkeypatch.setenv("FLYQ_CLIENT__USER", "viewer")
         assert [row["lag_records"] for row in document(flyq, "groups", "list", "--wide")["groups"]] == [4, None]
+        assert "the lag of 1 group(s) is unknown" in flyq("admin", "groups", "list", "--wide").err
         assert document(flyq, "topics", "list", "--wide")["topics"][0]["size_bytes"] > 0
     finally:
         monkeypatch.setenv("FLYQ_CLIENT__USER", "root")

@@ -16,7 +16,7 @@ from flyq.cli.common.results import Results
 from flyq.cli.common.topic_names import find_partitions
 from flyq.cli.state.groups import group_error
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
-from flyq.model.errors import UnknownPartition
+from flyq.model.errors import UnknownPartition, WrongGroupType
 from flyq.model.ids import TopicPartition
 from flyq.program.exit_codes import EXIT_CODES
 
@@ -67,6 +67,9 @@ async def _offsets_in(client: AdminClient, group: bytes, partitions: list[TopicP
     [info] = (await client.admin._groups.describe([group])).values()
     if (error := group_error(info)) is not None:
         raise error
+    if info.share:
+        advice = "to skip or repeat jobs, use flyq admin groups reset-offsets"
+        raise WrongGroupType(f"{id_text(group)} is a queue, which needs its offsets; {advice}")
     committed = committed_offsets(info, await fetch_topics(client))
     offsets = {tp: committed[tp].offset for tp in partitions if tp in committed}
     if not offsets:
