@@ -35,11 +35,11 @@ WAIT = {"seconds": 240, "pause": 1}
 MACHINE_ALERTS = "Flyq(ProduceSlow|FsyncSlow|EventLoopLag|DiskLow|DiskFullSoon|ClusterDown|TargetDown)"
 MACHINE_FINDINGS = "slow-fsync,event-loop-lag,disk-full,filesystem,open-files"
 """These depend on the test's machine, and not on the applications. A busy one exceeds the short scrape timeout."""
-DJANGO_QUEUE = "tasks"
+DJANGO_QUEUES = ("current-tasks", "released-tasks")
 SCHEDULED = {
     "current-scheduled": "current-scheduled",
     "released-scheduled": "released-scheduled",
-    "tasks": "tasks.default",
+    **{queue: f"{queue}.default" for queue in DJANGO_QUEUES},
 }
 """The topic of each queue with a schedule."""
 
@@ -91,7 +91,7 @@ class Site:
 
 async def wait_until_working(applications, client):
     """Wait until every application has started, and has caught up with what was written meanwhile."""
-    waiting = {*applications.groups, DJANGO_QUEUE}
+    waiting = {*applications.groups, *DJANGO_QUEUES}
 
     async def have_caught_up():
         listed = {listing.group.decode(): listing for listing in await client.admin.list_groups()}
@@ -100,7 +100,7 @@ async def wait_until_working(applications, client):
             has_committed = any(it.offset for it in (await client.admin.group_offsets(group)).values())
             if lag and ("uncommitted" in group or (lag.records < 5 and (has_committed or lag.jobs))):
                 waiting.remove(group)
-        return not waiting and sum(name.startswith("flyq-") and it.members for name, it in listed.items()) == 5
+        return not waiting and sum(name.startswith("flyq-") and it.members for name, it in listed.items()) == 6
 
     await until(have_caught_up, check=applications.check_running, details=lambda: str(waiting), **WAIT)
 
@@ -146,7 +146,7 @@ async def test_healthy_applications_raise_no_alert(site):
 
 @pytest.mark.parametrize("failure", ["hang", "kill"])
 async def test_failing_applications_are_named(site, failure):
-    groups = {*site.applications.groups, DJANGO_QUEUE, NEW_POD}
+    groups = {*site.applications.groups, *DJANGO_QUEUES, NEW_POD}
     outboxes = {it["group"] for it in await site.query('flyq_consumer_group_members{group=~"flyq-outbox-.+"}')}
     assert len(outboxes) == 2
     late = {group for group in groups if "uncommitted" not in group}

@@ -21,9 +21,12 @@ KAFKA_GROUPS = ("kafka-uncommitted", "kafka-manual", "kafka-dropped")
 OLD_POD, NEW_POD = "cache-7d9f8b6c5-x2k4p", "cache-5c6b7f9d84-qwrtz"
 
 _DJANGO_SETTINGS = """
+import os
+
 SECRET_KEY = "test"
 INSTALLED_APPS = ["flyq.tasks.django"]
 OPTIONS = {"RESULTS": True, "SCHEDULES": {"often": {"TASK": "site_tasks.work", "EVERY": "1s"}}}
+OPTIONS["PREFIX"] = os.environ["TASKS_PREFIX"]
 TASKS = {"default": {"BACKEND": "flyq.tasks.django.Backend", "OPTIONS": OPTIONS}}
 """
 _DJANGO_TASKS = """
@@ -64,7 +67,9 @@ class Applications:
         (self._directory / "site_settings.py").write_text(settings)
         (self._directory / "site_tasks.py").write_text(_DJANGO_TASKS)
         options = "--settings=site_settings", f"--pythonpath={self._directory}", "--concurrency=1"
-        self._spawn(CURRENT, [django_python, "-m", "django", "flyq_worker", *options])
+        for prefix, version in self._versions.items():
+            command = [django_python, "-m", "django", "flyq_worker", *options]
+            self._spawn(version, command, TASKS_PREFIX=f"{prefix}-tasks")
         self._consumers = [asyncio.create_task(self._consume_with_kafka(group)) for group in KAFKA_GROUPS]
         async with CURRENT.spawn("flyq", *f"consume short -g look -o start -n 2 -b {address}".split()) as look:
             assert await look.wait() == 0
@@ -74,10 +79,9 @@ class Applications:
                 await consumer.commit()
         self._consumers.append(asyncio.create_task(self._consume_as_new_pod()))
 
-    def _spawn(self, version, command):
-        self._processes.append(
-            subprocess.Popen(command, env=version.environment(), cwd=self._directory, start_new_session=True)
-        )
+    def _spawn(self, version, command, **variables):
+        env = version.environment(**variables)
+        self._processes.append(subprocess.Popen(command, env=env, cwd=self._directory, start_new_session=True))
         return self._processes[-1]
 
     async def _produce(self):
