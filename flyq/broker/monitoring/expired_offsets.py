@@ -10,6 +10,7 @@ from itertools import groupby
 from operator import attrgetter
 
 from flyq.broker.monitoring.dead_letters import MAX_COUNTING_READS
+from flyq.broker.monitoring.missed_records import may_have_empty_offsets
 from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.broker.services.reads.visible_reads import Reader, read_visible
@@ -61,14 +62,14 @@ class ExpiredOffsets:
         try:
             partition = self._context.partitions.get(key)
             offset, end = max(offset, partition.log_start_offset), partition.latest_offset()
-            if partition.log.has_transactions:
+            if may_have_empty_offsets(partition, self._context.image()):
                 offset = await self._next_record(partition, offset, end)
         except FlyqError:
             return None
         return max(0, end - offset)
 
     async def _next_record(self, partition: ServedPartition, offset: int, end: int) -> int:
-        """Skip markers and aborted records, so that a group that has read everything causes no warning."""
+        """Skip offsets without visible records, so that a group that has read everything causes no warning."""
         async for _ in Paced(range(MAX_COUNTING_READS)):
             if offset >= end:
                 break

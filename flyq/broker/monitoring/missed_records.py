@@ -25,6 +25,7 @@ from flyq.groups.assigned import owners_of
 from flyq.host.pacing import Paced
 from flyq.host.tasks import reporting_failures
 from flyq.metadata.image.group_image import GroupState, PartitionKey
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
@@ -34,6 +35,7 @@ from flyq.model.messages.history import GroupPartitionReport
 from flyq.model.names import group_text
 from flyq.model.report_limits import abbreviate
 from flyq.model.retention_notice import deleted_offsets
+from flyq.model.topic_config import RESTORED_FROM
 from flyq.records.header import iter_headers
 
 _log = logging.getLogger("flyq.broker")
@@ -101,6 +103,13 @@ class Finding(NamedTuple):
 def _committed(group: GroupState | None, key: PartitionKey) -> int:
     entry = None if group is None else group.offsets.get(key)
     return -1 if entry is None else entry.offset
+
+
+def may_have_empty_offsets(partition: ServedPartition, image: MetadataImage) -> bool:
+    """Return whether only reading can count a partition's records. A restore can leave a gap (M20)."""
+    topic = image.topic_by_id(partition.id.topic_id)
+    is_restored = topic is not None and RESTORED_FROM in topic.configs
+    return partition.log.has_transactions or partition.config.compacts or is_restored
 
 
 def is_watched(group: GroupState, key: PartitionKey, now_ms: int, *, assigned: bool) -> bool:
@@ -180,7 +189,7 @@ class MissedRecords:
     async def _count(self, partition: ServedPartition, offset: int, end: int, deadline: float) -> int:
         """Count committed records. Offsets that are not read are assumed to hold one each."""
         records = reads = 0
-        if partition.log.has_transactions or partition.config.compacts:
+        if may_have_empty_offsets(partition, self._context.image()):
             with suppress(FlyqError, TimeoutError):  # retention must continue even if the log cannot be read
                 async with asyncio.timeout_at(deadline):
                     # Until a record is found, an estimate could report a loss where there is none.

@@ -1,11 +1,13 @@
 """With `--offset-gap`, a consumer that keeps the offset of a lost record skips no new one (M20)."""
 
 import asyncio
+import re
 
 import pytest
 
 import flyq
 from flyq import errors
+from flyq.app.config import StorageSection
 from flyq.client.backup.restore import RestoreRun
 from tests.support.backup.applications import application
 from tests.support.backup.backups import COMPACTED, ORDERS, admin_command, broker, compact, contents, produce
@@ -69,6 +71,43 @@ async def test_groups_queues_compaction_and_backups_pass_the_gap(path, target, t
         await third.admin.restore_backup(tmp_path / "next", offset_gap=10)
         await produce(third, "f")
         assert await offsets(third) == {"b": 1, "c": 2, "a": GAP + 3, "d": GAP + 4, "e": GAP + 5, "f": GAP + 16}
+
+
+@pytest.mark.slow
+async def test_a_group_that_has_read_everything_starts_after_the_gap(target, tmp_path):
+    async with broker(tmp_path / "source") as source:
+        await source.admin.create_topics(["orders"])
+        await produce(source, "abc")
+        await source.admin.reset_group_offsets("billing", {ORDERS: 3})
+        for group, finished in ("done", "abc"), ("retrying", "bc"):
+            async with source.worker("orders", group_id=group) as worker:
+                jobs = aiter(worker)
+                for job in [await anext(jobs) for _ in range(3)]:
+                    if job.record.key.decode() in finished:
+                        await job.accept()
+        await source.admin.create_backup(tmp_path / "backups")
+    await target.admin.restore_backup(tmp_path / "backups", offset_gap=GAP)
+    await produce(target, "d")
+    for group, keys in ("billing", "d"), ("done", "d"), ("retrying", "ad"):
+        assert (await target.admin.group_lag(group))[ORDERS].records == len(keys)
+    async with target.worker("orders", group_id="retrying") as worker:
+        jobs = aiter(worker)
+        assert {(await anext(jobs)).record.key for _ in range(2)} == {b"a", b"d"}
+
+
+@pytest.mark.slow
+async def test_the_gap_is_not_counted_as_missed_records(path, tmp_path, caplog):
+    storage = StorageSection(housekeeping_interval_ms=50)
+    async with kafka_broker(tmp_path, storage=storage) as running, flyq.connect(running.address) as target:
+        await target.admin.restore_backup(path, offset_gap=GAP, configs={"cleanup.policy": "delete"})
+        await target.admin.reset_group_offsets("in-gap", {ORDERS: 5})
+        await target.admin.alter_configs("orders", {"retention.ms": 1, "segment.ms": 1000})
+
+        async def is_empty():
+            return (await target.admin.list_offsets({ORDERS: "earliest"}))[ORDERS].offset == GAP + 3
+
+        await until(is_empty)
+    assert re.findall("had not committed: (.*)", caplog.text) == ["'billing' (1)"]
 
 
 @pytest.mark.slow
