@@ -14,8 +14,7 @@ async def main():
         )
         async with client.producer(raise_errors=True) as producer:
             for day, topic in FILES.items():
-                for row in range(100):
-                    await producer.send(topic, f"{day} {row}".encode())
+                await producer.send_many(topic, [f"{day} {row}".encode() for row in range(100)])
                 try:
                     await asyncio.wait_for(producer.flush(), 60)
                 except flyq.errors.DeliveryFailed as error:
