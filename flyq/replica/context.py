@@ -31,6 +31,7 @@ class ReplicaContext:
     """Worker threads, flusher, clock, disk reserve and fatal error handling.
 
     The disk reserve is space that is kept back so that metadata writes and deletions still work on a full disk.
+    `catch_up_flusher` is for the replicas outside the ISR (L17). A standalone broker has none.
     """
 
     def __init__(
@@ -43,9 +44,12 @@ class ReplicaContext:
         *,
         disk_reserve: DiskReserve | None = None,
         workers: int = 4,
+        catch_up_flusher: Flusher | None = None,
     ) -> None:
         self.logs = logs
         self.flusher = flusher
+        self.catch_up_flusher = catch_up_flusher or flusher
+        self.flushers = [flusher] if catch_up_flusher is None else [flusher, catch_up_flusher]
         self.clock = clock
         self.deleted_segments = 0
         self.damaged_replicas = 0
@@ -65,6 +69,7 @@ class ReplicaContext:
         self._maintenance_threads = ThreadPoolExecutor(MAINTENANCE_THREADS, thread_name_prefix="flyq-maintain")
         self.step_threads = ThreadPoolExecutor(workers, thread_name_prefix="flyq-step")
         """For the disk operations that appends wait for, such as segment rolls."""
+        self.catch_up_step_threads = ThreadPoolExecutor(workers, thread_name_prefix="flyq-catch-up")
         self.replication_read_threads = ThreadPoolExecutor(REPLICATION_READ_THREADS, thread_name_prefix="flyq-push")
         self.reads = ReadPool(clock)
         self.flush_router: FlushRouter | None = None
@@ -152,6 +157,7 @@ class ReplicaContext:
 
     def close(self) -> None:
         """Wait for running jobs and accept no new ones."""
-        for pool in (self._pool, self._maintenance_threads, self.step_threads, self.replication_read_threads):
+        steps = self.step_threads, self.catch_up_step_threads, self.replication_read_threads
+        for pool in (self._pool, self._maintenance_threads, *steps):
             pool.shutdown()
         self.reads.close()

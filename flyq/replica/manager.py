@@ -108,7 +108,10 @@ class PartitionManager:
         self.wait_until_removed = self.directory.wait_until_removed
         self._broker_id, self._loop = broker_id, asyncio.get_running_loop()
         flusher = self._make_flusher(fs, logs, flush_threads, clock, on_sync)
-        self.context = ReplicaContext(logs, flusher, clock, on_fatal, journal_bytes, disk_reserve=disk_reserve)
+        catch_up = None if peers is None else self._make_flusher(fs, logs, flush_threads, clock, on_sync)
+        self.context = ReplicaContext(
+            logs, flusher, clock, on_fatal, journal_bytes, disk_reserve=disk_reserve, catch_up_flusher=catch_up
+        )
         self.compactor = Compactor(self.context, compaction)
         self.indexer = Indexer(self.context, fs, indexing)
         self.scrubber = Scrubber(self.context, fs, scrubbing)
@@ -614,8 +617,10 @@ class PartitionManager:
                 await stop_driver(
                     self.driver, BrokerShuttingDown("the broker is stopping; the outcome of the write is unknown")
                 )
-            await self.context.run(self.context.flusher.close)
-            failure = self.context.flusher.failure
+            failure = None
+            for flusher in self.context.flushers:
+                await self.context.run(flusher.close)
+                failure = failure or flusher.failure
             if clean and failure is None:
                 await self._store_metadata_index()
                 failure = await self.context.run(flush_all, list(self._logs.logs.values()))

@@ -5,6 +5,8 @@ empty one), a flush that was requested earlier does not apply to the new log.
 
 Reads for followers have their own threads. A read joins its partition's queue only once one of them is free, so that
 a write never waits for the reads of other partitions. A partition takes at most one of these threads.
+
+Replicas that are catching up have their own threads for steps and flushes, for the same reason (L17).
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ import contextlib
 import logging
 from collections import deque
 from collections.abc import Callable
+from concurrent.futures import Executor
 from functools import partial
 from typing import Any
 
@@ -47,16 +50,34 @@ _SPACE_FREEING_STEPS = MoveStart | Roll | Truncate | Reset
 StepDone = Callable[[PartitionId, Step, Any], None]
 
 
+class _WriteQueue:
+    """The steps, other than reads and flushes, that share `threads`."""
+
+    def __init__(self, threads: Executor) -> None:
+        self.threads = threads
+        self.unfinished = 0
+        self.waiting: deque[tuple[float, PartitionId, Step]] = deque()
+        """The steps beyond `MAX_UNFINISHED_WRITES`, and since when they wait. Each is next in its partition."""
+
+
 class StepRunner:
     """Runs the disk operations (steps) that replicas request.
 
     `log_of` returns a partition's current log and is called as each step begins. `done` receives the step's result.
+    `is_catching_up` returns whether the local replica is outside the ISR.
     """
 
-    def __init__(self, context: ReplicaContext, log_of: Callable[[PartitionId], Log | None], done: StepDone) -> None:
+    def __init__(
+        self,
+        context: ReplicaContext,
+        log_of: Callable[[PartitionId], Log | None],
+        done: StepDone,
+        is_catching_up: Callable[[PartitionId], bool] = lambda partition: False,
+    ) -> None:
         self._context = context
         self._log_of = log_of
         self._done = done
+        self._is_catching_up = is_catching_up
         self._loop = asyncio.get_running_loop()
         self._in_slices = TimeSlices(context.clock.monotonic).run
         """Delivers all results. One may resume a follower's appends, and thousands can arrive together."""
@@ -65,9 +86,8 @@ class StepRunner:
         """The waiting reads of each partition that has a read thread or is in `_waiting_readers`."""
         self._waiting_readers: deque[PartitionId] = deque()
         self._free_read_threads = REPLICATION_READ_THREADS
-        self._waiting_writes: deque[tuple[float, PartitionId, Step]] = deque()
-        """The steps beyond `MAX_UNFINISHED_WRITES`, and since when they wait. Each is next in its partition."""
-        self._unfinished_writes = 0
+        self._writes = _WriteQueue(context.step_threads)
+        self._catch_up_writes = _WriteQueue(context.catch_up_step_threads)
         self._flushes: dict[PartitionId, Sync] = {}
         self._queued_at: dict[int, float] = {}
         self._started_at: dict[int, float] = {}
@@ -114,13 +134,15 @@ class StepRunner:
     def oldest_write_age(self) -> float:
         """Return how many seconds the oldest running step or flush has made no progress, or 0."""
         now = self._context.clock.monotonic()
-        return now - min(list(self._started_at.values()) + self._context.flusher.running_since(), default=now)
+        flushes = [since for flusher in self._context.flushers for since in flusher.running_since()]
+        return now - min(list(self._started_at.values()) + flushes, default=now)
 
     def write_queue_age(self) -> float:
         """Return how many seconds the oldest queued write or flush has been waiting for a thread, or 0."""
         now = self._context.clock.monotonic()
-        waiting_since = self._waiting_writes[0][0] if self._waiting_writes else now
-        return now - min([waiting_since, *self._queued_at.values(), *self._context.flusher.queued_since()])
+        steps = [writes.waiting[0][0] for writes in (self._writes, self._catch_up_writes) if writes.waiting]
+        flushes = [since for flusher in self._context.flushers for since in flusher.queued_since()]
+        return now - min([now, *steps, *self._queued_at.values(), *flushes])
 
     async def idle(self, partition: PartitionId) -> None:
         """Wait until no step of this partition is running or queued."""
@@ -141,32 +163,36 @@ class StepRunner:
 
     def _begin(self, partition: PartitionId, step: Step) -> None:
         now = self._context.clock.monotonic()
-        if isinstance(step, ReadAhead) or self._unfinished_writes < MAX_UNFINISHED_WRITES:
-            self._submit(now, partition, step)
+        writes = self._catch_up_writes if self._is_catching_up(partition) else self._writes
+        if isinstance(step, ReadAhead):
+            self._submit(None, now, partition, step)
+        elif writes.unfinished < MAX_UNFINISHED_WRITES:
+            self._submit(writes, now, partition, step)
         else:
-            self._waiting_writes.append((now, partition, step))
+            writes.waiting.append((now, partition, step))
 
-    def _finish_write(self) -> None:
-        self._unfinished_writes -= 1
-        while self._waiting_writes and self._unfinished_writes < MAX_UNFINISHED_WRITES:
-            self._submit(*self._waiting_writes.popleft())
+    def _finish_write(self, writes: _WriteQueue) -> None:
+        writes.unfinished -= 1
+        while writes.waiting and writes.unfinished < MAX_UNFINISHED_WRITES:
+            self._submit(writes, *writes.waiting.popleft())
 
-    def _submit(self, queued_at: float, partition: PartitionId, step: Step) -> None:
+    def _submit(self, writes: _WriteQueue | None, queued_at: float, partition: PartitionId, step: Step) -> None:
+        """Pass a step to its threads. `writes` is None for a read."""
         log = self._log_of(partition)
         if log is None:  # the partition was removed while the step was queued
-            if isinstance(step, ReadAhead):
+            if writes is None:
                 # A direct call could recurse once per waiting read.
                 self._loop.call_soon(self._release_read_thread, partition)
             self._start_next(partition)
             return
-        if not isinstance(step, ReadAhead):
-            self._unfinished_writes += 1
+        if writes is not None:
+            writes.unfinished += 1
             self._queued_at[id(log)] = queued_at
-        task = self._loop.create_task(self._run_in_thread(log, step))
-        task.add_done_callback(partial(self._in_slices, self._on_step_done, partition, step))
+        threads = self._context.replication_read_threads if writes is None else writes.threads
+        task = self._loop.create_task(self._run_in_thread(threads, log, step))
+        task.add_done_callback(partial(self._in_slices, self._on_step_done, writes, partition, step))
 
-    async def _run_in_thread(self, log: Log, step: Step) -> Any:
-        threads = self._context.replication_read_threads if isinstance(step, ReadAhead) else self._context.step_threads
+    async def _run_in_thread(self, threads: Executor, log: Log, step: Step) -> Any:
         return await self._loop.run_in_executor(threads, self._perform_timed, log, step)
 
     def _perform_timed(self, log: Log, step: Step) -> Any:
@@ -203,11 +229,13 @@ class StepRunner:
             result = perform(log, logs, step, wall_ms)
         return result
 
-    def _on_step_done(self, partition: PartitionId, step: Step, task: asyncio.Task[Any]) -> None:
-        if isinstance(step, ReadAhead):
+    def _on_step_done(
+        self, writes: _WriteQueue | None, partition: PartitionId, step: Step, task: asyncio.Task[Any]
+    ) -> None:
+        if writes is None:
             self._release_read_thread(partition)
         else:
-            self._finish_write()
+            self._finish_write(writes)
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._context.on_fatal(_unexpected_failure(self._name(partition), step, error))
@@ -256,10 +284,15 @@ class StepRunner:
         self._flushes[partition] = step
         flushed = partial(self._in_slices, self._flushed, partition, step)
         if (router := self._context.flush_router) is not None:
-            router.submit(log, flushed)
-            return
+            # A nearly caught-up replica needs the journal to keep up with the ISR, and adds no flush to it.
+            if log.has_journal_entry or not self._is_catching_up(partition):
+                router.submit(log, flushed)
+                return
+            log.enable_journal()
+            log.take_journal_entry()  # the flush of the file covers it
+        flusher = self._context.catch_up_flusher if self._is_catching_up(partition) else self._context.flusher
         try:
-            self._context.flusher.submit(log, partial(self._context.call_soon, flushed))
+            flusher.submit(log, partial(self._context.call_soon, flushed))
         except (StorageFailed, LogClosed):
             self._flushes.pop(partition, None)  # the broker is stopping, and the cause is reported elsewhere
 

@@ -1,21 +1,20 @@
-"""Failures in the replication driver's background work are never silent."""
+"""The replication driver's background work: where it runs, and that its failures are never silent."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
 import pytest
+from msgspec.structs import replace
 
 from flyq.model.errors import FlyqError, FrameTooLarge, LogClosed
 from flyq.replica.core.messages import PeerFrame
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.driver import ReplicationDriver
 from flyq.replica.manager import stop_driver
+from flyq.storage.log.log import MAX_JOURNAL_ENTRY_BYTES
+from tests.support.replica.partitions import Bench, HeldFlusher, outcome, produce
 from tests.support.replica.replicas import Bench as Three
-
-if TYPE_CHECKING:
-    from tests.support.replica.partitions import Bench
 
 
 @pytest.mark.interpreted
@@ -34,6 +33,17 @@ async def test_a_defect_ends_the_broker_with_its_reason(
     await bench.partition(flush_policy="os")  # is marked first
     async with asyncio.timeout(10):
         assert (await reason).message == "replication failed with KeyError: 'a defect'"
+
+
+async def test_only_large_flushes_outside_the_isr_go_to_the_catch_up_flusher(bench: Bench) -> None:
+    router = bench.context.flush_router = HeldFlusher()
+    catch_up = bench.context.catch_up_flusher = HeldFlusher()
+    partition, large, counts = await bench.partition(), bytes(MAX_JOURNAL_ENTRY_BYTES), []
+    for isr, value in (((2,), large), ((2,), b"small"), ((2,), large), ((1, 2), large)):
+        partition.replica.state = replace(partition.replica.state, isr=isr)  # the role keeps its own copy, and appends
+        await outcome(produce(partition, [value]))
+        counts.append((router.submitted, catch_up.submitted))
+    assert counts == [(0, 1), (1, 1), (1, 2), (2, 2)]
 
 
 class Sender:

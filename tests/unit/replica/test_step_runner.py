@@ -117,6 +117,32 @@ async def test_a_roll_does_not_wait_for_the_reads_of_other_partitions():
     context.close()
 
 
+@pytest.mark.parametrize("step", [Roll(), Sync(0)], ids=["step", "flush"])
+async def test_an_in_sync_replica_does_not_wait_for_those_that_are_catching_up(step, monkeypatch):
+    monkeypatch.setattr("flyq.replica.step_runner.MAX_UNFINISHED_WRITES", 2)
+    clock, logs, done = ManualClock(), [HeldLog() for _ in range(5)], asyncio.Queue()
+    flusher, catch_up = (Flusher(None, "/d", 1, print, clock=clock) for _ in range(2))
+    context = ReplicaContext(None, flusher, clock, print, workers=1, catch_up_flusher=catch_up)
+    runner = StepRunner(
+        context, lambda p: logs[p.partition], lambda p, *_: done.put_nowait(p.partition), lambda p: p.partition < 4
+    )
+    logs[4].released.set()
+    for number in range(5):
+        runner.start(PartitionId(1, number), step)
+    try:
+        assert await asyncio.wait_for(done.get(), 10) == 4
+        assert await asyncio.to_thread(logs[0].entered.wait, 30)
+        clock.advance(3)
+        assert runner.oldest_write_age() == runner.write_queue_age() == 3
+    finally:
+        for log in logs:
+            log.released.set()
+    assert [await done.get() for _ in range(4)] == [0, 1, 2, 3]
+    for each in context.flushers:
+        each.close()
+    context.close()
+
+
 async def test_the_hung_reads_of_one_partition_take_one_thread():
     logs, done = [HeldLog(), HeldLog()], asyncio.Queue()
     context = ReplicaContext(None, None, ManualClock(), print)
