@@ -30,6 +30,7 @@ RESERVATION_SECONDS: Final = 1.0
 """A disk read holds its part of the window for at most this long. It may hang, or its partition may be removed."""
 MIN_SPEED: Final = 1.25
 """However long round trips are, catching up may send this multiple of what is appended meanwhile, so that it ends."""
+_RECENT_SECONDS: Final = PAUSE_INTERVAL_MS / 1000
 _MEASUREMENTS_PER_PAUSE: Final = 8
 _PUSHES_PER_WINDOW: Final = 4
 _MAX_GROWTH: Final = 2.0 * _PUSHES_PER_WINDOW
@@ -70,11 +71,11 @@ class CatchUpWindow:
         self._reads: dict[PartitionId, tuple[int, float]] = {}
         """The reserved bytes and the expiry time of each disk read."""
         self._largest_push = 0
-        self._base_round_trip = _UNKNOWN
+        self._base_round_trip = self._recent_round_trip = _UNKNOWN
         self._last_round_trip = 0.0
         self._interval = 0
         self._pause_seconds = 0.0
-        self._active_at = self._paused_until = self._measure_at = float("-inf")
+        self._active_at = self._paused_until = self._measure_at = self._recent_until = float("-inf")
 
     @property
     def push_bytes(self) -> int:
@@ -102,7 +103,8 @@ class CatchUpWindow:
         interval = now.wall_ms // PAUSE_INTERVAL_MS
         if not self.in_flight and now.seconds - self._active_at > IDLE_SECONDS:
             self.size, self._largest_push = INITIAL_WINDOW_BYTES, 0
-            self._base_round_trip, self._last_round_trip = _UNKNOWN, 0.0
+            # The first pushes may be slow: they may hold a large batch, or find the peer creating its replicas.
+            self._base_round_trip, self._last_round_trip = self._recent_round_trip, 0.0
         elif interval != self._interval:
             # One round trip empties the link. The rest is for measuring it, and for leaders that pause a little later.
             round_trip = self._last_round_trip
@@ -131,6 +133,11 @@ class CatchUpWindow:
             self.queued -= size
             self.in_flight += size
             self._frames.append(_Frame(seq, now, size, self.in_flight, self.appended))
+
+    def observed(self, round_trip: float, now: float) -> None:
+        """Record an upper bound on the round trip, from any frame. The lowest recent one is the first base."""
+        if round_trip <= self._recent_round_trip or now >= self._recent_until:
+            self._recent_round_trip, self._recent_until = round_trip, now + _RECENT_SECONDS
 
     def confirmed(self, seq: int, now: float) -> None:
         """Free the room of the frames up to `seq`, and resize the window from the newest of them."""
@@ -162,3 +169,4 @@ class CatchUpWindow:
         self._frames.clear()
         self.in_flight = 0
         self._active_at = self._paused_until = float("-inf")
+        self._recent_round_trip = _UNKNOWN

@@ -146,8 +146,10 @@ class Link:
 
     def measure_round_trip(self, now: float) -> None:
         """Call this after `record_frame`. The age of the newest confirmed frame is at least one round trip."""
-        if now - self._confirmed_at <= (STILL_NEAR_SECONDS if now < self._near_until else NEAR_SECONDS):
+        round_trip = now - self._confirmed_at
+        if round_trip <= (STILL_NEAR_SECONDS if now < self._near_until else NEAR_SECONDS):
             self._near_until = now + NEAR_EXPIRY_SECONDS
+        self.catch_up.observed(round_trip, now)
         if self.catch_up.in_flight:
             self.catch_up.confirmed(self._confirmed_seq, now)
 

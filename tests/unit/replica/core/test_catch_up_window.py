@@ -15,7 +15,8 @@ from flyq.replica.core.catch_up import (
     RESERVATION_SECONDS,
     CatchUpWindow,
 )
-from flyq.replica.core.links import HEARTBEAT_SECONDS
+from flyq.replica.core.links import HEARTBEAT_SECONDS, Link
+from flyq.replica.core.messages import PeerFrame
 from flyq.replica.core.outputs import Now
 
 MBIT_100 = 12.5e6
@@ -37,8 +38,8 @@ class SharedLink:
         for _ in range(leaders):
             self.add_leader()
 
-    def add_leader(self):
-        window = CatchUpWindow()
+    def add_leader(self, window=None):
+        window = window or CatchUpWindow()
         window.echo_delay = HEARTBEAT_SECONDS if self._echo_interval else 0.0
         self._push(window, 0)
         self._schedule(self._now + self._random.uniform(0, TICK_SECONDS), window, None)
@@ -110,6 +111,31 @@ def test_leaders_that_start_later_do_not_keep_adding_to_the_queue():
         link.add_leader()
     link.run(13)
     assert link.run(10)[1] < 0.1
+
+
+def window_after_echoes(*times):
+    """Return the window of a link whose heartbeats were sent and confirmed at these pairs of times."""
+    link = Link(1, 1, times[0][0])
+    for sent_at, confirmed_at in times:
+        [frame] = link.frames([], [], sent_at)
+        link.record_frame(PeerFrame(2, 1, frame.seq, frame.seq))
+        link.measure_round_trip(confirmed_at)
+    return link.catch_up
+
+
+def test_a_slow_first_echo_does_not_lengthen_the_queue():
+    link = SharedLink(round_trip=0.2, batch=1_000_000, leaders=0)
+    for _ in range(2):
+        link.add_leader(window_after_echoes((-2, -1.999), (-1, -0.9)))
+    link.round_trip = 0.001
+    rate, wait = link.run(9)
+    assert rate > 0.9 * link.rate and wait < 0.2
+
+
+def test_an_old_round_trip_does_not_slow_a_link_that_has_become_distant():
+    link = SharedLink(round_trip=0.2, leaders=0)
+    link.add_leader(window_after_echoes((-20, -19.999), (-1, -0.8)))
+    assert link.run(9)[0] > 0.85 * link.rate
 
 
 @pytest.mark.parametrize("change", [{"round_trip": 0.15}, {"rate": MBIT_100 / 5}, {"rate": MBIT_100 * 10}], ids=str)
