@@ -20,6 +20,8 @@ from bench.systems.kafka import Kafka
 from tests.support.network.netns import Network
 
 RECORDS_PER_SECOND = 20
+WARM_UP_SECONDS = 10
+"""A JVM that has just started is still compiling."""
 HEALTHY_SECONDS = 5
 SETTLING_SECONDS = 40
 MEASURED_SECONDS = 10
@@ -73,6 +75,7 @@ async def measure_fault(subject: Subject, fault: str) -> str:
     reports: dict[int, str] = {}
     async with asyncio.TaskGroup() as tasks:
         load = Load(subject, tasks, 40_000 if fault == "narrow-link" else 200)
+        await load.run(WARM_UP_SECONDS)
         healthy = await load.run(HEALTHY_SECONDS)
         async with FAULTS[fault](subject):
             watcher = tasks.create_task(watch_slow_brokers(subject, reports))
