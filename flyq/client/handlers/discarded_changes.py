@@ -5,9 +5,11 @@ It only observes. A teardown function may still commit, so the result is known o
 
 from __future__ import annotations
 
+import logging
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from flyq.client.events import log
@@ -25,6 +27,10 @@ _DISCARDED = (
 _OTHER_SESSION = (
     "%s: the handler's commit did not store the changes to %s, which was loaded outside the handler, so they are "
     f"discarded unless the caller of run() commits them; load the row in the handler, {_SHARE}"
+)
+_CALLER_DISCARDED = (
+    "%s: the handler's changes to %s, which was loaded outside the handler, were discarded, because the caller of "
+    f"run() did not commit them; load the row in the handler, {_SHARE}"
 )
 
 _repeats = Repeats()
@@ -53,9 +59,10 @@ class ChangeWatch:
         if self._sqlalchemy is not None:
             discarded.append(self._sqlalchemy.were_discarded())
             if (model := self._sqlalchemy.model_left_in_caller()) is not None:
-                _report(record, _OTHER_SESSION, model)
+                _report(logging.WARNING, record, _OTHER_SESSION, model)
+                self._sqlalchemy.when_caller_discards(partial(_report, logging.ERROR, record, _CALLER_DISCARDED, model))
         if any(discarded):
-            _report(record, _DISCARDED)
+            _report(logging.ERROR, record, _DISCARDED)
 
 
 class _SqliteTransaction:
@@ -75,9 +82,9 @@ class _SqliteTransaction:
         return not any(text.lstrip().upper().startswith(("COMMIT", "END")) for text in self._statements)
 
 
-def _report(record: ConsumerRecord, message: str, *arguments: str) -> None:
+def _report(level: int, record: ConsumerRecord, message: str, *arguments: str) -> None:
     if (admitted := _repeats.admit((message, record.topic), boot_time())) is None:
         return
     if admitted.is_last:
-        message += f" (further errors are omitted for up to {INTERVAL_SECONDS:g} s)"
-    log.error(message, name_of(record), *arguments)
+        message += f" (further messages are omitted for up to {INTERVAL_SECONDS:g} s)"
+    log.log(level, message, name_of(record), *arguments)

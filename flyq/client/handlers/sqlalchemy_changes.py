@@ -1,4 +1,4 @@
-"""Follows one call's uncommitted changes through SQLAlchemy's events. The listeners ignore all other code."""
+"""Follows one call's uncommitted changes through SQLAlchemy's events."""
 
 from __future__ import annotations
 
@@ -9,12 +9,14 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, partial
 from typing import Any
-from weakref import WeakKeyDictionary, WeakSet
+from weakref import WeakKeyDictionary, WeakSet, finalize
 
 _WRITE = re.compile(r"\s*(INSERT|UPDATE|DELETE|MERGE|REPLACE)\b", re.IGNORECASE)
 _COMMIT = re.compile(r"\s*COMMIT\b", re.IGNORECASE)
 _MERGED = "flyq_merged"
 """In the `info` of the caller's session: the identities of changed rows that calls have stored in their own."""
+_ON_DISCARD = "flyq_on_discard"
+"""In the same `info`: the finalizer to call unless the session's transaction commits."""
 
 _current: ContextVar[SqlAlchemyChanges | None] = ContextVar("flyq_sqlalchemy_changes", default=None)
 _installing = threading.Lock()
@@ -52,6 +54,12 @@ class SqlAlchemyChanges:
             if (identity := _identity(row)) is not None and identity not in self._caller.info.get(_MERGED, ()):
                 return type(row).__name__
         return None
+
+    def when_caller_discards(self, report: Callable[[], None]) -> None:
+        """Call `report` once if the caller's transaction, its session or the process ends without a commit."""
+        finalizer = finalize(self._caller, report)
+        if self._caller.info.setdefault(_ON_DISCARD, finalizer) is not finalizer:
+            finalizer.detach()
 
     # -- session events --------------------------------------------------------------------------------------
 
@@ -119,6 +127,18 @@ def _install_listeners() -> None:
     if hasattr(Session, "in_transaction"):  # SQLAlchemy 1.4 or later
         for target, name, method in listeners:
             event.listen(target, name, partial(_notify, method))
+        event.listen(Session, "after_commit", _after_any_commit)
+        event.listen(Session, "after_transaction_end", _after_any_transaction)
+
+
+def _after_any_commit(session: Any) -> None:
+    if _ON_DISCARD in session.info and not session.in_nested_transaction():
+        session.info[_ON_DISCARD].detach()
+
+
+def _after_any_transaction(session: Any, transaction: Any) -> None:
+    if transaction.parent is None and (finalizer := session.info.pop(_ON_DISCARD, None)) is not None:
+        finalizer()
 
 
 def _notify(method: Callable[..., None], *arguments: Any) -> None:

@@ -76,8 +76,8 @@ def perform(steps):
 @pytest.fixture
 def run(broker, tmp_path, caplog):
     async def run(program, source="group", concurrency=1, **options):
-        """Run `HANDLER STEPS / TEARDOWN STEPS`, and return the stored sum and the logged errors."""
-        steps, _, teardown = program.partition("/")
+        """Run `HANDLER STEPS / TEARDOWN STEPS / CALLER'S STEPS`, and return the stored sum and the logged errors."""
+        steps, teardown, afterwards, *_ = f"{program}//".split("/")
         app.teardown_appcontext(lambda _: None if flask.g._get_current_object() is caller.g else perform(teardown))
         with app.app_context() as caller, ThreadPoolExecutor(concurrency) as pool:
             db.create_all()
@@ -95,6 +95,7 @@ def run(broker, tmp_path, caplog):
                 async with reader:
                     tasks.create_task(reader.run(lambda _: perform(steps), executor=pool, **options))
                     await broker.aio.wait_for_group(name, name, timeout=HANG_SECONDS)
+            perform(afterwards)
         with closing(sqlite3.connect(tmp_path / "db")) as connection:
             [total] = connection.execute("select sum(amount) from item").fetchone()
         return total, [each.getMessage() for each in caplog.records if each.levelno >= logging.ERROR]
@@ -123,6 +124,8 @@ def run(broker, tmp_path, caplog):
         "no_match savepoint sql release",
         "increment commit",
         "increment / commit",
+        "increment commit // rollback commit",
+        "increment commit // savepoint release",
         "sqlite / sqlite_close",
     ],
 )
@@ -148,6 +151,7 @@ async def test_so_do_those_of_concurrent_calls(run, source, program):
         ("add flush fail_once commit", COUNT),
         ("autocommit sql", COUNT),
         ("increment merge commit", COUNT),
+        ("increment commit // commit", COUNT),
         ("sqlite sqlite_commit / sqlite_close", COUNT),
         ("sqlite / sqlite_commit sqlite_close", COUNT),
         ("same_value no_match", 0),
@@ -157,6 +161,11 @@ async def test_so_do_those_of_concurrent_calls(run, source, program):
 )
 async def test_a_correct_handler_logs_none(run, program, total):
     assert await run(program) == (total, [])
+
+
+async def test_a_change_that_only_the_caller_can_store_logs_a_warning_at_once(run, caplog):
+    await run("increment commit // commit")
+    assert "-0 offset 0: " in caplog.text and "unless the caller of run() commits" in caplog.text
 
 
 async def test_the_advice_works(run):
