@@ -35,6 +35,7 @@ from flyq.client.partitioner import PARTITIONERS
 from flyq.client.periodic.schedule import Schedule
 from flyq.client.producer.final_flush import FinalFlush, closing_producers
 from flyq.client.producer.producer import Producer
+from flyq.client.producer.raising import RaisingProducer
 from flyq.client.queue.due_times import NOT_BEFORE, not_before
 from flyq.client.queue.retentions import Retentions
 from flyq.client.queue.worker import Worker
@@ -264,7 +265,8 @@ class Client:
         return self._producer(settings, RecordSerializer.of(key_serializer, value_serializer))
 
     def _producer(self, settings: ProducerSettings, serializer: RecordSerializer | None) -> Producer[Any, Any]:
-        producer: Producer[Any, Any] = Producer(self._require_open_cluster(), settings, serializer)
+        new_producer = RaisingProducer if settings.raise_errors else Producer
+        producer: Producer[Any, Any] = new_producer(self._require_open_cluster(), settings, serializer)
         self._producers = [*(p for p in self._producers if not p._writer.has_ended), producer]
         return producer
 

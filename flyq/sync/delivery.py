@@ -23,7 +23,6 @@ from flyq.client.coroutines import needs_running, start_returned
 from flyq.client.producer import batch
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.delivery_errors import report_failed_records
-from flyq.client.producer.origins import forwarded_origin
 from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.producer.writer import Writer
 from flyq.client.records import RecordMetadata
@@ -169,12 +168,9 @@ class Delivery:
     def _pass_to_producer(self, writer: Writer | TransactionalWriter, *, is_awaited: bool) -> None:
         """Pass the record to the producer. Raises only `BufferFull`; any other error fails the delivery."""
         size = self._size - batch.EMPTY_SIZE
-        token = None
         try:
-            if writer.settings.raise_errors:
-                token = forwarded_origin.set(self._origin)
             inner = writer.send_or_defer(
-                self._topic, self._value, self._key, self._headers, size, self._partition, self._timestamp
+                self._topic, self._value, self._key, self._headers, size, self._partition, self._timestamp, self._origin
             )
         except BufferFull:
             raise
@@ -186,9 +182,6 @@ class Delivery:
         except APPLICATION_ERRORS as error:  # any escaping error would block the later records forever
             self._fail(UsageError(f"the record cannot be sent: {error!r}"))
             return
-        finally:
-            if token is not None:
-                forwarded_origin.reset(token)
         self._value, self._key, self._headers, self._origin, self._inner = None, None, b"", None, inner
         callbacks, self._tell = self._tell, None
         for callback in callbacks or ():

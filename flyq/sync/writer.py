@@ -15,7 +15,7 @@ from typing import Any
 from flyq.client.producer.batch import EMPTY_SIZE
 from flyq.client.producer.columns import encode_headers
 from flyq.client.producer.final_flush import closing_producers
-from flyq.client.producer.origins import current_owner, forwarded_origin
+from flyq.client.producer.origins import current_owner, send_for
 from flyq.client.producer.results import SendResults
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record, as_sequence
@@ -101,8 +101,7 @@ class BlockingWriter:
     def send_many(self, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare) -> SendResults:
         async def send() -> SendResults:
             await self._inbox.drain()
-            forwarded_origin.set(origin)
-            return await self._inner.send_many(topic, prepared, partition, as_sequence)
+            return await send_for(origin, self._inner.send_many, topic, prepared, partition, as_sequence)
 
         def explain(message: str) -> str:
             return self._inner.explain_pending(f"{message}; some of the records for {topic} may still be delivered")

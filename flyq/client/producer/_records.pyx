@@ -262,7 +262,7 @@ cdef Slot BUFFERED, APPENDED, QUEUES, COUNT, PARTITIONER, RUN, BATCH_LIMIT, RECO
 cdef Slot SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS, BATCH, INDEX
 cdef Slot BUFFER, SENT, SENT_SIZE, UNSTARTED, UNCHECKED
 cdef object sticky_key_hash, key_hash, current_output, complete_send, plain_send, tracing_api
-cdef Slot ORIGINS, RUN_END, STICKY, STICKY_FROM, STICKY_TOTAL, PARTITION, CLOSED_BYTES, STICKY_BYTES, SKIPS
+cdef Slot ORIGIN, ORIGINS, RUN_END, STICKY, STICKY_FROM, STICKY_TOTAL, PARTITION, CLOSED_BYTES, STICKY_BYTES, SKIPS
 cdef object kafka_key_hash
 cdef Py_ssize_t send_overhead, turn_bytes
 
@@ -273,7 +273,7 @@ cdef int find_slots() except -1:
     global SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS, BATCH, INDEX
     global BUFFER, SENT, SENT_SIZE, UNSTARTED, UNCHECKED
     global sticky_key_hash, key_hash, current_output, complete_send, plain_send, tracing_api, send_overhead
-    global ORIGINS, RUN_END, STICKY, STICKY_FROM, STICKY_TOTAL, PARTITION, CLOSED_BYTES, STICKY_BYTES, SKIPS
+    global ORIGIN, ORIGINS, RUN_END, STICKY, STICKY_FROM, STICKY_TOTAL, PARTITION, CLOSED_BYTES, STICKY_BYTES, SKIPS
     global kafka_key_hash, turn_bytes
     from flyq.client.producer import attempt, producer, queues
     from flyq.client.producer.accumulator import Accumulator
@@ -284,7 +284,7 @@ cdef int find_slots() except -1:
     sticky_key_hash, key_hash, kafka_key_hash, turn_bytes = StickyKeyHash, KeyHash, KafkaKeyHash, queues.STICKY_BYTES
     RUN_END, STICKY, STICKY_FROM, STICKY_TOTAL = slots(TopicQueues, "run_end _sticky _sticky_from _sticky_total")
     PARTITION, CLOSED_BYTES, STICKY_BYTES, SKIPS = slots(PartitionQueue, "partition closed_bytes sticky_bytes skips")
-    ORIGINS = Slot(Batch, "origins")
+    ORIGIN, ORIGINS = slots(Batch, "origin origins")
     BUFFERED, APPENDED = slots(Accumulator, "buffered appended")
     QUEUES, COUNT, PARTITIONER, RUN = slots(TopicQueues, "queues count partitioner run")
     BATCH_LIMIT, RECORD_LIMIT = slots(TopicQueues, "batch_limit record_limit")
@@ -430,7 +430,7 @@ cdef object next_turn(topic, queue, int64_t open_bytes, int64_t limit):
     return following
 
 
-cdef object context_origin = origins.context_origin, forwarded_origin = origins.forwarded_origin
+cdef object context_origin = origins.context_origin
 
 
 @cython.final
@@ -462,8 +462,6 @@ cdef class Appender:
         """See `Accumulator.origin`. Each thread and task has its own context, which is cheaper to recognize."""
         if not self.tracks_origins:
             return None
-        if (origin := get_value(forwarded_origin)) is not None:
-            return origin
         origin = get_value(context_origin)
         if origin is None or origin is not self.last_origin or CURRENT_CONTEXT() != self.last_context:
             origin = origins.current_origin()
@@ -508,15 +506,15 @@ cdef class Appender:
         if batch is None or SIZE.number(batch) > limit:
             batch = self.open_batch(queue)
         self.index = add_to_batch(batch, key, value, headers, used, timestamp, partition is not None)
-        if origin is not None:
-            (<list?>ORIGINS.get(batch)).append(origin)
+        if origin is not None and origin is not ORIGIN.get(batch):
+            (<dict?>ORIGINS.get(batch))[self.index] = origin
+            ORIGIN.set(batch, origin)
         SIZE.add(batch, size)
         BUFFERED.add(self.machine, size)
         APPENDED.add(self.machine, 1)
         return batch
 
-    cdef inline object append_checked(self, topic, key, value, Checked* record, timestamp, partition):
-        origin = self.origin()
+    cdef inline object append_checked(self, topic, key, value, Checked* record, timestamp, partition, origin):
         return self.append(topic, key, value, record.headers, record.used, record.size, timestamp, partition, origin)
 
     cdef inline object delivery(self, batch):
@@ -527,6 +525,9 @@ cdef class Appender:
 
     cpdef send(self, name, value, key, headers, partition, timestamp):
         """Append a record and return its delivery, or None."""
+        return self.send_for(self.origin(), name, value, key, headers, partition, timestamp)
+
+    cdef inline object send_for(self, origin, name, value, key, headers, partition, timestamp):
         cdef Checked record
         if natural(self.now_ms) != wall_ms():
             return None
@@ -535,13 +536,14 @@ cdef class Appender:
         topic = self.topics.get(name) if isinstance(name, str) else None
         if topic is None or not check(&record, key, value, headers, timestamp):
             return None
-        batch = self.append_checked(topic, key, value, &record, timestamp, partition)
+        batch = self.append_checked(topic, key, value, &record, timestamp, partition, origin)
         return None if batch is None else self.delivery(batch)
 
     def send_each(self, list sends not None, Py_ssize_t start, Py_ssize_t stop, /):
         """Like `send(*item)` for `sends[start:stop]`. Return the index of the first that was not appended."""
         cdef Checked record
         cdef Py_ssize_t at
+        origin = self.origin()
         for at in range(start, stop):
             name, value, key, headers, partition, timestamp = <tuple?>sends[at]
             prefetch_sends(sends, at)
@@ -552,13 +554,14 @@ cdef class Appender:
             topic = self.topics.get(name) if isinstance(name, str) else None
             if topic is None or not check(&record, key, value, headers, timestamp):
                 return at
-            if self.append_checked(topic, key, value, &record, timestamp, partition) is None:
+            if self.append_checked(topic, key, value, &record, timestamp, partition, origin) is None:
                 return at
         return stop
 
     def extend(self, topic, records, partition, now_ms, list batches not None, list indexes not None, /):
         """Append `records[len(batches):]` until one is not accepted. Record the batch and index of each."""
         cdef Checked record
+        origin = self.origin()
         while len(batches) < len(records):
             item = records[len(batches)]
             key = headers = timestamp = None
@@ -574,14 +577,14 @@ cdef class Appender:
                 timestamp = now_ms
             if not check(&record, key, value, headers, timestamp):
                 return
-            batch = self.append_checked(topic, key, value, &record, timestamp, partition)
+            batch = self.append_checked(topic, key, value, &record, timestamp, partition, origin)
             if batch is None:
                 return
             batches.append(batch)
             indexes.append(self.index)
 
 
-# -- a handler's `send` ---------------------------------------------------------------------------------------
+# -- variants of `send` ---------------------------------------------------------------------------------------
 
 cdef object marked_as_coroutine_function(function):
     """See `producer.marked_as_coroutine_function`. The code object of a compiled function only describes it."""
@@ -607,6 +610,51 @@ cdef class PendingSend:
     cdef tuple record
 
 
+@cython.final
+@cython.internal
+cdef class CallerSend(PendingSend):
+    cdef object producer, origin
+    cdef Appender appender
+
+    def try_at_once(self):
+        """See the start of `Producer.send`."""
+        name, value, key, headers, partition, timestamp = self.record
+        if (serializer := self.producer._serializer) is not None:
+            key, value = serializer.key(key), serializer.value(value)
+            self.record = (name, value, key, headers, partition, timestamp)
+        if not self.producer._owner.verified:
+            return None
+        return self.appender.send_for(self.origin, name, value, key, headers, partition, timestamp)
+
+    def in_python(self):
+        return origins.send_for(self.origin, self.producer._send_serialized, self.record)
+
+
+cdef object base_producer = None, raising_send = None
+
+
+cdef inline bint is_plain_send(function) except -1:
+    return function is plain_send or (function is raising_send and base_producer.send is plain_send)
+
+
+def caller_send(producer_type, python_send):
+    """Return a replacement for `python_send`, the `send` of `RaisingProducer`, whose base is `producer_type`."""
+    global base_producer, raising_send
+
+    def send(self, topic=REQUIRED, value=None, *, key=None, headers=None, partition=None, timestamp=None):
+        require_topic(topic)
+        cdef Appender appender = self._send_appender
+        if appender is None or base_producer.send is not plain_send:
+            return python_send(self, topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
+        cdef CallerSend pending = CallerSend.__new__(CallerSend)
+        pending.producer, pending.appender, pending.origin = self, appender, appender.origin()
+        pending.record = (topic, value, key, headers, partition, timestamp)
+        return complete_send(pending)
+
+    base_producer, raising_send = producer_type, marked_as_coroutine_function(send)
+    return send
+
+
 cdef Slot PROXY_SENDS, TARGET, CALLS, RESULTS, IS_CLOSED, FAILED_TASKS
 
 
@@ -617,7 +665,7 @@ cdef class TrackedSend(PendingSend):
 
     def try_at_once(self):
         """See the start of `Producer.send`, and `TrackedSends._send`."""
-        if not PyMethod_Check(self.method) or <object>PyMethod_GET_FUNCTION(self.method) is not plain_send:
+        if not PyMethod_Check(self.method) or not is_plain_send(<object>PyMethod_GET_FUNCTION(self.method)):
             return None
         producer = <object>PyMethod_GET_SELF(self.method)
         cdef Appender appender = producer._send_appender

@@ -138,14 +138,15 @@ class Accumulator:
         timestamp: int,
         partition: int | None,
         now: float,
+        origin: Origin | None = None,
     ) -> Batch:
-        """Append a record, and return the batch in which it is now the last record.
+        """Append a record, and return the batch in which it is now the last record. `origin` defaults to the caller's.
 
         Raises `InvalidRecord`, `RecordTooLarge`, `UsageError` (no such partition) or `BufferFull` without buffering it.
         """
         size = record_size(key, value, None)
         encoded, header_size = encode_headers(headers) if headers else (b"", 0)
-        return self.append_encoded(topic, key, value, encoded, size + header_size, timestamp, partition, now)
+        return self.append_encoded(topic, key, value, encoded, size + header_size, timestamp, partition, now, origin)
 
     def append_encoded(
         self,
@@ -157,6 +158,7 @@ class Accumulator:
         timestamp: int,
         partition: int | None,
         now: float,
+        origin: Origin | None = None,
     ) -> Batch:
         """Like `append`, for a valid record whose headers are already encoded. `size` is the record's `record_size`."""
         room = self.buffer_memory - self.buffered
@@ -177,9 +179,9 @@ class Accumulator:
             if size + EMPTY_SIZE > room:
                 raise BufferFull(self._buffer_full_message(size))
             batch = self.open_batch(queue, now)
-        batch.add(key, value, headers, timestamp, partition is not None)
         if self.tracks_origins:
-            batch.origins.append(current_origin())
+            batch.note_origin(origin or current_origin(), len(batch.values))
+        batch.add(key, value, headers, timestamp, partition is not None)
         batch.size += size
         self.buffered += size
         self.appended += 1
@@ -200,9 +202,9 @@ class Accumulator:
             return None
         if timestamp != batch.timestamp:
             batch.begin_run(timestamp)
-        batch.values.append(value)
         if self.tracks_origins:
-            batch.origins.append(current_origin())
+            batch.note_origin(current_origin(), len(batch.values))
+        batch.values.append(value)
         batch.size = filled
         self.buffered = buffered
         self.appended += 1
@@ -695,7 +697,8 @@ def rebatch(batch: Batch, limit: int, topic: TopicQueues | None = None) -> list[
     parts: list[Batch] = []
     last: dict[int, Batch] = {}
     deliveries: list[Delivery] = []
-    for index, (key, value, headers, timestamp) in enumerate(batch.records()):
+    records = zip(batch.records(), batch.record_origins(), strict=True)
+    for index, ((key, value, headers, timestamp), origin) in enumerate(records):
         if topic is None or index in explicit:
             partition = batch.partition
         elif key is None:
@@ -709,7 +712,7 @@ def rebatch(batch: Batch, limit: int, topic: TopicQueues | None = None) -> list[
             parts.append(part)
         position = len(part.values)
         part.add(key, value, encode_headers(headers)[0] if headers else b"", timestamp, index in explicit)
-        part.origins += batch.origins[index : index + 1]
+        part.note_origin(origin, position)
         part.size += size
         deliveries.append(Delivery(part, position))
     batch.replace_with(parts, deliveries)

@@ -98,6 +98,9 @@ async def complete_send(send: _records.PendingSend) -> Delivery:
     return send.try_at_once() or await send.in_python()
 
 
+complete_send.__qualname__ = "Producer.send"  # for the warning about a coroutine that was never awaited
+
+
 class SendBuffer:
     """Validates and buffers the sends of one producer's attempts. Any thread may call `add`."""
 

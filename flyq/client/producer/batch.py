@@ -44,7 +44,8 @@ class Batch:
     `headers` has each record's encoded headers, or is empty if no record has any. `explicit` has the index ranges of
     the records whose partition the caller chose, as [start, stop, start, stop, ...]. If the batch was replaced by
     other batches, `moved` has each record's new `Delivery`. The Cython module `_records.pyx` also writes the columns.
-    With `raise_errors`, `origins` has each record's origin, until the batch succeeds or its failure is counted.
+    With `raise_errors`, `origins` maps the first index of each series of records with the same origin to that origin,
+    until the batch succeeds or its failure is counted. `origin` is that of the last series.
     """
 
     __slots__ = (
@@ -64,6 +65,7 @@ class Batch:
         "keys",
         "loop",
         "moved",
+        "origin",
         "origins",
         "partition",
         "ready_at",
@@ -103,7 +105,8 @@ class Batch:
         self.sealed: bytearray | None = None
         self.explicit: list[int] = []
         self.moved: Sequence[Delivery] = ()
-        self.origins: list[Origin] = []
+        self.origin: Origin | None = None
+        self.origins: dict[int, Origin] = {}
         self.attempts = 0
         self.unknown = 0
         self.send_alone = False
@@ -139,6 +142,21 @@ class Batch:
         self.timestamp = timestamp
         self._run_starts.append(len(self.values))
         self._run_timestamps.append(timestamp)
+
+    def note_origin(self, origin: Origin | None, index: int) -> None:
+        """Give the records from `index` on this origin."""
+        if origin is not self.origin and origin is not None:
+            self.origin = self.origins[index] = origin
+
+    def record_origins(self) -> Iterator[Origin | None]:
+        """Return the origin of each record of a sealed or completed batch."""
+        starts = list(self.origins)
+        lengths = map(sub, [*starts, self.count], [0, *starts])
+        return chain.from_iterable(map(repeat, [None, *self.origins.values()], lengths))
+
+    def forget_origins(self) -> None:
+        self.origin = None
+        self.origins.clear()
 
     def add_keys(self, keys: Sequence[bytes | None]) -> None:
         """Add the keys of the values that are added next, padding with None for earlier records without keys."""
@@ -216,8 +234,8 @@ class Batch:
         if self.values:
             self.keys, self.values, self.headers = [], [], bytearray()
         self.explicit.clear()
-        if error is None:
-            self.origins.clear()
+        if error is None and self.origins:
+            self.forget_origins()
         waiters, self.waiters = self.waiters, []
         for waiter in waiters:
             waiter()

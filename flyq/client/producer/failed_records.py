@@ -143,6 +143,7 @@ class FailedRecords:
 
     def add(self, records: int, error: FlyqError, origin: Origin | None) -> None:
         failures, history = Failures(records, next(_sequence), copy_without_traceback(error)), self._histories[None]
+        origin = origin and (origin.caller or origin)
         if origin is not None and origin.handler is None:
             self._senders.setdefault(origin, _SenderHistory(origin, history)).add(failures)
         elif origin is not None:
@@ -154,11 +155,9 @@ class FailedRecords:
             self._merge_ended()
 
     def add_batch(self, batch: Batch, error: FlyqError) -> None:
-        origins, batch.origins = batch.origins, []
-        if not origins:
-            self.add(batch.count, error, None)
-        for origin, records in Counter(origins).items():
+        for origin, records in Counter(batch.record_origins()).items():
             self.add(records, error, origin)
+        batch.forget_origins()
 
     def _merge_ended(self) -> None:
         """Limit the memory of a program that sends from handlers, and never flushes."""

@@ -8,23 +8,30 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import ContextVar
-from typing import ClassVar
+from typing import Any, ClassVar, TypeVar
+
+T = TypeVar("T")
 
 HandlerScope = Callable[[], object]
 """Stands for consecutive calls of a handler. It returns the current record's position, or None after the last."""
 
 
 class Origin:
-    """The thread or task that creates this object, and the handler's call that it is part of, if any."""
+    """The thread or task that creates this object, and the handler's call that it is part of, if any.
 
-    __slots__ = ("__weakref__", "handler", "owner", "record")
+    `caller` is set if it only carries out the call of another thread or task, to which its records belong.
+    """
+
+    __slots__ = ("__weakref__", "caller", "handler", "owner", "record")
 
     is_needed: ClassVar[bool] = False
     """Whether the process has created a producer with `raise_errors`. Until then, handlers get no origin."""
 
-    def __init__(self, handler: HandlerScope | None) -> None:
+    def __init__(self, handler: HandlerScope | None, caller: Origin | None = None) -> None:
+        self.caller: Origin | None = None if caller is None else caller.caller or caller
         self.owner = current_owner()
         self.handler = handler
         self.record = None if handler is None else handler()
@@ -32,8 +39,6 @@ class Origin:
 
 context_origin: ContextVar[Origin | None] = ContextVar("flyq_origin", default=None)
 """The origin of this thread or task or, until it sends a record, the one that it has inherited."""
-forwarded_origin: ContextVar[Origin | None] = ContextVar("flyq_forwarded_origin", default=None)
-"""Set while the event loop of `flyq.sync` enqueues another thread's records."""
 
 
 def current_owner() -> int:
@@ -44,10 +49,20 @@ def current_owner() -> int:
 
 def current_origin() -> Origin:
     """Return the origin of a record that is sent now."""
-    if (origin := forwarded_origin.get()) is not None:
-        return origin
     origin = context_origin.get()
     if origin is None or origin.owner != current_owner():
         origin = Origin(None if origin is None else origin.handler)
         context_origin.set(origin)
     return origin
+
+
+async def send_for(caller: Origin | None, send: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any) -> T:
+    """Carry out a call whose records belong to `caller`, which may be another thread or task."""
+    if caller is None or (caller is context_origin.get() and caller.owner == current_owner()):
+        return await send(*args, **kwargs)
+    token = context_origin.set(Origin(caller.handler, caller))
+    try:
+        return await send(*args, **kwargs)
+    finally:
+        with suppress(ValueError):  # the task is being garbage collected, in another context
+            context_origin.reset(token)

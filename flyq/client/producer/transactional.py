@@ -19,6 +19,7 @@ from flyq.client.producer.batch import Delivery
 from flyq.client.producer.failed_records import FailedRecords
 from flyq.client.producer.final_flush import FinalFlush
 from flyq.client.producer.misuse import ALREADY_OPEN, NO_TRANSACTION, misuse, stop_current_run
+from flyq.client.producer.origins import Origin
 from flyq.client.producer.queues import Span
 from flyq.client.producer.results import Part, SendResults
 from flyq.client.producer.sequences import Identity, TransactionSequencer
@@ -274,13 +275,21 @@ class TransactionalWriter:
         return results
 
     def send_or_defer(
-        self, topic: str, value: Any, key: Any, encoded: bytes, size: int, partition: int | None, timestamp: int
+        self,
+        topic: str,
+        value: Any,
+        key: Any,
+        encoded: bytes,
+        size: int,
+        partition: int | None,
+        timestamp: int,
+        origin: Origin | None = None,
     ) -> Delivery:
         if self.latest_transaction is not None and self.latest_transaction._error is not None:
             raise self.latest_transaction._abort_error()  # `flyq.sync` queued the record before the transaction failed
         transaction = self._open_transaction()
         try:
-            return self._writer.send_or_defer(topic, value, key, encoded, size, partition, timestamp)
+            return self._writer.send_or_defer(topic, value, key, encoded, size, partition, timestamp, origin)
         except BufferFull:
             raise
         except APPLICATION_ERRORS as error:

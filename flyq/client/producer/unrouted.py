@@ -14,6 +14,7 @@ from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import size_of
+from flyq.client.producer.origins import Origin
 from flyq.client.producer.queues import TopicQueues
 from flyq.client.producer.sender import Sender
 from flyq.host.tasks import start_loop
@@ -29,7 +30,8 @@ class _Records:
 
     def __init__(self, topic: str) -> None:
         self.placeholder = Batch(topic, -1, 0.0, 0.0)
-        self.records: list[tuple[Delivery, Message, int | None, int]] = []  # with the partition and reserved bytes
+        # With the partition, the origin and the reserved bytes.
+        self.records: list[tuple[Delivery, Message, int | None, Origin | None, int]] = []
 
 
 _Entry: TypeAlias = "_Records | asyncio.Future[TopicQueues | FlyqError]"
@@ -59,7 +61,7 @@ class Unrouted:
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._stopped: FlyqError | None = None
 
-    def add(self, topic: str, message: Message, partition: int | None) -> Delivery:
+    def add(self, topic: str, message: Message, partition: int | None, origin: Origin | None) -> Delivery:
         """Buffer a record. Raises `InvalidRecord`, `RecordTooLarge`, `BufferFull` or `ClientClosed`."""
         self._cluster.check_open()
         size = size_of(message.key, message.value, message.headers) + EMPTY_SIZE
@@ -81,9 +83,7 @@ class Unrouted:
             # average, so reserve only this record's share of the overhead of a half-full batch.
             size -= max(0, EMPTY_SIZE - 1 - 2 * size * EMPTY_SIZE // queues.batch_limit)
         delivery = Delivery(last.placeholder, 0)
-        last.records.append((delivery, message, partition, size))
-        if (origin := self._accumulator.origin()) is not None:
-            last.placeholder.origins.append(origin)
+        last.records.append((delivery, message, partition, origin, size))
         self._accumulator.buffered += size
         return delivery
 
@@ -153,7 +153,9 @@ class Unrouted:
                 entry.set_result(outcome)
             return
         if isinstance(outcome, FlyqError):
-            self._accumulator.buffered -= sum(reserved for *_, reserved in entry.records)
+            for index, (*_, origin, reserved) in enumerate(entry.records):
+                self._accumulator.buffered -= reserved
+                entry.placeholder.note_origin(origin, index)
             entry.placeholder.count = len(entry.records)
             entry.placeholder.finish(-1, outcome)
             self._sender.report_failed([entry.placeholder])
@@ -167,26 +169,25 @@ class Unrouted:
         # These records were already accepted, so they must not fail with `BufferFull` if they need more batch headers
         # than were reserved. Raise the limit meanwhile. The byte count must stay accurate: sending threads read it.
         credit = self._accumulator.buffered + EMPTY_SIZE * len(entry.records)
-        for index, (delivery, message, partition, reserved) in enumerate(entry.records):
+        for delivery, message, partition, origin, reserved in entry.records:
             timestamp = check_timestamp(message.timestamp or 0)
             self._accumulator.buffer_memory += credit
             try:
                 batch = self._accumulator.append(
-                    queues, message.key, message.value, message.headers, timestamp, partition, now
+                    queues, message.key, message.value, message.headers, timestamp, partition, now, origin
                 )
                 delivery._index = len(batch.values) - 1
             except APPLICATION_ERRORS as error:  # a custom partitioner may raise anything
                 reason = error if isinstance(error, FlyqError) else UsageError(f"the record cannot be sent: {error!r}")
                 batch = Batch(queues.name, -1, now, now)
                 batch.count = 1
+                batch.note_origin(origin, 0)
                 batch.finish(-1, reason)
                 failed.append(batch)
             finally:
                 self._accumulator.buffer_memory -= credit
                 self._accumulator.buffered -= reserved
             delivery._batch = batch
-            if origins := entry.placeholder.origins:
-                batch.origins[-1:] = [origins[index]]  # instead of the task that looked the topic up
         waiters, entry.placeholder.waiters = entry.placeholder.waiters, []
         for waiter in waiters:
             waiter()

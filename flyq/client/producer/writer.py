@@ -21,6 +21,7 @@ from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery, wait_for
 from flyq.client.producer.columns import decode_headers, size_of
 from flyq.client.producer.final_flush import FinalFlush
+from flyq.client.producer.origins import Origin
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.producer.results import Part, RecordLocations, SendResults, batches_of
 from flyq.client.producer.sender import Sender
@@ -107,7 +108,7 @@ class Writer:
         # so the Python path must renew `now_ms` every millisecond, and None disables the appender.
         # `send` has its own appender, which is also disabled while other callers wait for buffer space.
         self.send_appender: _records.Appender | None = None
-        if accelerator.ENABLED and not hasattr(_records, "origins"):  # an editable install whose source was updated
+        if accelerator.ENABLED and not hasattr(_records, "caller_send"):  # an editable install with newer source
             log.warning("the producer runs without the accelerator, which was built from older source; reinstall FlyQ")
         elif accelerator.ENABLED:
             self.appender = _records.Appender(self.accumulator, self._topics, self._open_batch)
@@ -135,9 +136,10 @@ class Writer:
             queues = self._topics.get(topic)
         except TypeError:
             queues = None
-        if queues is None:
-            return self._buffer_unrouted(topic, Message(value, key, headers, timestamp), partition)
         accumulator = self.accumulator
+        if queues is None:
+            message = Message(value, key, headers, timestamp)
+            return self._buffer_unrouted(topic, message, partition, accumulator.origin())
         if key is None and partition is None and headers is None:
             open_batch = accumulator.append_value(queues, value, timestamp)
             if open_batch is not None:
@@ -157,7 +159,9 @@ class Writer:
             self.sender.schedule_send(self.accumulator.wake_at)
         return batch
 
-    def _buffer_unrouted(self, topic: str, message: Message[Any, Any], partition: int | None) -> Delivery:
+    def _buffer_unrouted(
+        self, topic: str, message: Message[Any, Any], partition: int | None, origin: Origin | None
+    ) -> Delivery:
         """Buffer a record until its topic's metadata has been looked up."""
         if type(topic) is not str:
             check_destination(topic, partition)
@@ -172,7 +176,7 @@ class Writer:
             except _STALE_METADATA_ERRORS:
                 self.sender.topics.recheck(topic)
                 raise
-        return self._unrouted.add(topic, message, partition)
+        return self._unrouted.add(topic, message, partition, origin)
 
     def send_or_defer(
         self,
@@ -183,6 +187,7 @@ class Writer:
         size: int,
         partition: int | None,
         timestamp: int,
+        origin: Origin | None = None,
     ) -> Delivery:
         """Enqueue a record for `flyq.sync`. If cached metadata rejects the record, retry it after a refresh.
 
@@ -192,18 +197,18 @@ class Writer:
         if queues is not None:
             try:
                 batch = self.accumulator.append_encoded(
-                    queues, key, value, encoded, size, timestamp, partition, self._time()
+                    queues, key, value, encoded, size, timestamp, partition, self._time(), origin
                 )
             except _STALE_METADATA_ERRORS:
                 pass
             else:
                 self.sender.schedule_send(self.accumulator.wake_at)
                 return Delivery(batch, len(batch.values) - 1)
-        headers = decode_headers(encoded)
+        message = Message(value, key, decode_headers(encoded), timestamp)
         try:
-            return self.send_nowait((topic, value, key, headers, partition, timestamp))
+            return self._buffer_unrouted(topic, message, partition, origin)
         except _STALE_METADATA_ERRORS:
-            return self._unrouted.add(topic, Message(value, key, headers, timestamp), partition)
+            return self._unrouted.add(topic, message, partition, origin)
 
     async def _refresh_metadata(self, topic: str) -> None:
         """Wait for a refresh of the topic's metadata, so that a record is not rejected because of stale metadata."""

@@ -6,7 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from contextvars import Context
 from functools import partial
-from inspect import iscoroutine
+from inspect import iscoroutine, iscoroutinefunction, signature
+from unittest.mock import patch
 
 import pytest
 
@@ -139,6 +140,52 @@ async def test_tasks_do_not_share_the_origin_of_their_creator(fake, producer):
 
 
 @ASYNC_ONLY
+@pytest.mark.parametrize("has_metadata", [False, True])
+@pytest.mark.parametrize(("method", "value"), [("send", b"v"), ("send_and_wait", b"v"), ("send_many", [b"v"])])
+async def test_a_send_that_another_task_awaits_is_its_callers(fake, producer, callers, method, value, has_metadata):
+    async def send_concurrently(count):
+        await asyncio.gather(*(getattr(producer, method)("t", value) for _ in range(count)), return_exceptions=True)
+
+    first, second, main = callers
+    if has_metadata:
+        await main(producer.send_many, "t", [b"stored"])
+    fake.always[apis.PRODUCE.name] = NotAuthorized("no writes")
+    await asyncio.gather(first(send_concurrently, 50), second(send_concurrently, 7))
+    assert [await failures(each(producer.flush)) for each in (main, first, second, first)] == [57, 50, 7, 0]
+
+
+@ASYNC_ONLY
+async def test_a_task_sends_for_itself_after_awaiting_the_call_of_another(producer, callers):
+    caller, helper, main = callers
+    [sending] = await caller(lambda: [producer.send("missing", b"v")])
+    await helper(lambda: sending)
+    for _ in range(2):
+        await helper(producer.send, "missing", b"v")
+    assert [await failures(each(producer.flush)) for each in (main, helper, caller)] == [3, 2, 1]
+
+
+@ASYNC_ONLY
+@pytest.mark.parametrize("name", ["send", "send_and_wait", "send_many"])
+async def test_the_send_methods_behave_as_those_of_any_producer(producer, name):
+    method = getattr(producer, name)
+    assert iscoroutinefunction(method) and signature(method.__func__) == signature(getattr(flyq.Producer, name))
+    with pytest.warns(RuntimeWarning, match=f"'Producer.{name}' was never awaited"):
+        method("t", b"v")
+    with patch.object(flyq.Producer, name) as mock:
+        assert await method("t", b"v") is mock.return_value
+    assert mock.await_args.args == ("t", b"v")
+
+
+async def test_each_record_is_serialized_once(fake):
+    seen = []
+    async with flyq.connect(fake.address) as client:
+        producer = client.producer(raise_errors=True, value_serializer=lambda number: seen.append(number) or b"v")
+        for number in range(200):
+            await producer.send("t", number)
+    assert seen == list(range(200))
+
+
+@ASYNC_ONLY
 async def test_a_task_that_only_flushes_acts_for_its_creator(producer):
     await producer.send("missing", b"v")
     assert await failures(asyncio.create_task(producer.flush(), context=Context())) == 1
@@ -148,8 +195,11 @@ async def test_a_task_that_only_flushes_acts_for_its_creator(producer):
 
 @ASYNC_ONLY
 async def test_the_failures_of_ended_tasks_are_counted_in_limited_memory(producer):
+    async def send():
+        await producer.send_many("t", [7])
+
     for _ in range(500):
-        await asyncio.create_task(producer.send_many("t", [7]))
+        await asyncio.create_task(send())
     assert len(producer._writer.failures._histories) + len(producer._writer.failures._senders) < 150
     assert await failures(producer.flush()) == 500
 
@@ -203,10 +253,10 @@ async def test_a_flush_does_not_keep_state_for_each_other_task(producer):
 
 @pytest.mark.parametrize("api", [flyq.sync], ids=["sync"])
 async def test_a_defect_in_passing_records_on_fails_them(producer, callers, monkeypatch):
-    monkeypatch.setattr("flyq.sync.delivery.forwarded_origin", None)
+    monkeypatch.setattr("flyq.client.producer.writer.Writer.send_or_defer", None)
     delivery = await callers[0](producer.send, "t", b"v")
     assert await failures(callers[0](producer.close)) == 1
-    assert "AttributeError" in str(delivery.exception())
+    assert "TypeError" in str(delivery.exception())
 
 
 @pytest.mark.parametrize("api", [flyq.sync], ids=["sync"])
@@ -221,7 +271,7 @@ async def test_closing_counts_the_records_that_a_defect_has_left_queued(producer
 @pytest.mark.skipif(not accelerator.ENABLED, reason="needs the accelerator")
 @pytest.mark.parametrize("api", [flyq.sync], ids=["sync"])
 async def test_an_outdated_accelerator_is_not_used(producer, callers, monkeypatch, caplog):
-    monkeypatch.delattr("flyq.client.producer._records.origins")
+    monkeypatch.delattr("flyq.client.producer._records.caller_send")
     await callers[0](lambda: [producer.send(topic, b"v") for topic in ("t", "missing")])
     assert [await failures(each(producer.flush)) for each in callers[::-1]] == [1, 0, 1]
     assert "reinstall FlyQ" in caplog.text
