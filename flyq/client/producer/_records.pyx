@@ -525,10 +525,13 @@ cdef class Appender:
 
     cpdef send(self, name, value, key, headers, partition, timestamp):
         """Append a record and return its delivery, or None."""
-        return self.send_for(self.origin(), name, value, key, headers, partition, timestamp)
+        return self.send_for(None, name, value, key, headers, partition, timestamp)
 
-    cdef inline object send_for(self, origin, name, value, key, headers, partition, timestamp):
+    cpdef send_for(self, origin, name, value, key, headers, partition, timestamp):
+        """Like `send`. `origin` defaults to the caller's."""
         cdef Checked record
+        if origin is None:
+            origin = self.origin()
         if natural(self.now_ms) != wall_ms():
             return None
         if timestamp is None:
@@ -607,29 +610,30 @@ cdef inline int require_topic(topic) except -1:
 cdef class PendingSend:
     """A call of `send`, which `attempt.complete_send` carries out when it is awaited."""
 
-    cdef tuple record
-
 
 @cython.final
 @cython.internal
+@cython.no_gc
 cdef class CallerSend(PendingSend):
-    cdef object producer, origin
+    cdef object producer, origin, topic, value, key, headers, partition, timestamp
     cdef Appender appender
 
     def try_at_once(self):
         """See the start of `Producer.send`."""
-        name, value, key, headers, partition, timestamp = self.record
-        if (serializer := self.producer._serializer) is not None:
-            key, value = serializer.key(key), serializer.value(value)
-            self.record = (name, value, key, headers, partition, timestamp)
-        if not self.producer._owner.verified:
+        if (serializer := SERIALIZER.get(self.producer)) is not None:
+            self.key, self.value = serializer.key(self.key), serializer.value(self.value)
+        if not OWNER.get(self.producer).verified:
             return None
-        return self.appender.send_for(self.origin, name, value, key, headers, partition, timestamp)
+        return self.appender.send_for(
+            self.origin, self.topic, self.value, self.key, self.headers, self.partition, self.timestamp
+        )
 
     def in_python(self):
-        return origins.send_for(self.origin, self.producer._send_serialized, self.record)
+        record = (self.topic, self.value, self.key, self.headers, self.partition, self.timestamp)
+        return self.producer._send_serialized(record, self.origin)
 
 
+cdef Slot SEND_APPENDER, SERIALIZER, OWNER
 cdef object base_producer = None, raising_send = None
 
 
@@ -637,21 +641,24 @@ cdef inline bint is_plain_send(function) except -1:
     return function is plain_send or (function is raising_send and base_producer.send is plain_send)
 
 
-def caller_send(producer_type, python_send):
-    """Return a replacement for `python_send`, the `send` of `RaisingProducer`, whose base is `producer_type`."""
-    global base_producer, raising_send
+def caller_send(raising_type):
+    """Return a replacement for `RaisingProducer.send`."""
+    global base_producer, raising_send, SEND_APPENDER, SERIALIZER, OWNER
+    SEND_APPENDER, SERIALIZER, OWNER = slots(raising_type, "_send_appender _serializer _owner")
+    python_send = raising_type.send
 
     def send(self, topic=REQUIRED, value=None, *, key=None, headers=None, partition=None, timestamp=None):
         require_topic(topic)
-        cdef Appender appender = self._send_appender
+        cdef Appender appender = SEND_APPENDER.get(self)
         if appender is None or base_producer.send is not plain_send:
             return python_send(self, topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
         cdef CallerSend pending = CallerSend.__new__(CallerSend)
         pending.producer, pending.appender, pending.origin = self, appender, appender.origin()
-        pending.record = (topic, value, key, headers, partition, timestamp)
+        pending.topic, pending.value, pending.key = topic, value, key
+        pending.headers, pending.partition, pending.timestamp = headers, partition, timestamp
         return complete_send(pending)
 
-    base_producer, raising_send = producer_type, marked_as_coroutine_function(send)
+    base_producer, raising_send = raising_type.__base__, marked_as_coroutine_function(send)
     return send
 
 
@@ -662,6 +669,7 @@ cdef Slot PROXY_SENDS, TARGET, CALLS, RESULTS, IS_CLOSED, FAILED_TASKS
 @cython.internal
 cdef class TrackedSend(PendingSend):
     cdef object sends, method
+    cdef tuple record
 
     def try_at_once(self):
         """See the start of `Producer.send`, and `TrackedSends._send`."""
@@ -747,6 +755,7 @@ marked_as_coroutine_function(BufferingSender.send)
 cdef class BufferedSend(PendingSend):
     cdef BufferingSender sender
     cdef object attempt
+    cdef tuple record
 
     def try_at_once(self):
         """See `TransactionalWriter._buffer_one`."""

@@ -187,7 +187,9 @@ class Accumulator:
         self.appended += 1
         return batch
 
-    def append_value(self, topic: TopicQueues, value: bytes | None, timestamp: int) -> Batch | None:
+    def append_value(
+        self, topic: TopicQueues, value: bytes | None, timestamp: int, origin: Origin | None = None
+    ) -> Batch | None:
         """Fast path of `append` for a record without key or headers that fits the sticky partition's open batch.
 
         Returns None, with nothing changed, if the fast path does not apply.
@@ -203,7 +205,7 @@ class Accumulator:
         if timestamp != batch.timestamp:
             batch.begin_run(timestamp)
         if self.tracks_origins:
-            batch.note_origin(current_origin(), len(batch.values))
+            batch.note_origin(origin or current_origin(), len(batch.values))
         batch.values.append(value)
         batch.size = filled
         self.buffered = buffered

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, ClassVar, TypeVar
 
@@ -56,13 +56,21 @@ def current_origin() -> Origin:
     return origin
 
 
+@contextmanager
+def sending_for(caller: Origin | None) -> Iterator[None]:
+    """Enclose sends whose records belong to `caller`, if that is given."""
+    token = None if caller is None else context_origin.set(Origin(caller.handler, caller))
+    try:
+        yield
+    finally:
+        if token is not None:
+            with suppress(ValueError):  # the task is being garbage collected, in another context
+                context_origin.reset(token)
+
+
 async def send_for(caller: Origin | None, send: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any) -> T:
     """Carry out a call whose records belong to `caller`, which may be another thread or task."""
     if caller is None or (caller is context_origin.get() and caller.owner == current_owner()):
         return await send(*args, **kwargs)
-    token = context_origin.set(Origin(caller.handler, caller))
-    try:
+    with sending_for(caller):
         return await send(*args, **kwargs)
-    finally:
-        with suppress(ValueError):  # the task is being garbage collected, in another context
-            context_origin.reset(token)

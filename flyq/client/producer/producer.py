@@ -23,7 +23,7 @@ from flyq.client.producer.transaction import Transaction
 from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.producer.writer import Writer
 from flyq.client.records import RecordMetadata
-from flyq.client.serialization import Record, RecordSerializer, as_sequence
+from flyq.client.serialization import RecordSerializer, as_sequence
 from flyq.client.settings import ProducerSettings
 from flyq.host import accelerator
 from flyq.model.errors import (
@@ -243,12 +243,10 @@ class Producer(Generic[K, V]):
             delivery = appender.send(topic, value, key, headers, partition, timestamp)
             if delivery is not None:
                 return delivery
-        return await self._send_serialized((topic, value, key, headers, partition, timestamp))
-
-    def _send_serialized(self, record: Record) -> Coroutine[Any, Any, Delivery]:
+        record = (topic, value, key, headers, partition, timestamp)
         if (trace := self._tracing.start()) is not None:
-            return trace.watch(self._writer.send(trace.add_to(record)))
-        return self._writer.send(record)
+            return await trace.watch(self._writer.send(trace.add_to(record)))
+        return await self._writer.send(record)
 
     async def send_and_wait(
         self,

@@ -21,7 +21,7 @@ from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery, wait_for
 from flyq.client.producer.columns import decode_headers, size_of
 from flyq.client.producer.final_flush import FinalFlush
-from flyq.client.producer.origins import Origin
+from flyq.client.producer.origins import Origin, sending_for
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.producer.results import Part, RecordLocations, SendResults, batches_of
 from flyq.client.producer.sender import Sender
@@ -116,7 +116,7 @@ class Writer:
 
     # -- one record ---------------------------------------------------------------------------------------
 
-    def send_nowait(self, record: Record) -> Delivery:
+    def send_nowait(self, record: Record, origin: Origin | None = None) -> Delivery:
         topic, value, key, headers, partition, timestamp = record
         # Check that the caller is in the producer's event loop, unless that was checked in this loop iteration.
         if not self.owner.verified and not self._closing:
@@ -125,10 +125,10 @@ class Writer:
             timestamp = check_timestamp(timestamp)
         appender = self.appender
         if appender is not None:
-            delivery = appender.send(topic, value, key, headers, partition, timestamp)
+            delivery = appender.send_for(origin, topic, value, key, headers, partition, timestamp)
             if delivery is None:
                 appender.now_ms = self._wall_ms()
-                delivery = appender.send(topic, value, key, headers, partition, timestamp)
+                delivery = appender.send_for(origin, topic, value, key, headers, partition, timestamp)
             if delivery is not None:
                 return delivery
         timestamp = self._wall_ms() if timestamp is None else check_timestamp(timestamp)
@@ -139,13 +139,13 @@ class Writer:
         accumulator = self.accumulator
         if queues is None:
             message = Message(value, key, headers, timestamp)
-            return self._buffer_unrouted(topic, message, partition, accumulator.origin())
+            return self._buffer_unrouted(topic, message, partition, origin or accumulator.origin())
         if key is None and partition is None and headers is None:
-            open_batch = accumulator.append_value(queues, value, timestamp)
+            open_batch = accumulator.append_value(queues, value, timestamp, origin)
             if open_batch is not None:
                 return Delivery(open_batch, len(open_batch.values) - 1)
         try:
-            batch = accumulator.append(queues, key, value, headers, timestamp, partition, self._time())
+            batch = accumulator.append(queues, key, value, headers, timestamp, partition, self._time(), origin)
         except _STALE_METADATA_ERRORS:
             self.sender.topics.recheck(topic)
             raise
@@ -217,12 +217,12 @@ class Writer:
             self.sender.topics.recheck(topic)
             await self.sender.topics.wait_for_recheck(topic, self.settings.delivery_timeout_ms / 1000)
 
-    async def send(self, record: Record) -> Delivery:
+    async def send(self, record: Record, origin: Origin | None = None) -> Delivery:
         """Callers try `send_appender` first, which is faster than starting a coroutine."""
         # If this task was cancelled while its previous `send` yielded, raise that before enqueuing another record.
         if self._yield.deferred:
             await self._yield.deliver_cancellation()
-        delivery = await self._enqueue(record)
+        delivery = await self._enqueue(record, origin)
         if self._yield_at <= self._time():
             await self._yield_to_loop()
         if self.send_appender is not None:
@@ -259,7 +259,7 @@ class Writer:
         self.sender.send_if_due()
         return await delivery
 
-    async def _enqueue(self, record: Record) -> Delivery:
+    async def _enqueue(self, record: Record, origin: Origin | None = None) -> Delivery:
         """Enqueue a serialized record, waiting for buffer space or newer metadata if necessary."""
         topic, value, key, headers, partition, timestamp = record
         if self._space_waiters:
@@ -268,8 +268,9 @@ class Writer:
         while True:
             try:
                 if (replaced := self.replaced_send_nowait()) is None:
-                    return self.send_nowait(record)
-                return replaced(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
+                    return self.send_nowait(record, origin)
+                with sending_for(origin):
+                    return replaced(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
             except BufferFull:
                 await self.room(size_of(key, value, headers) + EMPTY_SIZE)
             except _STALE_METADATA_ERRORS:

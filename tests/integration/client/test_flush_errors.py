@@ -155,6 +155,13 @@ async def test_a_send_that_another_task_awaits_is_its_callers(fake, producer, ca
 
 
 @ASYNC_ONLY
+async def test_a_replaced_send_nowait_keeps_the_caller(producer, callers):
+    with patch.object(producer, "send_nowait", wraps=producer.send_nowait) as spy:
+        await callers[0](lambda: asyncio.wait_for(producer.send("missing", b"v"), 60))
+    assert [await failures(each(producer.flush)) for each in callers[::-1]] == [1, 0, 1] and spy.called
+
+
+@ASYNC_ONLY
 async def test_a_task_sends_for_itself_after_awaiting_the_call_of_another(producer, callers):
     caller, helper, main = callers
     [sending] = await caller(lambda: [producer.send("missing", b"v")])
