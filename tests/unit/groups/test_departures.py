@@ -7,7 +7,7 @@ import logging
 import pytest
 
 from flyq.broker.groups import departures as history
-from flyq.cli.admin.groups.departures import departure_warnings
+from flyq.cli.admin.groups.departures import departure_notes
 from flyq.model.limits import MAX_GROUP_ID, MAX_INSTANCE_ID, MAX_MEMBER_ID, MAX_RESPONSE_METADATA
 from flyq.model.messages import departures as d
 from flyq.model.messages.group import LEAVE, LEAVE_STATIC, STATIC_PREFIX
@@ -99,7 +99,8 @@ def test_the_largest_response_fits():
 
 
 def test_restarts_and_old_timeouts_cause_no_warning():
-    assert not list(departure_warnings({G: [departure("h:1"), departure("h:2")]}, 0))
-    assert "2 times" in next(departure_warnings({G: [departure(), departure()]}, 0))
+    assert not list(departure_notes({G: [departure("h:1"), departure("h:2")]}, 0))
+    [line] = departure_notes({G: [departure(), departure()]}, 0)
+    assert "2 times" in line and "warning" not in line, "a healthy program can close one consumer and open another"
     timeout = {G: [departure(reason=d.SESSION_TIMEOUT)]}
-    assert list(departure_warnings(timeout, 0)) and not list(departure_warnings(timeout, 3_600_000))
+    assert "warning" in next(departure_notes(timeout, 0)) and not list(departure_notes(timeout, 3_600_000))

@@ -32,12 +32,15 @@ def departure_fields(found: list[Departure] | FlyqError) -> dict[str, Any]:
     return {"departures": None if isinstance(found, FlyqError) else [departure_document(it) for it in found]}
 
 
-def departure_warnings(departures: Departures, now_ms: int) -> Iterator[str]:
-    """Name the clients that have recently timed out, or left repeatedly over one connection, unlike in a restart."""
+def departure_notes(departures: Departures, now_ms: int) -> Iterator[str]:
+    """Name the clients that have recently timed out, or left repeatedly over one connection, unlike in a restart.
+
+    Only a timeout is a warning. A slow member that leaves can look like a program that closes its consumer.
+    """
     for group, found in departures.items():
         if isinstance(found, FlyqError):
             if not isinstance(found, UnknownApi):
-                yield f"{id_text(group)}: its departures are unknown: {found.message}"
+                yield f"warning: {id_text(group)}: its departures are unknown: {found.message}"
             continue
         by_client: dict[tuple[str, str], list[Departure]] = {}
         for departure in found:
@@ -46,7 +49,8 @@ def departure_warnings(departures: Departures, now_ms: int) -> Iterator[str]:
         for (client_id, host), (latest, *earlier) in by_client.items():
             if earlier or latest.reason in TIMEOUTS:
                 times = f"{len(earlier) + 1} times" if earlier else "once"
+                level = "warning" if any(it.reason in TIMEOUTS for it in (latest, *earlier)) else "note"
                 yield (
-                    f"{id_text(group)}: client {client_id!r} at {host} departed {times} in the last hour; "
+                    f"{level}: {id_text(group)}: client {client_id!r} at {host} departed {times} in the last hour; "
                     f"latest reason: {reason_text(latest)}"
                 )
