@@ -23,6 +23,8 @@ from flyq.records.header import BatchHeader
 _MAX_NUMBERS = 2**PRODUCER_NUMBER_BITS
 _TAG_BYTES = 3
 _OWNER_BYTES = 12
+_EXACT_JSON_BITS = 53
+"""JavaScript and jq round larger numbers."""
 
 
 def ids_have_owners(image: MetadataImage) -> bool:
@@ -41,21 +43,21 @@ def producer_id_for(number: int, principal: str, image: MetadataImage) -> int:
     return int.from_bytes(tag, "big") << PRODUCER_NUMBER_BITS | number
 
 
-def broker_tag(broker_id: int, image: MetadataImage) -> int:
-    """Return the high bits of a broker's ids that have no owner. They change with each registration.
+def broker_tag(broker_id: int, image: MetadataImage, *, created_since_0_9: bool) -> int:
+    """Return the high bits of a broker's ids that have no owner, or 0. They change with each registration.
 
     The cluster id alone would not do, because a rebuilt cluster can have that of its source.
     """
+    if any(RESTORED_FROM in topic.configs for topic in image.topics_by_id.values()):
+        bits = 8 * _TAG_BYTES
+    elif created_since_0_9 or (serves_kafka(image) and image.supports(KAFKA_LEVEL)):
+        bits = _EXACT_JSON_BITS - PRODUCER_NUMBER_BITS
+    else:
+        return 0  # The cluster may yet roll back to FlyQ 0.2, which cannot bump an id that has a tag.
     broker = image.brokers.get(broker_id)
     text = image.cluster_id.encode() + (broker.nonce if broker else b"")
-    return (int.from_bytes(blake2b(text, digest_size=_TAG_BYTES).digest(), "big") or 1) << PRODUCER_NUMBER_BITS
-
-
-def may_meet_other_ids(image: MetadataImage) -> bool:
-    """Whether ids need a `broker_tag`. Other clusters may yet roll back to FlyQ 0.2, which cannot bump such an id."""
-    if serves_kafka(image) and image.supports(KAFKA_LEVEL):
-        return True
-    return any(RESTORED_FROM in topic.configs for topic in image.topics_by_id.values())
+    tag = int.from_bytes(blake2b(text, digest_size=_TAG_BYTES).digest(), "big") % (1 << bits)
+    return (tag or 1) << PRODUCER_NUMBER_BITS
 
 
 def serves_kafka(image: MetadataImage) -> bool:

@@ -123,6 +123,7 @@ async def test_a_producer_that_precedes_the_restore_shares_no_id_with_the_source
         theirs = await new_producer_id(source)
     async with rebuilt("target") as running, flyq.connect(running.address) as target:
         own = await new_producer_id(target)
+        assert max(own, theirs) < 2**53, "JavaScript and jq would round it"
         assert await target.admin.restore_backup(path) == []
         first, second = await send(running, own), await send(running, theirs)
         assert (first, second) == ((0, 0), (0, 1))
