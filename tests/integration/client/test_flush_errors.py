@@ -141,10 +141,12 @@ async def test_tasks_do_not_share_the_origin_of_their_creator(fake, producer):
 
 @ASYNC_ONLY
 @pytest.mark.parametrize("has_metadata", [False, True])
-@pytest.mark.parametrize(("method", "value"), [("send", b"v"), ("send_and_wait", b"v"), ("send_many", [b"v"])])
-async def test_a_send_that_another_task_awaits_is_its_callers(fake, producer, callers, method, value, has_metadata):
+@pytest.mark.parametrize(
+    ("method", "record"), [("send", ("t", b"v")), ("send_and_wait", ("missing", b"v")), ("send_many", ("t", [b"v"]))]
+)
+async def test_a_send_that_another_task_awaits_is_its_callers(fake, producer, callers, method, record, has_metadata):
     async def send_concurrently(count):
-        await asyncio.gather(*(getattr(producer, method)("t", value) for _ in range(count)), return_exceptions=True)
+        await asyncio.gather(*(getattr(producer, method)(*record) for _ in range(count)), return_exceptions=True)
 
     first, second, main = callers
     if has_metadata:
