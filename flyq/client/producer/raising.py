@@ -26,7 +26,8 @@ def _for_caller(name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
     def call(self: RaisingProducer[Any, Any], *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
         method = getattr(super(RaisingProducer, self), name)  # a mock may have replaced it
         coroutine = send_for(current_origin(), method, *args, **kwargs)
-        coroutine.__qualname__ = call.__qualname__  # for the warning about a coroutine that was never awaited
+        # For the warning about a coroutine that was never awaited.
+        coroutine.__qualname__ = call.__qualname__  # type: ignore[attr-defined]
         return coroutine
 
     return marked_as_coroutine_function(call)
