@@ -24,3 +24,11 @@ def test_truncated_records_arrive_again():
 
 def test_old_samples_are_dropped():
     assert stored(range(MAX_SAMPLES + 1), [0, 1]) == [None, 98]
+
+
+def test_a_new_replica_that_opens_after_a_sample_began_empty():
+    arrivals = Arrivals((), 0)
+    list(arrivals.sample([], {1}, 1_000))
+    assert arrivals.stored_seconds((1, 0), 0, 100_000) == 100
+    list(arrivals.sample([((1, 0), 5)], {1}, 2_000))
+    assert arrivals.stored_seconds((1, 0), 0, 100_000) == 100
