@@ -23,9 +23,7 @@ class Arrivals:
         """The last sample before each topic's creation. It covers a replica that was not yet open at the next one."""
         self._samples: dict[PartitionKey, _Samples] = {}
 
-    def sample(
-        self, ends: Iterable[tuple[PartitionKey, int]], topic_ids: Iterable[int], now_ms: int
-    ) -> Iterator[None]:
+    def sample(self, ends: Iterable[tuple[PartitionKey, int]], topic_ids: Iterable[int], now_ms: int) -> Iterator[None]:
         """Record these end offsets, and forget other partitions. Yields after each, so that other tasks can run."""
         samples = {}
         for key, end in ends:
