@@ -102,10 +102,7 @@ class PartitionManager:
         on_event: Callable[[str, str], None] = lambda text, topic: None,
     ) -> None:
         self.directory = PartitionDirectory(broker_id, MetadataImage(cluster_id))
-        # These aliases avoid the cost of a wrapper method: every produce and fetch request looks up a partition.
-        self.get, self.local = self.directory.get, self.directory.local
-        self.wait_until_serving = self.directory.wait_until_serving
-        self.wait_until_removed = self.directory.wait_until_removed
+        self._bind_lookups()
         self._broker_id, self._loop = broker_id, asyncio.get_running_loop()
         flusher = self._make_flusher(fs, logs, flush_threads, clock, on_sync)
         catch_up = None if peers is None else self._make_flusher(fs, logs, flush_threads, clock, on_sync)
@@ -141,6 +138,12 @@ class PartitionManager:
         self._topic_defaults = topic_defaults
         self._peers, self._limits, self._on_event = peers, limits, on_event
         self._propose = propose or (lambda _: None)
+
+    def _bind_lookups(self) -> None:
+        """These aliases avoid the cost of a wrapper method: every produce and fetch request looks up a partition."""
+        self.get, self.local = self.directory.get, self.directory.local
+        self.wait_until_serving = self.directory.wait_until_serving
+        self.wait_until_removed = self.directory.wait_until_removed
 
     def _make_flusher(
         self, fs: FileSystem, logs: LogManager, threads: int, clock: Clock, on_sync: Callable[[float], None] | None
