@@ -45,10 +45,11 @@ from flyq.broker.retention_defaults import RetentionDefaults
 from flyq.broker.security import SecurityServices
 from flyq.broker.services.addresses import readdress
 from flyq.broker.services.admin.serving_wait import ServingWait
-from flyq.broker.services.context import AllPartitions, ClusterContext, LogContext
+from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.services.coordination.offset_rewinder import OffsetRewinder
 from flyq.broker.services.dispatcher import BrokerServices
 from flyq.broker.services.policies.audit import Auditor
+from flyq.broker.services.served_partitions import AllPartitions
 from flyq.broker.settings import BrokerSettings
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.broker.transactions.manager import TransactionManager

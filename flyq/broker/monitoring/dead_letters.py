@@ -15,9 +15,10 @@ from dataclasses import dataclass
 from functools import partial
 
 from flyq.broker.monitoring.series import Series
-from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.context import LogContext
 from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.broker.services.reads.visible_reads import Reader, read_visible
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.host.filesystem import Buffer
 from flyq.host.pacing import Paced
 from flyq.host.tasks import reporting_failures, start_loop

@@ -11,9 +11,10 @@ from operator import attrgetter
 
 from flyq.broker.monitoring.dead_letters import MAX_COUNTING_READS
 from flyq.broker.monitoring.missed_records import may_have_empty_offsets
-from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.context import LogContext
 from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.broker.services.reads.visible_reads import Reader, read_visible
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.groups.expiry import expired_partitions
 from flyq.host.pacing import Paced
 from flyq.metadata.image.group_image import OffsetsPartition

@@ -18,9 +18,10 @@ from typing import NamedTuple
 from flyq.broker.monitoring.assumed_starts import AssumedStarts
 from flyq.broker.monitoring.dead_letters import MAX_COUNTING_READS, RETENTION_WAIT_SECONDS
 from flyq.broker.monitoring.group_usage import GroupUsage
-from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.context import LogContext
 from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.broker.services.reads.visible_reads import Reader, read_visible
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.groups.assigned import owners_of
 from flyq.host.pacing import Paced
 from flyq.host.tasks import reporting_failures

@@ -8,8 +8,9 @@ from contextlib import closing
 from functools import partial
 from itertools import repeat
 
-from flyq.broker.services.context import ClusterContext, ServedPartition
+from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.reads.visible_reads import await_read
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.host.filesystem import Buffer
 from flyq.metadata.image.share_configs import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC
 from flyq.model.dead_letters import compaction_warning

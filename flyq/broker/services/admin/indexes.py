@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.context import LogContext
 from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.broker.services.reads.lookup import indexed_field, require_secondary_indexes
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.host.pacing import Paced
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId

@@ -9,9 +9,10 @@ from collections.abc import Awaitable
 from typing import Any
 
 from flyq.broker.groups.offsets_topic import name_of_id
-from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.context import LogContext
 from flyq.broker.services.metadata import known_topic
 from flyq.broker.services.partition_errors import partition_error_fields
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, InternalTopic, InvalidRequest, RequestTimedOut
 from flyq.model.ids import PartitionId

@@ -7,7 +7,8 @@ import asyncio
 from msgspec.structs import replace
 
 from flyq.broker.groups.offsets_topic import topic_named
-from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.context import LogContext
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.model.errors import FlyqError, InvalidRequest, UnknownTopic
 from flyq.model.ids import PartitionId
 from flyq.model.messages import kafka_cluster as kc

@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from flyq.broker.services.context import Read, ServedPartition
 from flyq.broker.services.fetch.source import FetchSource
 from flyq.broker.services.reads.converter import ConvertedRead
 from flyq.broker.services.reads.disk_reads import DiskRead
 from flyq.broker.services.reads.visible_reads import Reader, await_read
+from flyq.broker.services.served_partitions import Read, ServedPartition
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, FlyqError
 from flyq.model.limits import KIB

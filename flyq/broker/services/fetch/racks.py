@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import cast
 
-from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.context import LogContext
 from flyq.broker.services.fetch.ignored_redirects import IgnoredRedirects
 from flyq.broker.services.fetch.slots import Location, Redirect, Slot, SlotSet
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.model.errors import FlyqError, LogTruncated, NotLeader, OffsetOutOfRange
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_RACK_LENGTH

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from flyq.broker.services.context import Read, ServedPartition
 from flyq.broker.services.fetch.empty_batches import as_control_batch, has_no_records, read_to_records
 from flyq.broker.services.fetch.limits import FetchLimits, partition_limit
 from flyq.broker.services.fetch.slots import Slot, SlotSet
@@ -13,6 +12,7 @@ from flyq.broker.services.fetch.source import FetchSource
 from flyq.broker.services.reads.converter import RESPONSE_BYTES, ConvertedRead
 from flyq.broker.services.reads.disk_reads import DiskRead
 from flyq.broker.services.reads.read_pacer import ReadPacer
+from flyq.broker.services.served_partitions import Read, ServedPartition
 from flyq.model.errors import BrokerShuttingDown, FlyqError
 from flyq.model.limits import MAX_READ_BATCHES, MIB
 from flyq.model.messages.core import NO_EPOCH

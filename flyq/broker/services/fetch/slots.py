@@ -10,9 +10,9 @@ from collections.abc import Iterable, Sequence
 from operator import attrgetter
 from typing import NamedTuple, Protocol
 
-from flyq.broker.services.context import ServedPartition
 from flyq.broker.services.reads.disk_reads import DiskRead
 from flyq.broker.services.reads.visible_reads import Reader
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError
 from flyq.model.messages.core import FetchPartition, FetchResponse, FetchResult

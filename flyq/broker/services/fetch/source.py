@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from msgspec.structs import asdict
 
 from flyq.broker.groups.offsets_partition import KafkaOffsetsPartition, OffsetsPartition
-from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.context import LogContext
 from flyq.broker.services.fetch.limits import LeftOutPartitions
 from flyq.broker.services.fetch.racks import RackRouter
 from flyq.broker.services.fetch.shared_results import Key, Results, SharedResults
@@ -18,6 +18,7 @@ from flyq.broker.services.reads.converter import Converter
 from flyq.broker.services.reads.disk_reads import DiskReads
 from flyq.broker.services.reads.divergence import check_position
 from flyq.broker.services.reads.visible_reads import Reader
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, NotLeader
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB

@@ -8,9 +8,10 @@ from contextlib import suppress
 from math import inf
 from typing import Any, cast
 
-from flyq.broker.services.context import ClusterContext, Partitions, ServedPartition
+from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.proposer import Proposer
 from flyq.broker.services.reads.divergence import divergence
+from flyq.broker.services.served_partitions import Partitions, ServedPartition
 from flyq.groups.members import Moment
 from flyq.groups.share.inputs import ShareKey
 from flyq.groups.share.leader import ShareLeader

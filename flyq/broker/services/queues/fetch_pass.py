@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.context import LogContext
 from flyq.broker.services.fetch.source import EXHAUSTED_THRESHOLD_BYTES
 from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.broker.services.queues.driver import ShareDriver
@@ -14,6 +14,7 @@ from flyq.broker.services.queues.log_view import CachedLogView
 from flyq.broker.services.queues.record_cache import RecordCache
 from flyq.broker.services.queues.unstored_locks import UnstoredLocks, expects_new_leader
 from flyq.broker.services.reads.visible_reads import Reader
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.groups.share.inputs import Demand, Holder
 from flyq.groups.share.partition import SharePartition
 from flyq.host.filesystem import Buffer

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from flyq.broker.services.context import ServedPartition
 from flyq.broker.services.queues.record_cache import RecordCache
 from flyq.broker.services.reads.visible_reads import Reader
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.groups.share.inputs import Span
 from flyq.groups.share.partition import SharePartition
 from flyq.host.filesystem import Buffer

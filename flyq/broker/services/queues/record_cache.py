@@ -11,10 +11,10 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from flyq.broker.services.context import Read, ServedPartition
 from flyq.broker.services.reads.converter import Converter
 from flyq.broker.services.reads.disk_reads import SLOW_SECONDS, DiskRead
 from flyq.broker.services.reads.visible_reads import Reader, await_read
+from flyq.broker.services.served_partitions import Read, ServedPartition
 from flyq.model.errors import FlyqError, OffsetOutOfRange
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB, MIB

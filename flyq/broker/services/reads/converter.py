@@ -24,10 +24,10 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
 
 from msgspec.structs import replace
 
-from flyq.broker.services.context import Read, ServedPartition
 from flyq.broker.services.reads.disk_reads import DiskRead
 from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.broker.services.reads.visible_reads import Reader, check_not_truncated, read_visible, visible_part
+from flyq.broker.services.served_partitions import Read, ServedPartition
 from flyq.host import accelerator
 from flyq.host.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer

@@ -6,8 +6,8 @@ import asyncio
 from functools import partial
 from typing import Any
 
-from flyq.broker.services.context import Read, ServedPartition
 from flyq.broker.services.reads.visible_reads import Reader
+from flyq.broker.services.served_partitions import Read, ServedPartition
 from flyq.model.errors import BrokerBusy
 from flyq.model.limits import MIB
 from flyq.records.batch_scan import run_within

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flyq.broker.services.context import ServedPartition
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import LogTruncated, OffsetOutOfRange
 from flyq.model.restored_epochs import comparable_epoch

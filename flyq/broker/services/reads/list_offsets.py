@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import asyncio
 
-from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.context import LogContext
 from flyq.broker.services.partition_errors import partition_error_fields
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.model.errors import FencedLeaderEpoch, FlyqError, NotReady
 from flyq.model.ids import PartitionId
 from flyq.model.messages.core import (

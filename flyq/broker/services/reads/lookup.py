@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.context import LogContext
 from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.broker.services.reads.converter import Converter
 from flyq.broker.services.reads.list_offsets import check_epoch
 from flyq.broker.services.reads.visible_reads import check_not_truncated
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.model.errors import BrokerBusy, ConfigError, CorruptBatch, CorruptLog, FlyqError, NotAvailable, UnknownIndex
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField, index_fields, parse_index_field

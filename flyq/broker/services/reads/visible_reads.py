@@ -12,8 +12,8 @@ from typing import Any, cast
 
 import msgspec
 
-from flyq.broker.services.context import Read, ServedPartition
 from flyq.broker.services.reads.read_pacer import ReadPacer
+from flyq.broker.services.served_partitions import Read, ServedPartition
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import NotReady
 from flyq.model.limits import MAX_READ_BATCHES

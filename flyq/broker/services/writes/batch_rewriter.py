@@ -8,7 +8,8 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import NamedTuple
 
-from flyq.broker.services.context import Appended, Batches, LogContext, ServedPartition
+from flyq.broker.services.context import LogContext
+from flyq.broker.services.served_partitions import Appended, Batches, ServedPartition
 from flyq.model.errors import FlyqError, RecordTooLarge
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_REWRITTEN_BYTES
 from flyq.model.topic_config import TopicConfig

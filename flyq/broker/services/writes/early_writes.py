@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from flyq.broker.services.context import ServedPartition
+from flyq.broker.services.served_partitions import ServedPartition
 from flyq.metadata.commands.transaction_commands import AddToTransaction, OperationResult
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (

@@ -9,8 +9,9 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeAlias
 
-from flyq.broker.services.context import Appended, LogContext
+from flyq.broker.services.context import LogContext
 from flyq.broker.services.partition_errors import partition_error_fields
+from flyq.broker.services.served_partitions import Appended
 from flyq.broker.services.writes.batch_rewriter import AppendedWithTimes
 from flyq.model.errors import FlyqError, RequestTimedOut
 from flyq.model.ids import PartitionId

@@ -7,8 +7,9 @@ from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any
 
-from flyq.broker.services.context import Appended, Batches, LogContext, ServedPartition
+from flyq.broker.services.context import LogContext
 from flyq.broker.services.kafka_level import KafkaLevel
+from flyq.broker.services.served_partitions import Appended, Batches, ServedPartition
 from flyq.broker.services.writes.batch_rewriter import BatchRewriter, with_append_times
 from flyq.broker.services.writes.preparation import checks_records, rewrites
 from flyq.model.errors import (
