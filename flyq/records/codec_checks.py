@@ -7,21 +7,51 @@ import math
 import re
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import suppress
+from datetime import date, datetime
+from decimal import Decimal
+from functools import lru_cache
+from operator import attrgetter
 from typing import Any
+from uuid import UUID
 
 import msgspec
 
 _MSGPACK_NON_FINITE = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
 _SCALARS = frozenset((str, int, bool, bytes, type(None)))
+_LEAVES = _SCALARS | {float, date, datetime, Decimal, UUID}
+"""Common types that have no parts."""
 
 
 def has_non_finite(value: Any) -> bool:
     """Whether a value contains NaN or an infinity."""
-    with suppress(TypeError, OverflowError, ValueError):  # searching the encoded bytes is much faster than a traversal
-        if not _MSGPACK_NON_FINITE.search(msgspec.msgpack.encode(value)):
+    try:  # searching the encoded bytes is much faster than a traversal
+        if not _MSGPACK_NON_FINITE.search(_encode_numbers(value)):
             return False
+    except (AttributeError, TypeError, OverflowError, ValueError):
+        pass
     return _contains_non_finite(value)
+
+
+def _encodable(value: Any) -> Any:
+    """Replace a value that msgspec cannot encode by one that holds the same floats."""
+    if read_fields := _field_reader(type(value)):
+        return read_fields(value)
+    return float(value) if isinstance(value, float) else list((_parts(value) or {}).values())
+
+
+_encode_numbers = msgspec.msgpack.Encoder(enc_hook=_encodable).encode
+
+
+@lru_cache(maxsize=1024)
+def _field_reader(kind: Any) -> Callable[[Any], tuple[Any, ...]] | None:
+    """For a pydantic model, return a function that reads the same values as `_parts`, but in one call.
+
+    The function raises `AttributeError` if a field has no value, as after `model_construct`.
+    """
+    if not hasattr(kind, "__pydantic_fields_set__") or issubclass(kind, Mapping):
+        return None
+    names = list(kind.model_fields)
+    return attrgetter(*names, "__pydantic_extra__") if names and all(map(str.isidentifier, names)) else None
 
 
 def _contains_non_finite(value: Any) -> bool:
@@ -62,6 +92,8 @@ def check_round_trip(value: Any, data: bytes, decode: Callable[[bytes], Any], al
     except (ValueError, msgspec.DecodeError) as error:
         reason = non_finite if _contains_non_finite(value) else "check its aliases and secrets"
         raise ValueError(f"the value could not be decoded again: {reason}") from error
+    if _is_unchanged(value, decoded):
+        return
     for path, part in _differences(value, decoded, ("value",)):
         if _is_masked(part) or any(map(_is_masked, path)):
             reason = "pydantic masks secrets; add a field_serializer that reveals it, or use a plain type"
@@ -78,6 +110,33 @@ def _is_masked(part: Any) -> bool:
     if hasattr(part, "get_secret_value"):
         return True
     return any(map(_is_masked, part if isinstance(part, set | frozenset) else (_parts(part) or {}).values()))
+
+
+def _is_unchanged(value: Any, decoded: Any) -> bool:
+    """A fast test that is true only if `_differences` would find none.
+
+    It does not use a model's `==`, which may ignore fields, or compare encodings, in which a UUID equals its text.
+    """
+    kind = type(value)
+    if kind in _LEAVES:
+        return bool(value == decoded)
+    if kind is not type(decoded):
+        return False
+    if read_fields := _field_reader(kind):
+        try:
+            value, decoded = read_fields(value), read_fields(decoded)
+        except AttributeError:
+            return False
+    elif kind is not list and kind is not tuple:
+        parts, decoded_parts = (value, decoded) if kind is dict else (_parts(value), _parts(decoded))
+        if parts is None or decoded_parts is None:
+            return not value != decoded  # noqa: SIM202 (the operator that `_differences` uses)
+        if list(parts) != list(decoded_parts):
+            return False
+        value, decoded = list(parts.values()), list(decoded_parts.values())
+    if _LEAVES.issuperset(map(type, value)):
+        return bool(value == decoded)
+    return len(value) == len(decoded) and all(map(_is_unchanged, value, decoded))
 
 
 def _differences(value: Any, decoded: Any, path: tuple[Any, ...]) -> Iterator[tuple[tuple[Any, ...], Any]]:
