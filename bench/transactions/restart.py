@@ -102,7 +102,7 @@ async def _longest_pause(log: Log, operation: Callable[[], object]) -> tuple[flo
     longest = busiest = 0.0
     while not work.done():
         start, used = time.perf_counter(), time.process_time()
-        log._transactions.aborted.covers(0, log.log_end_offset)  # waits for the lock that fetches need
+        log._producer_state.transactions.aborted.covers(0, log.log_end_offset)  # waits for the lock that fetches need
         await asyncio.sleep(_TICK_SECONDS)
         longest, busiest = max(longest, time.perf_counter() - start), max(busiest, time.process_time() - used)
     await work

@@ -57,7 +57,8 @@ def write(log: Log, count: int) -> None:
 
 
 if __name__ == "__main__":
-    log_module.SNAPSHOT_BATCHES, transactions.RANGES_PER_FILE = 10, 8
+    snapshots = sys.modules.get("flyq.storage.log.producer_state", log_module)  # releases have it in `log`
+    snapshots.SNAPSHOT_BATCHES, transactions.RANGES_PER_FILE = 10, 8
     logs = LogManager(OsFileSystem(), sys.argv[1], IDENTITY.cluster_id, SystemClock(), FileCache())
     tracker = logs.lock()
     report = logs.open_logs({IDENTITY.partition_id: ("t", TopicConfig())})

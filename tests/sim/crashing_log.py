@@ -25,7 +25,7 @@ IDENTITY = PartitionIdentity("c1", 5, "orders", 0)
 def take_snapshot(log: Log) -> None:
     """Prepare a checkpoint, however few batches the log has."""
     due = -len(log.producers) + 1
-    with patch.multiple("flyq.storage.log.log", SNAPSHOT_BATCHES=due, SNAPSHOT_BATCHES_WITHOUT_FLUSHES=due):
+    with patch.multiple("flyq.storage.log.producer_state", SNAPSHOT_BATCHES=due, SNAPSHOT_BATCHES_WITHOUT_FLUSHES=due):
         log.prepare_checkpoint()
 
 

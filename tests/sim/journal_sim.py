@@ -70,7 +70,7 @@ class JournalSim:
         with (
             patch("flyq.storage.journal.router.OVERLAPS", 1),
             patch("flyq.storage.journal.router._log"),
-            patch("flyq.storage.log.log.MAX_JOURNAL_ENTRY_BYTES", 7000),
+            patch("flyq.storage.log.journal_copy.MAX_JOURNAL_ENTRY_BYTES", 7000),
         ):
             for _ in range(steps):
                 if self.rng.random() < 0.08:

@@ -9,6 +9,7 @@ from flyq.storage.journal.file import JournalFile
 from flyq.storage.journal.format import decode_journal
 from flyq.storage.journal.router import FlushRouter
 from flyq.storage.journal.space import JournalSpace
+from flyq.storage.log.journal_copy import JournalCopy
 from flyq.storage.log.log import Log
 from flyq.storage.log.recovery import Recovery
 from flyq.storage.manager import LogManager
@@ -22,11 +23,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 
 SEEDS = 20
 MUTANT_SEEDS = 300
-_HAS_ENTRY = Log.has_journal_entry.fget
 MUTANTS = {
     "S9-group-not-flushed": (JournalFile.write, "self._file.sync()", "pass"),
-    "S9-entry-after-a-gap": (_HAS_ENTRY, "self._entry_offset <= self._flushed", "True"),
-    "S9-entry-after-a-failed-append": (_HAS_ENTRY, "self._failed_writes == self._synced_failed_writes", "True"),
+    "S9-entry-after-a-gap": (JournalCopy.covers, "self._entry_offset <= flushed", "True"),
+    "S9-entry-after-a-failed-append": (JournalCopy.covers, "self.failed_writes == self.synced_failed_writes", "True"),
     "S9-later-appends-acknowledged": (FlushRouter._written, "callback(end)", "callback(_.log_end_offset)"),
     "S10-released-without-a-sync": (FlushRouter._write_group, "self._in_current_half[log] = None", "pass"),
     "S10-reused-before-the-release": (FlushRouter._write_group, " and space.may_switch", ""),

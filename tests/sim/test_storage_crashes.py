@@ -83,7 +83,7 @@ MUTANTS = [
     ("flyq.storage.producers.snapshot.replay_batches", "log"),  # P2
     ("flyq.storage.log.recovery.drop_snapshots", "log"),  # P2
     ("flyq.storage.log.log.prepare_reset", "log"),  # F6
-    ("flyq.storage.log.log.Log._write_producers", "log"),  # P2
+    ("flyq.storage.log.producer_state.write_snapshot", "log"),  # P2
     ("flyq.storage.manager.LogManager.mark_unflushed", "manager"),  # B3
     ("flyq.storage.datadir.manifest.Manifest.remove", "manager"),  # B1
     ("flyq.storage.datadir.markers.Marker.add", "manager"),  # B3

@@ -14,6 +14,8 @@ from flyq.records.markers import is_marker
 from flyq.storage.compaction.cleaner import CompactionPass
 from flyq.storage.compaction.record_filter import CompactionFilter
 from flyq.storage.log.log import Log
+from flyq.storage.log.log_state import LogState
+from flyq.storage.log.producer_state import ProducerStateManager
 from flyq.storage.log.transactions import LogTransactions
 from tests.sim.run_storage import STEPS, run_seed
 from tests.sim.transaction_log_sim import TransactionLogSim
@@ -42,7 +44,8 @@ def no_op(*_: object) -> None:
     """Replaces a function that a mutant disables."""
 
 
-_filter_marker, _map_batch, _fold = CompactionFilter._filter_marker, CompactionPass._map_batch, Log._fold
+_filter_marker, _map_batch = CompactionFilter._filter_marker, CompactionPass._map_batch
+_appended = ProducerStateManager.appended
 
 
 def marker_without_horizon(self: CompactionFilter, header: Any, batch: memoryview) -> Any:
@@ -56,12 +59,15 @@ def map_aborted_keys(self: CompactionPass, header: Any, batch: memoryview) -> bo
     return _map_batch(self, header._replace(attributes=header.attributes & 7), batch)
 
 
-def save_without_state(self: Log, snapshot: Any) -> None:
-    if self.has_transactions:
-        self._transactions.save(
-            self._fs, self._segments.active, self.leader_epochs, snapshot.offset, snapshot.open_transactions
-        )
-    self._transactions_from = -1
+def sequence_markers(self: ProducerStateManager, header: Any, offset: int, now_ms: int) -> None:
+    _appended(self, header, offset, now_ms)
+    if is_marker(header):
+        _appended(self, header._replace(attributes=0), offset, now_ms)
+
+
+def save_without_state(self: Log, snapshot: Any, overwrite: bool = True) -> None:
+    self._producer_state.save(snapshot, LogState(transactions_from=0 if self.has_transactions else -1), overwrite)
+    self._producer_state.transactions_from = -1
 
 
 def forget_by_first_offset(self: LogTransactions, offset: int) -> None:
@@ -71,11 +77,12 @@ def forget_by_first_offset(self: LogTransactions, offset: int) -> None:
 
 
 _LOG, _FILES = "flyq.storage.log.log.Log", "flyq.storage.log.transactions"
+_PRODUCERS = "flyq.storage.log.producer_state.ProducerStateManager"
 _PASS, _FILTER = "flyq.storage.compaction.cleaner.CompactionPass", "flyq.storage.compaction.record_filter"
 MUTANTS: dict[str, tuple[str, Any, int]] = {
     "the LSO is the high watermark": (f"{_LOG}.last_stable_offset", Log.high_watermark, 0),
-    "markers have sequence numbers": (f"{_LOG}._fold", lambda log, h, at: _fold(log, h, at) or is_marker(h), 0),
-    "the state file omits transactions": (f"{_LOG}._save_transactions", save_without_state, 1),
+    "markers have sequence numbers": (f"{_PRODUCERS}.appended", sequence_markers, 0),
+    "the state file omits transactions": (f"{_LOG}._save_snapshot", save_without_state, 1),
     "the flushed end is not saved": ("flyq.storage.log.flushed_end.FlushedEndWriter.write", no_op, 6),
     "lost files are not rebuilt": (f"{_FILES}.TransactionLoader._replay", no_op, 0),
     "open transactions are not restored": (f"{_FILES}.LogTransactions.resume", no_op, 1),

@@ -6,7 +6,7 @@ Only `Log` changes the state file and the list of segments: the caller passes ea
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
 from flyq.host.clock import Clock
@@ -19,7 +19,6 @@ from flyq.model.limits import MIB, RAFT_DISK_MARGIN
 from flyq.model.plugin_status import PluginStatus
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.records.header import BatchHeader
-from flyq.records.isolation.transactions import OpenTransaction
 from flyq.storage.compaction.backlog import CompactionBacklog, backlog_of
 from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PassSource, PreparedSwap
 from flyq.storage.compaction.key_map import SALT_SIZE
@@ -32,12 +31,10 @@ from flyq.storage.files.log_types import (
 from flyq.storage.log.log_state import (
     LogState,
 )
+from flyq.storage.log.producer_state import ProducerStateManager
 from flyq.storage.log.segments import LogSegments, segment_infos
 from flyq.storage.log.status import LogStatus
-from flyq.storage.producers.snapshot import (
-    restore,
-)
-from flyq.storage.producers.state import ProducerTable, window_base_offsets
+from flyq.storage.producers.state import window_base_offsets
 from flyq.storage.segment.epochs import LeaderEpochCache
 from flyq.storage.segment.retention import segment_limit
 from flyq.storage.segment.scan import BASE_OFFSET, LAST_OFFSET_DELTA, RECORD_COUNT, Damage
@@ -55,7 +52,6 @@ class CompactableLog(Protocol):
     directory: str
     config: TopicConfig
     leader_epochs: LeaderEpochCache
-    producers: ProducerTable
     plugin_status: PluginStatus
 
     @property
@@ -69,11 +65,7 @@ class CompactableLog(Protocol):
     @property
     def last_stable_offset(self) -> int: ...
     @property
-    def first_open_offset(self) -> int: ...
-    @property
     def compacted_to(self) -> int: ...
-    @property
-    def open_transactions(self) -> Mapping[int, OpenTransaction]: ...
     def is_aborted(self, header: BatchHeader) -> bool: ...
     def new_segment(self, base_offset: int) -> Segment: ...
     def clear_pending_operation(self) -> None: ...
@@ -110,6 +102,7 @@ class LogCompaction:
         fs: FileSystem,
         clock: Clock,
         segments: LogSegments,
+        producer_state: ProducerStateManager,
         status: LogStatus,
         lock: threading.RLock,
         history: CompactionHistory,
@@ -118,6 +111,7 @@ class LogCompaction:
         self._fs = fs
         self._clock = clock
         self._segments = segments
+        self._producer_state = producer_state
         self._status = status
         self._lock = lock
         self._history = history
@@ -147,9 +141,8 @@ class LogCompaction:
         log = self._log
         segments = log.segments
         view = self.view(now_ms)
-        return backlog_of(
-            segments, view, log.config, now_ms, log.high_watermark, log.first_open_offset, log.plugin_status
-        )
+        first_open = self._producer_state.transactions.first_open_offset
+        return backlog_of(segments, view, log.config, now_ms, log.high_watermark, first_open, log.plugin_status)
 
     def excess_bytes(self, now_ms: int, running: CompactionPass | None) -> int:
         """Return the log's `excess_dirty_bytes`, counting the progress of the `running` pass. Does no I/O."""
@@ -219,21 +212,12 @@ class LogCompaction:
         Compaction keeps the headers of these batches, because producer state is rebuilt from them. They are selected as
         of the end of `segments`, not of the log, because later batches may still be truncated (S8).
         """
-        now_ms = self._now_ms()
         try:
-            table = restore(
-                self._fs,
-                self._log.directory,
-                segments,
-                segments[-1].next_offset,
-                now_ms,
-                [],
-                self._log.open_transactions,
-            )
+            rows = self._producer_state.rows_before(segments, segments[-1].next_offset, self._now_ms())
         except OSError as error:
             self._status.check_usable()  # the partition may have been deleted
             self._status.fail(error, "reading producer snapshots")
-        return window_base_offsets(self._log.producers.rows_as_of(table, now_ms))
+        return window_base_offsets(rows)
 
     def save_progress(self, compaction: CompactionPass, now_ms: int) -> None:
         """Save the progress of a compaction pass once all its segments are swapped in.
@@ -325,7 +309,7 @@ class LogCompaction:
             self._log.log_start_offset,
             tombstones_expired_below,
             protected_offsets,
-            self._log.producers.evicted,
+            self._producer_state.table.evicted,
             segment_limit(self._log.config),
             keep_free,
             self._log.new_segment,

@@ -23,7 +23,7 @@ import contextlib
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple, cast
+from typing import Final, cast
 
 import msgspec
 
@@ -41,10 +41,10 @@ from flyq.model.errors import (
     StorageFailed,
     StorageFull,
 )
-from flyq.model.limits import CLOCK_SKEW_MS, KIB, MIB
+from flyq.model.limits import CLOCK_SKEW_MS, MIB
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.records.fingerprints import NO_FINGERPRINT, start_fingerprint
-from flyq.records.header import CONTROL, TRANSACTIONAL, BatchHeader, stamp
+from flyq.records.header import BatchHeader, stamp
 from flyq.records.isolation.transactions import OpenTransaction
 from flyq.storage.compaction.cleaner import PreparedSwap
 from flyq.storage.compaction.strategy import Marks
@@ -69,6 +69,7 @@ from flyq.storage.files.log_types import (
 from flyq.storage.log.compaction import CompactionHistory, LogCompaction
 from flyq.storage.log.flushed_end import FlushedEndWriter
 from flyq.storage.log.index_manager import IndexManager
+from flyq.storage.log.journal_copy import JournalCopy
 from flyq.storage.log.log_state import (
     NO_TRANSACTIONS,
     NOTHING_PENDING,
@@ -84,12 +85,13 @@ from flyq.storage.log.log_state import (
     write_state,
 )
 from flyq.storage.log.offset_range import OffsetRange
+from flyq.storage.log.producer_state import ProducerStateManager, Snapshot
 from flyq.storage.log.reader import READ_ATTEMPTS, LogReader, SegmentChanged
 from flyq.storage.log.recovery import Recovered, Recovery
 from flyq.storage.log.replica_log import ReplicaLog
 from flyq.storage.log.segments import LogSegments, drop_files, finish_reset, segment_infos
 from flyq.storage.log.status import LogStatus
-from flyq.storage.log.transactions import LogTransactions, TransactionLoader, drop_transaction_files
+from flyq.storage.log.transactions import LogTransactions
 from flyq.storage.producers.sequence_check import check_sequences, limit_problem
 from flyq.storage.producers.snapshot import (
     RESET_FILE,
@@ -98,9 +100,6 @@ from flyq.storage.producers.snapshot import (
     drop_snapshots_between,
     finish_reset_snapshot,
     prepare_reset,
-    restore,
-    snapshot_path,
-    write_snapshot,
 )
 from flyq.storage.producers.state import ProducerTable
 from flyq.storage.segment.active_index import ActiveIndex
@@ -134,20 +133,6 @@ _MIN_INDEX_ENTRIES_PER_WRITE: Final = 512
 _MAX_OFFSETS_PER_SEGMENT: Final = MAX_RELATIVE // 2
 """A segment is rolled before its relative offsets can exceed 32 bits."""
 _BLOCKS_PER_SEGMENT: Final = 11
-SNAPSHOT_BATCHES = 2_000
-"""A snapshot is due after this many batches, and one more for each producer. Replaying fewer is as quick as saving."""
-SNAPSHOT_BATCHES_WITHOUT_FLUSHES = 100_000
-"""The same under flush.policy=os, where a snapshot causes an fsync that would not otherwise happen."""
-MAX_JOURNAL_ENTRY_BYTES = 64 * KIB
-"""A log with more to flush syncs its own file, so that bulk data is not written twice (S9)."""
-
-
-class _Snapshot(NamedTuple):
-    """The state that is derived from a log's batches, as of `offset`."""
-
-    offset: int
-    producers: ProducerRows
-    open_transactions: Mapping[int, OpenTransaction]
 
 
 def _segment_cap(fs: FileSystem, directory: str) -> int:
@@ -179,39 +164,24 @@ class Log(ReplicaLog):
         self.report = recovered.report
         self.plugin_status = recovered.plugin_status
         """The failures of the log's index, retention and compaction strategies."""
-        self.producers = recovered.producers
-        """The idempotent producers' state, derived from the log (P2). It follows the log's threading rules."""
-        self.has_transactions = recovered.transactions_from != NO_TRANSACTIONS
-        """Whether the log has ever had a transactional batch or transaction marker. If not, reads need no filtering of
-        aborted batches and markers (T10)."""
-        self._transactions = recovered.transactions
-        self._transactions_from = recovered.transactions_from
-        self.producers.in_transaction = self._transactions.open
         self._fs = fs
         self._clock = clock
         self._cache = cache
         self._segment_cap = _segment_cap(fs, directory)
-        self._compaction_history = CompactionHistory()
-        self._snapshots_dropped_below = -1
-        """No producer snapshot remains below this offset."""
-        self._unsaved_batches = self.producers.replayed_batches
-        """The number of batches after the newest snapshot, whether that is saved or still waits in `_snapshot`."""
-        self._snapshot: _Snapshot | None = None
+        self._history = CompactionHistory()
         self._state = state = recovered.state
         self._range = OffsetRange(state.log_start_offset, recovered.segments[-1].next_offset)
         self._flushed = self._range.end
         self._flushed_end = FlushedEndWriter(fs, cache, directory)
         self.uses_journal = False
         """Whether the append journal may have, or get, entries of this log. Never reset."""
-        self._entry: JournalEntry | None = None
-        """A copy of the latest appends, from `_entry_offset` to the log end. Only the owner uses it."""
-        self._entry_offset = 0
-        self._failed_writes = self._synced_failed_writes = 0
+        self._journal_copy = JournalCopy(identity)
         self._high_watermark = state.high_watermark
         self._high_watermark_epoch = state.high_watermark_epoch
         self._lock = threading.RLock()
         self._status = LogStatus(directory, identity)
         self._segments = LogSegments(fs, recovered.segments)
+        self._producer_state = ProducerStateManager(fs, directory, self._segments, recovered)
         self._reader = LogReader(self._segments, self._range, self.leader_epochs, self._status)
         strategy = index_strategy_or_default(config, identity.partition, self.plugin_status)
         self._indexes = IndexManager(self._segments, self._status, self._lock, clock, strategy)
@@ -321,7 +291,9 @@ class Log(ReplicaLog):
                     self._sync_active()
                     self._flushed = self._range.end
                     self._indexes.write_journal(1)
-                    self._save_producers()
+                    with self._status.guard("writing the producer snapshot"), ignore_disk_full():
+                        snapshot = self._producer_state.snapshot(self._range.end, self._now_ms())
+                        self._save_snapshot(snapshot, overwrite=False)
             finally:
                 self._status.closed = True
                 self._segments.retire_all()
@@ -343,14 +315,6 @@ class Log(ReplicaLog):
                 self._fs.rename(self.directory, removed)
                 self._fs.sync_dir(parent or ".")
                 self._fs.remove_tree(removed)
-
-    def _save_producers(self) -> None:
-        """Snapshot the producer state, so that the next startup need not replay the log. A full disk is ignored."""
-        with self._status.guard("writing the producer snapshot"), ignore_disk_full():
-            snapshot = self._current_snapshot()
-            self._save_transactions(snapshot)
-            if not self._fs.exists(snapshot_path(self.directory, snapshot.offset)):
-                self._write_producers(snapshot)
 
     # -- Offsets and state ----------------------------------------------------------------------------------------
 
@@ -376,11 +340,7 @@ class Log(ReplicaLog):
 
     @high_watermark.setter
     def high_watermark(self, value: int) -> None:
-        if value > self._range.end:
-            raise OffsetOutOfRange(f"high watermark {value} exceeds the log end offset {self._range.end}")
-        if value > self._high_watermark:
-            self._high_watermark = value
-            self._high_watermark_epoch = max(self.leader_epochs.latest, 0)
+        self.raise_high_watermark(value, max(self.leader_epochs.latest, 0))
 
     def raise_high_watermark(self, value: int, leader_epoch: int) -> None:
         """Advance the high watermark to `value`, as reported by the leader of epoch `leader_epoch` (F5).
@@ -456,53 +416,6 @@ class Log(ReplicaLog):
         """Whether the log was closed or deleted."""
         return self._status.closed
 
-    @property
-    def last_stable_offset(self) -> int:
-        """The lower of the high watermark and the first offset of the oldest open transaction (T7).
-
-        It is never below the log start offset.
-        """
-        if not self.has_transactions:
-            return self._high_watermark
-        return max(min(self._high_watermark, self._transactions.first_open_offset), self._range.start)
-
-    @property
-    def first_open_offset(self) -> int:
-        """Where the oldest open transaction starts. It exceeds every offset if none is open."""
-        return self._transactions.first_open_offset
-
-    @property
-    def open_transactions(self) -> Mapping[int, OpenTransaction]:
-        """The open transactions, keyed by producer id, oldest first. Appends change the mapping in place."""
-        return self._transactions.open
-
-    def is_aborted(self, header: BatchHeader) -> bool:
-        """Return whether a batch that was read below the last stable offset is aborted. Thread-safe; does no I/O.
-
-        Raises `NotReady` if the outcome is no longer known. That happens if, after the read, the batch was compacted or
-        deleted, or its transaction marker was truncated. The caller should then read again.
-        """
-        return self._transactions.is_aborted(header, self._range.end)
-
-    def producer_rows(self, start_offset: int) -> Sequence[tuple[int, int, int, bytes]]:
-        """Return the producer state before the batch at `start_offset`, for a follower's `reset_to` (F6).
-
-        Each producer has a row of (producer id, epoch, idle time in ms, packed recent batches).
-
-        The state is restored as of that offset, not derived from the current one, because later batches may still be
-        truncated. Runs in a worker unless `start_offset` is the log end offset. Raises `StorageFailed`, `CorruptLog`.
-        """
-        now_ms = self._now_ms()
-        if start_offset >= self._range.end:
-            return self.producers.rows(now_ms)
-        with self._lock:
-            self._status.check_usable()
-            with self._status.guard("reading producer snapshots"):
-                found = restore(
-                    self._fs, self.directory, self._segments.all, start_offset, now_ms, [], self._transactions.open
-                )
-        return self.producers.rows_as_of(found, now_ms)
-
     def subdirectory(self, name: str) -> str:
         """Return the path of a subdirectory for files that are not part of the log, creating it if needed.
 
@@ -515,20 +428,6 @@ class Log(ReplicaLog):
             if not self._fs.is_dir(path):
                 self._fs.make_dirs(path)
             return path
-
-    def active_producers(self) -> list[tuple[int, int, int, int]]:
-        """See `ProducerTable.active`."""
-        return self.producers.active(self._now_ms(), self._clock.wall_ms())
-
-    def expire_producers(self) -> int:
-        """Expire idle producers (P4) and return their number. Also pack those that have stopped writing.
-
-        Call this on the thread that appends, and not while a worker changes the log.
-        """
-        now_ms = self._now_ms()
-        expired = self.producers.expire(now_ms)
-        self.producers.pack_idle(now_ms)
-        return expired
 
     def mark_flushed(self, end: int) -> None:
         """Record that everything below `end` is on disk. Must not be called during a truncation or reset."""
@@ -563,12 +462,96 @@ class Log(ReplicaLog):
             high_watermark_epoch=self._high_watermark_epoch,
             active_base=self._segments.active.base_offset,
             active_since_ms=self._segments.active.first_append_ms,
-            transactions_from=self._transactions_from,
+            transactions_from=self._producer_state.transactions_from,
         )
 
     def new_segment(self, base_offset: int) -> Segment:
         """Return an empty segment with the current index strategy. It has no files and is not yet part of the log."""
         return Segment.new_active(self._fs, self._cache, self.directory, base_offset, self._indexes.strategy)
+
+    # -- Producers and transactions -------------------------------------------------------------------------------
+
+    @property
+    def producers(self) -> ProducerTable:
+        """The idempotent producers' state, derived from the log (P2). It follows the log's threading rules."""
+        return self._producer_state.table
+
+    @property
+    def has_transactions(self) -> bool:
+        """Whether the log has ever had a transactional batch or marker. If not, reads need no filtering (T10)."""
+        return self._producer_state.has_transactions
+
+    @property
+    def last_stable_offset(self) -> int:
+        """The lower of the high watermark and the first offset of the oldest open transaction (T7).
+
+        It is never below the log start offset.
+        """
+        if not self._producer_state.has_transactions:
+            return self._high_watermark
+        return max(min(self._high_watermark, self._producer_state.transactions.first_open_offset), self._range.start)
+
+    @property
+    def open_transactions(self) -> Mapping[int, OpenTransaction]:
+        """The open transactions, keyed by producer id, oldest first. Appends change the mapping in place."""
+        return self._producer_state.transactions.open
+
+    def is_aborted(self, header: BatchHeader) -> bool:
+        """Return whether a batch that was read below the last stable offset is aborted. Thread-safe; does no I/O.
+
+        Raises `NotReady` if the outcome is no longer known. That happens if, after the read, the batch was compacted or
+        deleted, or its transaction marker was truncated. The caller should then read again.
+        """
+        return self._producer_state.transactions.is_aborted(header, self._range.end)
+
+    def check_sequences(self, batches: Sequence[tuple[int, BatchHeader]], may_evict: bool = False) -> list[int] | None:
+        """Validate sequence numbers just before a leader appends (P3). See `sequence_check.check_sequences`.
+
+        With `may_evict`, a new producer may be accepted into a full producer table, which evicts another producer.
+        """
+        return check_sequences(self._producer_state.table, batches, self._now_ms(), may_evict)
+
+    def producer_limit_problem(self, may_evict: bool) -> str:
+        """See `sequence_check.limit_problem`."""
+        return limit_problem(self.producers, self._now_ms(), may_evict)
+
+    def producer_rows(self, start_offset: int) -> ProducerRows:
+        """Return the producer state before the batch at `start_offset`, for a follower's `reset_to` (F6).
+
+        The state is restored as of that offset, not derived from the current one, because later batches may still be
+        truncated. Runs in a worker unless `start_offset` is the log end offset. Raises `StorageFailed`, `CorruptLog`.
+        """
+        now_ms = self._now_ms()
+        if start_offset >= self._range.end:
+            return self.producers.rows(now_ms)
+        with self._lock:
+            self._status.check_usable()
+            with self._status.guard("reading producer snapshots"):
+                return self._producer_state.rows_before(self._segments.all, start_offset, now_ms)
+
+    def active_producers(self) -> list[tuple[int, int, int, int]]:
+        """See `ProducerTable.active`."""
+        return self.producers.active(self._now_ms(), self._clock.wall_ms())
+
+    def expire_producers(self) -> int:
+        """Expire idle producers (P4) and return their number. Also pack those that have stopped writing.
+
+        Call this on the thread that appends, and not while a worker changes the log.
+        """
+        now_ms = self._now_ms()
+        expired = self.producers.expire(now_ms)
+        self.producers.pack_idle(now_ms)
+        return expired
+
+    def _save_snapshot(self, snapshot: Snapshot, *, overwrite: bool = True) -> None:
+        """Save the producers and transactions of flushed batches. Raises `OSError`.
+
+        Recovery learns that a log has transactions only from the state file, or from the batches after the newest
+        snapshot. The state file must therefore record them first (T8).
+        """
+        if self._state.transactions_from == NO_TRANSACTIONS != self._producer_state.transactions_from:
+            self._save_state(self._current_state())
+        self._producer_state.save(snapshot, self._state, overwrite)
 
     # -- Append, roll and flush -----------------------------------------------------------------------------------
 
@@ -654,10 +637,8 @@ class Log(ReplicaLog):
         old = self._segments.active
         self._sync_active(always=True)
         index = old.seal_index()
-        snapshot = self._current_snapshot()
-        self._save_transactions(snapshot)
-        self._write_producers(snapshot)
-        self._snapshot, self._unsaved_batches = None, 0
+        self._save_snapshot(self._producer_state.snapshot(self._range.end, self._now_ms()))
+        self._producer_state.unsaved_batches = 0
         new = self.new_segment(old.next_offset)
         new.create_file()
         with self._status.guard("rolling a segment", fatal=True):
@@ -669,42 +650,7 @@ class Log(ReplicaLog):
         # A full disk is tolerated: the next checkpoint saves the state, and until then recovery is just slower.
         with ignore_disk_full():
             self._save_state(self._current_state())
-        first = self._segments.all[0].base_offset
-        if first != self._snapshots_dropped_below:  # avoid listing the directory at every roll
-            drop_snapshots(self._fs, self.directory, below=first)
-            self._snapshots_dropped_below = first
-
-    def _current_snapshot(self) -> _Snapshot:
-        return _Snapshot(self._range.end, self.producers.rows(self._now_ms()), dict(self._transactions.open))
-
-    def _save_transactions(self, snapshot: _Snapshot) -> None:
-        """Save the transaction state of the active segment (T8). Its batches must be flushed. Raises `OSError`.
-
-        Call this before writing any producer snapshot. Recovery learns that a log has transactions only from the state
-        file, or from the batches after the newest snapshot.
-        """
-        if self._transactions_from == NO_TRANSACTIONS:
-            return
-        if self._state.transactions_from == NO_TRANSACTIONS:
-            self._save_state(self._current_state())
-        self._transactions.save(
-            self._fs, self._segments.active, self.leader_epochs, snapshot.offset, snapshot.open_transactions
-        )
-
-    def _write_producers(self, snapshot: _Snapshot) -> None:
-        """Save the producer state (P2). Its batches must be flushed. Raises `OSError`."""
-        write_snapshot(self._fs, snapshot_path(self.directory, snapshot.offset), snapshot.offset, snapshot.producers)
-
-    def check_sequences(self, batches: Sequence[tuple[int, BatchHeader]], may_evict: bool = False) -> list[int] | None:
-        """Validate sequence numbers just before a leader appends (P3). See `sequence_check.check_sequences`.
-
-        With `may_evict`, a new producer may be accepted into a full producer table, which evicts another producer.
-        """
-        return check_sequences(self.producers, batches, self._now_ms(), may_evict)
-
-    def producer_limit_problem(self, may_evict: bool) -> str:
-        """See `sequence_check.limit_problem`."""
-        return limit_problem(self.producers, self._now_ms(), may_evict)
+        self._producer_state.drop_unused_snapshots()
 
     def begin_epoch(self, leader_epoch: int, start_offset: int | None = None) -> None:
         """Durably record that `leader_epoch` starts at `start_offset`, before the epoch's first append (S1).
@@ -791,13 +737,14 @@ class Log(ReplicaLog):
         try:
             position = active.write(data)
         except ShortWrite as error:
-            self._failed_writes += 1
+            self._journal_copy.failed_writes += 1
             raise StorageFull(f"appending to {self.identity.topic_partition}: {error}; free some disk space") from error
         except OSError as error:
-            self._failed_writes += 1
+            self._journal_copy.failed_writes += 1
             self._status.fail(error, "appending to the log")
         if self.uses_journal:
-            self._copy_for_journal(data, active.base_offset, position, base)
+            generation = self._state.generation
+            self._journal_copy.add(data, generation, active.base_offset, position, base, self.config.flush_policy)
         if not active.first_append_ms:
             active.first_append_ms = now_ms
         if now_ms > active.last_append_ms:
@@ -805,35 +752,22 @@ class Log(ReplicaLog):
         newest, offset, seen_ms = -1, base, self._now_ms()
         active.last_used = seen_ms
         # Calling `Segment.index_batch` for each batch would leave compiled code.
-        index, segment_base, earlier = cast(ActiveIndex, active.index), active.base_offset, active.max_timestamp
+        index, segment_base, largest = cast(ActiveIndex, active.index), active.base_offset, active.max_timestamp
         for batch_position, header in batches:
-            index.index_batch(position + batch_position, offset - segment_base, max(earlier, newest))
-            if header.producer_id >= 0 and (not header.attributes & TRANSACTIONAL or self._fold(header, offset)):
-                self.producers.appended(
-                    header.producer_id,
-                    header.producer_epoch,
-                    header.base_sequence,
-                    header.last_offset_delta,
-                    offset,
-                    seen_ms,
-                )
+            index.index_batch(position + batch_position, offset - segment_base, largest)
+            if header.producer_id >= 0:
+                self._producer_state.appended(header, offset, seen_ms)
             if header.max_timestamp > newest:
                 newest = header.max_timestamp
+                if newest > largest:
+                    largest = newest
             offset += header.last_offset_delta + 1
-        if newest > earlier:
-            active.max_timestamp = newest
+        active.max_timestamp = largest
         size = len(data)
-        self._unsaved_batches += len(batches)
+        self._producer_state.unsaved_batches += len(batches)
         active.grow(size, end)
         self._range.end = end
         return tuple.__new__(AppendResult, (base, end, size, newest))  # faster than the Python-level constructor
-
-    def _fold(self, header: BatchHeader, offset: int) -> bool:
-        """Update the transaction state with a batch (T8). Return False for a marker, which has no sequence number."""
-        if self._transactions_from == NO_TRANSACTIONS:
-            self._transactions_from, self.has_transactions = self._segments.active.base_offset, True
-        self._transactions.apply(header._replace(base_offset=offset, leader_epoch=self.leader_epochs.epoch_at(offset)))
-        return not header.attributes & CONTROL
 
     def _reject_epoch(self, epoch: int) -> None:
         latest = self.leader_epochs.latest
@@ -850,9 +784,9 @@ class Log(ReplicaLog):
         """
         with self._lock:
             self._status.check_usable()
-            end, failed_writes = self._range.end, self._failed_writes
+            end, failed_writes = self._range.end, self._journal_copy.failed_writes
             self._sync_active()
-            self._synced_failed_writes = failed_writes
+            self._journal_copy.synced_failed_writes = failed_writes
             if self.has_transactions:
                 self._flushed_end.write(self._state.generation, end)
             self._indexes.write_journal(_MIN_INDEX_ENTRIES_PER_WRITE)
@@ -865,26 +799,11 @@ class Log(ReplicaLog):
         if self.config.flush_policy == "group":
             self.uses_journal = True
 
-    def _copy_for_journal(self, data: Buffer, segment: int, position: int, offset: int) -> None:
-        entry, generation = self._entry, self._state.generation
-        if entry is None or not entry.ends_at(generation, segment, position):
-            entry = self._entry = JournalEntry(
-                self.identity.partition_id, generation, segment, position, bytearray(), self.identity.created_ms
-            )
-            self._entry_offset = offset
-        if len(entry.data) + len(data) <= MAX_JOURNAL_ENTRY_BYTES and self.config.flush_policy == "group":
-            entry.data.extend(data)
-        else:
-            self._entry = None
-
     @property
     def has_journal_entry(self) -> bool:
         """Whether journaling one entry would make the whole log durable (S9)."""
         return (
-            self._entry is not None
-            and self._entry_offset <= self._flushed
-            and self._entry.generation == self._state.generation
-            and self._failed_writes == self._synced_failed_writes
+            self._journal_copy.covers(self._flushed, self._state.generation)
             and self._segments.active.eviction_error is None
             and self._status.failure is None
             and not self._status.closed
@@ -892,9 +811,8 @@ class Log(ReplicaLog):
 
     def take_journal_entry(self) -> JournalEntry | None:
         """Return that entry, or None if the log needs `sync`. Later appends start a new entry. For the owner."""
-        entry = self._entry if self.has_journal_entry else None
-        self._entry = None
-        return entry
+        is_enough, entry = self.has_journal_entry, self._journal_copy.take()
+        return entry if is_enough else None
 
     def sync_journaled(self) -> None:
         """Make the log independent of the journal (S11). Runs in a worker with appends paused; raises like `sync`."""
@@ -1007,7 +925,8 @@ class Log(ReplicaLog):
         """
         if not committed:
             return self._reader.offset_for_timestamp(timestamp_ms, up_to)
-        end = min(self._range.end if up_to is None else up_to, self._range.end, self._transactions.first_open_offset)
+        end = min(self._range.end, self._producer_state.transactions.first_open_offset)
+        end = end if up_to is None else min(end, up_to)
         return self._reader.offset_for_timestamp(timestamp_ms, end, self.is_aborted if self.has_transactions else None)
 
     # -- Truncate and reset ---------------------------------------------------------------------------------------
@@ -1039,13 +958,7 @@ class Log(ReplicaLog):
                     raise OffsetOutOfRange(
                         f"truncation to {truncated.next_offset} is below the high watermark {self._high_watermark} (I8)"
                     )
-                remaining, end = (*kept, dropped[0]), truncated.next_offset
-                loader = TransactionLoader(
-                    self._fs, self.leader_epochs, min(self._transactions_from, end), min(self._range.start, end)
-                )
-                transactions = loader.load(remaining, end)
-                producers = restore(self._fs, self.directory, remaining, end, self._now_ms(), [], transactions.open)
-                self._truncate(kept, dropped, truncated, producers, transactions, loader.valid_files)
+                self._truncate(kept, dropped, truncated)
 
     def _truncated_segment(self, segment: Segment, offset: int) -> Segment:
         """Return a new `Segment` for the part of `segment` before the batch that contains `offset`. Changes no file."""
@@ -1060,18 +973,11 @@ class Log(ReplicaLog):
             raise corrupt(segment, damage.offset, str(damage))
         return truncated
 
-    def _truncate(
-        self,
-        kept: tuple[Segment, ...],
-        dropped: tuple[Segment, ...],
-        truncated: Segment,
-        producers: ProducerTable,
-        transactions: LogTransactions,
-        transaction_files: set[int],
-    ) -> None:
+    def _truncate(self, kept: tuple[Segment, ...], dropped: tuple[Segment, ...], truncated: Segment) -> None:
         offset = truncated.next_offset
         # The log start offset moves back only if it lies inside the first batch that is removed (L10).
         start = min(self._range.start, offset)
+        table, transactions, valid_files = self._producer_state.load((*kept, dropped[0]), start, offset, self._now_ms())
         start_epoch = self.start_epoch if start == self._range.start else self.leader_epochs.epoch_at(start - 1)
         state = msgspec.structs.replace(
             self._current_state(),
@@ -1085,18 +991,17 @@ class Log(ReplicaLog):
             compacted_to=min(self._state.compacted_to, offset),
             # Each mark is an (end offset, time) pair that records when a range was first compacted.
             marks=tuple(mark for mark in self._state.marks if mark[0] <= offset),
-            transactions_from=min(self._transactions_from, offset),
+            transactions_from=min(self._producer_state.transactions_from, offset),
         )
         self._commit_truncation(state, offset, "truncating the log")
         self._range.start, self._range.end = start, offset
-        self.producers, self._snapshot, self._unsaved_batches = producers, None, producers.replayed_batches
         self._segments.replace((*kept, truncated))
-        self._transactions, self._transactions_from = transactions, state.transactions_from
+        self._producer_state.replace(table, transactions, state.transactions_from)
         for segment in dropped:
             segment.retire()
         self._reader.clear_position_cache()
         drop_snapshots(self._fs, self.directory, above=offset)
-        self._drop_transaction_files(transaction_files.__contains__)
+        self._producer_state.drop_transaction_files(valid_files.__contains__)
         drop_files(self._fs, self.directory, [segment.stem for segment in dropped[1:]], [truncated.stem])
         file = truncated.truncate_and_open(truncated.size)
         file.sync()
@@ -1107,10 +1012,6 @@ class Log(ReplicaLog):
         with ignore_disk_full():
             self._finish_truncation()
         self._indexes.write_journal(_MIN_INDEX_ENTRIES_PER_WRITE)  # without it, recovery would scan the whole segment
-
-    def _drop_transaction_files(self, keep: Callable[[int], bool]) -> None:
-        if self.has_transactions:
-            drop_transaction_files(self._fs, self.directory, self._fs.list_dir(self.directory), keep)
 
     def reset_to(
         self,
@@ -1166,9 +1067,7 @@ class Log(ReplicaLog):
         self._high_watermark_epoch = state.high_watermark_epoch
         self._segments.replace((self.new_segment(offset),))
         self._reader.clear_position_cache()
-        self._transactions, self._transactions_from = LogTransactions(offset), NO_TRANSACTIONS
-        producers.in_transaction = self._transactions.open
-        self.producers, self._snapshot, self._unsaved_batches = producers, None, 0
+        self._producer_state.replace(producers, LogTransactions(offset), NO_TRANSACTIONS)
         finish_reset(self._fs, self.directory)
         with ignore_disk_full():
             self.leader_epochs.replace(reset_epochs(state))
@@ -1262,7 +1161,7 @@ class Log(ReplicaLog):
             )
         )
         self._range.start = offset
-        self._transactions.forget_below(offset)
+        self._producer_state.transactions.forget_below(offset)
         # Do not assign `watermark`: the event loop may have raised the high watermark past it during the save (I7).
         if offset > self._high_watermark:
             self._high_watermark = offset
@@ -1295,7 +1194,7 @@ class Log(ReplicaLog):
                 if kept[0].base_offset > self._range.start:
                     self._save_log_start(kept[0].base_offset, max(self.leader_epochs.latest, 0))
                 self._segments.delete_oldest(count, self._clock.wall_ms())
-                self._drop_transaction_files(lambda offset: offset >= kept[0].base_offset)
+                self._producer_state.drop_transaction_files(lambda offset: offset >= kept[0].base_offset)
                 self._fs.sync_dir(self.directory)
             return DeletedSegments(count, sum(segment.size for segment in deleted), self._range.start)
 
@@ -1342,7 +1241,7 @@ class Log(ReplicaLog):
     def compaction(self) -> LogCompaction:
         """Plans compaction and trimming. It is not stored, as a reference cycle would delay freeing a closed log."""
         return LogCompaction(
-            self, self._fs, self._clock, self._segments, self._status, self._lock, self._compaction_history
+            self, self._fs, self._clock, self._segments, self._producer_state, self._status, self._lock, self._history
         )
 
     def clear_pending_operation(self) -> None:
@@ -1386,7 +1285,7 @@ class Log(ReplicaLog):
                 replacement.use_final_names()
                 self._clear_pending_swap()
             prepared.swapped = True
-            self._compaction_history.trimmed_to = max(self._compaction_history.trimmed_to, prepared.trimmed_to)
+            self._history.trimmed_to = max(self._history.trimmed_to, prepared.trimmed_to)
             return True
 
     def _source_index(self, prepared: PreparedSwap) -> int:
@@ -1448,8 +1347,7 @@ class Log(ReplicaLog):
             with self._status.guard("saving the compaction progress"):
                 self._save_state(state)
             if resolved:
-                self._transactions_from = state.transactions_from
-                self._transactions.forget_below(state.transactions_from)
+                self._producer_state.forget_transactions_below(state.transactions_from)
 
     # -- Indexes --------------------------------------------------------------------------------------------------
 
@@ -1554,11 +1452,7 @@ class Log(ReplicaLog):
         Call this on the thread that appends, and not while a worker changes the log. A snapshot waits until the high
         watermark reaches it, so that a truncation does not invalidate the only one in the segment.
         """
-        due = SNAPSHOT_BATCHES_WITHOUT_FLUSHES if self.config.flush_policy == "os" else SNAPSHOT_BATCHES
-        snapshot = self._snapshot
-        if snapshot is None and self._unsaved_batches >= due + len(self.producers):
-            snapshot = self._snapshot = self._current_snapshot()
-            self._unsaved_batches = 0
+        snapshot = self._producer_state.snapshot_if_due(self._range.end, self._now_ms(), self.config.flush_policy)
         return snapshot is not None and snapshot.offset <= self._high_watermark
 
     def checkpoint(self) -> None:
@@ -1568,7 +1462,7 @@ class Log(ReplicaLog):
         """
         with self._lock:
             self._status.check_usable()
-            snapshot = self._snapshot
+            snapshot = self._producer_state.waiting_snapshot
             if snapshot is not None and snapshot.offset > self._high_watermark:
                 snapshot = None
             # `_flushed` is left to the owner, which may be raising it at this moment.
@@ -1580,7 +1474,5 @@ class Log(ReplicaLog):
                 if state != self._state:
                     self._save_state(state)
                 if snapshot is not None:
-                    self._save_transactions(snapshot)
-                    self._write_producers(snapshot)
-                    self._snapshot = None
+                    self._save_snapshot(snapshot)
                     drop_snapshots_between(self._fs, self.directory, state.active_base, snapshot.offset)

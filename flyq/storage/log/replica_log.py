@@ -22,9 +22,13 @@ class ReplicaLog:
 
     config: TopicConfig
     leader_epochs: LeaderEpochCache
-    producers: ProducerTable
-    has_transactions: bool
 
+    @property
+    @abstractmethod
+    def producers(self) -> ProducerTable: ...
+    @property
+    @abstractmethod
+    def has_transactions(self) -> bool: ...
     @property
     @abstractmethod
     def log_start_offset(self) -> int: ...

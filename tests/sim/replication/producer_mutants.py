@@ -13,6 +13,7 @@ from flyq.replica.core.produce import ProduceQueue
 from flyq.storage.log import log as log_module
 from flyq.storage.log import recovery
 from flyq.storage.log.log import Log
+from flyq.storage.log.producer_state import ProducerStateManager
 from flyq.storage.producers import state as producer_state
 from flyq.storage.producers.evictions import EvictedProducers
 from flyq.storage.producers.sequence_check import check_sequences
@@ -63,11 +64,11 @@ def p2_followers_skip_producer_state() -> Patches:
     append = Log.append_stamped
 
     def forget(self: Log, *args: Any) -> Any:
-        kept, self.producers = self.producers, ProducerTable()
+        kept, self._producer_state.table = self.producers, ProducerTable()
         try:
             return append(self, *args)
         finally:
-            self.producers = kept
+            self._producer_state.table = kept
 
     yield Log, "append_stamped", forget
 
@@ -75,12 +76,8 @@ def p2_followers_skip_producer_state() -> Patches:
 @mutant
 def p2_truncation_keeps_producer_state() -> Patches:
     """P2, F5: truncation does not roll back producer state."""
-    truncate = Log._truncate
-
-    def keep_producers(self: Log, kept: Any, dropped: Any, truncated: Any, _: Any, *transactions: Any) -> None:
-        truncate(self, kept, dropped, truncated, self.producers, *transactions)
-
-    yield Log, "_truncate", keep_producers
+    load = ProducerStateManager.load
+    yield ProducerStateManager, "load", lambda self, *args: (self.table, *load(self, *args)[1:])
 
 
 @mutant

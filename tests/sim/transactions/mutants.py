@@ -38,6 +38,7 @@ from flyq.storage.compaction.cleaner import CompactionPass
 from flyq.storage.compaction.record_filter import CompactionFilter
 from flyq.storage.log.compaction import LogCompaction
 from flyq.storage.log.log import Log
+from flyq.storage.log.producer_state import ProducerStateManager
 from flyq.storage.log.transactions import TransactionLoader
 from tests.sim.transactions.attempts import Violation
 from tests.sim.transactions.run import STEPS, run_seed
@@ -163,15 +164,24 @@ MUTANTS = {
         [Edit(TransactionsImage.pending_partitions, "self._pending.get(group, EMPTY)", "EMPTY")], VERSION_2
     ),
     "t7_open_transactions_are_stable": Mutant(
-        [Edit(Log.last_stable_offset.fget, "self._transactions.first_open_offset", "self._high_watermark")]
+        [
+            Edit(
+                Log.last_stable_offset.fget,
+                "self._producer_state.transactions.first_open_offset",
+                "self._high_watermark",
+            )
+        ]
     ),
     "t7_leaders_serve_up_to_the_high_watermark": Mutant(
         [Edit(Leader.check_fetch, "log.last_stable_offset", "log.high_watermark")]
     ),
     "t8_truncation_keeps_the_state": Mutant(
-        [Edit(Log._truncate, "= transactions, state", "= self._transactions, state")], trap="returning_leader"
+        [Edit(Log._truncate, "transactions, state.", "self._producer_state.transactions, state.")],
+        trap="returning_leader",
     ),
-    "t8_markers_have_sequences": Mutant([Edit(Log._fold, "not header.attributes & CONTROL", "True")], ORIGINAL),
+    "t8_markers_have_sequences": Mutant(
+        [Edit(ProducerStateManager.appended, "header.attributes & CONTROL", "False")], ORIGINAL
+    ),
     "t8_files_lose_aborts": Mutant(
         [Edit(TransactionLoader._load_file, "self._state.aborted.extend(saved.aborted)", "pass")]
     ),

@@ -40,7 +40,7 @@ def overlapping(ranges: AbortedRanges, start: int, end: int) -> list[AbortedRang
 
 
 def aborted_ranges(log: Log, start: int, end: int) -> list[AbortedRange]:
-    return overlapping(log._transactions.aborted, start, end)
+    return overlapping(log._producer_state.transactions.aborted, start, end)
 
 
 def made_repairs(report: RecoveryReport) -> bool:

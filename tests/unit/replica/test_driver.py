@@ -12,7 +12,7 @@ from flyq.replica.core.messages import PeerFrame
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.driver import ReplicationDriver
 from flyq.replica.manager import stop_driver
-from flyq.storage.log.log import MAX_JOURNAL_ENTRY_BYTES
+from flyq.storage.log.journal_copy import MAX_JOURNAL_ENTRY_BYTES
 from tests.support.replica.partitions import Bench, HeldFlusher, outcome, produce
 from tests.support.replica.replicas import Bench as Three
 

@@ -249,7 +249,7 @@ async def test_retention_by_time_rolls_and_deletes(bench: Bench) -> None:
 
 
 async def test_housekeeping_checkpoints_a_log_with_many_batches(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.storage.log.log.SNAPSHOT_BATCHES", 3)
+    monkeypatch.setattr("flyq.storage.log.producer_state.SNAPSHOT_BATCHES", 3)
     partition = await bench.partition()
     for _ in range(7):
         await outcome(produce(partition, [b"a"]))

@@ -8,8 +8,7 @@ import pytest
 
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.records.builder import encode_batch
-from flyq.storage.log import log as log_module
-from flyq.storage.log import transactions
+from flyq.storage.log import producer_state, transactions
 from flyq.storage.log.log import Log
 from flyq.storage.log.transactions import TransactionLoader
 from flyq.storage.tools.verify import verify
@@ -19,8 +18,8 @@ from tests.unit.storage.log_helpers import NOW, config, marker, new_log, put, re
 
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log_module, "SNAPSHOT_BATCHES", 10)
-    monkeypatch.setattr(log_module, "SNAPSHOT_BATCHES_WITHOUT_FLUSHES", 50)
+    monkeypatch.setattr(producer_state, "SNAPSHOT_BATCHES", 10)
+    monkeypatch.setattr(producer_state, "SNAPSHOT_BATCHES_WITHOUT_FLUSHES", 50)
     monkeypatch.setattr(transactions, "RANGES_PER_FILE", 16)
 
 

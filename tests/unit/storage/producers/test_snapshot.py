@@ -190,7 +190,7 @@ def test_a_full_disk_does_not_spoil_a_roll(tmp_path: Path, monkeypatch: pytest.M
     def full(*_: object) -> None:
         raise OSError(28, "no space")
 
-    monkeypatch.setattr("flyq.storage.log.log.write_snapshot", full)
+    monkeypatch.setattr("flyq.storage.log.producer_state.write_snapshot", full)
     with pytest.raises(StorageFull):
         log.roll()
     log.close(True)  # without a snapshot
