@@ -22,12 +22,12 @@ class _Segment(Protocol):
     def size(self) -> int: ...
 
 
-class _Log(Protocol):
+class _Partition(Protocol):
     @property
     def segments(self) -> Iterable[_Segment]: ...
 
 
-def retention_ratio(config: TopicConfig, log: _Log, offset: int, age_ms: float) -> float:
+def retention_ratio(config: TopicConfig, partition: _Partition, offset: int, age_ms: float) -> float:
     """Return the used fraction of `retention.ms` or `retention.bytes`, whichever is greater, for one record.
 
     From 1 on, retention may remove the record. The records of a segment are assumed to be equal in size.
@@ -36,7 +36,7 @@ def retention_ratio(config: TopicConfig, log: _Log, offset: int, age_ms: float) 
     if config.expiry_ms is not None:
         ratio = max(0, age_ms - config.share_delay_ms) / max(1, config.retention_ms)
     if config.size_limit is not None:
-        newer = (each for each in log.segments if each.next_offset > max(offset, each.base_offset))
+        newer = (each for each in partition.segments if each.next_offset > max(offset, each.base_offset))
         size = sum(s.size * min(1, (s.next_offset - offset) / (s.next_offset - s.base_offset)) for s in newer)
         ratio = max(ratio, size / max(1, config.size_limit))
     return round(ratio, 4)

@@ -1,5 +1,6 @@
 """Partition replicas: leadership, replication, high watermarks and acknowledgements.
 
 `core/engine.py` is the state machine, which `driver.py` and `step_runner.py` drive. `manager.py` creates, removes and
-changes replicas as the metadata changes. `waiters.py` notifies waiting fetches.
+changes replicas as the metadata changes. Requests use `partition.py`, and `readable.py` is their interface for reads.
+`waiters.py` notifies waiting fetches.
 """

@@ -10,10 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
-from typing import Any, TypeVar, cast
+from collections.abc import Sequence
+from typing import Any, cast
 
-from flyq.host.filesystem import Buffer
 from flyq.model.errors import (
     CorruptLog,
     FencedLeaderEpoch,
@@ -24,10 +23,9 @@ from flyq.model.errors import (
     StorageFailed,
     StorageFull,
 )
-from flyq.model.ids import PartitionId
 from flyq.model.request import Peer
 from flyq.model.standby import STANDBY_TEXT, is_standby
-from flyq.model.topic_config import IMPORT_TEXT, RESTORED_FROM, TopicConfig, is_import_marker
+from flyq.model.topic_config import IMPORT_TEXT, RESTORED_FROM, is_import_marker
 from flyq.records.header import BatchHeader
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.leader import Leader
@@ -35,14 +33,10 @@ from flyq.replica.core.outputs import Now, WriteOutcome
 from flyq.replica.core.produce import check_acks
 from flyq.replica.core.replica import Replica
 from flyq.replica.driver import BUSY_TICK_SECONDS, PendingWrite, ReplicationDriver
-from flyq.replica.waiters import Watchers
+from flyq.replica.local_partition import LocalPartition, LogHolder
+from flyq.replica.readable import StoredRead
 from flyq.storage.compaction.cleaner import PreparedSwap
-from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription, ReadResult
-from flyq.storage.log.log import Log
-from flyq.storage.segment.details import SegmentDetails
 from flyq.storage.segment.retention import RETENTION_STRATEGIES, limits_within_segment, segments_to_delete
-
-T = TypeVar("T")
 
 REINDEX_SECONDS = 1.0
 """Reindexing time per partition and housekeeping round. Limited because partitions are processed one at a time."""
@@ -50,29 +44,20 @@ MANY_PRODUCERS = 100
 """Housekeeping yields to the event loop before a partition with more producers, because it may have to visit each."""
 
 
-class Partition:
+class Partition(LocalPartition):
     """A local replica as seen by requests. Invariant: log start <= LSO <= high watermark <= log end."""
 
     def __init__(
         self, topic: str, replica: Replica, driver: ReplicationDriver, context: ReplicaContext, damage: str = ""
     ) -> None:
         """`damage` describes the data that log recovery had to drop, if any."""
-        self.id: PartitionId = replica.id
-        self.topic = topic
+        super().__init__(replica.id, topic, cast(LogHolder, replica.store), context)
         self.replica = replica
         self._damage = damage
         self._driver = driver
-        self._context = context
-        self._loop = asyncio.get_running_loop()
-        self.watchers = Watchers()
         self._close_reason: str | None = None
 
     # -- state and inspection -----------------------------------------------------------------------------
-
-    @property
-    def log(self) -> Log:
-        """The current log. A new object replaces it when a damaged log is moved to the `set-aside/` directory."""
-        return cast(Log, self.replica.store.log)
 
     @property
     def damage(self) -> str:
@@ -103,31 +88,6 @@ class Partition:
         return isinstance(self.replica.role, Leader)
 
     @property
-    def high_watermark(self) -> int:
-        """The offset below which records are replicated."""
-        return self.replica.store.log.high_watermark
-
-    @property
-    def last_stable_offset(self) -> int:
-        """The offset below which records are replicated and every transaction has ended (T7)."""
-        return self.replica.store.log.last_stable_offset
-
-    @property
-    def log_start_offset(self) -> int:
-        """The first offset that can be read."""
-        return self.replica.store.log.log_start_offset
-
-    @property
-    def log_end_offset(self) -> int:
-        """The offset of the next record."""
-        return self.replica.store.log.log_end_offset
-
-    @property
-    def config(self) -> TopicConfig:
-        """The topic configuration that the log currently uses."""
-        return self.replica.store.log.config
-
-    @property
     def lease_held(self) -> bool:
         """Whether this broker holds the lease that lets it assume it is still the leader (L9)."""
         return self._driver.shared.lease.held(self._context.clock.monotonic())
@@ -135,30 +95,6 @@ class Partition:
     def now(self) -> Now:
         """Return the time to pass to the replica's role."""
         return self._driver.now()
-
-    def describe(self) -> LogDescription:
-        """Return the log's offsets and sizes, without I/O."""
-        return self.log.describe()
-
-    async def segment_details(self, seconds: float, peer: Peer | None = None) -> dict[int, SegmentDetails]:
-        """See `Log.segment_details`."""
-        return await self._context.reads.scan(self.topic, self.log.segment_details, seconds, peer=peer)
-
-    def index_state(self) -> IndexState:
-        """Return the extent to which the segment indexes match the configuration, without I/O."""
-        return self.log.index_state()
-
-    async def verify_indexes(self, offset: int, max_bytes: int, peer: Peer | None = None) -> tuple[list[IndexGap], int]:
-        """See `Log.verify_indexes`. Log corruption is handled as in a read."""
-        self._check_open()
-        try:
-            return await self._context.reads.scan(self.topic, self.log.verify_indexes, offset, max_bytes, peer=peer)
-        except CorruptLog as error:
-            self.report_corruption(error)
-            raise
-        except StorageFailed as error:
-            self._context.on_fatal(error)
-            raise
 
     def rebuild_indexes(self) -> int:
         """Have `housekeeping` rebuild the indexes of all sealed segments now. Return the number of segments."""
@@ -176,7 +112,7 @@ class Partition:
         role = self.replica.role
         if not isinstance(role, Leader):
             return {}
-        now, start, end = self._context.clock.monotonic(), self.log_start_offset, self.log_end_offset
+        now, start, end = self._context.clock.monotonic(), self.log.log_start_offset, self.log_end_offset
         lags = {}
         for broker, progress in role.pusher.followers.items():
             matched = progress.matched
@@ -270,39 +206,15 @@ class Partition:
     # -- reads --------------------------------------------------------------------------------------------
 
     def check_read(self, offset: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> int:
-        """Raise the error with which `read` would refuse this position. Return the offset at which reading ends."""
+        """Raise the error with which `read` would refuse this position. Return the offset at which reading ends.
+
+        Raises `NotLeader`, `PartitionOffline`, `OffsetOutOfRange` (details: start, end), `FencedLeaderEpoch`,
+        `NotReady`, `LogTruncated` (C3) or `LogClosed`.
+        """
         self.check_epoch(leader_epoch)
         return self.replica.leader.check_fetch(offset, -1, last_epoch, committed)
 
-    def read(
-        self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True
-    ) -> ReadResult | asyncio.Future[ReadResult]:
-        """Read whole batches below the LSO or high watermark (C1). Return a future if they are not in the page cache.
-
-        `last_epoch` is the leader epoch of the last record that the client read, and is used to detect truncation.
-        The result is empty if `offset` has no readable record yet (C2). The call or the future raises `NotLeader`,
-        `PartitionOffline`, `OffsetOutOfRange` (details: start, end), `FencedLeaderEpoch`, `NotReady`, `LogTruncated`
-        (C3), `CorruptLog` or `LogClosed`.
-        """
-        return self.read_below(self.check_read(offset, leader_epoch, last_epoch, committed), offset, max_bytes)
-
-    def read_below(self, watermark: int, offset: int, max_bytes: int) -> ReadResult | asyncio.Future[ReadResult]:
-        """Like `read`, for a position that the caller has checked."""
-        if offset >= watermark:
-            return ReadResult(b"", offset, offset)
-        try:
-            result = self.log.read(offset, max_bytes, watermark, cached_only=True)
-        except CorruptLog as error:
-            self.report_corruption(error)
-            raise
-        except StorageFailed as error:
-            self._context.on_fatal(error)
-            raise
-        if result is not None:
-            return result
-        return asyncio.ensure_future(self._read_from_disk(offset, max_bytes, watermark))
-
-    async def read_frozen(self, offset: int, max_bytes: int, leader_epoch: int) -> ReadResult:
+    async def read_frozen(self, offset: int, max_bytes: int, leader_epoch: int) -> StoredRead:
         """Read a frozen topic (M14). Raises `NotReady` while its log can still gain committed records."""
         self.check_epoch(leader_epoch, restore=True)
         leader = self.replica.leader
@@ -310,35 +222,8 @@ class Partition:
         if not self.config.restoring or leader.produce_queue.waiting or stable < self.log.log_end_offset:
             raise NotReady(f"topic {self.topic} still has pending writes or an open transaction")
         if offset >= stable:
-            return ReadResult(b"", offset, offset)
+            return StoredRead(b"", offset)
         return await self._read_from_disk(offset, max_bytes, stable)
-
-    async def _read_from_disk(self, offset: int, max_bytes: int, watermark: int) -> ReadResult:
-        result = await self._from_disk(self.log.read, offset, max_bytes, watermark)
-        assert result is not None
-        return result
-
-    async def _from_disk(
-        self, read: Callable[[int, int, int], T], offset: int, max_bytes: int, watermark: int, peer: Peer | None = None
-    ) -> T:
-        try:
-            return await self._context.reads.read(self.topic, read, offset, max_bytes, watermark, peer=peer)
-        except CorruptLog as error:
-            self.report_corruption(error)
-            raise
-        except StorageFailed as error:
-            self._context.on_fatal(error)
-            raise
-
-    async def read_backwards(
-        self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True, peer: Peer | None = None
-    ) -> list[Buffer]:
-        """Read the whole batches just before offset `before`, oldest first. Raises the same errors as `read`."""
-        watermark = self.check_read(before, leader_epoch, -1, committed)
-        return await self._from_disk(self.log.read_backwards, min(before, watermark), max_bytes, watermark, peer)
-
-    def _readable_end(self, committed: bool) -> int:
-        return self.last_stable_offset if committed else self.high_watermark
 
     def on_watermark_advanced(self) -> None:
         """Notify the watchers that the high watermark or the LSO has advanced."""
@@ -352,7 +237,7 @@ class Partition:
         """Return (offset, timestamp) of the first readable record at or after `timestamp_ms`, or None."""
         self._check_open()
         self.check_restored()
-        end = self._readable_end(committed)
+        end = self.last_stable_offset if committed else self.high_watermark
         return await self._context.reads.scan(
             self.topic, self.log.offset_for_timestamp, timestamp_ms, end, committed, peer=peer
         )
@@ -533,6 +418,12 @@ class Partition:
             raise NotReady(
                 f"request leader epoch {leader_epoch} is newer than this broker's epoch {current_epoch}; retry", details
             )
+
+    def _on_read_error(self, error: CorruptLog | StorageFailed) -> None:
+        if isinstance(error, CorruptLog):
+            self.report_corruption(error)
+        else:
+            self._context.on_fatal(error)
 
     def report_corruption(self, error: CorruptLog) -> None:
         """Handle corruption found by a read (S5).

@@ -115,3 +115,15 @@ def test_a_single_broker_loads_no_certificates() -> None:
         [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True, timeout=60
     )
     assert done.stdout == "set()\n"
+
+
+def test_services_do_not_reach_past_a_partition_into_its_log() -> None:
+    """mypy rejects this on a `ServedPartition`, but not where a service has narrowed it to `Partition`."""
+    found = [
+        f"{path.relative_to(ROOT)}:{node.lineno}"
+        for path in (ROOT / "flyq/broker/services").rglob("*.py")
+        if ".log" in (source := path.read_text())
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.Attribute) and node.attr == "log" and ast.unparse(node.value) != "_log"
+    ]
+    assert not found

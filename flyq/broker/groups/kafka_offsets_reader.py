@@ -12,7 +12,7 @@ from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.model.limits import KIB
 from flyq.records.header import iter_headers
 from flyq.replica.context import ReplicaContext
-from flyq.storage.files.log_types import ReadResult
+from flyq.replica.readable import StoredRead
 
 MAX_DELETED_TOPICS = 10_000
 _READ_BYTES = 64 * KIB
@@ -41,8 +41,8 @@ class KafkaOffsetsReader:
             self._topics = image.topics_by_id
 
     async def read(
-        self, source: Callable[[int], ReadResult | asyncio.Future[ReadResult]], max_bytes: int
-    ) -> ReadResult:
+        self, source: Callable[[int], StoredRead | asyncio.Future[StoredRead]], max_bytes: int
+    ) -> StoredRead:
         """Return the translated batches that fit into `max_bytes`. The first batch is returned even if it is larger.
 
         `source` reads the stored batches from the log. Its argument is the maximum number of bytes to read.
@@ -52,7 +52,7 @@ class KafkaOffsetsReader:
             stored = await result if isinstance(result, asyncio.Future) else result
             return await self._context.reads.scan(OFFSETS_TOPIC, self._translate, stored, max_bytes)
 
-    def _translate(self, stored: ReadResult, max_bytes: int) -> ReadResult:
+    def _translate(self, stored: StoredRead, max_bytes: int) -> StoredRead:
         data, view, next_offset = bytearray(), memoryview(stored.data), stored.next_offset
         for position, header in iter_headers(view):
             batch = kafka_batch(view[position : position + header.size], header, self._topic_name)
@@ -60,7 +60,7 @@ class KafkaOffsetsReader:
                 next_offset = header.base_offset
                 break
             data += batch
-        return ReadResult(data, stored.start_offset, next_offset)
+        return StoredRead(data, next_offset)
 
     def _topic_name(self, topic_id: int) -> str | None:
         topic = self._topics.get(topic_id)

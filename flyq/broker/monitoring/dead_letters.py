@@ -190,7 +190,7 @@ class DeadLetterMonitor:
             await self._count_more(partition, count, settled, end)
         age_ms = 0 if count.oldest_at_ms is None else max(0, self._context.wall_ms() - count.oldest_at_ms)
         uncounted = settled.count_waiting(count.position, end, settled.newest_ms)
-        ratio = retention_ratio(partition.config, partition.log, count.oldest_offset, age_ms) if count.letters else 0.0
+        ratio = retention_ratio(partition.config, partition, count.oldest_offset, age_ms) if count.letters else 0.0
         return WaitingDeadLetters(partition.topic, count.letters + uncounted, age_ms, ratio)
 
     async def _count_more(self, partition: ServedPartition, count: _Count, settled: Settled, end: int) -> None:

@@ -110,7 +110,7 @@ def may_have_empty_offsets(partition: ServedPartition, image: MetadataImage) -> 
     """Return whether only reading can count a partition's records. A restore can leave a gap (M20)."""
     topic = image.topic_by_id(partition.id.topic_id)
     is_restored = topic is not None and RESTORED_FROM in topic.configs
-    return partition.log.has_transactions or partition.config.compacts or is_restored
+    return partition.has_transactions or partition.config.compacts or is_restored
 
 
 def is_watched(group: GroupState, key: PartitionKey, now_ms: int, *, assigned: bool) -> bool:

@@ -101,12 +101,11 @@ class PartitionCollector:
         retained = Series("flyq_topic_retained_offsets", by_topic=True)
         now_ms = self._wall_ms()
         for partition in served:
-            log, labels = partition.log, _labels(partition)
-            totals, state = log.totals(), log.index_state()
+            labels, totals, state = _labels(partition), partition.log.totals(), partition.index_state()
             log_values: tuple[float, ...] = (
-                log.log_start_offset,
-                log.high_watermark,
-                log.log_end_offset,
+                partition.log_start_offset,
+                partition.high_watermark,
+                partition.log_end_offset,
                 totals.size,
                 totals.segments,
                 int(partition.leads),
@@ -124,8 +123,8 @@ class PartitionCollector:
             )
             _add(logs, labels, log_values)
             if partition.leads:
-                retained.add((partition.topic,), log.high_watermark - log.log_start_offset)
-            if partition.leads and (records := log.high_watermark - log.last_stable_offset) > 0:
+                retained.add((partition.topic,), partition.high_watermark - partition.log_start_offset)
+            if partition.leads and (records := partition.high_watermark - partition.last_stable_offset) > 0:
                 unstable.add(labels, records)
             _add(indexes, (*labels, OFFSET_INDEX), index_values)
             yield None
@@ -139,7 +138,7 @@ class PartitionCollector:
             follower_lags = partition.follower_lag()
             if not follower_lags:
                 continue
-            labels, offset_range = _labels(partition), partition.log_end_offset - partition.log_start_offset
+            labels, offset_range = _labels(partition), partition.log_end_offset - partition.log.log_start_offset
             # The keys are the replicas that a reassignment is adding and that are not yet in the ISR.
             new_replicas = partition.new_replica_problems()
             for follower, (_, lag, lag_seconds) in follower_lags.items():

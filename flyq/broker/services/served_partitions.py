@@ -10,13 +10,13 @@ from flyq.broker.groups.offsets_logs import OffsetsLogs
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
+from flyq.model.messages.transaction import ProducerInfo
 from flyq.model.request import Peer
 from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.replica.driver import PendingWrite
-from flyq.replica.waiters import Watchers
-from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription
-from flyq.storage.log.log import Log
+from flyq.replica.readable import ReadablePartition
+from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription, SegmentInfo
 from flyq.storage.segment.details import SegmentDetails
 
 Batches: TypeAlias = list[tuple[int, BatchHeader]]
@@ -49,11 +49,11 @@ class Read(Protocol):
     def next_offset(self) -> int: ...
 
 
-class ServedPartition(Protocol):
-    """A partition as handlers use it, implemented by `flyq.replica.partition.Partition`."""
+class ServedPartition(ReadablePartition, Protocol):
+    """A partition as handlers use it, implemented by `Partition` and `OffsetsPartition`. It does not expose its `Log`.
 
-    id: PartitionId
-    topic: str
+    Only `describe`, `segment_details` and the methods for indexes are about the files of this broker's replica.
+    """
 
     @property
     def damage(self) -> str:
@@ -63,26 +63,32 @@ class ServedPartition(Protocol):
     def config(self) -> TopicConfig: ...
 
     @property
-    def leader_epoch(self) -> int: ...
-
-    @property
-    def log(self) -> Log: ...
-
-    @property
-    def high_watermark(self) -> int: ...
-
-    @property
-    def last_stable_offset(self) -> int:
-        """The offset at which `committed` reads end (T7). Other reads end at the high watermark.
-
-        Both kinds of read return batches as stored, including transaction markers and aborted batches.
-        """
-
-    @property
-    def log_start_offset(self) -> int: ...
-
-    @property
     def log_end_offset(self) -> int: ...
+
+    @property
+    def segments(self) -> Sequence[SegmentInfo]:
+        """The offset ranges and sizes of all stored records, oldest first."""
+
+    def max_timestamp(self) -> int:
+        """Return an upper bound of the records' timestamps, which a marker or a deleted record may have set."""
+
+    def epoch_at(self, offset: int) -> int:
+        """Return the leader epoch in which `offset` was written, or -1 if it is unknown."""
+
+    def end_of_epoch(self, epoch: int) -> tuple[int, int]:
+        """Return the latest known epoch at or below `epoch`, and its end offset. See `LeaderEpochCache.end_of`."""
+
+    def tombstone_horizon(self) -> int:
+        """Return the offset below which compaction may have removed tombstones (S8)."""
+
+    def compactable_to(self) -> int:
+        """Return the offset below which a record may have caused compaction to remove older ones with its key."""
+
+    def producer_count(self) -> int:
+        """Return the number of producers that have not expired."""
+
+    def producers(self) -> list[ProducerInfo]:
+        """List the producers by id, including those that have expired but still have an open transaction."""
 
     def check_produce(self, size: int, batches: Batches, acks: int, leader_epoch: int) -> None:
         """Raise the error with which `produce` would now refuse the batches. Nothing is written."""
@@ -97,21 +103,6 @@ class ServedPartition(Protocol):
         may_defer: bool = False,
         pending: PendingWrite | None = None,
     ) -> Appended | asyncio.Future[Any]: ...
-
-    def check_read(self, offset: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> int:
-        """Raise the error with which `read` would refuse this position. Return the offset at which reading ends."""
-
-    def read(
-        self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True
-    ) -> Read | asyncio.Future[Any]: ...
-
-    async def read_backwards(
-        self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True, peer: Peer | None = None
-    ) -> list[Buffer]: ...
-
-    @property
-    def watchers(self) -> Watchers:
-        """The fetches to notify of the partition's next change. Add one before reading, so that it misses nothing."""
 
     async def offset_for_timestamp(
         self, timestamp_ms: int, committed: bool = True, peer: Peer | None = None
@@ -131,9 +122,6 @@ class ServedPartition(Protocol):
     ) -> tuple[list[IndexGap], int]: ...
 
     def rebuild_indexes(self) -> int: ...
-
-    @property
-    def lease_held(self) -> bool: ...
 
     def check_restored(self) -> None:
         """Raise `PartitionOffline` while the topic is closed to clients (M11)."""

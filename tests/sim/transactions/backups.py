@@ -19,6 +19,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.messages.backup import ExportedTopic, ExportRecordsRequest
 from flyq.records.header import CONTROL, TRANSACTIONAL, parse_header
 from flyq.records.message import StoredRecord
+from flyq.replica.local_partition import LocalPartition
 from flyq.storage.files.log_types import ReadResult
 from tests.sim.replication.compacting import records_of
 from tests.sim.replication.node import Node
@@ -30,12 +31,12 @@ if TYPE_CHECKING:
     from tests.sim.transactions.world import TransactionWorld
 
 
-class _LeaderPartition:
+class _LeaderPartition(LocalPartition):
     """The part of `Partition` that an export uses. Raises `NotLeader` unless the node believes that it leads."""
 
     def __init__(self, node: Node, partition: PartitionId) -> None:
         self._node, self.leader = node, node.engine.leader(partition)
-        self.log, self.leader_epoch = node.engine.replicas[partition].store.log, self.leader.leader_epoch
+        self._holder, self.leader_epoch = node.engine.replicas[partition].store, self.leader.leader_epoch
 
     def latest_offset(self, committed: bool) -> int:
         return self.leader.latest_offset(-1, self._node.now(), committed)

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 from flyq.model.errors import OffsetOutOfRange
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
+from flyq.replica.readable import StoredBatches, StoredRead
 from flyq.replica.waiters import Watchers
 
 
@@ -16,11 +16,6 @@ class Outcome(NamedTuple):
     base_offset: int
     next_offset: int
     offsets: tuple[int, ...] = ()
-
-
-class Found(NamedTuple):
-    data: bytes
-    next_offset: int
 
 
 class FakePartition:
@@ -32,7 +27,9 @@ class FakePartition:
         self.config = TopicConfig(**config)
         self.leader_epoch = 1
         self.damage = ""
-        self.log: Any = SimpleNamespace(has_transactions=False)
+        self.log_identity = object()
+        self.has_transactions = False
+        self.is_aborted: Any = None
         self.lease_held = True
         self.records: list[bytes] = []
         self.high_watermark = 0
@@ -93,7 +90,7 @@ class FakePartition:
         while at < self.high_watermark and (not data or len(data) + len(self.records[at]) <= max_bytes):
             data += self.records[at]
             at += 1
-        return Found(data, at)
+        return StoredRead(data, at, self.is_aborted)
 
     async def read_backwards(
         self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True, peer: Any = None
@@ -101,4 +98,4 @@ class FakePartition:
         self.reads.append((before, max_bytes))
         if not self.log_start_offset <= before <= len(self.records):
             raise OffsetOutOfRange(f"{before}")
-        return self.records[max(0, before - 2) : before]
+        return StoredBatches(self.records[max(0, before - 2) : before])

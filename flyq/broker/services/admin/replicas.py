@@ -15,7 +15,6 @@ from flyq.model.messages import kafka_cluster as kc
 from flyq.model.messages import transaction as t
 from flyq.model.messages.core import Result, error_fields
 from flyq.model.request import Reply, ServiceRequest
-from flyq.storage.log.log import Log
 
 MAX_DESCRIBED_PRODUCERS = 200_000
 """The most producers in one response. It allows twenty partitions at their producer limit, and takes about 40 MiB."""
@@ -46,11 +45,11 @@ class ReplicaHandlers:
         results, total = [], 0
         for ref in request.message.partitions:
             try:
-                log = self._replica(ref).log
-                if total + len(log.producers) > MAX_DESCRIBED_PRODUCERS:
+                partition = self._replica(ref)
+                if total + partition.producer_count() > MAX_DESCRIBED_PRODUCERS:
                     raise InvalidRequest(f"more than {MAX_DESCRIBED_PRODUCERS} producers; request fewer partitions")
-                total += len(log.producers)
-                results.append(kc.ReplicaProducers(producers=_producers_of(log)))
+                total += partition.producer_count()
+                results.append(kc.ReplicaProducers(producers=partition.producers()))
             except FlyqError as error:
                 results.append(kc.ReplicaProducers(**error_fields(error)))
             await asyncio.sleep(0)
@@ -63,10 +62,10 @@ class ReplicaHandlers:
         for ref in request.message.partitions:
             result = t.PartitionProducers(topic_id=ref.topic_id, partition=ref.partition)
             try:
-                log = self._context.partitions.get(PartitionId(ref.topic_id, ref.partition)).log
-                if total + len(log.producers) > MAX_NATIVE_PRODUCERS:
+                partition = self._context.partitions.get(PartitionId(ref.topic_id, ref.partition))
+                if total + partition.producer_count() > MAX_NATIVE_PRODUCERS:
                     raise InvalidRequest(f"more than {MAX_NATIVE_PRODUCERS} producers; request fewer partitions")
-                result.producers = _producers_of(log)
+                result.producers = partition.producers()
                 total += len(result.producers)
             except FlyqError as error:
                 result = replace(result, **error_fields(error))
@@ -79,12 +78,3 @@ class ReplicaHandlers:
         if topic is None:
             raise UnknownTopic(f"there is no topic {ref.topic[:300]!r}")
         return self._context.partitions.local(PartitionId(topic.topic_id, ref.partition))
-
-
-def _producers_of(log: Log) -> list[t.ProducerInfo]:
-    """List the producers by id, including those that have expired but still have an open transaction."""
-    producers = {row[0]: t.ProducerInfo(*row) for row in log.active_producers()}
-    for producer_id, transaction in log.open_transactions.items():
-        producer = producers.setdefault(producer_id, t.ProducerInfo(producer_id, transaction.producer_epoch))
-        producer.transaction_start_offset = transaction.first_offset
-    return [producers[producer_id] for producer_id in sorted(producers)]

@@ -149,7 +149,5 @@ def _is_first_leader(state: PartitionState, partition: ServedPartition, epoch: i
     """Return whether nothing was written between the recovery and `epoch`. A forced recovery has no leader (M17)."""
     if epoch == state.recovery_epoch:
         return True
-    epochs, end = partition.log.leader_epochs, partition.log_end_offset
-    return (
-        state.data_loss_possible and epochs.end_of(state.recovery_epoch - 1, end)[1] == epochs.end_of(epoch - 1, end)[1]
-    )
+    end_of = partition.end_of_epoch
+    return state.data_loss_possible and end_of(state.recovery_epoch - 1)[1] == end_of(epoch - 1)[1]

@@ -13,7 +13,7 @@ from flyq.broker.services.fetch.source import FetchSource
 from flyq.broker.services.reads.converter import ConvertedRead
 from flyq.broker.services.reads.disk_reads import DiskRead
 from flyq.broker.services.reads.visible_reads import Reader, await_read
-from flyq.broker.services.served_partitions import Read, ServedPartition
+from flyq.broker.services.served_partitions import Read
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, FlyqError
 from flyq.model.limits import KIB
@@ -22,6 +22,7 @@ from flyq.model.request import Peer
 from flyq.records.header import HEADER_SIZE, NO_PRODUCER, BatchHeader, iter_headers
 from flyq.records.isolation.visibility import MAX_SPAN, control_batch
 from flyq.records.rewriting.rewrite import emptied_batch
+from flyq.replica.readable import ReadablePartition
 
 _SCAN_BYTES = 64 * KIB
 _MAX_SCANS = 64
@@ -41,7 +42,7 @@ def has_no_records(data: Buffer) -> bool:
 
 
 async def read_to_records(
-    first: Read, source: FetchSource, partition: ServedPartition, reader: Reader, max_bytes: int, peer: Peer
+    first: Read, source: FetchSource, partition: ReadablePartition, reader: Reader, max_bytes: int, peer: Peer
 ) -> Read:
     """Extend `first`, a read that found only empty batches, up to and including the next batch that has records.
 
@@ -70,7 +71,7 @@ async def read_to_records(
 
 
 async def _read(
-    source: FetchSource, partition: ServedPartition, reader: Reader, peer: Peer, offset: int, size: int
+    source: FetchSource, partition: ReadablePartition, reader: Reader, peer: Peer, offset: int, size: int
 ) -> Read:
     converter = source.converter
     result = await converter.pacer.run(

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import cast
 
 from flyq.broker.services.context import LogContext
 from flyq.broker.services.fetch.ignored_redirects import IgnoredRedirects
 from flyq.broker.services.fetch.slots import Location, Redirect, Slot, SlotSet
-from flyq.broker.services.served_partitions import ServedPartition
 from flyq.model.errors import FlyqError, LogTruncated, NotLeader, OffsetOutOfRange
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_RACK_LENGTH
@@ -37,16 +35,16 @@ class RackRouter:
             return None
         return Location(rack, endpoint_name(KAFKA if kafka else CLIENT, peer.listener), is_local, id(peer))
 
-    def as_follower(self, wanted: FetchPartition) -> ServedPartition | None:
+    def as_follower(self, wanted: FetchPartition) -> FollowerView | None:
         """Return the partition if this broker follows it in the client's leader epoch. Raises its refusal (C5)."""
         partition = self._context.partitions.local(PartitionId(wanted.topic_id, wanted.partition))
         if not isinstance(partition, Partition) or not isinstance(role := partition.replica.role, Follower):
             return None
         if role.leader is None or 0 <= wanted.leader_epoch != role.leader_epoch:
             return None
-        view = FollowerView(partition, role, partition.replica.store.generation)
+        view = FollowerView(partition, role)
         view.check_read(wanted.offset, wanted.leader_epoch, wanted.last_epoch)
-        return cast(ServedPartition, view)
+        return view
 
     def route(self, slots: SlotSet, location: Location) -> None:
         """Redirect or refuse the slots that should not be read here. No pass may be in progress."""

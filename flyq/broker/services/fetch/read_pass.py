@@ -12,7 +12,7 @@ from flyq.broker.services.fetch.source import FetchSource
 from flyq.broker.services.reads.converter import RESPONSE_BYTES, ConvertedRead
 from flyq.broker.services.reads.disk_reads import DiskRead
 from flyq.broker.services.reads.read_pacer import ReadPacer
-from flyq.broker.services.served_partitions import Read, ServedPartition
+from flyq.broker.services.served_partitions import Read
 from flyq.model.errors import BrokerShuttingDown, FlyqError
 from flyq.model.limits import MAX_READ_BATCHES, MIB
 from flyq.model.messages.core import NO_EPOCH
@@ -20,6 +20,7 @@ from flyq.model.request import Peer
 from flyq.records.batch_scan import count_batches
 from flyq.records.header import iter_headers
 from flyq.records.isolation.visibility import ABORTED_ENTRY_BYTES
+from flyq.replica.readable import ReadablePartition
 
 MAX_SLOW_READS = 2
 """A pass starts no disk read after it has waited in vain for this many, or in a topic that has this many slow ones."""
@@ -106,7 +107,7 @@ class ReadPass:
         """
         assert slot.partition is not None
         capped = slot.next_offset - slot.wanted.offset >= MAX_READ_BATCHES
-        return (slot.partition.log.has_transactions or capped) and slot.unread_records() > 0
+        return (slot.partition.has_transactions or capped) and slot.unread_records() > 0
 
     def _read(self, slot: Slot) -> asyncio.Future[Any] | ReadPacer | None:
         wanted, partition, converter = slot.wanted, slot.partition, self._source.converter
@@ -162,7 +163,7 @@ class ReadPass:
             return False  # the log may have been truncated since the previous read
         return not self._converted or (self._converted < RESPONSE_BYTES and not self._source.converter.is_busy)
 
-    def _take_disk_read(self, slot: Slot, partition: ServedPartition) -> asyncio.Future[Any] | None:
+    def _take_disk_read(self, slot: Slot, partition: ReadablePartition) -> asyncio.Future[Any] | None:
         read = slot.disk_read
         if read is not None and not read.done_or_slow.done():
             return read.done_or_slow
@@ -193,7 +194,7 @@ class ReadPass:
         return self._take(slot, slot.partition, future.result(), scanned)
 
     def _take(
-        self, slot: Slot, partition: ServedPartition, read: Read | asyncio.Future[Any], scanned: bool = False
+        self, slot: Slot, partition: ReadablePartition, read: Read | asyncio.Future[Any], scanned: bool = False
     ) -> asyncio.Future[Any] | None:
         if isinstance(read, asyncio.Future):
             self._pending = read, scanned
@@ -253,7 +254,7 @@ class ReadPass:
         if slot.unread_records() <= 0:
             return False
         # Hidden batches cannot be counted, so with transactions it is enough that another such read would fit.
-        if slot.partition.log.has_transactions and len(read.data) <= self._room(slot):
+        if slot.partition.has_transactions and len(read.data) <= self._room(slot):
             return True
         return count_batches(read.data, MAX_READ_BATCHES) == MAX_READ_BATCHES
 

@@ -12,10 +12,10 @@ from typing import NamedTuple, Protocol
 
 from flyq.broker.services.reads.disk_reads import DiskRead
 from flyq.broker.services.reads.visible_reads import Reader
-from flyq.broker.services.served_partitions import ServedPartition
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError
 from flyq.model.messages.core import FetchPartition, FetchResponse, FetchResult
+from flyq.replica.readable import ReadablePartition
 
 _IDLE = attrgetter("idle")
 
@@ -56,7 +56,7 @@ class Slot:
     def __init__(self, owner: SlotSet, wanted: FetchPartition, order: int = 0) -> None:
         self.owner = owner
         self.wanted = wanted
-        self.partition: ServedPartition | None = None
+        self.partition: ReadablePartition | None = None
         self.next_offset = wanted.offset
         self.data: Buffer = b""
         """What the latest pass has read. A sleeping fetch drops it."""
@@ -101,7 +101,7 @@ class Slot:
         else:
             owner.fetch.wake()
 
-    def attach(self, partition: ServedPartition) -> None:
+    def attach(self, partition: ReadablePartition) -> None:
         """Watch `partition`. A slot that the fetch does not read must still learn that its partition was replaced."""
         if partition is not self.partition:
             self.release()

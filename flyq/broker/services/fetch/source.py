@@ -18,12 +18,12 @@ from flyq.broker.services.reads.converter import Converter
 from flyq.broker.services.reads.disk_reads import DiskReads
 from flyq.broker.services.reads.divergence import check_position
 from flyq.broker.services.reads.visible_reads import Reader
-from flyq.broker.services.served_partitions import ServedPartition
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, NotLeader
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB
 from flyq.model.messages.core import FetchPartition, FetchResponse, FetchResult, KafkaFetchPartition, KafkaFetchResult
 from flyq.model.request import Reply
+from flyq.replica.readable import ReadablePartition
 
 _API = "fetch"
 EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
@@ -118,7 +118,7 @@ class FetchSource:
     def success_result(
         self,
         fetch_partition: FetchPartition,
-        partition: ServedPartition,
+        partition: ReadablePartition,
         reader: Reader,
         size: int,
         aborted: Sequence[bytes] = (),
@@ -146,11 +146,11 @@ class FetchSource:
         )
         return FetchResult(topic_id=fetch_partition.topic_id, partition=fetch_partition.partition, **fields)
 
-    def partition(self, fetch_partition: FetchPartition, may_follow: bool = False) -> ServedPartition:
+    def partition(self, fetch_partition: FetchPartition, may_follow: bool = False) -> ReadablePartition:
         """Return the partition to read. Raises the errors of `PartitionManager.get` and `check_position`."""
-        partition = self.racks.as_follower(fetch_partition) if may_follow else None
-        if partition is None:
-            partition = self._partitions.get(PartitionId(fetch_partition.topic_id, fetch_partition.partition))
+        view = self.racks.as_follower(fetch_partition) if may_follow else None
+        key = PartitionId(fetch_partition.topic_id, fetch_partition.partition)
+        partition = self._partitions.get(key) if view is None else view.partition
         # Detect truncation from `last_epoch`, the leader epoch of the last record that the client read. A client that
         # has read no record sends `position_epoch` instead: a leader epoch in which its offset was valid.
         epoch = fetch_partition.last_epoch if fetch_partition.last_epoch >= 0 else fetch_partition.position_epoch
@@ -160,4 +160,4 @@ class FetchSource:
                 check_position(state, partition, fetch_partition.offset, epoch)
         if isinstance(partition, OffsetsPartition) and isinstance(fetch_partition, KafkaFetchPartition):
             return KafkaOffsetsPartition(partition)
-        return partition
+        return view or partition

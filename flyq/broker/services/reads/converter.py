@@ -27,7 +27,7 @@ from msgspec.structs import replace
 from flyq.broker.services.reads.disk_reads import DiskRead
 from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.broker.services.reads.visible_reads import Reader, check_not_truncated, read_visible, visible_part
-from flyq.broker.services.served_partitions import Read, ServedPartition
+from flyq.broker.services.served_partitions import Read
 from flyq.host import accelerator
 from flyq.host.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer
@@ -46,6 +46,7 @@ from flyq.records.rewriting.conversion import (
     is_mislabeled,
     needs_conversion,
 )
+from flyq.replica.readable import ReadablePartition
 from flyq.secondary.search import Query, SearchResult
 
 RESPONSE_BYTES = 4 * MIB if accelerator.ENABLED else MIB
@@ -163,7 +164,7 @@ class Converter:
 
     def read(
         self,
-        partition: ServedPartition,
+        partition: ReadablePartition,
         reader: Reader,
         offset: int,
         max_bytes: int,
@@ -171,7 +172,7 @@ class Converter:
         last_epoch: int,
         peer: Peer | None = None,
     ) -> Read | asyncio.Future[Any] | DiskRead:
-        """Like `ServedPartition.read`, but filtered and converted for `reader`. The caller must obey `pacer`.
+        """Like `ReadablePartition.read`, but filtered and converted for `reader`. The caller must obey `pacer`.
 
         Returns a future if the conversion needs a thread, and a `DiskRead`, for `finish`, if the read does.
         """
@@ -183,7 +184,7 @@ class Converter:
             return DiskRead(stored, partition, reader, offset, max_bytes)
         if not len(stored.data):  # if this were shared, a fetch could sleep although there are records
             return stored
-        visible = visible_part(self.pacer, stored, partition.log, reader, max_bytes)
+        visible = visible_part(self.pacer, stored, reader, max_bytes)
         result = self._convert(visible, partition, reader, offset, max_bytes, peer)
         # An oversized read is not shared, because it may be discarded.
         if shared is not None and not isinstance(result, asyncio.Future) and 0 < len(result.data) <= max_bytes:
@@ -195,7 +196,7 @@ class Converter:
     def finish(
         self,
         read: DiskRead,
-        partition: ServedPartition,
+        partition: ReadablePartition,
         reader: Reader,
         offset: int,
         max_bytes: int,
@@ -204,11 +205,11 @@ class Converter:
         """Filter and convert a disk read that has ended, or raise its error."""
         stored = read.result(max_bytes)
         check_not_truncated(partition, read.leader_epoch)
-        visible = visible_part(self.pacer, stored, read.log, reader, max_bytes)
+        visible = visible_part(self.pacer, stored, reader, max_bytes)
         return self._convert(visible, partition, reader, offset, max_bytes, peer)
 
     def _convert(
-        self, read: Read, partition: ServedPartition, reader: Reader, offset: int, max_bytes: int, peer: Peer | None
+        self, read: Read, partition: ReadablePartition, reader: Reader, offset: int, max_bytes: int, peer: Peer | None
     ) -> Read | asyncio.Future[Any]:
         if not needs_conversion(read.data, reader.formats):
             return read

@@ -7,12 +7,10 @@ from functools import partial
 from typing import Any
 
 from flyq.broker.services.reads.visible_reads import Reader
-from flyq.broker.services.served_partitions import Read, ServedPartition
 from flyq.model.errors import BrokerBusy
 from flyq.model.limits import MIB
 from flyq.records.batch_scan import run_within
-from flyq.records.isolation.visibility import Visible
-from flyq.replica.follower_view import FollowerView
+from flyq.replica.readable import ReadablePartition, StoredRead
 
 SLOW_SECONDS = 0.2
 """A fetch waits this long for a read before it continues with its other partitions."""
@@ -25,27 +23,24 @@ KEEP_BYTES, KEEP_SECONDS = 16 * MIB, 10.0
 class DiskRead:
     """A read in a worker thread. Its receiver must await or cancel `future`, or pass the read to `DiskReads.share`."""
 
-    __slots__ = ("_max_bytes", "done_or_slow", "future", "key", "leader_epoch", "log", "slow")
+    __slots__ = ("_max_bytes", "done_or_slow", "future", "key", "leader_epoch", "slow")
 
     def __init__(
-        self, future: asyncio.Future[Any], partition: ServedPartition, reader: Reader, offset: int, max_bytes: int
+        self, future: asyncio.Future[Any], partition: ReadablePartition, reader: Reader, offset: int, max_bytes: int
     ) -> None:
         self.future = future
         self.leader_epoch = partition.leader_epoch
-        self.log = partition.log
-        # Only a follower's log can be reset within a leader epoch.
-        generation = partition.generation if isinstance(partition, FollowerView) else None
-        self.key = id(self.log), self.leader_epoch, generation, reader, offset
+        self.key = partition.log_identity, self.leader_epoch, reader, offset
         self.slow = False
         self.done_or_slow: asyncio.Future[None] = future.get_loop().create_future()
         self._max_bytes = max_bytes
 
-    def result(self, max_bytes: int) -> Read:
+    def result(self, max_bytes: int) -> StoredRead:
         """Return the batches that fit into `max_bytes`, but at least one. Raises the read's error."""
-        read: Read = self.future.result()
+        read: StoredRead = self.future.result()
         if max_bytes < min(self._max_bytes, len(read.data)):
             run = run_within(read.data, max_bytes)
-            return Visible(memoryview(read.data)[: run.size], run.next_offset)
+            return StoredRead(memoryview(read.data)[: run.size], run.next_offset, read.is_aborted)
         return read
 
 

@@ -23,7 +23,7 @@ def divergence(state: PartitionState, partition: ServedPartition, offset: int, e
         if not state.data_loss_possible or offset <= partition.log_end_offset:
             return None
         epoch = state.recovery_epoch - 1
-    _, end = partition.log.leader_epochs.end_of(comparable_epoch(epoch, state.leader_epoch), partition.log_end_offset)
+    _, end = partition.end_of_epoch(comparable_epoch(epoch, state.leader_epoch))
     end = max(end, partition.log_start_offset)
     if offset <= end:
         return None

@@ -57,7 +57,7 @@ async def _find(context: LogContext, query: OffsetQuery, committed: bool, peer: 
             if query.at in (AT_EARLIEST, AT_LATEST):
                 context.offset_listed(partition.id, peer, query.at, offset)
             written = offset < partition.log_end_offset
-            epoch = partition.log.leader_epochs.epoch_at(offset) if written else partition.leader_epoch
+            epoch = partition.epoch_at(offset) if written else partition.leader_epoch
     except FlyqError as error:
         context.metrics.item_error("list_offsets", error.code)
         fields = partition_error_fields(context, PartitionId(query.topic_id, query.partition), error)
@@ -94,12 +94,12 @@ async def _look_up(partition: ServedPartition, target: int, committed: bool, pee
 async def _max_timestamp(partition: ServedPartition, committed: bool, peer: Peer) -> tuple[int, int]:
     """Find the record with the largest timestamp.
 
-    The largest timestamp in any segment is tried first. If it belongs to a transaction marker, or to a record that is
+    The largest stored timestamp is tried first. If it belongs to a transaction marker, or to a record that is
     deleted or not readable, a binary search over smaller timestamps follows. A lookup without a match scans all later
     unreadable records, so every second lookup asks whether any later record remains, which ends the search early.
     """
     best = -1, -1
-    probe = high = max(segment.max_timestamp for segment in partition.describe().segments)
+    probe = high = partition.max_timestamp()
     bisects = False
     while best[1] < high:
         if match := await partition.offset_for_timestamp(probe, committed, peer):
@@ -116,8 +116,7 @@ def _epoch_end(partition: ServedPartition, epoch: int) -> tuple[int, int]:
     partition.latest_offset()  # raises if this leader's high watermark may be stale
     if not 0 <= epoch <= partition.leader_epoch:
         return NO_EPOCH, -1
-    comparable = comparable_epoch(epoch, partition.leader_epoch)
-    latest_epoch, end = partition.log.leader_epochs.end_of(comparable, partition.log_end_offset)
+    latest_epoch, end = partition.end_of_epoch(comparable_epoch(epoch, partition.leader_epoch))
     return epoch if latest_epoch < 0 or epoch == partition.leader_epoch else min(latest_epoch, epoch), end
 
 

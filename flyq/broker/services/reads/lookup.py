@@ -80,9 +80,9 @@ async def _find(
         end,
         message.read_uncommitted,
     )
-    epoch, log = partition.leader_epoch, partition.log
+    epoch, had_transactions = partition.leader_epoch, partition.has_transactions
     matches = await secondary.look_up(partition_id, query, peer)
-    if log.has_transactions:
+    if had_transactions or partition.has_transactions:  # the log may have been replaced
         check_not_truncated(partition, epoch)
     matches = await converter.lookup(partition_id, matches, query, message.formats, peer)
     context.metrics.topic(partition.topic).sent_bytes.value += sum(map(len, matches.batches))

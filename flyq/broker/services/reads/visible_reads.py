@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 import msgspec
 
 from flyq.broker.services.reads.read_pacer import ReadPacer
-from flyq.broker.services.served_partitions import Read, ServedPartition
+from flyq.broker.services.served_partitions import Read
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import NotReady
 from flyq.model.limits import MAX_READ_BATCHES
@@ -21,10 +21,11 @@ from flyq.model.messages.core import NO_EPOCH
 from flyq.model.request import Peer
 from flyq.records.batch_scan import count_batches
 from flyq.records.header import ALL_FORMATS, MAGIC, MAGIC_KAFKA
-from flyq.records.isolation.visibility import Visible, aborted_transactions, with_control_batches, with_holes
+from flyq.records.isolation.visibility import IsAborted, Visible, aborted_transactions, with_control_batches, with_holes
 from flyq.replica.follower_view import FollowerView
-from flyq.storage.log.log import Log
+from flyq.replica.readable import ReadablePartition, StoredRead
 
+_R = TypeVar("_R", bound=Read)
 _MAX_BUFFERS = 64
 """A backward read with more batches joins them, because each buffer of a response takes time to send."""
 
@@ -36,7 +37,7 @@ class Reader(msgspec.Struct, frozen=True, gc=False):
     committed: bool = True
     kafka: bool = False
 
-    def end(self, partition: ServedPartition) -> int:
+    def end(self, partition: ReadablePartition) -> int:
         """Return the offset below which this client may read (T7)."""
         return partition.last_stable_offset if self.committed else partition.high_watermark
 
@@ -46,45 +47,44 @@ class Reader(msgspec.Struct, frozen=True, gc=False):
 
 
 async def read_visible(
-    pacer: ReadPacer, partition: ServedPartition, reader: Reader, offset: int, max_bytes: int, epoch: int
+    pacer: ReadPacer, partition: ReadablePartition, reader: Reader, offset: int, max_bytes: int, epoch: int
 ) -> Read:
-    """Like `ServedPartition.read`, but filtered for `reader`. The partition must stay in leader epoch `epoch`."""
-    log = partition.log
+    """Like `ReadablePartition.read`, but filtered for `reader`. The partition must stay in leader epoch `epoch`."""
     read = await await_read(partition.read(offset, max_bytes, NO_EPOCH, NO_EPOCH, reader.committed))
 
     def filter_read() -> Read:
         check_not_truncated(partition, epoch)
-        return visible_part(pacer, read, log, reader, max_bytes)
+        return visible_part(pacer, read, reader, max_bytes)
 
     return await pacer.run(filter_read)
 
 
 async def read_visible_backwards(
     pacer: ReadPacer,
-    partition: ServedPartition,
+    partition: ReadablePartition,
     reader: Reader,
     before: int,
     max_bytes: int,
     leader_epoch: int,
     peer: Peer,
 ) -> list[Buffer]:
-    """Like `ServedPartition.read_backwards`, but filtered for `reader`."""
-    log, epoch, end = partition.log, partition.leader_epoch, reader.end(partition)
+    """Like `ReadablePartition.read_backwards`, but filtered for `reader`."""
+    epoch, end = partition.leader_epoch, reader.end(partition)
     batches = await partition.read_backwards(before, max_bytes, leader_epoch, reader.committed, peer)
 
     def filter_batches() -> list[Buffer]:
         pacer.charge(len(batches))
-        if not log.has_transactions:
+        if batches.is_aborted is None:
             return [b"".join(batches)] if len(batches) > _MAX_BUFFERS else batches
         check_not_truncated(partition, epoch)
         # A new leader's last stable offset may briefly be below `before`. Return nothing then, so that the client
         # retries (C2). It would treat batches that end below `before` as corruption.
-        return [] if before > end else [_with_holes(b"".join(batches), log, reader)]
+        return [] if before > end else [_with_holes(b"".join(batches), batches.is_aborted, reader)]
 
     return await pacer.run(filter_batches) if batches else batches
 
 
-def check_not_truncated(partition: ServedPartition, leader_epoch: int) -> None:
+def check_not_truncated(partition: ReadablePartition, leader_epoch: int) -> None:
     """Raise a retriable error if the log may have lost an abort marker since a read began in `leader_epoch`."""
     if partition.leader_epoch != leader_epoch:
         raise NotReady(f"the leader of partition {partition.id.partition} of {partition.topic} has changed; retry")
@@ -92,23 +92,23 @@ def check_not_truncated(partition: ServedPartition, leader_epoch: int) -> None:
         partition.check_unchanged()
 
 
-async def await_read(result: Read | asyncio.Future[Any]) -> Read:
+async def await_read(result: _R | asyncio.Future[Any]) -> _R:
     """Wait for a read if it is a future."""
-    return cast(Read, await result) if isinstance(result, asyncio.Future) else result
+    return cast(_R, await result) if isinstance(result, asyncio.Future) else result
 
 
-def visible_part(pacer: ReadPacer, read: Read, log: Log, reader: Reader, max_bytes: int) -> Read:
+def visible_part(pacer: ReadPacer, read: StoredRead, reader: Reader, max_bytes: int) -> Read:
     """Filter a read for `reader`, and charge its batches to `pacer`."""
     if not len(read.data):
         return read
     pacer.charge(count_batches(read.data, MAX_READ_BATCHES))
-    if not log.has_transactions:
+    if read.is_aborted is None:
         return read
     if reader.kafka:
-        return with_control_batches(read.data, log.is_aborted if reader.committed else None, max_bytes)
-    return Visible(_with_holes(read.data, log, reader), read.next_offset)
+        return with_control_batches(read.data, read.is_aborted if reader.committed else None, max_bytes)
+    return Visible(_with_holes(read.data, read.is_aborted, reader), read.next_offset)
 
 
-def _with_holes(data: Buffer, log: Log, reader: Reader) -> Buffer:
+def _with_holes(data: Buffer, is_aborted: IsAborted, reader: Reader) -> Buffer:
     magic = MAGIC if MAGIC in reader.formats else MAGIC_KAFKA
-    return with_holes(data, log.is_aborted if reader.committed else None, magic)
+    return with_holes(data, is_aborted if reader.committed else None, magic)

@@ -312,7 +312,7 @@ async def reported(lag: GroupLag) -> dict[bytes, dict[str, Any]]:
 async def test_retention_gives_notice(world: Any, lag: GroupLag, make_partition: Any, config: Any, ratio: Any) -> None:
     world.add_topic("orders", 1, 1)
     records(partition := make_partition(1, 0), *[NOW - 6_000] * 4)
-    partition.config, partition.log.segments = TopicConfig(**config), [SegmentInfo(0, 4, 100, NOW, False)]
+    partition.config, partition.segments = TopicConfig(**config), [SegmentInfo(0, 4, 100, NOW, False)]
     committed(world, slow={(1, 0): 1}, done={(1, 0): 4})
     assert await reported(lag) == ({b"slow": {"retention_ratio": ratio}} if ratio else {})
 

@@ -15,6 +15,7 @@ from flyq.model.errors import BrokerBusy, CorruptLog, LogTruncated, OffsetOutOfR
 from flyq.model.messages import core as m
 from flyq.protocol import apis
 from flyq.protocol.request import Reply
+from flyq.replica.readable import StoredRead
 
 
 def wanted(offset: int = 0, partition: int = 0, **fields: Any) -> m.FetchPartition:
@@ -86,7 +87,7 @@ async def test_a_cold_read_is_waited_for_and_not_repeated(partition: Any, fetch:
     future = fetch(wanted(), max_wait_ms=0)
     await turns()
     assert not future.done()
-    cold.set_result(type("Found", (), {"data": b"abc", "next_offset": 1}))
+    cold.set_result(StoredRead(b"abc", 1))
     assert (await future).payload == [b"abc"]
     assert len(partition.reads) == 1
 

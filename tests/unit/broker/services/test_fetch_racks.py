@@ -24,7 +24,7 @@ from flyq.records.markers import marker_batch
 from flyq.records.reader import read_records
 from flyq.replica.core.lease import Lease
 from flyq.replica.core.messages import OK, PartitionAck, PartitionPush
-from flyq.storage.files.log_types import ReadResult
+from flyq.replica.readable import StoredRead
 from tests.support.brokers.fetch_sessions import LONG_MS, turns
 from tests.support.replica.manager import Cluster
 from tests.support.replica.replicas import batch
@@ -387,7 +387,7 @@ async def test_a_disk_read_is_discarded_if_the_log_has_changed(follower, change)
     if change == "start":
         disk.set_exception(e.OffsetOutOfRange())
     else:
-        disk.set_result(ReadResult(batch(0, follower.epoch), 0, 1))
+        disk.set_result(StoredRead(batch(0, follower.epoch), 1))
     found = await result(waiting)
     assert found.error == {"nothing": 0, "epoch": e.NotReady.code}.get(change, NOT_LEADER)
     assert bool(found.size) == (change == "nothing")

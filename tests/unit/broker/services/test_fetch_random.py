@@ -28,8 +28,9 @@ class Partition(FakePartition):
         super().__init__(1 + number % 2, number)
         self._rng, self._cold_share = rng, rng.choice([0, 0.5, 1])
         self.aborted = set(rng.sample(range(RECORDS), rng.choice([0, 8])))
-        self.log.has_transactions = bool(self.aborted)
-        self.log.is_aborted = lambda header: header.base_offset in self.aborted
+        self.has_transactions = bool(self.aborted)
+        if self.aborted:
+            self.is_aborted = lambda header: header.base_offset in self.aborted
 
     def read(self, *arguments):
         found = super().read(*arguments)

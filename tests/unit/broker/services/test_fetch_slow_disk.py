@@ -15,7 +15,8 @@ from flyq.model.errors import BrokerBusy, CorruptLog, NotReady, OffsetOutOfRange
 from flyq.model.messages import core as m
 from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.records.builder import encode_batch
-from tests.support.brokers.fake_partition import FakePartition, Found
+from flyq.replica.readable import StoredRead
+from tests.support.brokers.fake_partition import FakePartition
 from tests.support.timeouts import HANG_SECONDS
 
 LONG_MS = 60_000
@@ -193,8 +194,8 @@ async def test_the_reads_for_a_response_below_min_bytes_have_a_deadline(world, h
     world.add(FakePartition(2, 0))
     for _ in range(3):  # these fetches expire after both deadlines
         await handler.fetch(ServiceRequest(Peer(), m.FetchRequest([m.FetchPartition(2, 0, 0)], 1)))
-    reads[0].set_result(Found(b"a", 1))
-    reads[1].set_result(Found(b"b", 1))
+    reads[0].set_result(StoredRead(b"a", 1))
+    reads[1].set_result(StoredRead(b"b", 1))
     assert await results(fetch) == [1, 0]
 
 

@@ -1,7 +1,5 @@
 """The search for the readable record with the largest timestamp."""
 
-from types import SimpleNamespace
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -17,8 +15,8 @@ class Partition:
     def __init__(self, timestamps, largest):
         self.timestamps, self.largest, self.lookups, self.misses = timestamps, largest, 0, 0
 
-    def describe(self):
-        return SimpleNamespace(segments=[SimpleNamespace(max_timestamp=self.largest)])
+    def max_timestamp(self):
+        return self.largest
 
     async def offset_for_timestamp(self, target, committed, peer):
         match = next((record for record in enumerate(self.timestamps) if record[1] >= target), None)
