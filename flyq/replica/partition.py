@@ -16,7 +16,6 @@ from typing import Any, cast
 from flyq.model.errors import (
     CorruptLog,
     FencedLeaderEpoch,
-    InvalidConfig,
     LogClosed,
     NotReady,
     PartitionOffline,
@@ -35,8 +34,8 @@ from flyq.replica.core.replica import Replica
 from flyq.replica.driver import BUSY_TICK_SECONDS, PendingWrite, ReplicationDriver
 from flyq.replica.local_partition import LocalPartition, LogHolder
 from flyq.replica.readable import StoredRead
+from flyq.replica.retention import Retention
 from flyq.storage.compaction.cleaner import PreparedSwap
-from flyq.storage.segment.retention import RETENTION_STRATEGIES, limits_within_segment, segments_to_delete
 
 REINDEX_SECONDS = 1.0
 """Reindexing time per partition and housekeeping round. Limited because partitions are processed one at a time."""
@@ -278,16 +277,17 @@ class Partition(LocalPartition):
         if self.replica.damage is not None:
             return False
         start = log.log_start_offset
+        retention = Retention(self, self.replica, self._driver, context, lambda: self._close_reason is not None)
         # Apply retention before rolling, because a roll needs disk space.
-        more = await self._apply_retention(now.wall_ms)
+        more = await retention.apply(now.wall_ms)
         # `store.busy` is the disk operation that is in progress on this log, if any.
         if self.replica.store.busy is None and self._close_reason is None:
             log.expire_producers()
-            if log.roll_due(now.wall_ms, disk_low=context.disk_low, disk_full=self._is_on_full_disk()):
+            if log.roll_due(now.wall_ms, disk_low=context.disk_low, disk_full=retention.is_on_full_disk()):
                 self.replica.roll()
                 self._driver.execute_outputs()
                 await self._driver.runner.idle(self.id)
-                more = await self._apply_retention(now.wall_ms)
+                more = await retention.apply(now.wall_ms)
         await self._checkpoint()
         if log.has_deleted_segments and not log.closed:
             await context.run_maintenance(log.purge_deleted, now.wall_ms, immediately=context.disk_low)
@@ -302,12 +302,6 @@ class Partition(LocalPartition):
                 break
         return more and log.log_start_offset > start
 
-    def _is_on_full_disk(self) -> bool:
-        """Whether a live replica's disk is full. Such a broker stops leading, but only the leader applies retention."""
-        image = self._driver.shared.image
-        live = image.impaired.intersection(self.replica.state.replicas) - image.fenced
-        return bool(self._context.disk_full) or any(image.brokers[broker].disk_full for broker in live)
-
     async def _checkpoint(self) -> None:
         """Save the state that a restart would otherwise rebuild from many batches (S4)."""
         # If the first pass saves a snapshot that had waited for the high watermark, the second takes the next one.
@@ -318,46 +312,6 @@ class Partition(LocalPartition):
                 return
             with contextlib.suppress(StorageFull, LogClosed):  # a full disk only makes recovery slower
                 await self._context.run_maintenance(self.log.checkpoint)
-
-    async def _apply_retention(self, wall_ms: int) -> bool:
-        """Delete some of the data that retention has expired. Return whether more remains to be deleted.
-
-        Deleting pauses appends, so first check whether there is anything to delete.
-        """
-        log = self.log
-        if not self.leads or len(log.segments) < 2:
-            log.plugin_status.clear(RETENTION_STRATEGIES.kind)
-            return False
-        if self._close_reason is not None or self.replica.store.busy is not None:
-            return False
-        role, config, notify = self.replica.role, log.config, self._context.before_retention
-        try:
-            retention = segments_to_delete(log, wall_ms, log.plugin_status)
-        except InvalidConfig:  # the log's other maintenance continues
-            return False
-        start = retention.next_offset if retention.segments else await self._start_within_segment(wall_ms)
-        if start <= log.log_start_offset and not retention.segments:
-            return False
-        report = None if notify is None else await notify(self.id, start)
-        if self._close_reason is not None or self.replica.role is not role or log.config != config:
-            return False  # the decision is out of date
-        leader = self._driver.engine.leader(self.id)
-        if leader.serving:
-            leader.move_start(start, self._driver.now())
-            if report is not None:
-                report()
-            self._driver.execute_outputs()
-            await self._driver.runner.idle(self.id)
-        return retention.more
-
-    async def _start_within_segment(self, wall_ms: int) -> int:
-        """The offset inside the oldest segment at which retention lets the log start, or 0."""
-        log, role = self.log, self.replica.role
-        limits = limits_within_segment(log, wall_ms, disk_low=self._context.disk_low, disk_full=self._is_on_full_disk())
-        if limits is None:
-            return 0
-        start = await self._context.run_maintenance(log.retention_start_offset, limits)
-        return start if self._close_reason is None and self.replica.role is role else 0
 
     async def swap(self, prepared: PreparedSwap) -> bool:
         """Swap in a compacted segment as soon as the log is idle (S8).

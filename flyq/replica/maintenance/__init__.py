@@ -1,1 +1,1 @@
-"""Background retention, compaction, indexing and scrubbing."""
+"""Background housekeeping, compaction, indexing and scrubbing."""
