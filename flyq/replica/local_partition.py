@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Awaitable, Hashable, Sequence
 from typing import Protocol, TypeVar
 
 from flyq.model.errors import CorruptLog, StorageFailed
@@ -138,7 +138,7 @@ class LocalPartition:
     def read_below(self, watermark: int, offset: int, max_bytes: int) -> StoredRead | asyncio.Future[StoredRead]:
         """Like `read`, for a position that the caller has checked."""
         if offset >= watermark:
-            return StoredRead(b"", offset)
+            return StoredRead(b"", offset, None)
         log = self._holder.log
         try:
             result = log.read(offset, max_bytes, watermark, cached_only=True)
@@ -151,7 +151,7 @@ class LocalPartition:
 
     async def _read_from_disk(self, offset: int, max_bytes: int, watermark: int) -> StoredRead:
         log = self.log
-        result = await self._from_disk(log.read, offset, max_bytes, watermark)
+        result = await self._from_disk(self._context.reads.read(self.topic, log.read, offset, max_bytes, watermark))
         assert result is not None
         return StoredRead(result.data, result.next_offset, log.is_aborted if log.has_transactions else None)
 
@@ -160,26 +160,28 @@ class LocalPartition:
     ) -> StoredBatches:
         """Read the whole batches just before offset `before`. Raises the same errors as `read`."""
         log, end = self.log, self.check_read(before, leader_epoch, -1, committed)
-        batches = StoredBatches(await self._from_disk(log.read_backwards, min(before, end), max_bytes, end, peer))
+        job = self._context.reads.read(self.topic, log.read_backwards, min(before, end), max_bytes, end, peer=peer)
+        batches = StoredBatches(await self._from_disk(job))
         batches.is_aborted = log.is_aborted if log.has_transactions else None
         return batches
 
-    async def _from_disk(
-        self, read: Callable[[int, int, int], T], offset: int, max_bytes: int, watermark: int, peer: Peer | None = None
-    ) -> T:
+    async def _from_disk(self, job: Awaitable[T]) -> T:
         try:
-            return await self._context.reads.read(self.topic, read, offset, max_bytes, watermark, peer=peer)
+            return await job
         except (CorruptLog, StorageFailed) as error:
             self._on_read_error(error)
             raise
+
+    def on_watermark_advanced(self) -> None:
+        """Notify the watchers that the high watermark or the LSO has advanced."""
+        if self.watchers:
+            log = self._holder.log
+            self.watchers.advanced(log.last_stable_offset, log.high_watermark)
 
     async def segment_details(self, seconds: float, peer: Peer | None = None) -> dict[int, SegmentDetails]:
         return await self._context.reads.scan(self.topic, self.log.segment_details, seconds, peer=peer)
 
     async def verify_indexes(self, offset: int, max_bytes: int, peer: Peer | None = None) -> tuple[list[IndexGap], int]:
         self._check_open()
-        try:
-            return await self._context.reads.scan(self.topic, self.log.verify_indexes, offset, max_bytes, peer=peer)
-        except (CorruptLog, StorageFailed) as error:
-            self._on_read_error(error)
-            raise
+        job = self._context.reads.scan(self.topic, self.log.verify_indexes, offset, max_bytes, peer=peer)
+        return await self._from_disk(job)

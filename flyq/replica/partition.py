@@ -221,14 +221,8 @@ class Partition(LocalPartition):
         if not self.config.restoring or leader.produce_queue.waiting or stable < self.log.log_end_offset:
             raise NotReady(f"topic {self.topic} still has pending writes or an open transaction")
         if offset >= stable:
-            return StoredRead(b"", offset)
+            return StoredRead(b"", offset, None)
         return await self._read_from_disk(offset, max_bytes, stable)
-
-    def on_watermark_advanced(self) -> None:
-        """Notify the watchers that the high watermark or the LSO has advanced."""
-        if self.watchers:
-            log = self.replica.store.log
-            self.watchers.advanced(log.last_stable_offset, log.high_watermark)
 
     async def offset_for_timestamp(
         self, timestamp_ms: int, committed: bool = True, peer: Peer | None = None

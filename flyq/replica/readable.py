@@ -24,13 +24,13 @@ class StoredRead(msgspec.Struct, frozen=True, gc=False):
 
     data: Buffer
     next_offset: int
-    is_aborted: IsAborted = None
+    is_aborted: IsAborted
 
 
 class StoredBatches(list[Buffer]):
     """The batches of a backward read, oldest first. For `is_aborted`, see `StoredRead`."""
 
-    is_aborted: IsAborted = None
+    is_aborted: IsAborted
 
 
 class ReadablePartition(Protocol):

@@ -29,13 +29,13 @@ class Retention(msgspec.Struct, frozen=True):
 
         Deleting pauses appends, so first check whether there is anything to delete.
         """
-        log = self._partition.log
-        if not isinstance(self._replica.role, Leader) or len(log.segments) < 2:
+        log, role = self._partition.log, self._replica.role
+        if not isinstance(role, Leader) or len(log.segments) < 2:
             log.plugin_status.clear(RETENTION_STRATEGIES.kind)
             return False
         if self._is_closed() or self._replica.store.busy is not None:
             return False
-        role, config, notify = self._replica.role, log.config, self._context.before_retention
+        config, notify = log.config, self._context.before_retention
         try:
             expired = segments_to_delete(log, wall_ms, log.plugin_status)
         except InvalidConfig:  # the log's other maintenance continues

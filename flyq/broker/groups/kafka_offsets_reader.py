@@ -60,7 +60,7 @@ class KafkaOffsetsReader:
                 next_offset = header.base_offset
                 break
             data += batch
-        return StoredRead(data, next_offset)
+        return StoredRead(data, next_offset, None)
 
     def _topic_name(self, topic_id: int) -> str | None:
         topic = self._topics.get(topic_id)

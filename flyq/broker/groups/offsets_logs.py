@@ -220,7 +220,7 @@ class OffsetsLogs:
                 self._stale.update(changes)
                 raise
             for number in changes:
-                self.partitions[PartitionId(groups.topic_id, number)].advanced()
+                self.partitions[PartitionId(groups.topic_id, number)].on_watermark_advanced()
             if not self._stale:
                 await asyncio.sleep(pause)
 

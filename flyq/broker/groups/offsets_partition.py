@@ -103,7 +103,7 @@ class OffsetsPartition(LocalPartition):
     ) -> StoredRead | asyncio.Future[StoredRead]:
         """Like `read`, but convert the batches, and the keys and values of their records, to Kafka's formats."""
         if offset == self.check_read(offset, leader_epoch):
-            return StoredRead(b"", offset)
+            return StoredRead(b"", offset, None)
         return asyncio.ensure_future(
             self._kafka_reader.read(lambda size: self.read(offset, size, leader_epoch, last_epoch), max_bytes)
         )
@@ -129,15 +129,12 @@ class OffsetsPartition(LocalPartition):
         return watermark
 
     def _on_read_error(self, error: CorruptLog | StorageFailed) -> None:
+        """Schedule a rebuild of a corrupt log from the metadata, and have the reader retry."""
         if isinstance(error, CorruptLog):
-            raise self._on_corruption(error) from error
-
-    def _on_corruption(self, error: CorruptLog) -> NotReady:
-        """Schedule a rebuild of the corrupt log from the metadata, and return the error for the reader."""
-        _log.warning("rebuilding an offsets log: %s", error.message)
-        self.rebuilding = True
-        self._rebuild()
-        return self._not_ready()
+            _log.warning("rebuilding an offsets log: %s", error.message)
+            self.rebuilding = True
+            self._rebuild()
+            raise self._not_ready() from error
 
     def _not_ready(self) -> NotReady:
         return NotReady(f"partition {self.id.partition} of {self.topic} is being rebuilt; retry shortly")
@@ -146,16 +143,8 @@ class OffsetsPartition(LocalPartition):
         self, timestamp_ms: int, committed: bool = True, peer: Peer | None = None
     ) -> tuple[int, int] | None:
         self._check_open()
-        try:
-            return await self._context.reads.scan(
-                self.topic, self.log.offset_for_timestamp, timestamp_ms, self.high_watermark, peer=peer
-            )
-        except CorruptLog as error:
-            raise self._on_corruption(error) from error
-
-    def advanced(self) -> None:
-        """Wake waiting readers after an append."""
-        self.watchers.advanced(self.high_watermark, self.high_watermark)
+        search, end = self.log.offset_for_timestamp, self.high_watermark
+        return await self._from_disk(self._context.reads.scan(self.topic, search, timestamp_ms, end, peer=peer))
 
     def close(self) -> None:
         """Refuse further reads, and wake all waiting readers so that they see the error."""

@@ -98,4 +98,6 @@ class FakePartition:
         self.reads.append((before, max_bytes))
         if not self.log_start_offset <= before <= len(self.records):
             raise OffsetOutOfRange(f"{before}")
-        return StoredBatches(self.records[max(0, before - 2) : before])
+        batches = StoredBatches(self.records[max(0, before - 2) : before])
+        batches.is_aborted = self.is_aborted
+        return batches

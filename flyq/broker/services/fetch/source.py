@@ -146,18 +146,17 @@ class FetchSource:
         )
         return FetchResult(topic_id=fetch_partition.topic_id, partition=fetch_partition.partition, **fields)
 
-    def partition(self, fetch_partition: FetchPartition, may_follow: bool = False) -> ReadablePartition:
+    def partition(self, wanted: FetchPartition, may_follow: bool = False) -> ReadablePartition:
         """Return the partition to read. Raises the errors of `PartitionManager.get` and `check_position`."""
-        view = self.racks.as_follower(fetch_partition) if may_follow else None
-        key = PartitionId(fetch_partition.topic_id, fetch_partition.partition)
-        partition = self._partitions.get(key) if view is None else view.partition
+        view = self.racks.as_follower(wanted) if may_follow else None
+        partition = view.partition if view else self._partitions.get(PartitionId(wanted.topic_id, wanted.partition))
         # Detect truncation from `last_epoch`, the leader epoch of the last record that the client read. A client that
         # has read no record sends `position_epoch` instead: a leader epoch in which its offset was valid.
-        epoch = fetch_partition.last_epoch if fetch_partition.last_epoch >= 0 else fetch_partition.position_epoch
-        if epoch >= 0 and (epoch < partition.leader_epoch or fetch_partition.offset > partition.log_end_offset):
+        epoch = wanted.last_epoch if wanted.last_epoch >= 0 else wanted.position_epoch
+        if epoch >= 0 and (epoch < partition.leader_epoch or wanted.offset > partition.log_end_offset):
             state = self._context.image().partition(partition.id)
             if state is not None:
-                check_position(state, partition, fetch_partition.offset, epoch)
-        if isinstance(partition, OffsetsPartition) and isinstance(fetch_partition, KafkaFetchPartition):
+                check_position(state, partition, wanted.offset, epoch)
+        if isinstance(partition, OffsetsPartition) and isinstance(wanted, KafkaFetchPartition):
             return KafkaOffsetsPartition(partition)
         return view or partition

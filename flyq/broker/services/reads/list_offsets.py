@@ -56,8 +56,7 @@ async def _find(context: LogContext, query: OffsetQuery, committed: bool, peer: 
             offset, timestamp = await _look_up(partition, query.at, committed, peer)
             if query.at in (AT_EARLIEST, AT_LATEST):
                 context.offset_listed(partition.id, peer, query.at, offset)
-            written = offset < partition.log_end_offset
-            epoch = partition.epoch_at(offset) if written else partition.leader_epoch
+            epoch = partition.epoch_at(offset) if offset < partition.log_end_offset else partition.leader_epoch
     except FlyqError as error:
         context.metrics.item_error("list_offsets", error.code)
         fields = partition_error_fields(context, PartitionId(query.topic_id, query.partition), error)

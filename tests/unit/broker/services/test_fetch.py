@@ -87,7 +87,7 @@ async def test_a_cold_read_is_waited_for_and_not_repeated(partition: Any, fetch:
     future = fetch(wanted(), max_wait_ms=0)
     await turns()
     assert not future.done()
-    cold.set_result(StoredRead(b"abc", 1))
+    cold.set_result(StoredRead(b"abc", 1, None))
     assert (await future).payload == [b"abc"]
     assert len(partition.reads) == 1
 

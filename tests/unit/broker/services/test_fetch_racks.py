@@ -387,7 +387,7 @@ async def test_a_disk_read_is_discarded_if_the_log_has_changed(follower, change)
     if change == "start":
         disk.set_exception(e.OffsetOutOfRange())
     else:
-        disk.set_result(StoredRead(batch(0, follower.epoch), 1))
+        disk.set_result(StoredRead(batch(0, follower.epoch), 1, None))
     found = await result(waiting)
     assert found.error == {"nothing": 0, "epoch": e.NotReady.code}.get(change, NOT_LEADER)
     assert bool(found.size) == (change == "nothing")

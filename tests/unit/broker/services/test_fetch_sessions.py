@@ -111,7 +111,7 @@ async def test_the_next_request_ends_a_waiting_fetch(client: Client, partitions:
     partitions[0].append(b"abc")
     first = client.send(max_wait_ms=LONG_MS)
     second = client.send(max_wait_ms=LONG_MS)
-    cold.set_result(StoredRead(b"abc", 1))
+    cold.set_result(StoredRead(b"abc", 1, None))
     assert (await first).message == m.FetchResponse([], client.id)
     assert sizes(second) == [(0, 3)] and second.payload == [b"abc"]
 
@@ -121,7 +121,7 @@ async def test_a_change_during_a_disk_read_is_not_missed(client: Client, partiti
     waiting = client.send(at(2), max_wait_ms=LONG_MS)
     partitions[0].append(b"abc")
     await turns()
-    cold.set_result(StoredRead(b"", 0))
+    cold.set_result(StoredRead(b"", 0, None))
     assert sizes(await waiting) == [(0, 3)]
 
 

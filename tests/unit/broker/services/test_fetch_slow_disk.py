@@ -194,8 +194,8 @@ async def test_the_reads_for_a_response_below_min_bytes_have_a_deadline(world, h
     world.add(FakePartition(2, 0))
     for _ in range(3):  # these fetches expire after both deadlines
         await handler.fetch(ServiceRequest(Peer(), m.FetchRequest([m.FetchPartition(2, 0, 0)], 1)))
-    reads[0].set_result(StoredRead(b"a", 1))
-    reads[1].set_result(StoredRead(b"b", 1))
+    reads[0].set_result(StoredRead(b"a", 1, None))
+    reads[1].set_result(StoredRead(b"b", 1, None))
     assert await results(fetch) == [1, 0]
 
 
@@ -210,3 +210,10 @@ async def test_a_shortened_read_continues_after_its_last_batch(cold):
     read = disk_reads.DiskRead(cold.read(0, SIZE, m.NO_EPOCH, m.NO_EPOCH), cold, Reader(), 0, SIZE)
     await cold.finish()
     assert [read.result(max_bytes).next_offset for max_bytes in (0, SIZE - 1, SIZE)] == [1, 2, 3]
+
+
+async def test_a_shortened_read_keeps_the_outcomes_of_its_transactions(cold):
+    cold.is_aborted = lambda header: True
+    read = disk_reads.DiskRead(cold.read(0, SIZE, m.NO_EPOCH, m.NO_EPOCH), cold, Reader(), 0, SIZE)
+    await cold.finish()
+    assert read.result(0).is_aborted is cold.is_aborted
