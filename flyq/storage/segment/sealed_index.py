@@ -71,7 +71,7 @@ class SealedIndex:
 
     def is_mapped(self) -> bool:
         """Return whether `locate` can run without disk I/O, apart from page faults."""
-        return self._cache.peek(self._offset_token) is not None
+        return not self.footer.entries or self._cache.peek(self._offset_token) is not None
 
     def forget(self) -> None:
         """Drop the cached maps after the files were replaced or removed."""
@@ -79,6 +79,8 @@ class SealedIndex:
 
     def locate(self, relative: int) -> ScanStart:
         """Return the last indexed batch that starts at or before offset `relative`. Raises `IndexDamaged`."""
+        if not self.footer.entries:  # a small segment, whose empty indexes would displace other files in the cache
+            return ScanStart(0, 0, None)
         view = self._entries(OFFSETS, self._offset_token)
         count = len(view) // OFFSET_ENTRY.size
         unpack, width = OFFSET_ENTRY.unpack_from, OFFSET_ENTRY.size
@@ -99,6 +101,8 @@ class SealedIndex:
 
     def locate_time(self, timestamp: int) -> int:
         """A relative offset before which every record is older than `timestamp`. Raises `IndexDamaged`."""
+        if not self.footer.entries:
+            return 0
         view = self._entries(TIMES, self._time_token)
         unpack, width = TIME_ENTRY.unpack_from, TIME_ENTRY.size
         i = bisect_left(range(len(view) // width), timestamp, key=lambda n: unpack(view, n * width)[0])

@@ -204,3 +204,14 @@ def test_index_of_a_closed_log(log: Log) -> None:
     for call in (lambda: log.verify_indexes(0, ALL), log.rebuild_indexes):
         with pytest.raises(LogClosed):
             call()
+
+
+def test_lookups_in_a_segment_without_index_entries_map_no_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = new_log(tmp_path, config(index_interval_bytes=4096))
+    fill(log, 3)
+    log.roll()
+    monkeypatch.setattr("flyq.host.os_filesystem.OsFileSystem.map_read", lambda _, path: pytest.fail(f"mapped {path}"))
+    assert [log.offset_for_timestamp(NOW + ms) for ms in (-1, 5, 21)] == [(0, NOW), (1, NOW + 10), None]
+    assert log.read(2, 1, 3).next_offset == 3
