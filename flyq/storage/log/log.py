@@ -858,6 +858,16 @@ class Log(ReplicaLog):
             {"offset": offset},
         )
 
+    def large_batch_size(self, offset: int) -> int:
+        """Return the size of the batch that starts at `offset` if it is large and known without waiting, or else 0.
+
+        The size is not verified, so it may only postpone a read.
+        """
+        try:
+            return self._reader.large_batch_size(offset)
+        except (OffsetOutOfRange, OSError):  # the read reports it
+            return 0
+
     def stream_from_offset(self, offset: int, up_to: int | None = None, chunk_bytes: int = MIB) -> Iterator[memoryview]:
         """Read an offset range in chunks. Blocks on disk I/O.
 

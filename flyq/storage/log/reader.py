@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterator
+from operator import attrgetter
 from typing import NoReturn
 
 from flyq.host.filesystem import Buffer, File
@@ -22,6 +24,7 @@ from flyq.storage.segment.active_index import ScanStart
 from flyq.storage.segment.backwards import backwards
 from flyq.storage.segment.batch_select import select
 from flyq.storage.segment.epochs import LeaderEpochCache
+from flyq.storage.segment.read_size import LARGE_BATCH_BYTES, exact_read_size, stored_size
 from flyq.storage.segment.scan import BASE_OFFSET, LAST_OFFSET_DELTA, Damage, Fields
 from flyq.storage.segment.segment import (
     Segment,
@@ -39,6 +42,7 @@ _MAX_READ_AHEAD = 256 * KIB
 """Maximum read-ahead from an index entry to the requested offset; a longer distance takes more reads."""
 _BACKWARDS_CHUNK_BYTES = 128 * KIB
 """Backward reads parse whole chunks, so a chunk should not hold many more than `MAX_READ_BATCHES` small batches."""
+_BASE_OFFSET = attrgetter("base_offset")
 
 
 class SegmentChanged(Exception):
@@ -80,14 +84,15 @@ class LogReader:
             if scan_start is None:
                 return None
             position, expected_offset = scan_start.position, segment.base_offset + scan_start.relative
-            read_ahead = min((scan_start.next_position or segment.size) - position, _MAX_READ_AHEAD)
+            read_ahead, capped_size = min((scan_start.next_position or segment.size) - position, _MAX_READ_AHEAD), 0
+        request, needed_bytes = (offset, max_bytes, limit), max(max_bytes, _MIN_READ) + read_ahead
         try:
             file = segment.file_if_open() if cached_only else segment.file()
             if file is None:
                 return None
-            return self._read_at(
-                segment, file, position, expected_offset, read_ahead, (offset, max_bytes, limit), cached_only
-            )
+            if needed_bytes >= LARGE_BATCH_BYTES and segment.size - position >= LARGE_BATCH_BYTES and not capped_size:
+                needed_bytes = exact_read_size(file, position, segment.size, request, not cached_only) or needed_bytes
+            return self._read_at(segment, file, position, expected_offset, needed_bytes, request, cached_only)
         except FileNotFoundError:
             self._handle_missing_file(segment, offset)
         except Damage as damage:
@@ -96,6 +101,22 @@ class LogReader:
             error = corrupt(segment, damage.offset, str(damage))
             error.details["next"] = _resume_offset(segment, damage)
             raise error from None
+
+    def large_batch_size(self, offset: int) -> int:
+        """See `Log.large_batch_size`. Raises `OffsetOutOfRange`, `OSError`."""
+        cached = self._position_cache[offset % POSITION_CACHE_SIZE]
+        if cached is not None and cached[0] == offset and not cached[1].retired and cached[2] < cached[1].size:
+            _, segment, position, _ = cached
+        else:
+            segment = self._segment_of(offset)
+            scan_start = segment.locate_cached(offset) if segment.size >= LARGE_BATCH_BYTES else None
+            if scan_start is None or segment.base_offset + scan_start.relative != offset:
+                return 0
+            position = scan_start.position
+        if segment.size - position < LARGE_BATCH_BYTES or (file := segment.file_if_open()) is None:
+            return 0
+        size = stored_size(file, position)
+        return size if LARGE_BATCH_BYTES <= size <= segment.size - position else 0
 
     @staticmethod
     def _locate(segment: Segment, offset: int) -> ScanStart:
@@ -113,13 +134,12 @@ class LogReader:
         file: File,
         position: int,
         expected_offset: int,
-        read_ahead: int,
+        needed_bytes: int,
         request: tuple[int, int, int],
         cached_only: bool,
     ) -> ReadResult | None:
         """Read from the file `position`, where a batch with the base offset `expected_offset` must start."""
         offset, max_bytes, limit = request
-        epochs, needed_bytes = self._epochs, max(max_bytes, _MIN_READ) + read_ahead
         while True:
             length = min(segment.size - position, needed_bytes)
             buffer = file.pread_cached(length, position) if cached_only else file.pread(length, position)
@@ -128,7 +148,7 @@ class LogReader:
             if len(buffer) < length:
                 raise Damage(position, expected_offset, f"the file ends at position {position + len(buffer)}")
             view = memoryview(buffer)
-            selection = select(view, position, expected_offset, offset, max_bytes, limit, epochs)
+            selection = select(view, position, expected_offset, offset, max_bytes, limit, self._epochs)
             next_offset = selection.next_offset
             if next_offset > selection.start_offset:
                 data = view[selection.start : selection.stop]
@@ -153,16 +173,9 @@ class LogReader:
         segments = self._segments.all
         if offset >= segments[-1].base_offset:
             return segments[-1]
-        low, high = 0, len(segments) - 1
-        while low < high:
-            middle = (low + high + 1) // 2
-            if segments[middle].base_offset <= offset:
-                low = middle
-            else:
-                high = middle - 1
-        if segments[low].base_offset > offset:
+        if offset < segments[0].base_offset:
             self.raise_out_of_range(offset)
-        return segments[low]
+        return segments[bisect_right(segments, offset, key=_BASE_OFFSET) - 1]
 
     def raise_out_of_range(self, offset: int) -> NoReturn:
         raise OffsetOutOfRange(
