@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import islice
 
 from flyq.broker.groups.offsets_topic import name_of_id
+from flyq.broker.services.admin.partitions import partitions_after
 from flyq.broker.services.context import LogContext
 from flyq.broker.services.metadata import known_topic
 from flyq.broker.services.partition_errors import partition_error_fields
@@ -52,15 +53,10 @@ async def describe_compaction(
     if message.partitions is not None:
         partition_ids = [PartitionId(ref.topic_id, ref.partition) for ref in message.partitions]
     else:
-        entries = _select(image, message, context.broker_id)
-        if message.compacted_only:
-            entries = [entry for entry in entries if _is_compacted(context, entry[2])]
-        after = _position(message.after)
-        start = bisect_right(entries, after, key=lambda entry: entry[:2]) if after is not None else 0
-        page_entries = entries[start : start + PAGE_PARTITIONS]
-        partition_ids = [partition_id for *_, partition_id in page_entries]
-        if start + len(page_entries) < len(entries):
-            next_page = [page_entries[-1][0], page_entries[-1][1]]
+        entries = list(islice(_select(context, image, message), PAGE_PARTITIONS + 1))
+        partition_ids = [partition_id for _, partition_id in entries[:PAGE_PARTITIONS]]
+        if len(entries) > PAGE_PARTITIONS:
+            next_page = [entries[-2][0], partition_ids[-1].partition]
     infos = await _describe(context, image, partition_ids)
     limit = context.compactor.settings.bytes_per_second if context.compactor is not None else 0
     return Reply(DescribeCompactionResponse(infos, next_page, limit))
@@ -111,19 +107,19 @@ def _is_compacted(context: LogContext, partition_id: PartitionId) -> bool:
 
 
 def _select(
-    image: MetadataImage, message: DescribeCompactionRequest, broker_id: int
-) -> list[tuple[str, int, PartitionId]]:
-    """Return (topic name, partition number, id) for each selected partition with a replica here, sorted."""
-    entries = []
-    for name in image.topics if message.topics is None else sorted(set(message.topics)):
-        topic = known_topic(image, name)
-        entries += [(name, p.partition, p.id) for p in topic.partitions if broker_id in p.replicas]
-    return entries
+    context: LogContext, image: MetadataImage, message: DescribeCompactionRequest
+) -> Iterator[tuple[str, PartitionId]]:
+    """Yield the topic name and id of each selected partition with a replica here, in order."""
+    for name in sorted(message.topics or ()):
+        known_topic(image, name)  # raises on every page
+    for topic, state in partitions_after(image, message.topics, *_position(message.after)):
+        if context.broker_id in state.replicas and (not message.compacted_only or _is_compacted(context, state.id)):
+            yield topic.name, state.id
 
 
-def _position(after: Position | None) -> tuple[str, int] | None:
+def _position(after: Position | None) -> tuple[str, int]:
     if after is None:
-        return None
+        return "", -1
     name, number = after
     if not isinstance(name, str) or not isinstance(number, int):
         raise InvalidRequest("`after` must be the [topic name, partition number] of the previous response")

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from bisect import bisect_right
 from collections.abc import Awaitable
 from typing import Any
 
 from flyq.broker.groups.offsets_topic import name_of_id
+from flyq.broker.services.admin.partitions import partitions_after
 from flyq.broker.services.context import LogContext
 from flyq.broker.services.metadata import known_topic
 from flyq.broker.services.partition_errors import partition_error_fields
@@ -69,16 +69,15 @@ def _describe_from_memory(context: LogContext, message: DescribeLogsRequest) -> 
     image = context.image()
     if message.partitions is not None:
         return DescribeLogsResponse(_describe_named(context, image, message.partitions, message.segments))
-    entries = _select(image, message)
-    after = _position(message.after)
-    start = bisect_right(entries, after, key=lambda entry: entry[:2]) if after is not None else 0
+    for name in sorted(message.topics or ()):
+        known_topic(image, name)  # raises on every page
     infos: list[LogInfo] = []
     cost = 0
-    for name, partition, topic_id in entries[start:]:
+    for topic, state in partitions_after(image, message.topics, *_position(message.after)):
         if cost >= PAGE_PARTITIONS_AND_SEGMENTS:
             last = infos[-1]
             return DescribeLogsResponse(infos, [last.topic, last.partition], context.health())
-        info = _describe(context, name, PartitionId(topic_id, partition), message.segments)
+        info = _describe(context, topic.name, state.id, message.segments)
         infos.append(info)
         cost += 1 + len(info.segments)
     return DescribeLogsResponse(infos, health=context.health())
@@ -158,19 +157,9 @@ def log_info(partition: ServedPartition, segments: bool) -> LogInfo:
     return info
 
 
-def _select(image: MetadataImage, message: DescribeLogsRequest) -> list[tuple[str, int, int]]:
-    """Return (topic name, partition number, topic id) for each selected partition, sorted."""
-    names = image.topics if message.topics is None else sorted(set(message.topics))
-    entries = []
-    for name in names:
-        topic = known_topic(image, name)
-        entries.extend([(name, p.partition, topic.topic_id) for p in topic.partitions])
-    return entries
-
-
-def _position(after: list[Any] | None) -> tuple[str, int] | None:
+def _position(after: list[Any] | None) -> tuple[str, int]:
     if after is None:
-        return None
+        return "", -1
     if len(after) != 2 or type(after[0]) is not str or type(after[1]) is not int:
         raise InvalidRequest("`after` must be the [topic name, partition number] of the previous response")
     return after[0], after[1]

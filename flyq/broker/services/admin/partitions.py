@@ -115,11 +115,17 @@ def select_partitions(
     image: MetadataImage, topics: list[str] | None, after: Position | None
 ) -> Iterator[tuple[TopicState, PartitionState]]:
     """Yield the partitions that follow `after`, a [topic name, partition number] whose topic need not still exist."""
-    names = list(image.topics) if topics is None else sorted(set(topics))
-    name, number = _position(after)
+    return partitions_after(image, topics, *_position(after))
+
+
+def partitions_after(
+    image: MetadataImage, topics: list[str] | None, name: str, number: int
+) -> Iterator[tuple[TopicState, PartitionState]]:
+    """Like `select_partitions`. It is lazy, so that a page costs the same however many partitions there are."""
+    names = image.topics if topics is None else sorted(set(topics))
     for index in range(max(0, bisect_right(names, name) - 1), len(names)):
         topic = known_topic(image, names[index])
-        for state in topic.partitions[number + 1 if topic.name == name else 0 :]:
+        for state in topic.partitions[max(number + 1, 0) if topic.name == name else 0 :]:
             if topic.name >= name:
                 yield topic, state
 
