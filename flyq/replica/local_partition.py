@@ -135,6 +135,9 @@ class LocalPartition:
         """
         return self.read_below(self.check_read(offset, leader_epoch, last_epoch, committed), offset, max_bytes)
 
+    def large_batch_size(self, offset: int) -> int:
+        return self._holder.log.large_batch_size(offset)
+
     def read_below(self, watermark: int, offset: int, max_bytes: int) -> StoredRead | asyncio.Future[StoredRead]:
         """Like `read`, for a position that the caller has checked."""
         if offset >= watermark:

@@ -67,6 +67,9 @@ class ReadablePartition(Protocol):
     def check_read(self, offset: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> int:
         """Raise the error with which `read` would refuse this position. Return the offset at which reading ends."""
 
+    def large_batch_size(self, offset: int) -> int:
+        """See `Log.large_batch_size`. Returning 0 is always correct."""
+
     def read(
         self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True
     ) -> StoredRead | asyncio.Future[StoredRead]: ...
@@ -113,6 +116,9 @@ class PartitionView:
 
     def check_read(self, offset: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> int:
         return self._viewed.check_read(offset, leader_epoch, last_epoch, committed)
+
+    def large_batch_size(self, offset: int) -> int:
+        return self._viewed.large_batch_size(offset)
 
     async def read_backwards(
         self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True, peer: Peer | None = None

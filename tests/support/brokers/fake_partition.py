@@ -80,6 +80,9 @@ class FakePartition:
             raise OffsetOutOfRange(f"{offset}")
         return self.last_stable_offset if committed else self.high_watermark
 
+    def large_batch_size(self, offset: int) -> int:
+        return 0
+
     def read(self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> Any:
         self.reads.append((offset, max_bytes))
         self.check_read(offset, leader_epoch, last_epoch, committed)

@@ -27,7 +27,7 @@ MAX_SLOW_READS = 2
 MAX_FURTHER_READS = 64
 """Limits the time that a pass spends on continuing capped reads. The turns of other readers in the pacer count too."""
 _MAX_DISCARDED_BYTES = 4 * MIB
-"""A pass ends once it has read and discarded this many bytes of batches that exceed their partition's limit."""
+"""A pass ends once it has discarded this many bytes of batches that exceed their partition's limit."""
 _LARGE_RESPONSE_BYTES = 2 * MIB
 """A response of this size is sent without trying to fill the last of its room."""
 _MAX_QUEUED_BYTES = 4 * MIB
@@ -121,6 +121,11 @@ class ReadPass:
             self._end()
             return None
         if slot.disk_read is None:
+            size = partition.large_batch_size(slot.next_offset) if self.total else 0
+            if size and not self._fits(slot, size) and slot.unread_records() > 0:
+                slot.watch()
+                self._discard(slot, size)  # as `_add` would, but without reading it
+                return None
             slot.read_in_epoch = partition.leader_epoch
             result = converter.read(
                 partition, self._set.reader, slot.next_offset, self._room(slot), wanted.leader_epoch,
@@ -138,6 +143,9 @@ class ReadPass:
 
     def _room(self, slot: Slot) -> int:
         return max(min(slot.wanted.max_bytes - slot.size, self._limits.max_bytes - self.total), 0)
+
+    def _fits(self, slot: Slot, size: int) -> bool:
+        return slot.size + size <= partition_limit(slot.wanted, size) and self.total + size <= self._limits.max_bytes
 
     def _has_room(self, slot: Slot) -> bool:
         """Return whether to read a slot although the response already has records."""
@@ -216,9 +224,7 @@ class ReadPass:
 
     def _add(self, slot: Slot, read: Read) -> None:
         size, limits = len(read.data), self._limits
-        if (self.total or self._first) and (
-            slot.size + size > partition_limit(slot.wanted, size) or self.total + size > limits.max_bytes
-        ):
+        if (self.total or self._first) and not self._fits(slot, size):
             if self.total:
                 self._discard(slot, size)
                 return
