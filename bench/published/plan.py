@@ -168,6 +168,10 @@ _SECURITY = (
     Line(_PRODUCERS, _fleet("produce-100", _THREE_FSYNC)),
     Line("The same with TLS, logins and ACLs", _fleet("produce-100", _THREE_FSYNC._replace(shape=SECURE))),
 )
+_SECURE_REPLAY = (
+    Line("4 readers replaying 10 kB records", _fleet("replay-4", _THREE_FSYNC)),
+    Line("The same with TLS, logins and ACLs", _fleet("replay-4", _THREE_FSYNC._replace(shape=SECURE))),
+)
 SECTIONS = (
     Section("FlyQ's Python client", "Kafka", _FLYQ_CLIENT),
     Section("Copying a topic", "Kafka", _COPIES),
@@ -183,6 +187,7 @@ SECTIONS = (
     Section("Startup and memory", "Kafka", _FOOTPRINT),
     Section("A FlyQ cluster", "", _CLUSTER),
     Section("The cost of security", "", _SECURITY),
+    Section("A replay over TLS", "", _SECURE_REPLAY),
 )
 LINES = tuple(line for section in SECTIONS for line in section.lines)
 ROWS = tuple(dict.fromkeys(row for line in LINES for row in line.rows))
@@ -233,6 +238,9 @@ STAGES = (
         Group(_rows("3n", kafka_tools.CONSUME), 110, warm_up=8, idle_polling=False),
     ),
     (Group(_rows("3n", "failover"), 50, optional=True),),
-    (Group(_rows("3n-fsync", "produce-100"), 45, optional=True),),
+    (
+        Group(_rows("3n-fsync", "produce-100"), 45, optional=True),
+        Group(_rows("3n-fsync", "replay-4"), 60, seconds=2, optional=True),
+    ),
 )
 """The groups of a stage share their brokers."""
