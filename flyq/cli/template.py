@@ -26,6 +26,7 @@ class Template(NamedTuple):
 
 TEMPLATES = {
     "flyq.service": Template("flyq.service", "systemd unit for a broker"),
+    "flyq@.service": Template("flyq@.service", "systemd unit for each of several brokers on a machine"),
     "flyq.toml": Template("flyq.toml", "configuration of a standalone broker for local clients"),
     "install-flyq.sh": Template("install-flyq.sh", "installs FlyQ and its unit over SSH"),
     "start-broker.sh": Template("start-broker.sh", "copies and starts a new broker over SSH"),

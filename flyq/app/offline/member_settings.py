@@ -30,6 +30,11 @@ class NewBroker(NamedTuple):
     """0 = no Kafka listener."""
 
     @property
+    def addresses(self) -> list[tuple[str, int]]:
+        """The host with the client, peer and Raft port, in the order of `ID@HOST:CLIENT:PEER:RAFT`."""
+        return [(self.member.host, port) for port in (self.client_port, self.member.port, self.member.raft_port)]
+
+    @property
     def client(self) -> str:
         """The `host:port` for native clients."""
         return join_address(self.member.host, self.client_port)

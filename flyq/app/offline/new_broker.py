@@ -12,6 +12,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from flyq.app.config_cluster import Member
+from flyq.app.config_listeners import ANY_ADDRESS
 from flyq.app.config_values import is_loopback
 from flyq.app.offline.config_file import ConfigFile, find_configs, find_renamed_configs, read_configs
 from flyq.app.offline.member_settings import NewBroker, member_settings, tls_files
@@ -100,20 +101,47 @@ def plan_join(
     if broker_id in founders:
         founders[broker_id] = broker.member
     rack = rack or (old.rack if old else "")
-    used_ports = {
-        (endpoint.host, endpoint.port): info.broker_id
-        for info in cluster.brokers
-        if info is not old
-        for endpoint in info.endpoints.values()
-    }
+    used_ports = _registered_ports(cluster, broker_id)
+    occupied = occupied_ports(fs, directory, cluster, broker_id)
+    # A broker that was given the address of one that never started takes its place, and so its Kafka port too.
+    superseded = occupied.get((broker.member.host, broker.member.port))
+    occupied = {address: owner for address, owner in occupied.items() if owner != superseded}
     own_files = [file for file in renamed if replace and file.config().broker.id == broker_id]
     names = [*names, *shared_names(fs, read_configs(paths, cluster.cluster_id)), *shared_names(fs, own_files)]
     template = _with_kafka_listener(template, cluster.brokers)
-    file = derive_config(
-        template, directory, broker, founders.values(), used_ports, seeds=seeds, rack=rack, names=names
-    )
+    file = derive_config(template, directory, broker, founders.values(), occupied, seeds=seeds, rack=rack, names=names)
     claim_ports(used_ports, file)
     return with_files(fs, file, template, lambda: read_authority(fs, directory), now, names)
+
+
+def occupied_ports(
+    fs: FileSystem, directory: str, cluster: DescribeClusterResponse, broker_id: int
+) -> dict[tuple[str, int], int]:
+    """Return the id of the broker at each address, as far as the cluster and DIR know, except for `broker_id`.
+
+    Only DIR has the ports of a broker that has never started, and those behind an advertised address. The file of a
+    broker that was removed, or has moved, does not count.
+    """
+    registered, configured = _registered_ports(cluster, broker_id), {}
+    for file in read_configs(find_configs(fs, os.path.abspath(directory)), cluster.cluster_id):
+        config = file.config()
+        member, listen = config.cluster.entry(config.broker.id), config.listen
+        is_awaited = member.broker_id != broker_id and member.broker_id in cluster.unregistered
+        if is_awaited or registered.get((member.host, member.port)) == member.broker_id:
+            host = member.host if listen.host in ANY_ADDRESS else listen.host
+            addresses = [(member.host, member.port), (member.host, member.raft_port), (host, listen.port)]
+            addresses += [(host, config.kafka.port)] if config.kafka.enabled else []
+            configured |= dict.fromkeys(addresses, member.broker_id)
+    return configured | registered
+
+
+def _registered_ports(cluster: DescribeClusterResponse, except_id: int) -> dict[tuple[str, int], int]:
+    return {
+        (endpoint.host, endpoint.port): info.broker_id
+        for info in cluster.brokers
+        if info.broker_id != except_id
+        for endpoint in info.endpoints.values()
+    }
 
 
 def shared_names(fs: FileSystem, files: Sequence[ConfigFile]) -> list[str]:

@@ -14,7 +14,7 @@ import datetime
 import itertools
 import re
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -37,6 +37,8 @@ FIRST_USER = "admin"
 _STAGING_DIR = ".new-cluster"
 """Files are first written to this directory, so that those left by a crash cannot be mistaken for a cluster."""
 _BROKER = re.compile(r"([0-9]{1,10})@((?:\w+://)?(?:\[[^\]]*\]|[^:]*))(?::([0-9]+))?(?::([0-9]+))?(?::([0-9]+))?")
+_DEFAULT_PORTS = (DEFAULT_PORT, PEER_PORT, RAFT_PORT)
+_PORT_STEP = 100
 
 
 class Inherited(NamedTuple):
@@ -84,7 +86,7 @@ def parse_broker(text: str, ports: tuple[int, int, int] = (0, 0, 0)) -> NewBroke
         raise UsageError(f"a broker must be id@host or id@host:client_port:peer_port:raft_port, not {text[:100]!r}")
     client, peer, raft = (
         int(given.lstrip("0")[:6] or "0") if given else port or default
-        for given, port, default in zip(match.groups()[2:], ports, (DEFAULT_PORT, PEER_PORT, RAFT_PORT), strict=True)
+        for given, port, default in zip(match.groups()[2:], ports, _DEFAULT_PORTS, strict=True)
     )
     if not 0 < client <= 65_535:
         raise UsageError(f"{text!r}: the port must be from 1 to 65535, not {client}")
@@ -92,6 +94,31 @@ def parse_broker(text: str, ports: tuple[int, int, int] = (0, 0, 0)) -> NewBroke
         return NewBroker(parse_member(f"{int(match[1])}@{match[2]}:{peer}:{raft}"), client)
     except FlyqError as error:
         raise UsageError(error.message) from None
+
+
+def parse_broker_beside(text: str, used: Container[tuple[str, int]]) -> NewBroker:
+    """Like `parse_broker`, but raise the ports that `text` omits, in equal steps, until none of them is `used`."""
+    broker, given = parse_broker(text), _count_given_ports(text)
+    client, peer, raft = _DEFAULT_PORTS
+    while any(address in used for address in broker.addresses[given:]):
+        client, peer, raft = client + _PORT_STEP, peer + _PORT_STEP, raft + _PORT_STEP
+        broker = parse_broker(text, (client, peer, raft))
+    return broker
+
+
+def _count_given_ports(text: str) -> int:
+    match = _BROKER.fullmatch(text)
+    return sum(map(bool, match.groups()[2:])) if match else 0
+
+
+def _parse_founders(texts: Sequence[str]) -> tuple[NewBroker, ...]:
+    """Given ports stay. Of the brokers that omit theirs, the first on each host gets the lowest."""
+    claimed = [parse_broker(text).addresses[: _count_given_ports(text)] for text in texts]
+    brokers = []
+    for index, text in enumerate(texts):
+        brokers.append(parse_broker_beside(text, set().union(*claimed[:index], *claimed[index + 1 :])))
+        claimed[index] = brokers[-1].addresses
+    return tuple(brokers)
 
 
 def make_plan(
@@ -106,7 +133,7 @@ def make_plan(
     racks: Sequence[str] = (),
 ) -> Plan:
     """Validate the arguments and plan a cluster. Raises `UsageError` or `ConfigError`."""
-    parsed = tuple(parse_broker(text) for text in brokers)
+    parsed = _parse_founders(brokers)
     if kafka_ports:
         parsed = with_kafka_ports(parsed, kafka_ports)
     by_id = {broker.member.broker_id: broker.member for broker in parsed}

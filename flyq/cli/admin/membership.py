@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from flyq.cli.common.output import note
+from flyq.cli.state.hosts import Hosts, hosts_as_racks, registered_hosts
 from flyq.cli.state.voters import RAISE_REPLICATION
 from flyq.model.errors import FlyqError
 from flyq.model.listeners import CLIENT
@@ -12,6 +14,7 @@ from flyq.model.racks import Racks, choose_voters
 from flyq.model.survival import Layout
 
 if TYPE_CHECKING:
+    from flyq.app.offline.config_file import ConfigFile
     from flyq.model.messages.cluster import DescribeClusterResponse
 
 
@@ -51,35 +54,44 @@ def update_client_file(directory: str, cluster: DescribeClusterResponse, broker_
         note(f"{client.path} now has the bootstrap servers {servers}; give applications the same")
 
 
-def configured_racks(directory: str, cluster_id: str) -> Racks:
-    """Return the racks in DIR/ID/flyq.toml. The cluster learns a broker's rack only when that broker starts."""
+def locations(directory: str, cluster: DescribeClusterResponse, new: ConfigFile) -> tuple[dict[int, str], Hosts]:
+    """Return the racks and the hosts of all brokers, including a new or replaced one.
+
+    The cluster learns them only when a broker starts, so those of the others are from DIR/ID/flyq.toml.
+    """
     from flyq.app.offline.config_file import find_configs, read_configs
     from flyq.host.os_filesystem import OsFileSystem
 
-    brokers = (file.config().broker for file in read_configs(find_configs(OsFileSystem(), directory), cluster_id))
-    return {broker.id: broker.rack for broker in brokers}
+    racks, hosts = {info.broker_id: info.rack for info in cluster.brokers}, registered_hosts(cluster.brokers)
+    saved = (file.config() for file in read_configs(find_configs(OsFileSystem(), directory), cluster.cluster_id))
+    for config in (*(it for it in saved if it.broker.id in cluster.unregistered), new.config()):
+        racks[config.broker.id] = config.broker.rack
+        hosts[config.broker.id] = config.cluster.entry(config.broker.id).host
+    return racks, hosts
 
 
-def rack_warning(racks: Racks, voters: list[int]) -> str:
-    """Name the racks without which the voters have no majority, or return an empty string."""
-    critical = Layout(frozenset(voters), frozenset(voters), ()).critical_racks(racks)
-    if not critical:
-        return ""
-    return (
-        f"the cluster does not survive the loss of rack {' or '.join(map(repr, critical))}, because no majority of "
-        "the voters would remain; spread them evenly over at least three racks"
-    )
+def quorum_warnings(racks: Racks, hosts: Hosts, voters: list[int]) -> list[str]:
+    """Name the racks and the hosts without which the voters have no majority."""
+    layout = Layout(frozenset(voters), frozenset(voters), ())
+    return [
+        f"the cluster does not survive the loss of {kind} {' or '.join(map(repr, critical))}, because no majority of "
+        f"the voters would remain; spread them evenly over at least three {kind}s"
+        for kind, names in (("rack", racks), ("host", hosts_as_racks(racks, hosts)))
+        if (critical := layout.critical_racks(names))
+    ]
 
 
-def steps_after_adding(cluster: DescribeClusterResponse, broker_id: int, configured: Racks | None = None) -> str:
-    """Say what makes use of a new broker, and what the cluster still needs to survive the loss of a broker or rack."""
+def steps_after_adding(
+    cluster: DescribeClusterResponse, broker_id: int, configured: Racks | None = None, hosts: Mapping[int, str] = {}
+) -> str:
+    """Say what makes use of a new broker, and what the cluster needs to survive the loss of a broker, rack or host."""
     racks = {**(configured or {}), **{info.broker_id: info.rack for info in cluster.brokers}}
     voters = [info.broker_id for info in cluster.brokers if info.voter]
     running = [info.broker_id for info in cluster.brokers if not (info.fenced or info.draining)]
     candidates = list(dict.fromkeys((*voters, *running, broker_id, *cluster.unregistered)))
     if len(candidates) < 3:
         return "the cluster needs three brokers to survive the loss of one; add another with flyq admin brokers add"
-    chosen = choose_voters(racks, candidates, 5 if len(voters) >= 5 else 3)
+    chosen = choose_voters(hosts_as_racks(racks, hosts) or racks, candidates, 5 if len(voters) >= 5 else 3)
     command = f"  flyq admin raft voters set {','.join(map(str, chosen))}"
     if len(voters) < 3:
         steps = ["the cluster survives the loss of a broker only after these commands, once all brokers run:"]
@@ -87,9 +99,9 @@ def steps_after_adding(cluster: DescribeClusterResponse, broker_id: int, configu
         voters = chosen
     else:
         steps = ["then move existing partitions to it with flyq admin cluster rebalance --wait"]
-        if rack_warning(racks, voters) and not rack_warning(racks, chosen):
-            steps += ["to survive the loss of a rack, the cluster also needs other voters:", command]
+        if len(quorum_warnings(racks, hosts, chosen)) < len(quorum_warnings(racks, hosts, voters)):
+            kind = "host" if hosts_as_racks(racks, hosts) else "rack"
+            steps += [f"to survive the loss of a {kind}, the cluster also needs other voters:", command]
             voters = chosen
-    if warning := rack_warning(racks, voters):
-        steps.append(f"flyq: warning: {warning}")
+    steps += [f"flyq: warning: {warning}" for warning in quorum_warnings(racks, hosts, voters)]
     return "\n".join(steps)

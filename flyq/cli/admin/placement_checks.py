@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 
 from flyq.cli.common.output import note
 from flyq.cli.state.hidden_topics import count_hidden_topics
-from flyq.cli.state.placement import leader_warnings, loss_warnings
+from flyq.cli.state.hosts import hosts_as_racks, registered_hosts
+from flyq.cli.state.placement import group_warnings, leader_warnings, loss_warnings
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.survival import Layout, partitions_of
@@ -24,7 +25,8 @@ async def warn_of_losses(
     *,
     cancelled: Iterable[Reassignment] = (),
     voters: Collection[int] | None = None,
-    new_racks: Mapping[int, str] | None = None,
+    new_racks: Mapping[int, str] = {},
+    new_hosts: Mapping[int, str] = {},
 ) -> None:
     """Say which losses the cluster would not survive after these changes and the running moves, with all brokers up."""
     with _checking("which losses the result survives"):
@@ -38,7 +40,11 @@ async def warn_of_losses(
         racks = {broker.broker_id: broker.rack for broker in cluster.brokers}
         current = frozenset(broker.broker_id for broker in cluster.brokers if broker.voter)
         before = Layout(current, current, partitions_of(topics, racks.keys())).when_healthy()
-        _warn(loss_warnings(before, before.after(targets, voters), racks, {**racks, **(new_racks or {})}))
+        after, racks_after = before.after(targets, voters), {**racks, **new_racks}
+        _warn(loss_warnings(before, after, racks, racks_after))
+        hosts = registered_hosts(cluster.brokers)
+        if shared := hosts_as_racks(racks_after, {**hosts, **new_hosts}):
+            _warn(group_warnings("host", before, after, hosts_as_racks({}, hosts), shared))
         if hidden := await count_hidden_topics(admin, cluster, topics):
             note(f"not checked: which losses {hidden} topic(s) survive, because you may not describe them")
 

@@ -9,6 +9,7 @@ from flyq.cli.common.output import number_list
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import INFO, OK, WARNING, Finding
 from flyq.cli.doctor.survival import layout_of
+from flyq.cli.state.hosts import hosts_as_racks, registered_hosts
 from flyq.cli.state.voters import RAISE_REPLICATION
 from flyq.model import reasons as codes
 from flyq.model.messages.cluster import DescribeClusterResponse
@@ -98,6 +99,8 @@ def _steps(cluster: DescribeClusterResponse, layout: Layout, impact: Impact) -> 
 def _choose_three(cluster: DescribeClusterResponse, layout: Layout) -> tuple[list[int], list[int]]:
     """Return three brokers to vote and hold replicas, and those of them that must be added first."""
     racks = {info.broker_id: info.rack for info in cluster.brokers}
+    if hosts_as_racks(racks, hosts := registered_hosts(cluster.brokers)):
+        racks |= hosts
     running = {info.broker_id for info in cluster.brokers if not info.fenced}
     candidates = {info.broker_id for info in cluster.brokers if not info.draining} | set(cluster.unregistered)
     unused_ids = itertools.count(max({*racks, *candidates, *layout.voters}) + 1)

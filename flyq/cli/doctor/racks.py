@@ -1,4 +1,4 @@
-"""The checks of `flyq doctor` for whether the cluster survives the loss of a rack. They do no I/O."""
+"""The checks of `flyq doctor` for whether the cluster survives the loss of a rack or host. They do no I/O."""
 
 from __future__ import annotations
 
@@ -7,15 +7,18 @@ from collections.abc import Iterator, Mapping
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import INFO, OK, WARNING, Finding
 from flyq.cli.doctor.survival import layout_of
+from flyq.cli.state.hosts import RACK_PER_HOST, hosts_as_racks, registered_hosts
 from flyq.model.reasons import RACK_PLACEMENT
 from flyq.model.report_limits import abbreviate
 from flyq.model.survival import USUAL_REPLICATION_FACTOR, Layout
 
-_SET_RACK = "set broker.rack (rackNodeLabel in the Helm chart), then run flyq admin cluster rebalance"
+_PREPOSITIONS = {"rack": "in", "host": "on"}
+_REBALANCE = "run flyq admin cluster rebalance"
+_SET_RACK = f"set broker.rack (rackNodeLabel in the Helm chart), then {_REBALANCE}"
 
 
 def placement(facts: Facts) -> Iterator[Finding]:
-    """Report brokers without a rack, and racks whose loss would stop the quorum or the writes to a partition."""
+    """Report brokers without a rack, and racks or hosts whose loss would stop the quorum or a partition's writes."""
     brokers = facts.cluster.brokers if facts.cluster is not None else []
     racks = {broker.broker_id: broker.rack for broker in brokers if broker.rack}
     if not racks and len(brokers) > USUAL_REPLICATION_FACTOR:
@@ -25,23 +28,31 @@ def placement(facts: Facts) -> Iterator[Finding]:
         observation = "no rack is set, unlike on the other brokers"
         yield Finding(WARNING, RACK_PLACEMENT, f"broker {abbreviate(missing)}", observation, _SET_RACK)
     if (count := len(set(racks.values()))) > 1:
-        found = list(_each_rack(layout_of(facts).when_healthy(), racks))
+        found = list(_losses(WARNING, "rack", layout_of(facts), racks, _advice("rack", racks, _REBALANCE)))
         yield from found
         if not found and len(racks) == len(brokers) and facts.has_all_topics:
             yield Finding(OK, RACK_PLACEMENT, "racks", f"voters and replicas are spread over {count} racks")
+    hosts = registered_hosts(brokers)
+    if shared := hosts_as_racks(racks, hosts):
+        advice = _advice("host", hosts, f"{RACK_PER_HOST}, and {_REBALANCE}")
+        yield from _losses(INFO, "host", layout_of(facts), shared, advice)
 
 
-def _each_rack(layout: Layout, racks: Mapping[int, str]) -> Iterator[Finding]:
-    advice = "run flyq admin cluster rebalance"
-    if len(set(racks.values())) < USUAL_REPLICATION_FACTOR:
-        advice = f"add a broker in a third rack, then {advice}"
-    for rack, impact in layout.critical_racks(racks).items():
-        subject, brokers = f"rack {rack}", {broker for broker in racks if racks[broker] == rack}
+def _advice(kind: str, groups: Mapping[int, str], steps: str) -> str:
+    if len(set(groups.values())) >= USUAL_REPLICATION_FACTOR:
+        return steps
+    return f"add a broker {_PREPOSITIONS[kind]} a third {kind}, then {steps}"
+
+
+def _losses(severity: str, kind: str, layout: Layout, groups: Mapping[int, str], advice: str) -> Iterator[Finding]:
+    """`groups` has each broker's rack or host, according to `kind`."""
+    for name, impact in layout.when_healthy().critical_racks(groups).items():
+        subject, brokers = f"{kind} {name}", {broker for broker in groups if groups[broker] == name}
         if impact.loses_quorum:
             share = f"{len(layout.voters & brokers)} of the {len(layout.voters)} voters"
             observation = f"holds {share}: losing it would stop the whole cluster"
-            fix = "choose voters in three racks with flyq admin raft voters set"
-            yield Finding(WARNING, RACK_PLACEMENT, subject, observation, fix)
+            fix = f"choose voters {_PREPOSITIONS[kind]} three {kind}s with flyq admin raft voters set"
+            yield Finding(severity, RACK_PLACEMENT, subject, observation, fix)
         if names := [partition.name for partition in impact.partitions]:
             observation = f"losing it would stop acks=all writes to {abbreviate(names)}"
-            yield Finding(WARNING, RACK_PLACEMENT, subject, observation, advice)
+            yield Finding(severity, RACK_PLACEMENT, subject, observation, advice)

@@ -16,10 +16,15 @@ def loss_warnings(before: Layout, after: Layout, racks: Racks, racks_after: Rack
     """Name the brokers whose loss a change makes harmful, and all racks whose loss its result does not survive."""
     yield from _broker_warnings(before, after, sorted(racks))
     if max(len(brokers_by_rack(racks)), len(brokers_by_rack(racks_after))) > 1:
-        known = before.critical_racks(racks)
-        for rack, impact in after.critical_racks(racks_after).items():
-            verdict = "still does not survive" if rack in known else "no longer survives"
-            yield f"the result {verdict} the loss of rack {rack}, {_effect(impact)}; see docs/runbook.md#rack-placement"
+        yield from group_warnings("rack", before, after, racks, racks_after)
+
+
+def group_warnings(kind: str, before: Layout, after: Layout, groups: Racks, groups_after: Racks) -> Iterator[str]:
+    """Name the racks or hosts, according to `kind`, whose loss the result of a change does not survive."""
+    known = before.critical_racks(groups)
+    for name, impact in after.critical_racks(groups_after).items():
+        verdict = "still does not survive" if name in known else "no longer survives"
+        yield f"the result {verdict} the loss of {kind} {name}, {_effect(impact)}; see docs/runbook.md#rack-placement"
 
 
 def _broker_warnings(before: Layout, after: Layout, brokers: Sequence[int]) -> Iterator[str]:

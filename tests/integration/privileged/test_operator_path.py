@@ -39,6 +39,7 @@ GUIDE, DEPLOY = "guides/permanent-broker.md", "operations/deploy.md"
 SCALING, BACKUP = "operations/scaling.md", "operations/backup.md"
 BLOCK = re.compile(r"^ *```(\w+)\n(.*?)^ *```\n", re.MULTILINE | re.DOTALL)
 HEADING = re.compile(r"^##+ (.*)\n", re.MULTILINE)
+LARGE_HOSTS = "operations/large-hosts.md"
 ADMIN = 100
 """The last part of the admin machine's address."""
 
@@ -287,3 +288,32 @@ def test_from_one_plain_broker_to_a_restored_cluster(site, application):
 
     sections = set(HEADING.findall((ROOT / "docs" / GUIDE).read_text())) - {"The admin shell"}
     assert sections == {heading for page, heading in site.followed if page == GUIDE}
+
+
+def test_a_second_broker_on_each_machine(site):
+    def placement_findings() -> list[tuple[str, str]]:
+        findings = json.loads(site.admin("flyq doctor --format json"))["findings"]
+        return [(finding["severity"], finding["seen"]) for finding in findings if finding["code"] == "rack-placement"]
+
+    site.boot(ADMIN, 1)
+    site.follow(GUIDE, "Prepare the machines")
+    site.follow(GUIDE, "Save the scripts")
+    site.admin("sh install-flyq.sh 10.0.0.1; sed -i '/python3 -m venv /d; /pip install /d' install-flyq.sh")
+    site.boot(2, 3)
+    site.follow(DEPLOY, "On separate machines")
+    site.admin("flyq admin topics create orders --partitions 6; seq 60 | flyq produce orders")
+    assert "several replicas on host" in site.admin("flyq admin brokers add 4@10.0.0.1 --dir new --dry-run")
+
+    for heading in ("1. Give each host a rack", "2. Add the brokers", "3. Move partitions to them"):
+        site.follow(LARGE_HOSTS, heading)
+    assert placement_findings() == [("ok", "voters and replicas are spread over 3 racks")]
+    brokers = json.loads(site.admin("flyq admin brokers list --format json"))["brokers"]
+    assert [(it["port"], it["replicas"] > 0) for it in brokers] == [(7171, True)] * 3 + [(7271, True)] * 3
+    site.machines[1].run("root", "systemctl reload flyq@4; test -d /var/lib/flyq-4/data/raft")
+    site.admin("if sh start-broker.sh --instance 4 10.0.0.1; then exit 1; fi")
+
+    site.machines[1].destroy()
+    site.admin("until [ $(flyq admin brokers list | grep -c ' fenced ') = 2 ]; do sleep 1; done")
+    site.admin("seq 61 120 | flyq produce orders")
+    records = re.findall(r"(?m)^record (.*)", site.admin(r"flyq consume orders -o start -e -f 'record %v\n'"))
+    assert sorted(map(int, records)) == list(range(1, 121))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 
 import pytest
@@ -41,6 +42,10 @@ def test_an_unknown_name_is_refused_with_the_known_ones(name: str, capsys) -> No
         ("install-flyq.sh host", ["flyq-1.whl", "flyq-2.whl"], "exactly one flyq-*.whl"),
         ("start-broker.sh host", [], "usage:"),
         ("start-broker.sh 2 host", [], "new/2/data is missing"),
+        ("start-broker.sh --instance", [], "usage:"),
+        ("start-broker.sh --instance host", [], "usage:"),
+        ("start-broker.sh 2 host --instance", [], "usage:"),
+        ("start-broker.sh --instance 2 host", [], "new/2/data is missing"),
     ],
 )
 def test_a_script_names_a_mistake_before_it_connects(command: str, files: list[str], error: str, tmp_path) -> None:
@@ -51,6 +56,15 @@ def test_a_script_names_a_mistake_before_it_connects(command: str, files: list[s
     without_ssh = {"PATH": str(tmp_path)}
     done = subprocess.run(script, cwd=tmp_path, env=without_ssh, capture_output=True, text=True, check=False)
     assert done.returncode == USAGE and error in done.stderr
+
+
+def test_the_units_differ_only_in_their_names_and_directories() -> None:
+    single, instance = (
+        [line for line in read_template(name).splitlines() if not line.startswith("#")]
+        for name in ("flyq.service", "flyq@.service")
+    )
+    own = r"^Description=.*|/etc/flyq|^StateDirectory=flyq"
+    assert instance == [re.sub(own, r"\g<0> %i" if "Description" in line else r"\g<0>-%i", line) for line in single]
 
 
 @pytest.mark.parametrize("file", DASHBOARDS)

@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from flyq.app.config import BrokerConfig, load_config
-from flyq.app.offline.new_broker import plan_join, write_broker
-from flyq.app.offline.new_cluster import make_plan, parse_broker, write_cluster
+from flyq.app.offline.new_broker import occupied_ports, plan_join, write_broker
+from flyq.app.offline.new_cluster import make_plan, parse_broker_beside, write_cluster
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import FlyqError
 from flyq.model.messages.cluster import BrokerDescription, DescribeClusterResponse, EndpointInfo
@@ -25,15 +25,18 @@ def root(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def join(root: Path, address: str, cluster_id: str = "c", **options) -> BrokerConfig:
+def join(root: Path, address: str, cluster_id: str = "c", unregistered=(), advertised="", **options) -> BrokerConfig:
     """Broker 3 has moved to 127.0.0.9 and is down."""
     ports = {"client": 7171, "peer": 7172, "raft": 7173, "kafka": 9092}
     brokers = [
         BrokerDescription(n, host, 7171, "r", n == 3, endpoints={k: EndpointInfo(host, p) for k, p in ports.items()})
         for n, host in enumerate(("127.0.0.1", "127.0.0.2", "127.0.0.9"), 1)
     ]
-    cluster = DescribeClusterResponse(cluster_id, 1, 1, brokers)
-    files = plan_join(FS, str(root), cluster, parse_broker(address), NOW, **options)
+    for info in brokers if advertised else ():
+        info.endpoints.update({name: EndpointInfo(advertised, info.broker_id) for name in ("client", "kafka")})
+    cluster = DescribeClusterResponse(cluster_id, 1, 1, brokers, unregistered=list(unregistered))
+    broker = parse_broker_beside(address, occupied_ports(FS, str(root), cluster, int(address.partition("@")[0])))
+    files = plan_join(FS, str(root), cluster, broker, NOW, **options)
     write_broker(FS, files)
     return load_config(files.file.path, {}, {})[0]
 
@@ -43,6 +46,23 @@ def test_an_observer_gets_current_addresses_and_an_unused_kafka_port(root: Path)
     assert (config.cluster.observer, config.cluster.brokers[2]) == ("4@127.0.0.1:8172:8173", "3@127.0.0.9:7172:7173")
     assert (config.kafka.enabled, config.kafka.port, config.broker.first_user) == (True, 9093, "")
     assert Path(config.listen.key).stat().st_mode & 0o777 == 0o600
+
+
+def ports_of(config: BrokerConfig) -> tuple[int, int, int, int]:
+    return config.listen.port, config.peer.port, config.peer.raft_port, config.kafka.port
+
+
+@pytest.mark.parametrize("advertised", ["", "mq.example.com"])
+def test_omitted_ports_avoid_running_brokers_and_those_that_have_not_started(root: Path, advertised: str) -> None:
+    assert ports_of(join(root, "4@127.0.0.1", advertised=advertised)) == (7271, 7272, 7273, 9093)
+    assert ports_of(join(root, "5@127.0.0.1", advertised=advertised, unregistered=[4])) == (7371, 7372, 7373, 9094)
+
+
+def test_the_ports_of_a_former_broker_are_free(root: Path) -> None:
+    defaults = (7171, 7172, 7173, 9092)
+    assert ports_of(join(root, "4@127.0.0.3")) == defaults  # broker 3 has moved
+    assert ports_of(join(root, "5@127.0.0.3")) == defaults  # broker 4 was removed
+    assert ports_of(join(root, "6@127.0.0.3:7171:7172:7173", unregistered=[5])) == defaults
 
 
 def test_a_replacement_keeps_the_rack_and_must_rejoin(root: Path) -> None:

@@ -36,6 +36,21 @@ def test_ports_have_defaults() -> None:
     assert parse_broker("1@[::1]:5").client == "[::1]:5"
 
 
+@pytest.mark.parametrize(
+    ("brokers", "expected"),
+    [
+        ("1@a 2@b 3@c", [(7171, 7172, 7173)] * 3),
+        ("1@a 2@a 3@a", [(7171, 7172, 7173), (7271, 7272, 7273), (7371, 7372, 7373)]),
+        ("1@a:1:2:3 2@a 3@b", [(1, 2, 3), (7171, 7172, 7173), (7171, 7172, 7173)]),
+        ("1@a 2@a:1:2:7173 3@a:4", [(7271, 7272, 7273), (1, 2, 7173), (4, 7372, 7373)]),
+        ("1@a:1 2@a:7171:2:3 3@b:4:5", [(1, 7172, 7173), (7171, 2, 3), (4, 5, 7173)]),
+    ],
+)
+def test_omitted_ports_are_the_first_that_are_free_on_the_host(brokers: str, expected: list[tuple[int, ...]]) -> None:
+    plan = make_plan(brokers.split())
+    assert [(it.client_port, it.member.port, it.member.raft_port) for it in plan.brokers] == expected
+
+
 def test_leading_zeros_do_not_change_a_port() -> None:
     assert parse_broker("1@h:0007171").client == "h:7171"
 
@@ -52,7 +67,8 @@ def test_an_invalid_broker_is_refused(text: str) -> None:
         ([], "", "no brokers are given"),
         (["1@127.0.0.1", "2@127.0.0.2"], "", "a cluster must have 1, 3 or 5 brokers"),
         ([*LOCAL[:2], LOCAL[0]], "", "given twice"),
-        (["1@127.0.0.1", "2@127.0.0.1", "3@127.0.0.1"], "", "is both the peer port of broker 1"),
+        ([*LOCAL[:2], "3@127.0.0.1:1:7172:2"], "", "is both the peer port of broker 1"),
+        (["1@127.0.0.1:7172"], "", "127.0.0.1:7172 is given twice"),
         ([*LOCAL[:2], "3@127.0.0.1:7171:1:2"], "", "127.0.0.1:7171 is given twice"),
         ([*LOCAL[:2], "3@127.0.0.1:7172:1:2"], "", "127.0.0.1:7172 is given twice"),
         (LOCAL, "a b", "cannot be used"),

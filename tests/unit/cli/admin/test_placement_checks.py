@@ -7,7 +7,7 @@ import pytest
 from flyq.cli.admin.placement_checks import warn_of_losses
 from flyq.client.admin.reassignments import Reassignment
 from flyq.model.errors import NotAuthorized
-from flyq.model.messages.cluster import BrokerDescription, DescribeClusterResponse
+from flyq.model.messages.cluster import BrokerDescription, DescribeClusterResponse, EndpointInfo
 from flyq.model.messages.core import ConfigValue, PartitionInfo, TopicDescription
 
 NO_RACKS = [""] * 4
@@ -39,6 +39,26 @@ async def test_the_losses_that_a_result_does_not_survive(capsys, racks, original
     await warn_of_losses(admin_of(racks, original), [Reassignment("t", 0, original, target)], voters=voters)
     out, err = capsys.readouterr()
     assert not out and expected in err and err.count("\n") == bool(expected)
+
+
+@pytest.mark.parametrize(
+    ("hosts", "change", "expected"),
+    [
+        ("abca", {"moves": [Reassignment("t", 0, [1, 2, 3], [1, 2, 4])]}, "no longer survives the loss of host a"),
+        ("abca", {"voters": [1, 2, 4]}, "loss of host a, which would stop the metadata quorum"),
+        ("abcd", {"new_hosts": {2: "a"}}, "no longer survives the loss of host a"),
+        ("aabc", {}, "still does not survive the loss of host a"),
+        ("abca", {}, ""),
+        ("aaaa", {}, ""),
+    ],
+)
+async def test_without_racks_a_shared_host_counts_as_one(capsys, hosts, change, expected):
+    admin = admin_of(NO_RACKS, [1, 2, 3])
+    for broker, host in zip(admin.describe_cluster.return_value.brokers, hosts, strict=True):
+        broker.endpoints["peer"] = EndpointInfo(host, broker.broker_id)
+    await warn_of_losses(admin, **change)
+    err = capsys.readouterr().err
+    assert expected in err and err.count("\n") == bool(expected)
 
 
 async def test_missing_permissions_are_named_and_fail_nothing(capsys):
