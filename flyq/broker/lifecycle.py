@@ -68,8 +68,12 @@ from flyq.model.topic_config import TopicConfig, parse_topic_config
 from flyq.net.registry import ConnectionRegistry, NamedApi
 from flyq.protocol.request import Request, Stages
 from flyq.raft.store.store import check_mode
+from flyq.replica.context import create_context
+from flyq.replica.core.lease import Lease
+from flyq.replica.directory import Offline
+from flyq.replica.local_logs import LocalLogs
 from flyq.replica.maintenance.secondary import SecondaryIndexes
-from flyq.replica.manager import PartitionManager
+from flyq.replica.manager import ManagerSettings, PartitionManager
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.auto_demote import has_auto_demote
 from flyq.storage.datadir.directory import translate_os_errors
@@ -143,6 +147,7 @@ class BrokerCore:
         self._pipeline: Pipeline | None = None
         self._logs: LogManager | None = None
         self._control_plane: ControlPlane | None = None
+        self._local_logs: LocalLogs | None = None
         self._partitions: PartitionManager | None = None
         self._groups: Groups | None = None
         self._transactions: TransactionManager | None = None
@@ -247,11 +252,11 @@ class BrokerCore:
         await control_plane.start()
         self._cluster_clock.start(settings.broker_id, control_plane.calls, lambda: self.image)
         self._transactions = TransactionManager(control_plane, self._clock, self._disk_reserve.make_room)
-        self._partitions = self._make_partitions(self._logs, control_plane, self._transactions)
-        self._partitions.removed_replicas.call = None if control_plane.calls is None else control_plane.calls.call
-        control_plane.serve(Method.COMPARE_LOG, self._partitions.removed_replicas.respond)
-        report = await self._partitions.open(control_plane.machine.image)
-        control_plane.follow(self._partitions)
+        local_logs = self._local_logs = self._make_local_logs(self._logs)
+        local_logs.removed_replicas.call = None if control_plane.calls is None else control_plane.calls.call
+        control_plane.serve(Method.COMPARE_LOG, local_logs.removed_replicas.respond)
+        report = await local_logs.open(control_plane.machine.image)
+        control_plane.follow(local_logs)
         self._security.start(self.registry, control_plane, self.facts)
         # Refuse to register if the metadata is older than this broker's partitions, as happens after the `raft/`
         # directory is restored from an old backup.
@@ -265,12 +270,14 @@ class BrokerCore:
             await create_first_user(settings.first_user, control_plane, self._fs, self._clock)
         )
         await self._defaults.inherit(control_plane.calls, lambda: self.image)
-        await self._partitions.start(control_plane.machine.image, lease, control_plane.machine.take_deleted_topics())
+        self._partitions = self._make_partitions(local_logs, control_plane, self._transactions, lease)
+        control_plane.attach(self._partitions)
+        await self._partitions.start(control_plane.machine.take_deleted_topics())
         # `join` has reported the partitions that may have lost data, so that list can be cleared on disk (B3).
         await self._partitions.context.run(self._logs.clear_lossy)
         self._groups = Groups(
             control_plane,
-            self._partitions,
+            local_logs,
             self._clock,
             settings.broker_id,
             self.cluster_id,
@@ -289,30 +296,40 @@ class BrokerCore:
             "broker %d of cluster %s serves %d partitions after %.0f ms", settings.broker_id, self.cluster_id, count, ms
         )
 
+    def _make_local_logs(self, logs: LogManager) -> LocalLogs:
+        settings = self._settings
+        context = create_context(
+            self._fs,
+            logs,
+            self._clock,
+            self.fail,
+            flush_threads=settings.flush_threads,
+            journal_bytes=settings.journal_bytes,
+            on_sync=self._on_flush,
+            disk_reserve=self._disk_reserve,
+            has_peers=self._cluster is not None,
+        )
+        return LocalLogs(context, settings.broker_id, self.cluster_id, self.topic_defaults)
+
     def _make_partitions(
-        self, logs: LogManager, control_plane: ControlPlane, transactions: TransactionManager
+        self, logs: LocalLogs, control_plane: ControlPlane, transactions: TransactionManager, lease: Lease | None
     ) -> PartitionManager:
         settings = self._settings
         return PartitionManager(
             self._fs,
             logs,
-            self._clock,
-            settings.broker_id,
-            self.cluster_id,
-            self.fail,
-            topic_defaults=self.topic_defaults,
-            flush_threads=settings.flush_threads,
-            journal_bytes=settings.journal_bytes,
-            on_sync=self._on_flush,
-            disk_reserve=self._disk_reserve,
-            housekeeping_seconds=settings.housekeeping_seconds,
+            control_plane.machine.image,
+            ManagerSettings(
+                settings.replication,
+                settings.housekeeping_seconds,
+                settings.compaction,
+                settings.indexing,
+                settings.scrubbing,
+            ),
+            lease=lease,
             peers=control_plane.frames,
-            on_event=lambda text, topic: self._events.add(REPLICAS, text, topic=topic),
             propose=partial(self._propose_for_replicas, transactions.propose),
-            compaction=settings.compaction,
-            indexing=settings.indexing,
-            scrubbing=settings.scrubbing,
-            limits=settings.replication,
+            on_event=lambda text, topic: self._events.add(REPLICAS, text, topic=topic),
         )
 
     def _start_plugin_monitor(self, partitions: PartitionManager, groups: Groups) -> None:
@@ -342,6 +359,7 @@ class BrokerCore:
             logs=logs,
             on_failure=self.fail,
             make_room=self._disk_reserve.make_room,
+            disk_full=lambda: self._disk_reserve.full,
             on_journal_sync=self._broker_metrics.journal_fsync.observe,
             write_refused=self._disk_reserve.write_refused,
             client_bytes=partial(client_bytes, self.metrics),
@@ -385,7 +403,7 @@ class BrokerCore:
             health=lambda: [reason.text for reason in failures(self.facts())],
             follower_lag=partitions.directory.follower_lag,
             new_replica_problems=partitions.directory.new_replica_problems,
-            when_flushed=partitions.driver.flushes.add if partitions.driver is not None else None,
+            when_flushed=partitions.driver.flushes.add,
             isolation=self._security.isolation,
             lease_held=partitions.lease_held,
             follower_reads=self._settings.follower_reads,
@@ -443,10 +461,9 @@ class BrokerCore:
         self.metrics.source(partial(group_metrics.outcome_snapshots, self._services.queues.counts))
         control_plane.add_listener(self._services.queues.changed)
         self._services.queues.upkeep.report = lambda text, topic: self._events.add(DELETIONS, text, topic=topic)
-        if partitions.driver is not None:
-            self.registry.scheduler.combining = partial(
-                _combining, partitions.driver.combining, self._services.sharing_reads
-            )
+        self.registry.scheduler.combining = partial(
+            _combining, partitions.driver.combining, self._services.sharing_reads
+        )
         self._pipeline = Pipeline(self._services, cluster, logs.response_size_limit, self.logins)
         self._services.queues.write_dead_letters = DeadLetterProducer(cluster, self._pipeline).write
         serving_wait = ServingWait(settings.broker_id, partitions, cluster.image)
@@ -543,21 +560,21 @@ class BrokerCore:
     async def _close_logs(self, clean: bool) -> None:
         if self._groups is not None:
             await self._groups.stop()
-        if self._partitions is not None:
+        if (owner := self._partitions or self._local_logs) is not None:
             if isinstance(self.failure, StorageFailed):
-                await self._partitions.record_disk_failure()
-            partitions, self._partitions = self._partitions, None
-            await partitions.stop(clean)
+                await owner.record_disk_failure()
+            self._partitions = self._local_logs = None
+            await owner.stop(clean)
         elif self._logs is not None:
             await asyncio.to_thread(self._logs.close_all, clean)
 
     # -- health -------------------------------------------------------------------------------------------
 
     @property
-    def offline(self) -> Mapping[PartitionId, FlyqError]:
+    def offline(self) -> Mapping[PartitionId, Offline | FlyqError]:
         """Partitions that are not served, with reasons."""
         internal = self._groups.logs.offline if self._groups is not None else {}
-        return {**self._partitions.offline, **internal} if self._partitions is not None else {}
+        return {**self._local_logs.directory.offline, **internal} if self._local_logs is not None else {}
 
     @property
     def damaged(self) -> list[str]:
@@ -567,9 +584,9 @@ class BrokerCore:
         return [f"{p.topic}-{p.id.partition}: {p.damage}" for p in self._partitions.partitions if p.damage]
 
     def _offline_reasons(self) -> dict[str, str]:
-        if self._partitions is None:
+        if self._local_logs is None:
             return {}
-        name = self._partitions.directory.image.partition_name
+        name = self._local_logs.directory.image.partition_name
         return {name(partition): error.message for partition, error in sorted(self.offline.items())}
 
     def _producer_limit_warnings(self) -> list[str]:
@@ -603,16 +620,16 @@ class BrokerCore:
             offline=self._offline_reasons(),
             damaged=self.damaged,
             producer_limit_warnings=self._producer_limit_warnings(),
-            set_aside=self._partitions.context.logs.unacknowledged_tails if self._partitions is not None else (),
-            quarantined=self._partitions.quarantined if self._partitions is not None else (),
-            removal_errors=self._partitions.removal_errors if self._partitions is not None else (),
+            set_aside=self._local_logs.context.logs.unacknowledged_tails if self._local_logs is not None else (),
+            quarantined=self._local_logs.log_dirs.quarantined if self._local_logs is not None else (),
+            removal_errors=self._local_logs.log_dirs.removal_errors if self._local_logs is not None else (),
             membership_problems=self.membership_problems,
             link_problems=self._control_plane.link_problems() if self._control_plane is not None else (),
             differing_brokers=self._control_plane.differing_brokers() if self._control_plane is not None else {},
             awaited_voters=self._control_plane.awaited_voters() if self._control_plane is not None else (),
             disk_free=free,
             disk_total=total,
-            disk_full=self._partitions is not None and self._partitions.disk_full,
+            disk_full=self._local_logs is not None and self._disk_reserve.full,
             disk_reserve=self._disk_reserve.file_bytes,
             disk_refusal=self._disk_reserve.refusal,
             disk_stalled=self._control_plane is not None and self._control_plane.disk_stalled(),

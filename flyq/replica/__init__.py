@@ -1,6 +1,6 @@
 """Partition replicas: leadership, replication, high watermarks and acknowledgements.
 
-`core/engine.py` is the state machine, which `driver.py` and `step_runner.py` drive. `manager.py` creates, removes and
-changes replicas as the metadata changes. Requests use `partition.py`, and `readable.py` is their interface for reads.
-`waiters.py` notifies waiting fetches.
+`core/engine.py` is the state machine, which `driver.py` and `step_runner.py` drive. `local_logs.py` recovers and
+closes the logs. In between, `manager.py` creates, removes and changes replicas as the metadata changes. Requests use
+`partition.py`, and `readable.py` is their interface for reads. `waiters.py` notifies waiting fetches.
 """

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, ParamSpec, TypeVar
 
 from flyq.host.clock import Clock
+from flyq.host.filesystem import FileSystem
 from flyq.model.errors import FlyqError, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.replica.read_pool import ReadPool
@@ -161,3 +162,34 @@ class ReplicaContext:
         for pool in (self._pool, self._maintenance_threads, *steps):
             pool.shutdown()
         self.reads.close()
+
+
+def create_context(
+    fs: FileSystem,
+    logs: LogManager,
+    clock: Clock,
+    on_fatal: Callable[[FlyqError], None],
+    *,
+    flush_threads: int = 2,
+    journal_bytes: int = 0,
+    on_sync: Callable[[float], None] | None = None,
+    disk_reserve: DiskReserve | None = None,
+    has_peers: bool = False,
+) -> ReplicaContext:
+    """Return a context with new flushers. `on_sync` is called on the event loop with the seconds of each flush."""
+
+    def make_flusher() -> Flusher:
+        return Flusher(
+            fs,
+            logs.data_dir,
+            flush_threads,
+            lambda error: context.call_soon(context.on_fatal, error),
+            clock=clock,
+            on_sync=None if on_sync is None else lambda seconds: context.call_soon(on_sync, seconds),
+        )
+
+    flusher, catch_up = make_flusher(), make_flusher() if has_peers else None
+    context = ReplicaContext(
+        logs, flusher, clock, on_fatal, journal_bytes, disk_reserve=disk_reserve, catch_up_flusher=catch_up
+    )
+    return context

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 from collections.abc import Callable, Collection, Iterable
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.leaderless import why_leaderless
 from flyq.model.errors import (
     BrokerShuttingDown,
-    FlyqError,
     NotLeader,
     PartitionOffline,
     RequestTimedOut,
@@ -21,14 +21,34 @@ from flyq.model.ids import PartitionId
 from flyq.replica.partition import Partition
 
 
+class Cause(enum.Enum):
+    """Why a local replica is offline, which decides how it comes back."""
+
+    DAMAGED = enum.auto()
+    """Its log is damaged or missing. It is replaced once the partition no longer depends on it (S4)."""
+    QUARANTINED = enum.auto()
+    """Its log contradicts the metadata. The broker asks to be dropped (M4), and then replaces it."""
+    AHEAD_OF_METADATA = enum.auto()
+    """It is the sole replica, and has a newer leader epoch than the metadata. It is never replaced."""
+    CREATION_FAILED = enum.auto()
+    """Housekeeping retries the creation."""
+
+
+class Offline(NamedTuple):
+    """The reason why a local replica is not served. `message` is for clients and operators."""
+
+    cause: Cause
+    message: str
+
+
 class PartitionDirectory:
     """Lookup table of local partitions.
 
-    `PartitionManager` updates `image`, `online` and `offline`, and then calls `notify`.
+    `LocalLogs` and `PartitionManager` update `image`, `online` and `offline`, and then call `notify`.
     """
 
     def __init__(self, broker_id: int, image: MetadataImage) -> None:
-        self.offline: dict[PartitionId, FlyqError] = {}
+        self.offline: dict[PartitionId, Offline] = {}
         self._broker_id = broker_id
         self.image = image
         self.online: dict[PartitionId, Partition] = {}
@@ -97,6 +117,17 @@ class PartitionDirectory:
     def partitions(self) -> Collection[Partition]:
         """The partitions that this broker leads or follows."""
         return self.online.values()
+
+    def offline_for(self, cause: Cause) -> list[PartitionId]:
+        """Return the partitions that are offline with this cause, in order."""
+        return sorted(partition_id for partition_id, offline in self.offline.items() if offline.cause is cause)
+
+    def remove(self, partition_id: PartitionId, reason: str) -> None:
+        """Forget a partition, and stop serving it if it is online."""
+        self.offline.pop(partition_id, None)
+        partition = self.online.pop(partition_id, None)
+        if partition is not None:
+            partition.close(reason)
 
     async def wait_until_serving(self, partition_ids: Iterable[PartitionId], timeout: float) -> None:
         """Wait until the local replicas of these partitions have started, and those that are leaders accept writes.

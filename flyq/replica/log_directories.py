@@ -35,7 +35,7 @@ _log = logging.getLogger("flyq.replica")
 NO_INTACT_RECORDS_ERRORS = (CorruptLog, CorruptState, ForeignFolder, PartitionOffline)
 """The errors of `LogDirectories.accept_loss` which mean that no part of the damaged log can be opened."""
 LogSpecs = Sequence[tuple[PartitionIdentity, TopicConfig]]
-
+_ApplyDelta = Callable[[Delta], Awaitable[None]]
 
 CREATE_BATCH_SIZE = 64
 """Directories to create per batch. A batch needs fewer fsyncs than one-by-one creation, but fails as a whole."""
@@ -214,15 +214,9 @@ class LogDirectories:
 
 
 class DirectoryChangeQueue:
-    """Passes metadata deltas to `apply_delta` in order, merged where possible, and calls `on_done` after each."""
+    """Holds metadata deltas until `run` applies them, and calls `on_done` after each."""
 
-    def __init__(
-        self,
-        apply_delta: Callable[[Delta], Awaitable[None]],
-        on_done: Callable[[], None],
-        on_fatal: Callable[[FlyqError], None],
-    ) -> None:
-        self._apply_delta = apply_delta
+    def __init__(self, on_done: Callable[[], None], on_fatal: Callable[[FlyqError], None]) -> None:
         self._on_done = on_done
         self._on_fatal = on_fatal
         self._queue: asyncio.Queue[Delta] = asyncio.Queue()
@@ -235,25 +229,25 @@ class DirectoryChangeQueue:
         """Wait until every queued delta has been applied."""
         await self._queue.join()
 
-    async def run(self) -> None:
-        """Apply deltas until cancelled."""
+    async def run(self, apply_delta: _ApplyDelta) -> None:
+        """Apply deltas in order, merged where possible, until cancelled."""
         while True:
-            await self._apply_queued()
+            await self._apply_queued(apply_delta)
 
-    async def _apply_queued(self) -> None:
+    async def _apply_queued(self, apply_delta: _ApplyDelta) -> None:
         deltas = [await self._queue.get()]
         while not self._queue.empty():
             deltas.append(self._queue.get_nowait())
         for delta in merge_deltas(deltas, CREATE_BATCH_SIZE):
-            await self._try_apply(delta)
+            await self._try_apply(apply_delta, delta)
             self._on_done()
         for _ in deltas:
             self._queue.task_done()
         self._on_done()
 
-    async def _try_apply(self, delta: Delta) -> None:
+    async def _try_apply(self, apply_delta: _ApplyDelta, delta: Delta) -> None:
         try:
-            await self._apply_delta(delta)
+            await apply_delta(delta)
         except StorageFailed as error:
             self._on_fatal(error)
         except FlyqError as error:

@@ -1,46 +1,36 @@
 """Keep this broker's partitions consistent with the metadata.
 
 The replication engine receives metadata changes immediately; one task then creates and deletes the partitions'
-directories in the same order. A partition that cannot be served is listed in `offline` with its error, and retried if
+directories in the same order. A partition that cannot be served is listed in `offline` with its reason, and retried if
 the cause may be temporary. `self.directory` is the in-memory lookup table of partitions, not a directory on disk.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from functools import partial
 from types import MappingProxyType
+from typing import NamedTuple
 
-from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.host.pacing import Paced
 from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.delta import Delta
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
-from flyq.model.errors import (
-    BrokerShuttingDown,
-    FlyqError,
-    PartitionOffline,
-    RequestTimedOut,
-    StorageFailed,
-    StorageFull,
-)
+from flyq.model.errors import BrokerShuttingDown, FlyqError, RequestTimedOut, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
-from flyq.model.topic_config import TopicConfig, parse_topic_config
-from flyq.replica.context import ReplicaContext
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.lease import EndlessLease, Lease
 from flyq.replica.core.messages import PeerFrame
-from flyq.replica.core.peer_restarts import PeerRestarts
 from flyq.replica.core.state import Limits, ReplicationState
-from flyq.replica.directory import PartitionDirectory
-from flyq.replica.disk_failure import flush_all, mark_all_untrusted, mark_untrusted_replicas
+from flyq.replica.directory import Cause, Offline
 from flyq.replica.driver import FrameSender, ReplicationDriver
 from flyq.replica.liveness.disk_state import DiskWaits
-from flyq.replica.log_directories import NO_INTACT_RECORDS_ERRORS, DirectoryChangeQueue, LogDirectories, split_in_half
+from flyq.replica.local_logs import LocalLogs
+from flyq.replica.log_directories import NO_INTACT_RECORDS_ERRORS, split_in_half
 from flyq.replica.maintenance.backlog_trend import BacklogTrend
 from flyq.replica.maintenance.compactor import COMPACTION_DEFAULTS, CompactionSettings, Compactor
 from flyq.replica.maintenance.housekeeping import (
@@ -51,16 +41,12 @@ from flyq.replica.maintenance.housekeeping import (
 )
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, Indexer, IndexerSettings
 from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, Scrubber, ScrubSettings
-from flyq.replica.opening import describe_truncated_batches, log_open_report, offline_errors
+from flyq.replica.opening import describe_truncated_batches
 from flyq.replica.partition import Partition
-from flyq.replica.reconcile import drop_quarantined, reconcile
-from flyq.replica.removed_replicas import RemovedReplicas
-from flyq.storage.datadir.disk_reserve import DiskReserve
+from flyq.replica.reconcile import drop_quarantined
 from flyq.storage.files.failures import is_disk_failure
 from flyq.storage.files.identity import PartitionIdentity
-from flyq.storage.flusher import Flusher
 from flyq.storage.log.log import Log
-from flyq.storage.manager import AssignedPartitions, LogManager, OpenReport
 
 _log = logging.getLogger("flyq.replica")
 
@@ -70,91 +56,69 @@ def _is_recovered_here(state: PartitionState, broker_id: int) -> bool:
     return state.leader == broker_id and state.recovery_epoch == state.leader_epoch
 
 
-class PartitionManager:
-    """Owns the partitions of one broker.
+class ManagerSettings(NamedTuple):
+    """The settings of replication and of background work on the logs."""
 
-    Call `open`, `start`, `apply` for every delta, and finally `stop`. `peers` sends frames to other brokers, and
-    `propose` submits metadata commands without waiting. A single broker needs neither. `on_event` reports an event to
-    operators, and receives the event's text and topic.
+    limits: Limits | None = None
+    housekeeping_seconds: float = HOUSEKEEPING_SECONDS
+    compaction: CompactionSettings = COMPACTION_DEFAULTS
+    indexing: IndexerSettings = INDEXER_DEFAULTS
+    scrubbing: ScrubSettings = SCRUB_DEFAULTS
+
+
+class PartitionManager:
+    """Runs the replicas of a registered broker. Call `start` at once, `apply` for every delta, and finally `stop`.
+
+    Args:
+        local_logs: The recovered logs. The manager passes deltas to them, and closes them.
+        image: Metadata that includes this broker's current registration.
+        lease: The lease that lets this broker act as a partition leader (L9), or None if no other broker can lead.
+        peers: Sends frames to other brokers. None on a single broker.
+        propose: Submits a metadata command without waiting.
+        on_event: Reports an event to operators. It receives the event's text and topic.
     """
 
     def __init__(
         self,
         fs: FileSystem,
-        logs: LogManager,
-        clock: Clock,
-        broker_id: int,
-        cluster_id: str,
-        on_fatal: Callable[[FlyqError], None],
+        local_logs: LocalLogs,
+        image: MetadataImage,
+        settings: ManagerSettings,
         *,
-        topic_defaults: Mapping[str, str] = MappingProxyType({}),
-        flush_threads: int = 2,
-        journal_bytes: int = 0,
-        on_sync: Callable[[float], None] | None = None,
-        disk_reserve: DiskReserve | None = None,
-        housekeeping_seconds: float = HOUSEKEEPING_SECONDS,
-        peers: FrameSender | None = None,
-        propose: Callable[[Command], None] | None = None,
-        compaction: CompactionSettings = COMPACTION_DEFAULTS,
-        indexing: IndexerSettings = INDEXER_DEFAULTS,
-        scrubbing: ScrubSettings = SCRUB_DEFAULTS,
-        limits: Limits | None = None,
-        on_event: Callable[[str, str], None] = lambda text, topic: None,
+        lease: Lease | None,
+        peers: FrameSender | None,
+        propose: Callable[[Command], None],
+        on_event: Callable[[str, str], None],
     ) -> None:
-        self.directory = PartitionDirectory(broker_id, MetadataImage(cluster_id))
-        self._bind_lookups()
-        self._broker_id, self._loop = broker_id, asyncio.get_running_loop()
-        flusher = self._make_flusher(fs, logs, flush_threads, clock, on_sync)
-        catch_up = None if peers is None else self._make_flusher(fs, logs, flush_threads, clock, on_sync)
-        self.context = ReplicaContext(
-            logs, flusher, clock, on_fatal, journal_bytes, disk_reserve=disk_reserve, catch_up_flusher=catch_up
-        )
-        self.compactor = Compactor(self.context, compaction)
-        self.indexer = Indexer(self.context, fs, indexing)
-        self.scrubber = Scrubber(self.context, fs, scrubbing)
-        self.report = OpenReport()
-        self.internal_logs: dict[PartitionId, Log] = {}
-        """The `__consumer_offsets` logs found at startup (O5). `OffsetsLogs` writes them, not this class."""
-        self.driver: ReplicationDriver | None = None
-        """None until `start` is called."""
-        self._logs, self._cluster_id = logs, cluster_id
-        self._maintainer = LogMaintainer(self.context)
-        self._log_dirs = LogDirectories(self.context)
-        self.removed_replicas = RemovedReplicas(broker_id, self.context, self.directory, self._log_dirs)
-        self._peer_restarts = PeerRestarts(broker_id)
-        self._found_on_disk: list[PartitionIdentity] = []
-        self._ahead_of_metadata: set[PartitionId] = set()
-        """Offline partitions whose log has a newer leader epoch than the metadata."""
-        self._quarantined: set[PartitionId] = set()
-        self._creation_failed: set[PartitionId] = set()
-        """Offline partitions whose creation failed and is retried."""
-        self._moved_away: set[PartitionId] = set()
-        """Partitions whose log is queued for deletion after a reassignment (A7)."""
-        self._unstored_metadata_index = 0
-        """Metadata index of the latest change to any partition, or 0 once it has been written to disk."""
-        self._changes = DirectoryChangeQueue(self._apply_delta, self.directory.notify, self.context.on_fatal)
-        self._tasks: list[asyncio.Task[None]] = []
-        self._housekeeping_seconds = housekeeping_seconds
-        self._topic_defaults = topic_defaults
-        self._peers, self._limits, self._on_event = peers, limits, on_event
-        self._propose = propose or (lambda _: None)
-
-    def _bind_lookups(self) -> None:
-        """These aliases avoid the cost of a wrapper method: every produce and fetch request looks up a partition."""
+        self.local_logs, self.context, self.directory = local_logs, local_logs.context, local_logs.directory
+        self.directory.image = image
+        # These aliases avoid the cost of a wrapper method: every produce and fetch request looks up a partition.
         self.get, self.local = self.directory.get, self.directory.local
         self.wait_until_serving = self.directory.wait_until_serving
         self.wait_until_removed = self.directory.wait_until_removed
-
-    def _make_flusher(
-        self, fs: FileSystem, logs: LogManager, threads: int, clock: Clock, on_sync: Callable[[float], None] | None
-    ) -> Flusher:
-        return Flusher(
-            fs,
-            logs.data_dir,
-            threads,
-            lambda error: self.context.call_soon(self.context.on_fatal, error),
-            clock=clock,
-            on_sync=None if on_sync is None else lambda seconds: self.context.call_soon(on_sync, seconds),
+        self._broker_id, self._logs, self._log_dirs = local_logs.broker_id, self.context.logs, local_logs.log_dirs
+        self._settings, self._propose = settings, propose
+        self.compactor = Compactor(self.context, settings.compaction)
+        self.indexer = Indexer(self.context, fs, settings.indexing)
+        self.scrubber = Scrubber(self.context, fs, settings.scrubbing)
+        self._maintainer = LogMaintainer(self.context)
+        self._moved_away: set[PartitionId] = set()
+        """Partitions whose log is queued for deletion after a reassignment (A7)."""
+        self._tasks: list[asyncio.Task[None]] = []
+        incarnation = self._logs.incarnation_tracker.incarnation
+        shared = ReplicationState(self._broker_id, incarnation, image, limits=settings.limits)
+        shared.admit = self.context.admit
+        shared.peer_restarts = local_logs.peer_restarts
+        shared.lease = lease or EndlessLease(incarnation)
+        self.driver = ReplicationDriver(
+            self.context,
+            shared,
+            peers,
+            propose,
+            self._on_watermark_advanced,
+            self.directory.notify,
+            on_event,
+            self._on_log_changed,
         )
 
     @property
@@ -163,160 +127,46 @@ class PartitionManager:
         return self.directory.partitions
 
     @property
-    def offline(self) -> dict[PartitionId, FlyqError]:
+    def offline(self) -> dict[PartitionId, Offline]:
         """The local partitions that cannot be served, and why."""
         return self.directory.offline
 
-    @property
-    def quarantined(self) -> Sequence[str]:
-        """Quarantined directories, relative to the data directory."""
-        return self._log_dirs.quarantined
-
-    @property
-    def removal_errors(self) -> Sequence[str]:
-        """Why directories of deleted partitions are still on disk."""
-        return self._log_dirs.removal_errors
-
-    @property
-    def disk_full(self) -> bool:
-        """Whether records are refused for lack of space (S7)."""
-        return bool(self.context.disk_full)
-
-    @property
-    def replication(self) -> ReplicationState | None:
-        """The state that the replicas share, or None before `start`."""
-        return None if self.driver is None else self.driver.shared
-
     def disk_waits(self) -> DiskWaits:
         """Return how long the unfinished disk operations have taken so far (B6)."""
-        if self.driver is None:
-            return DiskWaits()
         runner = self.driver.runner
         return DiskWaits(runner.oldest_write_age(), runner.write_queue_age(), self.context.reads.oldest_read_age())
 
     # -- start --------------------------------------------------------------------------------------------
 
-    async def open(self, image: MetadataImage) -> OpenReport:
-        """Recover every log that this broker owns, even if its topic is not in `image` yet (B1, R7).
-
-        `start` later compares the directories with the metadata and serves the partitions.
-        """
-        self.directory.image = image
-        found = self._found_on_disk = await self.context.run(self._logs.identities)
-        assigned = {
-            identity.partition_id: (identity.topic, TopicConfig()) for identity in found
-        } | self._assigned_partitions(image)
-        try:
-            self.report = await self.context.run_freeing(partial(self._logs.open_logs, assigned), self.context.run)
-        except StorageFailed:
-            if self._logs.flush_failed:
-                await self.context.run(mark_all_untrusted, self._logs.owned, image, self._logs)
-            raise
-        log_open_report(self.report, image)
-        self._peer_restarts.digests.update(self.report.peer_digests)
-        async for identity in Paced(found):  # `apply` does not receive the changes that arrive during `open`
-            self.removed_replicas.before_change(image, identity.partition_id, self._peer_restarts)
-        self.offline.update(offline_errors(self.report, assigned, self._logs.incarnation_tracker.damaged.partitions))
-        return self.report
-
-    async def start(
-        self, image: MetadataImage, lease: Lease | None = None, deleted: Mapping[int, TopicState] = MappingProxyType({})
-    ) -> None:
+    async def start(self, deleted: Mapping[int, TopicState] = MappingProxyType({})) -> None:
         """Reconcile the directories with the metadata, then start every replica and housekeeping (B1).
 
-        Args:
-            image: Metadata that includes this broker's current registration. Deltas may arrive during the call.
-            lease: The lease that lets this broker act as a partition leader (L9), or None if no other broker can lead.
-            deleted: Topics whose deletion was applied since the process started, by id.
+        `deleted` has the topics whose deletion was applied since the process started, by id. Deltas may arrive during
+        the call.
         """
-        self.directory.image = image
-        shared = ReplicationState(
-            self._broker_id, self._logs.incarnation_tracker.incarnation, image, limits=self._limits
-        )
-        shared.admit = self.context.admit
-        shared.peer_restarts = self._peer_restarts
-        shared.lease = lease or EndlessLease(shared.incarnation)
-        self.driver = ReplicationDriver(
-            self.context,
-            shared,
-            self._peers,
-            self._propose,
-            self._on_watermark_advanced,
-            self.directory.notify,
-            self._on_event,
-            self._on_log_changed,
-        )
-        assigned = self._assigned_partitions(image)
-        await self._reconcile(image, assigned, deleted)
-        opened = {p: log for p, log in self.report.logs.items() if p in assigned and p not in self.offline}
-        # The `unflushed` marker file must list the logs whose flush.policy acknowledges writes before the flush (B3).
-        await self._log_dirs.mark_unflushed(opened)
-        await self._log_dirs.unmark_flushed(opened)
+        assigned = self.local_logs.assigned_partitions()
+        opened = await self.local_logs.settle(assigned, deleted)
         async for log in Paced(opened.values()):
             self._serve(log)
         for partition_id in [p for p in self.offline if p not in self.directory.online]:
             await self._replace_damaged(partition_id)
         await self._create([p for p in assigned if p not in self.directory.online and p not in self.offline])
         self._drop_quarantined()
-        self.report, self._found_on_disk = OpenReport(), []  # they would keep deleted logs in memory
         self.indexer.start(lambda: self.partitions)
+        seconds = self._settings.housekeeping_seconds
         self._tasks = [
             # A restart would skip the deltas that the task had taken from its queue.
-            start_loop("flyq-deltas", self._changes.run, on_failure=self.context.on_fatal),
-            start_loop(
-                "flyq-housekeeping", run_housekeeping, self.context, self._housekeeping_seconds, self.housekeeping
-            ),
+            start_loop("flyq-deltas", self.local_logs.changes.run, self._apply_delta, on_failure=self.context.on_fatal),
+            start_loop("flyq-housekeeping", run_housekeeping, self.context, seconds, self.housekeeping),
             start_loop("flyq-scrub", self.scrubber.run, lambda: self.partitions),
         ]
         if self.context.flush_router is not None:
             self._tasks.append(start_loop("flyq-journal", maintain_journal, self.context.flush_router))
 
-    async def _reconcile(
-        self, image: MetadataImage, assigned: AssignedPartitions, deleted: Mapping[int, TopicState]
-    ) -> None:
-        plan = reconcile(self._found_on_disk, self.report.logs, image, deleted, self._broker_id)
-        self.directory.offline = {p: error for p, error in self.offline.items() if p in assigned}
-        for identity in self._found_on_disk:
-            if reason := plan.quarantine.get(identity.partition_id):
-                _log.error("quarantining %s (topic id %d): %s", identity.topic_partition, identity.topic_id, reason)
-                self.report.logs.pop(identity.partition_id, None)
-                if identity.partition_id in assigned:
-                    self.offline[identity.partition_id] = PartitionOffline(f"its directory is quarantined: {reason}")
-        self._ahead_of_metadata, self._quarantined = set(plan.offline), set(plan.quarantine)
-        for partition, reason in plan.offline.items():
-            self.offline[partition] = PartitionOffline(f"{reason}; see docs/runbook.md#quarantined")
-        await self._log_dirs.purge()
-        await self._log_dirs.quarantine(plan.quarantine)
-        if plan.delete:
-            _log.info("removing %d partitions that were deleted or moved to other brokers", len(plan.delete))
-        # The partitions in `stale` have no directory now, but are still listed in the manifest file. Remove those
-        # entries, or they would block a new topic that reuses the topic id.
-        stale = [p for p in (*plan.quarantine, *self.report.missing) if p not in assigned]
-        await self.removed_replicas.remove(plan.delete)
-        await self._log_dirs.remove(stale)
-        # Do not retry a failed removal of those entries: the retry could delete the new topic's directory.
-        self._log_dirs.cancel_removal(stale)
-        await self._log_dirs.record_creation_times({t.topic_id: t.created_ms for t in image.topics_by_id.values()})
-        offsets_topic = image.groups.topic_id if image.groups is not None else None
-        self.internal_logs = {p: log for p, log in self.report.logs.items() if p.topic_id == offsets_topic}
-
     def _drop_quarantined(self) -> None:
-        self._quarantined.intersection_update(self.offline)
-        if command := drop_quarantined(self._quarantined, self.directory.image, self._broker_id):
+        quarantined = self.directory.offline_for(Cause.QUARANTINED)
+        if command := drop_quarantined(quarantined, self.directory.image, self._broker_id):
             self._propose(command)
-
-    def _assigned_partitions(self, image: MetadataImage) -> dict[PartitionId, tuple[str, TopicConfig]]:
-        assigned = {}
-        for topic in image.topics_by_id.values():
-            config = self._config(topic)
-            for state in topic.partitions:
-                if self._broker_id in state.replicas:
-                    assigned[state.id] = (topic.name, config)
-        return assigned
-
-    def _config(self, topic: TopicState) -> TopicConfig:
-        """Merge the configuration. The topic overrides the cluster, which overrides the broker's defaults."""
-        return parse_topic_config({**self._topic_defaults, **self.directory.image.effective_configs(topic)})
 
     def _is_assigned(self, partition_id: PartitionId) -> bool:
         """Whether the partition is assigned to this broker, and its log is not queued for deletion (A7)."""
@@ -325,22 +175,18 @@ class PartitionManager:
 
     def _serve(self, log: Log) -> None:
         """Start the replica of an open log, in the role that the current metadata assigns."""
-        partition_id = log.identity.partition_id
-        topic, state = (
-            self.directory.image.topic_by_id(partition_id.topic_id),
-            self.directory.image.partition(partition_id),
-        )
-        if topic is None or state is None or self.driver is None or not self._is_assigned(partition_id):
+        partition_id, image = log.identity.partition_id, self.directory.image
+        topic, state = image.topic_by_id(partition_id.topic_id), image.partition(partition_id)
+        if topic is None or state is None or not self._is_assigned(partition_id):
             return  # deleted or reassigned in the meantime; its removal is queued
         if self._log_dirs.removal_pending(partition_id):
             return
-        replica = self.driver.add(log, state, self.directory.image.min_insync(state), self._config(topic))
+        replica = self.driver.add(log, state, image.min_insync(state), self.local_logs.config(topic))
         damage = describe_truncated_batches(log)
         self.context.damaged_replicas += bool(damage)
         partition = Partition(topic.name, replica, self.driver, self.context, damage)
         self.directory.online[partition_id] = partition
         self.offline.pop(partition_id, None)
-        self._creation_failed.discard(partition_id)
         self.directory.notify()
 
     async def _create(self, partition_ids: Iterable[PartitionId]) -> None:
@@ -348,15 +194,16 @@ class PartitionManager:
         assigned = [p for p in partition_ids if self._is_assigned(p)]
         # Do not create a log while its predecessor's deletion is pending: a retry would delete the new log.
         blocked = {p for p in assigned if self._log_dirs.removal_pending(p)}
-        self._creation_failed.update(blocked)
-        self.offline.update(dict.fromkeys(blocked, PartitionOffline("its previous directory is not deleted yet")))
+        waiting = Offline(Cause.CREATION_FAILED, "its previous directory is not deleted yet")
+        self.offline.update(dict.fromkeys(blocked, waiting))
+        image = self.directory.image
         specs = [
             (
-                PartitionIdentity(self._cluster_id, p.topic_id, topic.name, p.partition, topic.created_ms),
-                self._config(topic),
+                PartitionIdentity(image.cluster_id, p.topic_id, topic.name, p.partition, topic.created_ms),
+                self.local_logs.config(topic),
             )
             for p in assigned
-            if p not in blocked and (topic := self.directory.image.topic_by_id(p.topic_id)) is not None
+            if p not in blocked and (topic := image.topic_by_id(p.topic_id)) is not None
         ]
         if not specs:
             return
@@ -374,10 +221,9 @@ class PartitionManager:
             for half in split_in_half(failed):
                 await self._create(half)
             return
-        if not self._creation_failed.issuperset(failed):
+        if any(p not in self.offline or self.offline[p].cause is not Cause.CREATION_FAILED for p in failed):
             _log.error("cannot create %d partitions, starting with %s: %s", len(failed), failed[0], created.message)
-        self._creation_failed.update(failed)
-        self.offline.update(dict.fromkeys(failed, created))
+        self.offline.update(dict.fromkeys(failed, Offline(Cause.CREATION_FAILED, created.message)))
         self.directory.notify()
 
     async def _replace_damaged(self, partition_id: PartitionId) -> None:
@@ -385,19 +231,12 @@ class PartitionManager:
 
         If the replica was made the leader by unclean recovery, serve its intact records instead.
         """
-        state, topic = (
-            self.directory.image.partition(partition_id),
-            self.directory.image.topic_by_id(partition_id.topic_id),
-        )
-        if (
-            state is None
-            or topic is None
-            or partition_id in self._creation_failed
-            or partition_id in self._ahead_of_metadata
-        ):
+        image, offline = self.directory.image, self.offline.get(partition_id)
+        state, topic = image.partition(partition_id), image.topic_by_id(partition_id.topic_id)
+        if state is None or topic is None or (offline and offline.cause not in (Cause.DAMAGED, Cause.QUARANTINED)):
             return
         if _is_recovered_here(state, self._broker_id):
-            opened = await self._log_dirs.accept_loss(partition_id, topic.name, self._config(topic))
+            opened = await self._log_dirs.accept_loss(partition_id, topic.name, self.local_logs.config(topic))
             if isinstance(opened, Log):
                 self._serve(opened)
             if not isinstance(opened, NO_INTACT_RECORDS_ERRORS):
@@ -412,49 +251,28 @@ class PartitionManager:
 
     def apply(self, image: MetadataImage, delta: Delta) -> None:
         """Apply a metadata change to the replicas immediately, and queue the directory changes."""
-        previous, self.directory.image = self.directory.image, image
-        local_delta = delta.on_broker(self._broker_id)
-        for change in local_delta.changed:
-            if change.before.replicas != change.after.replicas:
-                self.removed_replicas.before_change(previous, change.after.id, self._peer_restarts)
-        for entry in local_delta.deleted:
-            self._close(entry.partition.id, f"topic {entry.topic.name} was deleted")
-        if self.driver is not None:
-            # Reassigned partitions are deleted only after `start` (A7). Before that, the metadata may be stale, and the
-            # partition may since have been assigned to this broker again.
-            for change in local_delta.changed:
-                if self._broker_id not in change.after.replicas:
-                    self._moved_away.add(change.after.id)
-                    self._close(change.after.id, f"{change.topic.name}-{change.after.partition} moved to other brokers")
-                elif _is_recovered_here(change.after, self._broker_id):
-                    self._close_if_damaged(change.after)
-            self.driver.apply(image, local_delta)
-            for topic in local_delta.reconfigured:
-                config = self._config(topic)
-                for state in topic.partitions:
-                    self.driver.configure(state.id, config)
-        for change in local_delta.changed:
+        self.local_logs.apply(image, delta, self._update_replicas)
+
+    def _update_replicas(self, delta: Delta) -> None:
+        for change in delta.changed:
+            if self._broker_id not in change.after.replicas:
+                # `LocalLogs` does not do this (A7): before registration, the metadata may be stale, and the partition
+                # may since have been assigned to this broker again.
+                self._moved_away.add(change.after.id)
+                name = f"{change.topic.name}-{change.after.partition}"
+                self.directory.remove(change.after.id, f"{name} moved to other brokers")
+            elif _is_recovered_here(change.after, self._broker_id):
+                self._close_if_damaged(change.after)
+        self.driver.apply(self.directory.image, delta)
+        for topic in delta.reconfigured:
+            config = self.local_logs.config(topic)
+            for state in topic.partitions:
+                self.driver.configure(state.id, config)
+        for change in delta.changed:
             if (partition := self.directory.online.get(change.after.id)) is not None:
                 partition.clear_repaired_damage()
                 if change.after.leader_epoch != change.before.leader_epoch or change.after.isr != change.before.isr:
                     partition.watchers.changed()
-        if local_delta.created or local_delta.deleted or local_delta.changed:
-            self._changes.put(local_delta)
-        # The metadata index is stored so that the next startup can detect that the metadata was rolled back. It is
-        # stored after changes to other brokers' partitions too: each broker that registers on rolled-back metadata
-        # advances the index, which could overtake an older stored index and so hide the rollback from this broker.
-        if delta.created or delta.changed or delta.reconfigured:
-            self._unstored_metadata_index = image.index
-        self.directory.notify()
-
-    def _close(self, partition_id: PartitionId, reason: str) -> None:
-        """Stop serving a partition."""
-        self._ahead_of_metadata.discard(partition_id)
-        self._creation_failed.discard(partition_id)
-        self.offline.pop(partition_id, None)
-        partition = self.directory.online.pop(partition_id, None)
-        if partition is not None:
-            partition.close(reason)
 
     def _close_if_damaged(self, state: PartitionState) -> None:
         """Take offline a replica that was found damaged before this unclean recovery, for `_replace_damaged` to reopen.
@@ -462,12 +280,12 @@ class PartitionManager:
         If it stayed in the engine, it would ask to be dropped again, and so undo the recovery (M5).
         """
         partition = self.directory.online.get(state.id)
-        if self.driver is None or partition is None or partition.leader_epoch == state.leader_epoch:
+        if partition is None or partition.leader_epoch == state.leader_epoch:
             return
         if (damage := partition.replica.damage) is not None:
-            self._close(state.id, "the damaged replica is being recovered")
+            self.directory.remove(state.id, "the damaged replica is being recovered")
             self.driver.engine.remove(state.id)
-            self.offline[state.id] = damage
+            self.offline[state.id] = Offline(Cause.DAMAGED, damage.message)
 
     def _on_watermark_advanced(self, partition_id: PartitionId) -> None:
         partition = self.directory.online.get(partition_id)
@@ -481,25 +299,23 @@ class PartitionManager:
 
     def lease_held(self) -> bool:
         """Return whether this broker holds its leader lease (L9)."""
-        return self.driver is not None and self.driver.shared.lease.held(self.context.clock.monotonic())
+        return self.driver.shared.lease.held(self.context.clock.monotonic())
 
     def reaches_cluster(self) -> bool:
         """See `ReplicationState.reaches_cluster`."""
-        return self.driver is not None and self.driver.shared.reaches_cluster(self.context.clock.monotonic())
+        return self.driver.shared.reaches_cluster(self.context.clock.monotonic())
 
     def peer_frame(self, frame: PeerFrame) -> None:
-        """Handle a frame from another broker. Frames are dropped until this broker has registered (B1)."""
-        if self.driver is not None:
-            self.driver.received(frame)
+        """Handle a frame from another broker."""
+        self.driver.received(frame)
 
     def peer_lost(self, peer: int) -> None:
         """Handle a lost connection to another broker."""
-        if self.driver is not None:
-            self.driver.peer_lost(peer)
+        self.driver.peer_lost(peer)
 
     def peer_link_full(self, peer: int, delivered_at: float) -> None:
         """See `Link.record_full`."""
-        if self.driver is not None and peer in self.driver.shared.links:
+        if peer in self.driver.shared.links:
             self.driver.shared.links[peer].record_full(delivered_at)
 
     async def wait_applied(self, timeout: float) -> None:
@@ -508,7 +324,7 @@ class PartitionManager:
             async with asyncio.timeout(timeout):
                 if self._broker_id in self.directory.image.impaired:
                     return  # M12: this broker's disk may be stalled, and other brokers lead its partitions
-                await self._changes.all_done()
+                await self.local_logs.changes.all_done()
                 await self.directory.until(lambda: all(p.replica.configured for p in self.directory.online.values()))
         except TimeoutError:
             raise RequestTimedOut("the change was accepted, but is not fully applied yet") from None
@@ -520,7 +336,7 @@ class PartitionManager:
         for partition_id in deleted:
             await self._finish_steps(partition_id)
         if deleted:
-            await self.removed_replicas.remove(deleted)
+            await self.local_logs.removed_replicas.remove(deleted)
         self._moved_away.difference_update(moved_away)
         added = [entry.partition.id for entry in delta.created]
         added += [change.after.id for change in delta.changed if self._broker_id not in change.before.replicas]
@@ -532,9 +348,8 @@ class PartitionManager:
 
     async def _finish_steps(self, partition_id: PartitionId) -> None:
         """Wait for the disk operations of a replica that has left the engine."""
-        if self.driver is not None:
-            await self.driver.runner.idle(partition_id)
-            self.driver.runner.forget_flush(partition_id)
+        await self.driver.runner.idle(partition_id)
+        self.driver.runner.forget_flush(partition_id)
 
     @property
     def backlogs(self) -> dict[str, BacklogTrend]:
@@ -549,27 +364,11 @@ class PartitionManager:
         try:
             await self._log_dirs.retry()
             await self._log_dirs.clear_redundant_tails(self.directory.online.values())
-            await self.removed_replicas.compare_logs()
-            await self._retry_creation(sorted(self._creation_failed))
+            await self.local_logs.removed_replicas.compare_logs()
+            await self._retry_creation(self.directory.offline_for(Cause.CREATION_FAILED))
         except StorageFailed as error:
             self.context.on_fatal(error)
-        await self._store_metadata_index()
-
-    async def _store_metadata_index(self) -> None:
-        """Store the metadata index, so that the next start can detect rolled-back metadata (B1).
-
-        The stored index is only a lower bound, so a failed write is harmless.
-        """
-        index = self._unstored_metadata_index
-        if not index or self.driver is None:
-            return
-        try:
-            await self.context.run(self._logs.record_metadata_index, index)
-        except FlyqError as error:
-            _log.debug("cannot store the metadata index: %s", error.message)
-        else:
-            if self._unstored_metadata_index == index:
-                self._unstored_metadata_index = 0
+        await self.local_logs.store_metadata_index()
 
     async def _retry_creation(self, wanted: Sequence[PartitionId]) -> None:
         """Retry failed creations. A log may already be open, and only be missing from the `unflushed` marker file."""
@@ -588,8 +387,7 @@ class PartitionManager:
 
     async def resign_all(self, timeout: float) -> None:
         """Resign as leader of each partition with other replicas, and wait up to `timeout` for new leaders (B4)."""
-        if (driver := self.driver) is None:
-            return
+        driver = self.driver
         replicated = [r for r in driver.engine.replicas.values() if not r.state.is_sole_replica(self._broker_id)]
         for replica in replicated:
             if isinstance(replica.role, Leader):
@@ -615,30 +413,14 @@ class PartitionManager:
         for partition in self.directory.online.values():
             partition.close("the broker is stopping")
         self.directory.online.clear()
-        try:
-            if self.driver is not None:
-                await stop_driver(
-                    self.driver, BrokerShuttingDown("the broker is stopping; the outcome of the write is unknown")
-                )
-            failure = None
-            for flusher in self.context.flushers:
-                await self.context.run(flusher.close)
-                failure = failure or flusher.failure
-            if clean and failure is None:
-                await self._store_metadata_index()
-                failure = await self.context.run(flush_all, list(self._logs.logs.values()))
-            if failure is not None:
-                await self.record_disk_failure()
-            await self.context.run(self._logs.close_all, clean and failure is None)
-            if clean and failure is not None:
-                raise failure
-        finally:
-            self.context.close()
+        with contextlib.closing(self.context):
+            error = BrokerShuttingDown("the broker is stopping; the outcome of the write is unknown")
+            await stop_driver(self.driver, error)
+            await self.local_logs.close_logs(clean, self.driver.engine.replicas)
 
     async def record_disk_failure(self) -> None:
         """Durably mark the replicas that cannot be trusted after a disk failure (S3)."""
-        replicas = self.driver.engine.replicas if self.driver is not None else {}
-        await self.context.run(mark_untrusted_replicas, dict(self._logs.logs), dict(replicas), self._logs)
+        await self.local_logs.record_disk_failure(self.driver.engine.replicas)
 
 
 async def stop_driver(driver: ReplicationDriver, error: FlyqError) -> None:

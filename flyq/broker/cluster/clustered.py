@@ -11,7 +11,7 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from flyq.broker.cluster.cluster_consensus import Calls, ClusterConsensus
-from flyq.broker.cluster.control_plane import ConnectionCounts, ControlPlane, ControlPlaneContext, Partitions
+from flyq.broker.cluster.control_plane import ConnectionCounts, ControlPlane, ControlPlaneContext
 from flyq.broker.cluster.controller_calls import ControllerCalls
 from flyq.broker.cluster.disk_monitor import DiskMonitor
 from flyq.broker.cluster.link_monitor import LinkMonitor
@@ -46,6 +46,7 @@ from flyq.raft.node import ClusterNode
 from flyq.replica.core.lease import Lease
 from flyq.replica.driver import FrameSender
 from flyq.replica.liveness.connectivity import Connectivity
+from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.directory import have_voters_changed, raise_directory_format
 from flyq.storage.datadir.incarnation import IncarnationTracker
@@ -150,7 +151,7 @@ class ClusterControlPlane(ControlPlane):
         )
         self._disk_monitor = DiskMonitor(self._node, context.clock, self._image, self._proposals)
         self._slow_brokers = SlowBrokerMonitor(context, self._node, parts.control, self.connectivity, self._proposals)
-        self._partitions: Partitions | None = None
+        self._partitions: PartitionManager | None = None
         self._dispatcher = PeerDispatcher(self._peer_refused)
         self._describe_quorum = raft.handle_describe_quorum
         self._rejoin_task: asyncio.Task[None] | None = None
@@ -251,8 +252,9 @@ class ClusterControlPlane(ControlPlane):
                 with contextlib.suppress(FlyqError):
                     await self._consensus.barrier(asyncio.get_running_loop().time() + PROPOSAL_SECONDS)
 
-    def follow(self, partitions: Partitions) -> None:
-        super().follow(partitions)
+    def attach(self, partitions: PartitionManager) -> None:
+        super().attach(partitions)
+        self._slow_brokers.replication = partitions.driver.shared
         self._dispatcher.partitions = self._partitions = partitions
 
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
@@ -271,9 +273,8 @@ class ClusterControlPlane(ControlPlane):
         await registrar.join({**endpoints, **self._parts.endpoints}, rack, report)
         self._joined = True
         self._watch.registered(context.logs.incarnation_tracker)
-        if self._partitions is not None:
-            self._disk_monitor.start(self._partitions, context.logs.incarnation_tracker.incarnation)
-            await self._slow_brokers.start(self._partitions)
+        self._disk_monitor.start(context.disk_full, context.logs.incarnation_tracker.incarnation)
+        await self._slow_brokers.start()
         await asyncio.to_thread(self._voter_check.store)
         await self._growth.start()
         # A heartbeat response grants the lease. Wait for one, so that the broker has the lease before requests arrive.

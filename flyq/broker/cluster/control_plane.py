@@ -8,26 +8,24 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from flyq.broker.cluster.cluster_consensus import Calls
-from flyq.broker.cluster.disk_monitor import DiskMonitor, Replicas
-from flyq.broker.cluster.metadata_watch import MetadataListener, MetadataWatch
-from flyq.broker.cluster.peer_dispatcher import CallHandler, FrameReceiver
+from flyq.broker.cluster.disk_monitor import DiskMonitor
+from flyq.broker.cluster.metadata_watch import Follower, MetadataListener, MetadataWatch
+from flyq.broker.cluster.peer_dispatcher import CallHandler
 from flyq.broker.cluster.proposals import Proposals
 from flyq.broker.cluster.raft_view import RaftView, StandaloneRaftView
 from flyq.broker.cluster.registrar import BrokerRegistrar
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.metadata.commands.commands import BrokerEndpoint, Command
-from flyq.metadata.image.delta import Delta
-from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import FlyqError
 from flyq.raft.interfaces import Applied, Consensus
 from flyq.raft.standalone import StandaloneNode
 from flyq.raft.store.store import mark_standalone
 from flyq.replica.core.lease import Lease
-from flyq.replica.core.state import ReplicationState
 from flyq.replica.driver import FrameSender
 from flyq.replica.liveness.connectivity import Connectivity
+from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.directory import translate_os_errors
 from flyq.storage.manager import LogManager, OpenReport
@@ -55,6 +53,7 @@ class ControlPlaneContext(NamedTuple):
     logs: LogManager
     on_failure: Callable[[FlyqError], None]
     make_room: Callable[[], bool]
+    disk_full: Callable[[], bool]
     on_journal_sync: Callable[[float], None] = lambda seconds: None
     """Called with the seconds that each write to the metadata journal took."""
     write_refused: Callable[[str], None] = lambda reason: None
@@ -72,21 +71,10 @@ class ConnectionCounts(NamedTuple):
     refused: int
 
 
-class Partitions(FrameReceiver, Replicas, Protocol):
-    """This broker's partitions. Implemented by `flyq.replica.manager.PartitionManager`."""
-
-    @property
-    def replication(self) -> ReplicationState | None: ...
-
-    def apply(self, image: MetadataImage, delta: Delta) -> None: ...
-
-    def peer_link_full(self, peer: int, delivered_at: float) -> None: ...
-
-
 class ControlPlane(ABC):
     """The base class of control planes. Its default methods suit a broker without peers.
 
-    The broker calls `start`, `follow` and `join` in that order when it starts, then `leave` and `stop` when it stops.
+    The broker starts it with `start`, `follow`, `join` and `attach`, and stops it with `leave` and `stop`.
     """
 
     consensus: Consensus
@@ -109,9 +97,14 @@ class ControlPlane(ABC):
         await self.consensus.start()
         self._watch.started()
 
-    def follow(self, partitions: Partitions) -> None:
-        """Pass every metadata change, and frames from other brokers, to `partitions`."""
+    def follow(self, logs: Follower) -> None:
+        """Pass every metadata change to the recovered logs."""
+        self._watch.follow(logs)
+
+    def attach(self, partitions: PartitionManager) -> None:
+        """Pass the changes to `partitions` instead, with the frames from other brokers, which were dropped so far."""
         self._watch.follow(partitions)
+        self._disk_monitor.disk_waits = partitions.disk_waits
 
     def add_listener(self, listener: MetadataListener) -> None:
         """Call `listener` after every metadata change."""
@@ -210,9 +203,9 @@ class StandaloneControlPlane(ControlPlane):
         self._watch = MetadataWatch(node, self.machine, context.broker_id, context.on_failure)
         self._proposals = Proposals(node.propose)
 
-    def follow(self, partitions: Partitions) -> None:
-        super().follow(partitions)
-        self._disk_monitor.start(partitions, self._context.logs.incarnation_tracker.incarnation)
+    def follow(self, logs: Follower) -> None:
+        super().follow(logs)
+        self._disk_monitor.start(self._context.disk_full, self._context.logs.incarnation_tracker.incarnation)
 
     async def stop(self) -> None:
         await self._disk_monitor.stop()

@@ -9,7 +9,6 @@ import asyncio
 import logging
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Protocol
 
 from flyq.host.clock import Clock
 from flyq.host.tasks import start_loop
@@ -21,19 +20,6 @@ from flyq.replica.liveness.disk_state import SUSPECT_SECONDS, DiskReporter, Disk
 _log = logging.getLogger("flyq.broker")
 
 TICK_SECONDS = 0.25
-
-
-class Replicas(Protocol):
-    """The disk state that this broker's partitions observe."""
-
-    @property
-    def disk_full(self) -> bool:
-        """Whether records are refused for lack of space."""
-        ...
-
-    def disk_waits(self) -> DiskWaits:
-        """Return how long the unfinished disk operations have taken so far."""
-        ...
 
 
 class DiskMonitor:
@@ -49,6 +35,8 @@ class DiskMonitor:
         """`propose` is None for a standalone broker, which has no roles to hand over."""
         self.reads = SlowReadDetector()
         self.detector = StallDetector()
+        self.disk_waits: Callable[[], DiskWaits] = DiskWaits
+        """Returns how long the replicas' unfinished disk operations have taken. Replace it when they start."""
         self._node, self._clock, self._image, self._propose = node, clock, image, propose
         self._reporter = DiskReporter(node.node_id)
         # Probes (small test writes) get their own thread, because a hung disk also blocks the shared worker threads.
@@ -56,9 +44,9 @@ class DiskMonitor:
         self._probe_result: asyncio.Future[tuple[float, float | None]] | None = None
         self._task: asyncio.Task[None] | None = None
 
-    def start(self, replicas: Replicas, incarnation: int) -> None:
-        """Begin to watch the disk."""
-        self._task = start_loop("flyq-disk-monitor", self._run, replicas, incarnation)
+    def start(self, is_full: Callable[[], bool], incarnation: int) -> None:
+        """Begin to watch the disk. `is_full` returns whether records are refused for lack of space."""
+        self._task = start_loop("flyq-disk-monitor", self._run, is_full, incarnation)
 
     async def stop(self) -> None:
         """Stop watching, and wait briefly for a running probe. Idempotent."""
@@ -70,7 +58,7 @@ class DiskMonitor:
             await asyncio.wait((self._probe_result,), timeout=SUSPECT_SECONDS)
         self._thread.shutdown(wait=False)
 
-    async def _run(self, replicas: Replicas, incarnation: int) -> None:
+    async def _run(self, is_full: Callable[[], bool], incarnation: int) -> None:
         while True:
             before = self._clock.monotonic()
             await asyncio.sleep(TICK_SECONDS)
@@ -78,10 +66,10 @@ class DiskMonitor:
             self.detector.timer_fired(now - before - TICK_SECONDS)
             # Skip the check if the sleep ended late: after a process pause, completed writes still look pending.
             if now - before < TICK_SECONDS + SUSPECT_SECONDS:
-                waits = replicas.disk_waits()
+                waits = self.disk_waits()
                 self._check_writes(waits, now)
                 self._check_reads(waits, now)
-            self._report(replicas, incarnation, now)
+            self._report(is_full(), incarnation, now)
 
     def _check_reads(self, waits: DiskWaits, now: float) -> None:
         was_slow = self.reads.slow
@@ -115,11 +103,11 @@ class DiskMonitor:
             return self._clock.monotonic(), None
         return self._clock.monotonic(), seconds
 
-    def _report(self, replicas: Replicas, incarnation: int, now: float) -> None:
+    def _report(self, is_full: bool, incarnation: int, now: float) -> None:
         if self._propose is None:
             return
         image, stalled = self._image(), self.detector.stalled
-        full = replicas.disk_full or self._node.driver.waiting_for_space
+        full = is_full or self._node.driver.waiting_for_space
         command = self._reporter.report(image, incarnation, now, full=full, stalled=stalled)
         if command is not None:
             self._propose(command)

@@ -22,7 +22,7 @@ from flyq.version import __version__
 class Follower(Protocol):
     """Receives each metadata change as a delta. This is not a follower in the sense of replication or Raft.
 
-    Implemented by `flyq.replica.manager.PartitionManager`.
+    Implemented by `flyq.replica.local_logs.LocalLogs` and `flyq.replica.manager.PartitionManager`.
     """
 
     def apply(self, image: MetadataImage, delta: Delta) -> None: ...

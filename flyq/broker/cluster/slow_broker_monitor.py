@@ -13,7 +13,7 @@ from collections.abc import Callable
 import msgspec
 
 from flyq.broker.cluster.cluster_consensus import Calls
-from flyq.broker.cluster.control_plane import ControlPlaneContext, Partitions
+from flyq.broker.cluster.control_plane import ControlPlaneContext
 from flyq.broker.cluster.peer_dispatcher import CallResponse
 from flyq.host.clock import process_time
 from flyq.host.tasks import start_loop
@@ -46,16 +46,18 @@ class SlowBrokerMonitor:
         propose: Callable[[Command], None],
     ) -> None:
         self.reporter, self.detector = DelayReporter(), SlowBrokerDetector()
+        self.replication: ReplicationState | None = None
+        """None until the replicas start."""
         self._context, self._node, self._calls = context, node, calls
         self._connectivity, self._propose = connectivity, propose
         self._demoter = Demoter(context.broker_id)
         self._is_on_by_default = False
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def start(self, partitions: Partitions) -> None:
+    async def start(self) -> None:
         if await asyncio.to_thread(has_auto_demote, self._context.fs, self._context.data_dir):
             self._is_on_by_default = True
-        self._tasks.add(start_loop("flyq-slow-broker-monitor", self._run, partitions))
+        self._tasks.add(start_loop("flyq-slow-broker-monitor", self._run))
 
     async def stop(self) -> None:
         for task in self._tasks:
@@ -75,7 +77,7 @@ class SlowBrokerMonitor:
                 await asyncio.to_thread(write_auto_demote, self._context.fs, self._context.data_dir)
         return b"", ()
 
-    async def _run(self, partitions: Partitions) -> None:
+    async def _run(self) -> None:
         clock = self._context.clock
         report_at = clock.monotonic()
         while True:
@@ -83,7 +85,7 @@ class SlowBrokerMonitor:
             await asyncio.sleep(TICK_SECONDS)
             now = clock.monotonic()
             self.reporter.loop_lags.add(max(0.0, now - due))
-            if (shared := partitions.replication) is None:
+            if (shared := self.replication) is None:
                 continue
             self.detector.observe(shared.image, now)
             if now >= report_at:

@@ -10,7 +10,7 @@ from flyq.metadata.image.delta import groups_delta
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import Record
 from flyq.replica.core.lease import Lease
-from flyq.replica.manager import PartitionManager
+from flyq.replica.local_logs import LocalLogs
 
 
 class Groups:
@@ -23,7 +23,7 @@ class Groups:
     def __init__(
         self,
         control_plane: ControlPlane,
-        partitions: PartitionManager,
+        local_logs: LocalLogs,
         clock: Clock,
         broker_id: int,
         cluster_id: str,
@@ -32,8 +32,8 @@ class Groups:
     ) -> None:
         image = control_plane.machine.image
         self._control_plane = control_plane
-        self._recovered_logs = partitions.internal_logs
-        self.logs = OffsetsLogs(partitions.context, cluster_id)
+        self._recovered_logs = local_logs.internal_logs
+        self.logs = OffsetsLogs(local_logs.context, cluster_id)
         self.driver = GroupDriver(
             broker_id,
             image,

@@ -170,11 +170,10 @@ class BrokerCollector:
         yield single_snapshot("flyq_log_set_aside_tails", len(partitions.context.logs.unacknowledged_tails))
         yield single_snapshot("flyq_scrub_read_bytes_total", partitions.scrubber.read_bytes)
         yield single_snapshot("flyq_scrub_oldest_seconds", partitions.scrubber.longest_unverified_seconds())
-        if partitions.driver is not None:
-            yield single_snapshot("flyq_isr_shrinks_total", partitions.driver.isr_changes.shrinks)
-            yield single_snapshot("flyq_isr_expands_total", partitions.driver.isr_changes.expands)
-            sent = [(("push",), partitions.driver.sent_pushes), (("ack",), partitions.driver.sent_acks)]
-            yield metric_snapshot("flyq_replication_messages_total", sent)
+        yield single_snapshot("flyq_isr_shrinks_total", partitions.driver.isr_changes.shrinks)
+        yield single_snapshot("flyq_isr_expands_total", partitions.driver.isr_changes.expands)
+        sent = [(("push",), partitions.driver.sent_pushes), (("ack",), partitions.driver.sent_acks)]
+        yield metric_snapshot("flyq_replication_messages_total", sent)
         total = partitions.compactor.history.total
         yield metric_snapshot("flyq_compaction_runs_total", [(("done",), total.passes), (("failed",), total.failures)])
         yield single_snapshot("flyq_compaction_reclaimed_bytes_total", total.reclaimed_bytes)

@@ -8,12 +8,12 @@ from typing import Any, Protocol, TypeAlias
 
 from flyq.broker.groups.offsets_logs import OffsetsLogs
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.messages.transaction import ProducerInfo
 from flyq.model.request import Peer
 from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
+from flyq.replica.directory import Offline
 from flyq.replica.driver import PendingWrite
 from flyq.replica.readable import ReadablePartition
 from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription, SegmentInfo
@@ -133,7 +133,7 @@ class Partitions(Protocol):
     """The partitions that this broker serves, implemented by `flyq.replica.manager.PartitionManager`."""
 
     @property
-    def offline(self) -> Mapping[PartitionId, FlyqError]: ...
+    def offline(self) -> Mapping[PartitionId, Offline]: ...
 
     @property
     def partitions(self) -> Iterable[ServedPartition]: ...
@@ -160,7 +160,7 @@ class AllPartitions:
         self._offsets = offsets
 
     @property
-    def offline(self) -> Mapping[PartitionId, FlyqError]:
+    def offline(self) -> Mapping[PartitionId, Offline]:
         """The offline partitions of ordinary topics."""
         return self._topics.offline
 

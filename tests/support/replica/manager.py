@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.commands import commands as c
@@ -18,8 +19,10 @@ from flyq.model.ids import PartitionId
 from flyq.records.builder import build_batch
 from flyq.records.checks.validation import check_produced
 from flyq.records.message import Message
+from flyq.replica.context import create_context
 from flyq.replica.core.outputs import WriteOutcome
-from flyq.replica.manager import PartitionManager
+from flyq.replica.local_logs import LocalLogs
+from flyq.replica.manager import ManagerSettings, PartitionManager
 from flyq.replica.partition import Partition
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager
@@ -28,6 +31,32 @@ from tests.support.clock import ManualClock
 CLUSTER = "test-cluster"
 BROKER = 1
 NOW = 1_700_000_000_000
+
+
+def lock_logs(
+    fs: OsFileSystem,
+    directory: Path,
+    clock: ManualClock,
+    on_fatal: Callable[[FlyqError], None],
+    topic_defaults: Mapping[str, str],
+) -> LocalLogs:
+    logs = LogManager(fs, str(directory), CLUSTER, clock, FileCache())
+    logs.lock()
+    return LocalLogs(create_context(fs, logs, clock, on_fatal), BROKER, CLUSTER, topic_defaults)
+
+
+def create_manager(local_logs: LocalLogs, image: MetadataImage, **settings: Any) -> PartitionManager:
+    """A manager without peers, whose proposals are dropped."""
+    return PartitionManager(
+        OsFileSystem(),
+        local_logs,
+        image,
+        ManagerSettings(housekeeping_seconds=3600, **settings),
+        lease=None,
+        peers=None,
+        propose=lambda command: None,
+        on_event=lambda text, topic: None,
+    )
 
 
 class Cluster:
@@ -64,21 +93,10 @@ class Cluster:
     @asynccontextmanager
     async def running(self, clean: bool = True, known: MetadataImage | None = None) -> AsyncIterator[PartitionManager]:
         """`known`: the metadata that the broker starts with, before it has caught up."""
-        fs, clock = OsFileSystem(), ManualClock()
-        logs = LogManager(fs, str(self.directory), CLUSTER, clock, FileCache())
-        logs.lock()
-        self.manager = PartitionManager(
-            fs,
-            logs,
-            clock,
-            BROKER,
-            CLUSTER,
-            self.fatal.append,
-            topic_defaults=self.topic_defaults,
-            housekeeping_seconds=3600,
-        )
-        await self.manager.open(self.image if known is None else known)
-        await self.manager.start(self.image, deleted=self.deleted)
+        local_logs = lock_logs(OsFileSystem(), self.directory, ManualClock(), self.fatal.append, self.topic_defaults)
+        await local_logs.open(self.image if known is None else known)
+        self.manager = create_manager(local_logs, self.image)
+        await self.manager.start(self.deleted)
         try:
             yield self.manager
         finally:

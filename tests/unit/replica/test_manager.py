@@ -388,7 +388,7 @@ async def test_a_topic_that_reuses_an_id_never_gets_the_old_data(tmp_path: Path,
     if when == "deleted before the start":
         cluster.apply(DeleteTopic(partition.topic_id))
     async with cluster.running() as manager:
-        assert manager.quarantined == ["quarantine/1/orders-0"]
+        assert manager.local_logs.log_dirs.quarantined == ["quarantine/1/orders-0"]
         assert not manager.partitions
         if when == "created later":
             cluster.apply(create)
@@ -400,7 +400,7 @@ async def test_a_topic_that_reuses_an_id_never_gets_the_old_data(tmp_path: Path,
         assert holds_original(tmp_path / "quarantine/1/orders-0")
         (tmp_path / "quarantine/1/orders-0").rename(tmp_path / "archive")
         await manager.housekeeping()
-        assert not manager.quarantined
+        assert not manager.local_logs.log_dirs.quarantined
 
 
 async def test_a_directory_that_cannot_be_quarantined_is_left_alone(tmp_path: Path) -> None:
@@ -408,7 +408,7 @@ async def test_a_directory_that_cannot_be_quarantined_is_left_alone(tmp_path: Pa
     (tmp_path / "quarantine").touch()
     cluster = Cluster(tmp_path)
     async with cluster.running() as manager:
-        assert manager.quarantined == ["orders-0"]
+        assert manager.local_logs.log_dirs.quarantined == ["orders-0"]
         topic = cluster.create("orders", 1)
         await manager.wait_applied(5)
         assert list(manager.offline) == [PartitionId(topic, 0)]
@@ -426,7 +426,7 @@ async def test_a_directory_without_a_creation_time_is_adopted_once(tmp_path: Pat
         cluster = Cluster(tmp_path)
         cluster.apply(CreateTopic("orders", 1, 1, {}, created_ms))
         async with cluster.running() as manager:
-            assert bool(manager.quarantined) == quarantined
+            assert bool(manager.local_logs.log_dirs.quarantined) == quarantined
 
 
 async def test_a_replica_with_a_newer_epoch_is_quarantined(of_two: tuple[Cluster, PartitionId]) -> None:

@@ -5,7 +5,7 @@ import pytest
 from flyq.metadata.commands import commands as c
 from flyq.metadata.image.delta import delta_between
 from flyq.model.errors import StorageFull
-from flyq.replica.manager import PartitionManager
+from flyq.replica.local_logs import LocalLogs
 from flyq.storage.datadir.manifest import Manifest
 from tests.support.replica.manager import Moving, append
 from tests.support.timeouts import LONG_SECONDS
@@ -31,14 +31,14 @@ async def test_a_broker_that_was_down_needs_only_the_latest_image(cluster, topic
 
 async def test_a_removal_replayed_at_startup_deletes_nothing(cluster, monkeypatch):
     first, away, back = cluster.image, cluster.move(2), cluster.move(1)
-    settle = PartitionManager.start
+    open_logs = LocalLogs.open
 
-    async def replay_then_settle(manager, *arguments, **options):
-        manager.apply(away, delta_between(first, away))
-        manager.apply(back, delta_between(away, back))
-        await settle(manager, *arguments, **options)
+    async def open_then_replay(logs, image):
+        await open_logs(logs, image)
+        logs.apply(away, delta_between(first, away))
+        logs.apply(back, delta_between(away, back))
 
-    monkeypatch.setattr(PartitionManager, "start", replay_then_settle)
+    monkeypatch.setattr(LocalLogs, "open", open_then_replay)
     async with cluster.running(known=first) as manager:
         await manager.wait_applied(LONG_SECONDS)
         assert manager.get(cluster.id).log_end_offset == 1

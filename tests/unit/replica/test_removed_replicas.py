@@ -10,7 +10,7 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.commands import commands as c
 from flyq.model.errors import RequestTimedOut, StorageFailed, StorageFull
 from flyq.replica.core.peer_restarts import PeerRestarts
-from flyq.replica.manager import PartitionManager
+from flyq.replica.local_logs import LocalLogs
 from flyq.replica.removed_replicas import shared_end
 from flyq.storage.datadir.peer_digests import write_peer_digests
 from flyq.storage.datadir.set_aside import find_tails
@@ -27,7 +27,7 @@ class Removed(Moving):
     async def call(self, peer, method, body, timeout):
         if self.error is not None:
             raise self.error
-        return await self.leader.removed_replicas.respond(1, body, memoryview(b""))
+        return await self.leader.local_logs.removed_replicas.respond(1, body, memoryview(b""))
 
     def move_and_restart(self, level=10):
         self.move(2)
@@ -40,7 +40,7 @@ class Removed(Moving):
 
 @pytest.fixture
 async def cluster(tmp_path, monkeypatch):
-    made, other, open_logs = Removed(tmp_path / "removed"), Moving(tmp_path / "leader"), PartitionManager.open
+    made, other, open_logs = Removed(tmp_path / "removed"), Moving(tmp_path / "leader"), LocalLogs.open
     async with made.running() as manager:
         await append(manager.get(made.id), b"first")
         shutil.copytree(made.directory, other.directory)
@@ -49,14 +49,14 @@ async def cluster(tmp_path, monkeypatch):
     restarts.accept(made.image, made.image.partition(made.id), 1)
     write_peer_digests(OsFileSystem(), str(made.directory), restarts.digests)
 
-    def open_in_cluster(manager, image):
-        manager.removed_replicas.call = made.call
-        return open_logs(manager, image)
+    def open_in_cluster(logs, image):
+        logs.removed_replicas.call = made.call
+        return open_logs(logs, image)
 
     async def no_housekeeping(*arguments):
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(PartitionManager, "open", open_in_cluster)
+    monkeypatch.setattr(LocalLogs, "open", open_in_cluster)
     monkeypatch.setattr("flyq.replica.manager.run_housekeeping", no_housekeeping)
     async with other.running() as made.leader:
         yield made
@@ -134,7 +134,7 @@ async def test_a_log_that_cannot_be_read_is_quarantined(cluster):
     segment.write_bytes(segment.read_bytes().replace(b"first", b"wrong"))
     async with cluster.running() as manager:
         await manager.housekeeping()
-        assert manager.quarantined and list(cluster.directory.glob("quarantine/**/*.log"))
+        assert manager.local_logs.log_dirs.quarantined and list(cluster.directory.glob("quarantine/**/*.log"))
 
 
 async def test_a_recovery_without_a_restart_keeps_the_tail(cluster):

@@ -25,7 +25,8 @@ async def test_a_hung_probe_does_not_block_the_shutdown() -> None:
 
     node = Mock(node_id=1, disk=Mock(measure_sync=measure_sync), driver=Mock(waiting_for_space=False))
     monitor = DiskMonitor(node, ManualClock(), lambda: MetadataImage("cluster"), Mock())
-    monitor.start(Mock(disk_full=False, disk_waits=lambda: DiskWaits(write=1.0)), 1)
+    monitor.disk_waits = lambda: DiskWaits(write=1.0)
+    monitor.start(lambda: False, 1)
     try:
         async with asyncio.timeout(10):
             await probing.wait()
@@ -42,9 +43,9 @@ def test_a_controller_that_was_elected_during_a_stall_waits_for_its_report(event
     monitor.detector.stalled = True
     for now, leads in enumerate((False, True, True)):
         node.is_leader.return_value = leads
-        monitor._report(Mock(disk_full=False), 1, now)
+        monitor._report(False, 1, now)
     node.begin_transfer.assert_not_called()
     if event == "committed":
         cluster.set_disk_state(1, stalled=True)
-    monitor._report(Mock(disk_full=event == "full"), 1, REPORT_WAIT_SECONDS if event == "timeout" else 3)
+    monitor._report(event == "full", 1, REPORT_WAIT_SECONDS if event == "timeout" else 3)
     node.begin_transfer.assert_called_once_with(2)

@@ -33,12 +33,10 @@ from flyq.replica.partition import Partition
 from flyq.secondary.partition_index import PartitionIndex
 from flyq.storage.compaction import cleaner
 from flyq.storage.datadir.disk_reserve import RESERVE_FILE, DiskReserve
-from flyq.storage.files.file_cache import FileCache
-from flyq.storage.manager import LogManager
 from tests.support.clock import ManualClock
+from tests.support.replica.manager import BROKER, CLUSTER, create_manager, lock_logs
 from tests.support.waiting import until
 
-BROKER, CLUSTER = 1, "c1"
 SETTINGS = {"segment.bytes": "4096", "cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.3"}
 
 
@@ -71,20 +69,10 @@ class Broker:
 
     @asynccontextmanager
     async def running(self, settings: CompactionSettings = CompactionSettings()) -> AsyncIterator[PartitionManager]:  # noqa: B008
-        logs = LogManager(self.fs, str(self.directory), CLUSTER, self.clock, FileCache())
-        logs.lock()
-        self.manager = PartitionManager(
-            self.fs,
-            logs,
-            self.clock,
-            BROKER,
-            CLUSTER,
-            self.fatal.append,
-            housekeeping_seconds=3600,
-            compaction=settings,
-        )
-        await self.manager.open(self.image)
-        await self.manager.start(self.image)
+        local_logs = lock_logs(self.fs, self.directory, self.clock, self.fatal.append, {})
+        await local_logs.open(self.image)
+        self.manager = create_manager(local_logs, self.image, compaction=settings)
+        await self.manager.start()
         try:
             yield self.manager
         finally:
