@@ -136,12 +136,13 @@ class Broker:
         try:
             core.registry.budget.limit = config.limits.connection_byte_budget
             core.registry.hello_timeout = config.limits.hello_timeout_ms / 1000
-            await core.lock()
+            directory = await core.lock()
             self._gateway = self._make_gateway(core)
             await self._gateway.listen(config.listen.host, config.listen.port)
             self._binding.report_bound(CLIENT, self._gateway.addresses[""])
             host, port = self._advertised or (default_advertised_host(config.listen.host), 0)
-            await core.start(host, port or self.port, await self._open_other_ports(core, self._gateway, host))
+            endpoints = {CLIENT: BrokerEndpoint(host, port or self.port)}
+            await core.start(directory, endpoints | await self._open_other_ports(core, self._gateway, host))
         except BaseException:
             await self.stop(clean=False)
             raise

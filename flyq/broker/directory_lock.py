@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import secrets
+from typing import NamedTuple
 
 from flyq.broker.cluster.voter_check import stored_image
 from flyq.broker.settings import BrokerSettings
@@ -11,11 +12,21 @@ from flyq.host.clock import Clock
 from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState, StorageFull
+from flyq.model.messages.backup import Lineage
 from flyq.raft.store.offline import is_full_member, mark_copied
 from flyq.storage.datadir.directory import DIRECTORY_META, read_directory_meta, translate_os_errors
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager
+
+
+class LockedDirectory(NamedTuple):
+    """A data directory that this process has locked, and what it says about the broker."""
+
+    cluster_id: str
+    logs: LogManager
+    lineage: Lineage | None
+    created_since_0_9: bool
 
 
 def lock_data_directory(

@@ -32,8 +32,8 @@ class PluginProblems(NamedTuple):
     in_requests: Sequence[str] = ()
 
 
-class HealthFacts(msgspec.Struct, frozen=True):
-    """The inputs of the health checks.
+class HealthFacts(msgspec.Struct):
+    """The inputs of the health checks, which `flyq.broker.monitoring.facts` collects.
 
     Attributes:
         failure: The fatal error that is stopping the broker, if any.

@@ -444,7 +444,7 @@ async def test_lag_in_records_and_seconds(rig: Any) -> None:
     topic_id = await topic(rig, 3)
     one = member(rig)
     await settle([one], 3)
-    now = rig.broker.core._clock.wall_ms()
+    now = rig.broker.core._resources.clock.wall_ms()
     for age in (100, 50, 10):
         await rig.produce_batch("t", _batch_of_age(now, age))
     await one.commit((topic_id, 0, 1), (topic_id, 1, 0), (topic_id, 2, 7))

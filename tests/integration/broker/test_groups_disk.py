@@ -66,7 +66,7 @@ async def test_commits_continue_while_the_offsets_log_has_no_space(monkeypatch: 
             assert not (await member.commit((*key, offset)))[0].error
         assert await fetch_offsets(connection, b"g") == {key: 5}
         assert len(await read_log(connection, groups.topic_id, number)) == 1
-        broker.core._disk_reserve.refresh()  # there is some again
+        broker.core._resources.disk_reserve.refresh()  # there is some again
         await wait_for_offset_logs(connection, lambda: broker.core.image)
     async with serving(fs) as (broker, connection):
         assert await fetch_offsets(connection, b"g") == {key: 5}
@@ -143,7 +143,7 @@ async def test_a_broker_starts_without_space_for_the_offsets_logs(
         member.use(connection)
         assert not (await member.commit((*key, 2)))[0].error
         assert "offsets logs cannot be created yet: the disk is full" in caplog.text
-        broker.core._disk_reserve.refresh()
+        broker.core._resources.disk_reserve.refresh()
         await wait_for_offset_logs(connection, lambda: broker.core.image)
 
 

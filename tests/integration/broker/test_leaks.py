@@ -209,7 +209,7 @@ async def assert_unreachable(brokers, matches, skipped=()):
     while True:
         for broker in brokers:  # the lag and the dead letters are kept until they are computed again
             request = DescribeHistoryRequest(groups=True, dead_letters=True)
-            await broker.core._history.describe(SimpleNamespace(message=request))
+            await broker.core._running.history.describe(SimpleNamespace(message=request))
             # Recent clients are listed for ten minutes.
             broker.core.registry.clients.free_expired(asyncio.get_running_loop().time() + KEPT_SECONDS + 1)
         if not (paths := paths_to([*brokers, *broker_tasks()], matches, skipped)):

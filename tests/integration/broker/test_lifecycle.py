@@ -193,7 +193,7 @@ async def test_a_stop_leaks_no_resources(others: set[threading.Thread], rig: Any
     await rig.produce("orders", b"x")
     await rig.http("/metrics")
     core = rig.broker.core
-    for pool in (core._workers, core._security.isolation._threads.executor_for("owner")):
+    for pool in (core._resources.workers, core._security.isolation._threads.executor_for("owner")):
         pool.submit(threading.Event().wait, 0.3)  # still running when the broker stops
     await rig.stop()
     await asyncio.sleep(0)

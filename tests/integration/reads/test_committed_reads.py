@@ -267,7 +267,7 @@ async def test_a_new_group_starts_at_its_own_end(writer: TransactionWriter, clie
 async def test_every_tool_shows_the_same_lag(broker: Broker, writer: TransactionWriter, client: Client) -> None:
     """The group commits its last record plus one, as released and many Kafka clients do."""
     poller, helpers = ClusterPoller(compile_name_filter(".*", "", ".*", "")), AsyncHelpers(lambda: [broker.address])
-    monitor = broker.core._history._lag
+    monitor = broker.core._running.history._lag
 
     async def check(records: int, next_record: int | None) -> None:
         def is_age(seconds: float | None) -> bool:

@@ -1,0 +1,172 @@
+"""The last stage of a broker: its services and monitors, which are built once every other part exists."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from functools import partial
+from operator import attrgetter
+
+from flyq.broker.cluster.control_plane import ControlPlane
+from flyq.broker.directory_lock import LockedDirectory
+from flyq.broker.groups.manager import Groups
+from flyq.broker.monitoring.describe_broker import BrokerDescriber
+from flyq.broker.monitoring.health import FactsSource, failures
+from flyq.broker.monitoring.history import History
+from flyq.broker.monitoring.monitoring import start_monitoring
+from flyq.broker.monitoring.plugins import PluginMonitor
+from flyq.broker.monitoring.recent_events import ADMIN, DELETIONS, TRANSACTIONS
+from flyq.broker.native.dead_letters import DeadLetterProducer
+from flyq.broker.native.pipeline import Pipeline
+from flyq.broker.resources import BrokerResources
+from flyq.broker.services.admin.serving_wait import ServingWait
+from flyq.broker.services.context import ClusterContext, LogContext
+from flyq.broker.services.coordination.offset_rewinder import OffsetRewinder
+from flyq.broker.services.dispatcher import BrokerServices
+from flyq.broker.services.policies.audit import Auditor
+from flyq.broker.services.served_partitions import AllPartitions
+from flyq.broker.transactions.manager import TransactionManager
+from flyq.replica.maintenance.secondary import SecondaryIndexes
+from flyq.replica.manager import PartitionManager
+from flyq.replica.peers.calls import Method
+
+
+class RunningBroker:
+    """A broker that can serve requests. Creating it starts its monitors and services; `stop` ends only those."""
+
+    def __init__(
+        self,
+        resources: BrokerResources,
+        directory: LockedDirectory,
+        control_plane: ControlPlane,
+        transactions: TransactionManager,
+        partitions: PartitionManager,
+        groups: Groups,
+        facts: FactsSource,
+    ) -> None:
+        self._resources, self._transactions, self._facts = resources, transactions, facts
+        self.control_plane, self.partitions, self.groups = control_plane, partitions, groups
+        cluster, logs = self._contexts(directory)
+        describer = self._start_monitoring(logs, directory.cluster_id)
+        self._rewinder = OffsetRewinder(cluster, logs.partitions)
+        self.services = self._start_services(cluster, logs, describer)
+        self.pipeline = Pipeline(self.services, cluster, logs.response_size_limit, resources.security.logins)
+        self._connect_services(cluster)
+        self.plugins = PluginMonitor(
+            partitions,
+            groups.driver.coordinator,
+            resources.security.isolation,
+            resources.partitioner_statuses,
+            resources.topic_config,
+            resources.clock.monotonic,
+            resources.settings.housekeeping_seconds,
+        )
+
+    def _contexts(self, directory: LockedDirectory) -> tuple[ClusterContext, LogContext]:
+        resources, control_plane, partitions = self._resources, self.control_plane, self.partitions
+        settings = resources.settings
+        image = partial(attrgetter("machine.image"), control_plane)  # faster than a lambda, for every request
+        common = (settings.broker_id, image, resources.metrics, resources.clock.wall_ms)
+        cluster = ClusterContext(
+            *common,
+            cluster_id=directory.cluster_id,
+            consensus=control_plane.consensus,
+            advertised=settings.advertised,
+            topic_defaults=dict(resources.defaults.values),
+            make_room=resources.disk_reserve.make_room,
+            disk_full=partitions.context.recheck_disk,
+            raft=control_plane.raft,
+            slow_cause=control_plane.slow_cause,
+            peer_calls=control_plane.calls,
+            consensus_until=control_plane.consensus_until,
+            max_transaction_timeout_ms=settings.max_transaction_timeout_ms,
+            offsets_retention_ms=settings.offsets_retention_ms,
+            monotonic=resources.clock.monotonic,
+            lineage=directory.lineage,
+            created_since_0_9=directory.created_since_0_9,
+            cluster_clock=resources.cluster_clock,
+            clients=resources.registry.clients,
+        )
+        logs = LogContext(
+            *common,
+            partitions=AllPartitions(partitions, self.groups.logs),
+            workers=resources.workers,
+            response_size_limit=resources.registry.response_size_limit,
+            secondary=SecondaryIndexes(partitions.directory, partitions.indexer.lookups),
+            compactor=partitions.compactor,
+            health=lambda: [reason.text for reason in failures(self._facts())],
+            follower_lag=partitions.directory.follower_lag,
+            new_replica_problems=partitions.directory.new_replica_problems,
+            when_flushed=partitions.driver.flushes.add,
+            isolation=resources.security.isolation,
+            lease_held=partitions.lease_held,
+            follower_reads=settings.follower_reads,
+            reaches_cluster=partitions.reaches_cluster,
+        )
+        return cluster, logs
+
+    def _start_monitoring(self, logs: LogContext, cluster_id: str) -> BrokerDescriber:
+        resources, settings, metrics = self._resources, self._resources.settings, logs.metrics.metrics
+        registry, threads = resources.registry, resources.monitor_threads
+        self.process_monitor, lag, self._group_metrics, dead_letters = start_monitoring(
+            logs,
+            self.groups.driver,
+            registry,
+            self.partitions,
+            self.control_plane,
+            self._facts,
+            resources.disk_reserve,
+            settings.certificates,
+            self._transactions.transactions.activity,
+            threads,
+            resources.retired_groups,
+            by_topic=settings.metrics_by_topic,
+        )
+        log_starts = self.partitions.directory.leader_log_starts
+        self.history = History(logs.broker_id, metrics, resources.events, lag, logs.wall_ms, log_starts, dead_letters)
+        self.history.start()
+        return BrokerDescriber(
+            logs, cluster_id, settings, registry, self._facts, metrics.text, threads, self.process_monitor
+        )
+
+    def _start_services(self, cluster: ClusterContext, logs: LogContext, describer: BrokerDescriber) -> BrokerServices:
+        security, events = self._resources.security, self._resources.events
+        auditor = Auditor(cluster.image, security.audit, lambda text, who: events.add(ADMIN, text, who=who))
+        auditor.topic_defaults = cluster.topic_defaults
+        self._transactions.start(cluster.broker_id, lambda text: events.add(TRANSACTIONS, text))
+        return BrokerServices(
+            cluster, logs, security.quotas, auditor, self.groups.driver, describer.describe, self.history.describe,
+            transactions=self._transactions.transactions,
+        )  # fmt: skip
+
+    def _connect_services(self, cluster: ClusterContext) -> None:
+        resources, control_plane, queues = self._resources, self.control_plane, self.services.queues
+        cluster.metrics.metrics.source(partial(self._group_metrics.outcome_snapshots, queues.counts))
+        control_plane.add_listener(queues.changed)
+        queues.upkeep.report = lambda text, topic: resources.events.add(DELETIONS, text, topic=topic)
+        queues.write_dead_letters = DeadLetterProducer(cluster, self.pipeline).write
+        appends, reads = self.partitions.driver.combining, self.services.sharing_reads
+        resources.registry.scheduler.combining = partial(_combining, appends, reads)
+        serving_wait = ServingWait(cluster.broker_id, self.partitions, cluster.image)
+        control_plane.serve(Method.WAIT_SERVING, serving_wait.handle_call)
+        if self.pipeline.forwarding is not None:
+            control_plane.serve(Method.FORWARD, self.pipeline.forwarding.receive)
+
+    async def stop(self) -> None:
+        """Stop the monitors, and the services' background work. If one fails, the rest are stopped before raising."""
+        self.process_monitor.stop()
+        self.history.stop()
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(self.services.queues.stop)
+            stack.push_async_callback(self._rewinder.stop)
+            stack.push_async_callback(self.plugins.stop)
+
+
+@contextlib.contextmanager
+def _combining(
+    appends: Callable[[], AbstractContextManager[None]], reads: Callable[[], AbstractContextManager[None]]
+) -> Iterator[None]:
+    """Return the context in which requests that are served together share their appends and reads."""
+    with appends(), reads():
+        yield
