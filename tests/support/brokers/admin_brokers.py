@@ -32,6 +32,7 @@ from flyq.model.messages.cluster import DescribeRaftResponse, VoterInfo
 from flyq.net.registry import ConnectionRegistry
 from flyq.security.quotas import Quotas
 from flyq.telemetry.metrics import Metrics
+from tests.support.brokers.contexts import Contexts
 from tests.support.metadata.cluster import MetadataCluster
 
 
@@ -137,12 +138,11 @@ class AdminBrokers:
 
     async def _start(self, broker: int) -> None:
         metrics = Metrics()
-        common = (broker, lambda: self.metadata.image, BrokerMetrics(metrics), lambda: 0)
+        contexts = Contexts(lambda: self.metadata.image, BrokerMetrics(metrics), broker)
         raft = self.raft[broker] if self._count > 1 else StandaloneRaftView(self.metadata)  # type: ignore[arg-type]
-        cluster = ClusterContext(*common, "c", self.metadata, raft=raft)  # type: ignore[arg-type]
-        logs = LogContext(
-            *common,
-            NoPartitions(),  # type: ignore[arg-type]
+        cluster = contexts.cluster(self.metadata, raft=raft)
+        logs = contexts.logs(
+            NoPartitions(),
             self._workers,
             health=lambda: self.health.get(broker, []),
             follower_lag=lambda partition: self.lags.get(partition, {}),

@@ -7,7 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, UnknownTopicId
@@ -17,6 +16,7 @@ from flyq.model.messages.core import Message
 from flyq.model.request import Peer, ServiceRequest
 from flyq.protocol import apis
 from flyq.telemetry.metrics import Metrics
+from tests.support.brokers.contexts import Contexts
 from tests.support.brokers.fake_partition import FakePartition
 
 
@@ -52,9 +52,9 @@ class World:
         self.allowance = MAX_FETCH_BYTES
         self.topics: dict[str, TopicState] = {}
         self.partitions = FakePartitions()
-        common = (1, self.image, BrokerMetrics(self.metrics), lambda: 0)
-        self.cluster = ClusterContext(*common, "c", FakeConsensus())  # type: ignore[arg-type]
-        self.logs = LogContext(*common, self.partitions, self.workers, lambda: self.allowance)  # type: ignore[arg-type]
+        contexts = Contexts(self.image, BrokerMetrics(self.metrics))
+        self.cluster = contexts.cluster(FakeConsensus())
+        self.logs = contexts.logs(self.partitions, self.workers, response_size_limit=lambda: self.allowance)
 
     def configure(self, **fields: object) -> None:
         """Set fields that both contexts have."""

@@ -6,7 +6,6 @@ import asyncio
 from collections import Counter
 from typing import NamedTuple
 
-from flyq.broker.cluster.raft_view import RaftView, StandaloneRaftView
 from flyq.broker.cluster.voter_plan import check_count
 from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.context import ClusterContext
@@ -64,7 +63,7 @@ def describe_cluster(
     image = context.image()
     counts = cache.get(image)
     addresses = brokers(context, image, request.peer)
-    voters = raft_view_of(context).voters
+    voters = context.raft.voters
     return Reply(
         DescribeClusterResponse(
             cluster_id=context.cluster_id,
@@ -136,21 +135,16 @@ def _describe(
     )
 
 
-def raft_view_of(context: ClusterContext) -> RaftView:
-    """Return the broker's view of Raft, also for a standalone broker."""
-    return context.raft if context.raft is not None else StandaloneRaftView(context.consensus)
-
-
 def describe_raft(context: ClusterContext, request: ServiceRequest[DescribeRaftRequest]) -> Reply[DescribeRaftResponse]:
     """Describe this broker's own Raft state. Raises `NotReady`."""
-    return Reply(raft_view_of(context).describe())
+    return Reply(context.raft.describe())
 
 
 async def describe_quorum(
     context: ClusterContext, request: ServiceRequest[DescribeQuorumRequest]
 ) -> Reply[DescribeQuorumResponse]:
     """Describe the quorum as the Raft leader sees it. Raises the errors of `RaftView.quorum`."""
-    quorum = await raft_view_of(context).quorum()
+    quorum = await context.raft.quorum()
     quorum.time_ms = context.wall_ms()
     return Reply(quorum)
 
@@ -159,7 +153,7 @@ async def transfer_raft(
     context: ClusterContext, request: ServiceRequest[TransferRaftRequest]
 ) -> Reply[TransferRaftResponse]:
     """Transfer Raft leadership, and wait for the election. Raises the errors of `RaftView.transfer`."""
-    message, raft = request.message, raft_view_of(context)
+    message, raft = request.message, context.raft
     previous_leader = context.broker_id
     successor = raft.successor(message.target)
     if not message.validate_only:
@@ -172,7 +166,7 @@ async def alter_voters(
 ) -> Reply[AlterVotersResponse]:
     """Change the Raft voters. Raises the errors of `RaftView.set_voters`."""
     check_count(request.message.voters, allow_even=request.message.allow_even)
-    return Reply(await raft_view_of(context).set_voters(request.message))
+    return Reply(await context.raft.set_voters(request.message))
 
 
 def describe_configs(

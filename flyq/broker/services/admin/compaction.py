@@ -58,7 +58,7 @@ async def describe_compaction(
         if len(entries) > PAGE_PARTITIONS:
             next_page = [entries[-2][0], partition_ids[-1].partition]
     infos = await _describe(context, image, partition_ids)
-    limit = context.compactor.settings.bytes_per_second if context.compactor is not None else 0
+    limit = context.compactor.settings.bytes_per_second
     return Reply(DescribeCompactionResponse(infos, next_page, limit))
 
 
@@ -68,9 +68,7 @@ async def _describe(
     lookups = [_partition_or_error(context, partition_id) for partition_id in partition_ids]
     compactor = context.compactor
     logs = [partition for partition in lookups if isinstance(partition, Partition)]
-    backlog_by_log = (
-        dict(zip(map(id, logs), await compactor.backlogs(logs), strict=True)) if compactor is not None else {}
-    )
+    backlog_by_log = dict(zip(map(id, logs), await compactor.backlogs(logs), strict=True))
     infos = []
     for partition_id, partition in zip(partition_ids, lookups, strict=True):
         backlog = backlog_by_log.get(id(partition)) if isinstance(partition, Partition) else partition
@@ -79,7 +77,7 @@ async def _describe(
             partition=partition_id.partition,
             topic=name_of_id(image, partition_id.topic_id) or "",
         )
-        if isinstance(partition, Partition) and isinstance(backlog, CompactionBacklog) and compactor is not None:
+        if isinstance(partition, Partition) and isinstance(backlog, CompactionBacklog):
             _fill_info(info, partition, backlog, compactor)
         elif isinstance(backlog, InternalTopic):
             info.state, info.reason = NOT_COMPACTED, backlog.message
@@ -191,11 +189,11 @@ async def run_compaction(
     lookups = [_partition_or_error(context, PartitionId(ref.topic_id, ref.partition)) for ref in message.partitions]
     compactor = context.compactor
     logs = [partition for partition in lookups if isinstance(partition, Partition)]
-    backlogs_in_order = iter(await compactor.backlogs(logs) if compactor is not None else [])
+    backlogs_in_order = iter(await compactor.backlogs(logs))
     for ref, partition in zip(message.partitions, lookups, strict=True):
         result = CompactionAccepted(topic_id=ref.topic_id, partition=ref.partition)
         try:
-            if not isinstance(partition, Partition) or compactor is None:
+            if not isinstance(partition, Partition):
                 raise partition if isinstance(partition, FlyqError) else NotReady()
             _queue_pass(result, partition, next(backlogs_in_order), compactor, dry_run=message.validate_only)
         except FlyqError as error:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from flyq.broker.services.context import LogContext
 from flyq.broker.services.partition_errors import partition_error_fields
-from flyq.broker.services.reads.lookup import indexed_field, require_secondary_indexes
+from flyq.broker.services.reads.lookup import indexed_field
 from flyq.broker.services.served_partitions import ServedPartition
 from flyq.host.pacing import Paced
 from flyq.model.errors import FlyqError
@@ -48,7 +48,7 @@ def _describe(context: LogContext, ref: PartitionRef, now_ms: int) -> list[i.Ind
         fields = partition_error_fields(context, PartitionId(ref.topic_id, ref.partition), error)
         return [i.IndexInfo(topic_id=ref.topic_id, partition=ref.partition, **fields)]
     infos, secondary = [index_info(partition, now_ms)], context.secondary
-    if secondary is not None and partition.config.index_secondary:
+    if partition.config.index_secondary:
         infos += [secondary_info(infos[0], field) for field in secondary.describe(partition.id)]
     return infos
 
@@ -124,7 +124,7 @@ async def verify_indexes(
     if message.kind == i.OFFSETS_AND_TIMES:
         faults, next_offset = await partition.verify_indexes(message.offset, message.max_bytes, request.peer)
     else:
-        field, secondary = indexed_field(partition, message.kind), require_secondary_indexes(context)
+        field, secondary = indexed_field(partition, message.kind), context.secondary
         faults, next_offset = await secondary.verify(partition.id, field, message.offset, request.peer)
     return Reply(i.VerifyIndexesResponse(_gaps(faults[: i.MAX_GAPS]), next_offset))
 
@@ -147,7 +147,7 @@ def _rebuild(context: LogContext, ref: PartitionRef, kinds: Sequence[str]) -> i.
         if not kinds or i.OFFSETS_AND_TIMES in kinds:
             result.segments = partition.rebuild_indexes()
         if field_names:
-            result.secondary = require_secondary_indexes(context).rebuild(partition.id, field_names)
+            result.secondary = context.secondary.rebuild(partition.id, field_names)
     except FlyqError as error:
         context.metrics.item_error("rebuild_indexes", error.code)
         fields = partition_error_fields(context, PartitionId(ref.topic_id, ref.partition), error)

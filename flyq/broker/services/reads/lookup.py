@@ -8,13 +8,12 @@ from flyq.broker.services.reads.converter import Converter
 from flyq.broker.services.reads.list_offsets import check_epoch
 from flyq.broker.services.reads.visible_reads import check_not_truncated
 from flyq.broker.services.served_partitions import ServedPartition
-from flyq.model.errors import BrokerBusy, ConfigError, CorruptBatch, CorruptLog, FlyqError, NotAvailable, UnknownIndex
+from flyq.model.errors import BrokerBusy, ConfigError, CorruptBatch, CorruptLog, FlyqError, UnknownIndex
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField, index_fields, parse_index_field
 from flyq.model.limits import KIB, MAX_LOOKUP_SCAN_BYTES
 from flyq.model.messages.lookup import LookupPartition, LookupRequest, LookupResponse, LookupResult
 from flyq.model.request import Peer, Reply, ServiceRequest
-from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.secondary.search import Query, SearchResult
 
 _EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
@@ -67,7 +66,7 @@ async def _find(
     size_limit = context.response_size_limit()
     if size_limit <= _EXHAUSTED_THRESHOLD_BYTES:
         raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
-    secondary = require_secondary_indexes(context)
+    secondary = context.secondary
     query = Query(
         field,
         message.value,
@@ -87,13 +86,6 @@ async def _find(
     matches = await converter.lookup(partition_id, matches, query, message.formats, peer)
     context.metrics.topic(partition.topic).sent_bytes.value += sum(map(len, matches.batches))
     return matches
-
-
-def require_secondary_indexes(context: LogContext) -> SecondaryIndexes:
-    """Return the broker's secondary indexes, or raise `NotAvailable`."""
-    if context.secondary is None:
-        raise NotAvailable("this broker has no secondary indexes")
-    return context.secondary
 
 
 def indexed_field(partition: ServedPartition, text: str) -> IndexField:

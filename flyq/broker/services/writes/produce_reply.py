@@ -230,8 +230,6 @@ class AckStages:
         states = [image.partition(partition_id) for partition_id in waiting]
         # A negative `acks` means acks=all.
         self._awaits_followers = acks < 0 and any(state is not None and len(state.replicas) > 1 for state in states)
-        if context.when_flushed is None:
-            return
         for partition_id in waiting:
             partition = context.partitions.get(partition_id)
             if partition.config.flush_policy == "group":

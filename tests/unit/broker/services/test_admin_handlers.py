@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from flyq.broker.cluster.raft_view import StandaloneRaftView
 from flyq.broker.services.admin import partitions as handlers
 from flyq.broker.services.admin.cluster import (
     CountCache,
@@ -41,7 +42,7 @@ def cluster(world: Any) -> MetadataCluster:
     """Three brokers; this one is broker 1 and leads Raft."""
     cluster = MetadataCluster()
     world.configure(image=lambda: cluster.image)
-    world.cluster.consensus = cluster
+    world.cluster.consensus, world.cluster.raft = cluster, StandaloneRaftView(cluster)
     return cluster
 
 
@@ -403,7 +404,7 @@ async def test_wrong_configurations(
 
 
 async def test_raft_status_of_a_standalone_broker(world: Any, send_request: Any) -> None:
-    world.cluster.consensus = MetadataCluster(1)
+    world.cluster.raft = StandaloneRaftView(MetadataCluster(1))
     found = message_of(send_request(describe_raft, c.DescribeRaftRequest()))
     assert (found.role, found.leader, found.applied, found.has_lease) == ("leader", 1, 1, True)
     assert [(v.node_id, v.matched) for v in found.voters] == [(1, 1)]

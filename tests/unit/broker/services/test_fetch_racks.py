@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from flyq.broker.services.context import LogContext
 from flyq.broker.services.fetch.handler import FetchHandler
 from flyq.broker.services.fetch.ignored_redirects import REPEATS, WINDOW_SECONDS, IgnoredRedirects
 from flyq.broker.telemetry import BrokerMetrics
@@ -25,6 +24,7 @@ from flyq.records.reader import read_records
 from flyq.replica.core.lease import Lease
 from flyq.replica.core.messages import OK, PartitionAck, PartitionPush
 from flyq.replica.readable import StoredRead
+from tests.support.brokers.contexts import Contexts
 from tests.support.brokers.fetch_sessions import LONG_MS, turns
 from tests.support.replica.manager import Cluster
 from tests.support.replica.replicas import batch
@@ -47,7 +47,7 @@ class Broker:
         self.driver, self.shared, self.clock = manager.driver, manager.driver.shared, manager.context.clock
         self.partition = next(p for p in manager.partitions if p.replica.state.leader == leader)
         self.replica, self.epoch = self.partition.replica, self.partition.leader_epoch
-        self.context = LogContext(1, lambda: cluster.image, metrics, lambda: 0, manager, None, follower_reads=True)
+        self.context = Contexts(lambda: cluster.image, metrics).logs(manager, None, follower_reads=True)
         self.context.lease_held, self.context.reaches_cluster = manager.lease_held, manager.reaches_cluster
         self.handler, self.peer = FetchHandler(self.context, self._require), Peer(forward=False)
         self.rack, self.denied, self._session = "r2" if leader == 1 else "r1", False, (0, 0)

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.dispatcher import BrokerServices
 from flyq.broker.services.policies.audit import Auditor
 from flyq.broker.transactions.activity import TransactionActivity
@@ -22,6 +21,7 @@ from flyq.model.request import Peer, ServiceRequest
 from flyq.raft.interfaces import Applied
 from flyq.security.audit.log import Event
 from flyq.security.quotas import Quotas
+from tests.support.brokers.contexts import Contexts
 from tests.support.metadata.cluster import MetadataCluster
 from tests.support.transactions.metadata import TransactionCluster
 
@@ -38,8 +38,7 @@ class Rig:
         self.quotas = Quotas()
         self.audited: list[Event] = []
         self.peer = Peer()
-        consensus: Any = self
-        self.context = ClusterContext(1, lambda: metadata.image, world.cluster.metrics, lambda: 5_000, "c", consensus)
+        self.context = Contexts(lambda: metadata.image, world.cluster.metrics, now_ms=5_000).cluster(self)
         auditor = Auditor(self.context.image, self.audited.append, lambda text, who: None)
         transactions = Transactions(self.proposer, self.changes, TransactionActivity(lambda: 0.0, lambda: True))
         self._services = BrokerServices(self.context, world.logs, self.quotas, auditor, transactions=transactions)
