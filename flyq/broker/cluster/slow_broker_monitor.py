@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable
+from random import Random
 
 import msgspec
 
@@ -24,14 +25,12 @@ from flyq.model.feature_levels import DEMOTION_LEVEL
 from flyq.raft.node import ClusterNode
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.liveness.connectivity import Connectivity
-from flyq.replica.liveness.delay_report import REPORT_SECONDS, DelayReport, DelayReporter, Usage
+from flyq.replica.liveness.delay_report import REPORT_SECONDS, DelayReport, DelayReporter, Usage, timer_seconds
 from flyq.replica.liveness.slow_broker import Demoter, SlowBrokerDetector
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.auto_demote import has_auto_demote, write_auto_demote
 
 _log = logging.getLogger("flyq.broker")
-
-TICK_SECONDS = 0.25
 
 
 class SlowBrokerMonitor:
@@ -78,11 +77,12 @@ class SlowBrokerMonitor:
         return b"", ()
 
     async def _run(self) -> None:
-        clock = self._context.clock
+        clock, rng = self._context.clock, Random()
         report_at = clock.monotonic()
         while True:
-            due = clock.monotonic() + TICK_SECONDS
-            await asyncio.sleep(TICK_SECONDS)
+            seconds = timer_seconds(rng)
+            due = clock.monotonic() + seconds
+            await asyncio.sleep(seconds)
             now = clock.monotonic()
             self.reporter.loop_lags.add(max(0.0, now - due))
             if (shared := self.replication) is None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from math import inf
+from random import Random
 from typing import Annotated, NamedTuple
 
 import msgspec
@@ -13,6 +14,7 @@ from flyq.replica.core.state import ReplicationState
 from flyq.replica.liveness.connectivity import Connectivity
 
 REPORT_SECONDS = 2.0
+MAX_TIMER_SECONDS = 0.5
 ROUND_TRIPS = 8
 """Distance explains a delay of this many round trips, which TCP needs to send a large batch after a pause."""
 
@@ -74,6 +76,14 @@ class Waits:
         self._sum = self._squares = 0.0
         total = sum(seconds for seconds, _ in self._periods)
         return sum(squares for _, squares in self._periods) / total if total > 0 else 0.0
+
+
+def timer_seconds(rng: Random) -> float:
+    """Return the duration of the next timer that samples the event loop's lag.
+
+    It is random because a CPU quota is periodic: a fixed timer could always expire just as the process may run again.
+    """
+    return rng.uniform(0.0, MAX_TIMER_SECONDS)
 
 
 class DelayReporter:

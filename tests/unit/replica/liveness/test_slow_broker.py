@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 from msgspec.structs import replace
 
 from flyq.metadata.commands import commands as c
 from flyq.model.limits import MIB
-from flyq.replica.liveness.delay_report import REPORT_SECONDS, DelayReport
+from flyq.replica.liveness.delay_comparison import Comparison
+from flyq.replica.liveness.delay_report import REPORT_SECONDS, DelayReport, Waits, timer_seconds
 from flyq.replica.liveness.slow_broker import Demoter, SlowBroker, SlowBrokerDetector
 from tests.support.metadata.cluster import MetadataCluster
 
@@ -161,3 +164,17 @@ def test_a_decommissioned_broker_leaves_no_mark_behind():
 
 def test_nothing_is_proposed_while_a_broker_is_too_old():
     assert Demoter(1).command(MetadataCluster.at_level(12).image, SlowBroker(3, "disk"), 0) is None
+
+
+@pytest.mark.parametrize("period", [0.1, 0.125, 0.25, 0.3, 0.4, 0.5, 1.0])
+def test_a_cpu_quota_of_any_period_is_not_taken_for_a_slow_disk(period):
+    rng, lags, now = Random(1), Waits(), 0.0
+    while now < 10:
+        due = now + timer_seconds(rng)
+        is_running = due % period < 0.05 * period
+        now = due if is_running else (due // period + 1) * period
+        lags.add(now - due)
+
+    starved = reports(ALL, flush=2 * period, loop_lag=lags.end_period())
+
+    assert Comparison(3, starved, None).cause() == "cpu"
