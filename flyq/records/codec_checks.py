@@ -34,7 +34,8 @@ def has_non_finite(value: Any) -> bool:
 
 def _encodable(value: Any) -> Any:
     """Replace a value that msgspec cannot encode by one that holds the same floats."""
-    if read_fields := _field_reader(type(value)):
+    kind: type = type(value)
+    if read_fields := _field_reader(kind):
         return read_fields(value)
     return float(value) if isinstance(value, float) else list((_parts(value) or {}).values())
 
@@ -117,7 +118,7 @@ def _is_unchanged(value: Any, decoded: Any) -> bool:
 
     It does not use a model's `==`, which may ignore fields, or compare encodings, in which a UUID equals its text.
     """
-    kind = type(value)
+    kind: type = type(value)
     if kind in _LEAVES:
         return bool(value == decoded)
     if kind is not type(decoded):
