@@ -464,7 +464,7 @@ class ListenerFailed(ClientError, code=132):
 
 
 class DeliveryFailed(ClientError, code=133):
-    """Records of a producer with raise_errors=True failed; details["records"] is their number."""
+    """Records failed. With a producer's raise_errors=True, details["records"] is their number."""
 
 
 # -- users and tokens: from 150 -------------------------------------------------------------------------

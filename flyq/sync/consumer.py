@@ -239,6 +239,7 @@ class Consumer(Generic[K, V]):
         exactly_once: Producer[Any, Any] | None = None,
         producer: Producer[Any, Any] | None = None,
         context_scope: Literal["call", "thread", "shared"] = "call",
+        confirm: Literal["attempt", "commit"] = "attempt",
     ) -> None:
         options = arguments(locals())
         if exactly_once is not None:

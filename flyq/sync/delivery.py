@@ -311,6 +311,9 @@ class Inbox:
         if for_result and not delivery.done:
             raise delivery._unacknowledged(limit)
 
+    def flush_soon(self) -> None:
+        self.background.call_soon(lambda: self.background.spawn(self.flush()))
+
     # -- in the loop --------------------------------------------------------------------------------------
 
     def expedite(self, delivery: batch.Delivery) -> None:

@@ -300,6 +300,11 @@ class Producer(Generic[K, V]):
         if (writer := self._own_writer) is not None:
             writer.flush(to_ms(timeout_ms))
 
+    def _flush_soon(self) -> None:
+        """Start a flush without waiting for it. An event loop may call this."""
+        if (writer := self._own_writer) is not None:
+            writer._inbox.flush_soon()
+
     @checked
     def close(self, timeout_ms: int | timedelta | None = None) -> None:
         """Flush and close, and wait for the callbacks. Records not acknowledged in time fail with `ClientClosed`.

@@ -48,6 +48,8 @@ def load_application(options: WorkerOptions) -> Application:
     handler = refuse_generator(handler)  # before further wrappers hide a decorated one
     if options.transactional_id is not None and not takes_producer:
         raise UsageError("--transactional-id needs a handler of the form `handle(record, producer)`")
+    if options.confirm == "commit" and not takes_producer:
+        raise UsageError("--confirm commit needs a handler of the form `handle(record, producer)`")
     if uses_django:
         from flyq.worker import django_support
 

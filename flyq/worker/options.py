@@ -10,6 +10,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from flyq.client.handlers.contexts import ContextScope
+from flyq.client.handlers.settings import Confirm
 from flyq.client.options import AutoOffsetReset, NewTopic, Ordering
 from flyq.client.retry import Retry
 from flyq.program.logs import configure_logging
@@ -53,6 +54,7 @@ class WorkerOptions(NamedTuple):
     launch: Launch | None = None
     context_scope: ContextScope = "call"
     max_outage_ms: int | None = None
+    confirm: Confirm = "attempt"
 
     def retry(self, on: tuple[type[Exception], ...]) -> Retry:
         max_outage = None if self.max_outage_ms is None else f"{self.max_outage_ms}ms"

@@ -259,6 +259,7 @@ class WorkerProcess:
             supervision=Supervision(self._meter.observe if self._measured else None, self._pool, on_dead_letter),
             time_limit=TimeLimit(options.handler_timeout_ms / 1000, "--handler-timeout"),
             context_scope=options.context_scope,
+            confirm=options.confirm,
         )
 
     def _new_reader(self, application: Application, client: Client) -> Any:

@@ -698,6 +698,7 @@ class Consumer(Generic[K, V]):
         exactly_once: Producer[Any, Any] | None = None,
         producer: Producer[Any, Any] | None = None,
         context_scope: Literal["call", "thread", "shared"] = "call",
+        confirm: Literal["attempt", "commit"] = "attempt",
     ) -> None:
         """Call `handler(record)` for every record until the consumer is closed, SIGTERM or cancellation.
 
@@ -727,10 +728,13 @@ class Consumer(Generic[K, V]):
             context_scope: With `"call"`, each call has a copy of the caller's context variables. With `"thread"`, each
                 thread of the pool inherits none, and keeps its own from call to call. `"shared"` is like `"call"`, but
                 all calls use the caller's Flask context.
+            confirm: With `"commit"`, commits wait for the sends through `producer`, and attempts do not. That is faster
+                if keys repeat, but a failed delivery ends the run instead of being retried or dead-lettered.
 
         Raises:
             HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
                 Also raised if handlers that exceeded `max_poll_interval_ms` still run and prevent progress.
+            DeliveryFailed: With `confirm="commit"`: a send failed. The consumer is back at its last commit.
             UnknownTopic: The dead-letter topic does not exist. No record has been handled.
             UsageError: An argument is invalid, or `run` is already active.
             FencedProducer: With `exactly_once`: a newer producer has the same `transactional_id`.
@@ -750,6 +754,7 @@ class Consumer(Generic[K, V]):
             shutdown_timeout_ms=shutdown_timeout_ms,
             producer=producer,
             context_scope=context_scope,
+            confirm=confirm,
         )
         await self._run_handler(handler, settings)
 

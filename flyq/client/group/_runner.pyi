@@ -27,6 +27,11 @@ class UnconfirmedStore(Store):
         below: list[tuple[object, str, int]],
     ) -> None: ...
 
+class SendsStore(FinishedStore):
+    def __init__(
+        self, tracker: CommitTracker, unfinished: deque[int] | None, producer: Any, sends: list[Unconfirmed]
+    ) -> None: ...
+
 class OutputStore(FinishedStore):
     def __init__(
         self,

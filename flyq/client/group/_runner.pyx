@@ -113,6 +113,38 @@ cdef class FinishedStore(Store):
         return True
 
 
+cdef inline object take_sends(call, target, now):
+    """Give the call new `TrackedSends`, and return its old ones as an `Unconfirmed`."""
+    sends = SENDS.get(call)
+    reference = PyWeakref_NewRef(sends, None)
+    SENDS.set(call, TrackedSends(target, False, now))
+    # A delivery costs less to keep than `sends`, which is needed only if a task can still send through it.
+    # Keeping `sends` is always correct, so it does not matter when the garbage collector frees it.
+    if (delivery := only_delivery(sends)) is not None:
+        sends = None
+        sends = reference()
+    return delivery if sends is None else sends
+
+
+@cython.final
+cdef class SendsStore(FinishedStore):
+    """Also appends each attempt's sends to `sends`, for a run that confirms them before its commits."""
+
+    cdef object target
+    cdef list sends
+
+    def __init__(self, tracker, unfinished, producer, sends):
+        FinishedStore.__init__(self, tracker, unfinished)
+        self.target, self.sends = producer, sends
+
+    cdef bint put(self, call, order_key, now) except -1:
+        self.sends.append(take_sends(call, self.target, now))
+        return FinishedStore.put(self, call, order_key, now)
+
+    cdef object producer(self, call):
+        return TrackedProducer(self.target, SENDS.get(call))
+
+
 @cython.final
 cdef class UnconfirmedStore(Store):
     """Appends each attempt to `columns` and reserves its key, while no limit in `below` is reached."""
@@ -129,15 +161,7 @@ cdef class UnconfirmedStore(Store):
         for limit in self.below:
             if (<Limit>limit).current() >= (<Limit>limit).value:
                 return False
-        sends = SENDS.get(call)
-        reference = PyWeakref_NewRef(sends, None)
-        SENDS.set(call, TrackedSends(self.target, False, now))
-        # A delivery costs less to keep than `sends`, which is needed only if a task can still send through it.
-        # Keeping `sends` is always correct, so it does not matter when the garbage collector frees it.
-        if (delivery := only_delivery(sends)) is not None:
-            sends = None
-            sends = reference()
-        self.sends.append(delivery if sends is None else sends)
+        self.sends.append(take_sends(call, self.target, now))
         self.records.append(RECORD.get(call))
         self.order_keys.append(order_key)
         self.reserve(order_key)

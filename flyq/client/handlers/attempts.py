@@ -68,6 +68,7 @@ class Attempts:
             that is in `running`. The outcome is then that of the last attempt.
         can_defer: Whether a call may set `may_defer`. A span must stay open until the outcome is known.
         series_handler: The handler, if a `Call.fast_path` may call it.
+        finished_sends: With `confirm="commit"`, an attempt succeeds by adding its sends here, for the run to confirm.
         window: Limits the unconfirmed attempts.
         running: The attempts in progress, including hung ones.
         hung: The hung calls.
@@ -98,7 +99,10 @@ class Attempts:
         self._tracked_producer = settings.producer if settings.exactly_once is None else None
         self._is_supervised = settings.supervision is not None
         self._is_blocking = settings.has_blocking_producer
-        self.can_defer = self._tracked_producer is not None and not self._is_blocking and not spans.is_on
+        self._confirms_sends = settings.confirm == "attempt"
+        self.finished_sends: list[Any] = []
+        self.can_defer = self._tracked_producer is not None and self._confirms_sends
+        self.can_defer &= not self._is_blocking and not spans.is_on
         self.window = Window(settings.concurrency, settings.producer.settings.buffer_memory if self.can_defer else 0)
         self._accumulator: Any = settings.producer._writer.accumulator if self.can_defer else None
         # Threads, and under supervision a handler's leftover tasks, keep referring to their call.
@@ -162,6 +166,8 @@ class Attempts:
                         raise Abandoned  # the handler may have swallowed its cancellation, so its return proves nothing
                     if call.may_defer and self.window.admit(self._accumulator.buffered):
                         call.is_unconfirmed = True
+                    elif not self._confirms_sends:
+                        self.finished_sends.append(call.sends)
                     else:
                         # The producer's timeout applies from here, so that an outage is not taken for a hung handler.
                         started, call.started = call.started, inf

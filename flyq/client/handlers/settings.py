@@ -6,7 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 from datetime import timedelta
 from math import inf
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 from flyq.client.arguments import to_ms
 from flyq.client.handlers.call import Caller
@@ -15,6 +15,8 @@ from flyq.client.handlers.failure import FailureLogger
 from flyq.client.producer.producer import Producer
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
+
+Confirm: TypeAlias = Literal["attempt", "commit"]
 
 
 class Supervision(NamedTuple):
@@ -37,7 +39,7 @@ class TimeLimit(NamedTuple):
 
 
 class RunSettings(NamedTuple):
-    """See `GroupConsumer.run`. A worker ignores `ordering` and `exactly_once`."""
+    """See `GroupConsumer.run`. A worker has no `ordering`, `exactly_once` or `confirm`."""
 
     concurrency: int
     ordering: str
@@ -52,6 +54,7 @@ class RunSettings(NamedTuple):
     deserializer: RecordDeserializer | None = None
     time_limit: TimeLimit = TimeLimit()
     context_scope: ContextScope = "call"
+    confirm: Confirm = "attempt"
 
     @classmethod
     def of(

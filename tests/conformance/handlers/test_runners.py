@@ -44,6 +44,8 @@ class Observer:
         self.plans, self.name, self.ordering = plans, name, ordering
         # Only the broker rejects a record without a key, so the send returns and its delivery fails.
         self.bad_record = ("compacted", b"") if mode == "tracked" else (name, TOO_LARGE)
+        if mode == "confirm_at_commit":  # the send itself must raise, because a failed delivery would end the run
+            self.bad_record = name, object()
         self.assignments = consumer._session.assignments
         self.calls = defaultdict(list)
         self.skipped = set()
@@ -83,10 +85,11 @@ async def observe(broker, client, name, plans, mode, options):
         observer = Observer(consumer, plans, name, mode, options["ordering"])
         producers = {} if mode == "no_producer" else {"producer": producer}
         producers |= {"exactly_once": producer} if mode == "exactly_once" else {}
+        producers |= {"confirm": "commit"} if mode == "confirm_at_commit" else {}
         retries = {"retry": flyq.Retry(ATTEMPTS, "1ms"), "dead_letter_topic": f"{name}.dead"}
         run = asyncio.create_task(consumer.run(observer.handle, **producers, **retries, **options))
         await until(lambda: run.done() or sum(observer.committable().values()) == COUNT)
-        if mode == "tracked":
+        if mode in ("tracked", "confirm_at_commit"):
             await producer.flush()  # a failed attempt does not wait for its sends
     await run
     assert not observer.skipped
@@ -101,7 +104,7 @@ async def observe(broker, client, name, plans, mode, options):
 
 
 @pytest.mark.parametrize(("ordering", "concurrency"), [("key", 64), ("key", 2), ("partition", 4)])
-@pytest.mark.parametrize("mode", ["no_producer", "tracked", "exactly_once"])
+@pytest.mark.parametrize("mode", ["no_producer", "tracked", "confirm_at_commit", "exactly_once"])
 async def test_both_runners_give_the_same_results(flyq_broker, monkeypatch, mode, ordering, concurrency):
     plans = make_plans(Random(f"{SEED} {mode} {concurrency}"))
     options = {"ordering": ordering, "concurrency": concurrency}

@@ -155,6 +155,8 @@ WAYS = {
     ways.produce: (UP, PAST_REQUEST_TIMEOUT, failover),
     ways.consume: (DOWN, PAST_REQUEST_TIMEOUT, defaults),
     ways.group_worker: (UP, PAST_CLOSE_TIMEOUT, defaults),
+    ways.confirm_at_commit: (UP, PAST_CLOSE_TIMEOUT, defaults),
+    ways.confirm_at_commit_sync: (UP, PAST_CLOSE_TIMEOUT, None),
     ways.queue_worker: (UP, PAST_CLOSE_TIMEOUT, defaults),
     ways.transactional_worker: (UP, PAST_CLOSE_TIMEOUT, defaults),
     ways.outbox_relay: (UP, PAST_CLOSE_TIMEOUT, defaults),
@@ -163,6 +165,13 @@ WAYS = {
     ways.restore: (UP, PAST_REQUEST_TIMEOUT, failover),
     ways.kafka_import: (UP, PAST_REQUEST_TIMEOUT, defaults),
 }
+AT_LEAST_ONCE = (
+    ways.group_worker,
+    ways.confirm_at_commit,
+    ways.confirm_at_commit_sync,
+    ways.queue_worker,
+    ways.shared_producer,
+)
 CASES = [
     pytest.param(way, condition, marks=() if condition is in_ci else pytest.mark.heavy)
     for condition in (defaults, failover, more_than_the_buffer, quota, slow_link)
@@ -174,8 +183,7 @@ CASES = [
 async def test_the_whole_input_arrives(tmp_path, way, condition):
     async with Site(tmp_path, way, condition).started() as site:
         output = await way(site)
-    if condition is failover and way in (ways.group_worker, ways.queue_worker, ways.shared_producer):
-        # Handlers promise at least once.
+    if condition is failover and way in AT_LEAST_ONCE:
         output = list(dict.fromkeys(output))
     order = None if way is ways.queue_worker else itemgetter(0)  # a stable sort keeps the order of each key
     sent, arrived = len(site.records), len(output)

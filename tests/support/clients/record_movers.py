@@ -40,6 +40,13 @@ async def copy(record, producer):
 def copy_in_thread(record, producer):
     producer.send("out", record.value, key=record.key)
 """
+_CONFIRM_AT_COMMIT = f"""
+import os, flyq
+{_HANDLERS}
+with flyq.sync.connect(os.environ["FLYQ_BOOTSTRAP_SERVERS"]) as client, client.producer() as producer:
+    with client.consumer("in", group_id="copiers", auto_offset_reset="earliest") as consumer:
+        consumer.run(copy_in_thread, producer=producer, confirm="commit")
+"""
 PARTITIONS = 4
 
 
@@ -102,6 +109,17 @@ async def _work(site, arguments):
 
 async def group_worker(site):
     return await _work(site, "handlers:copy -t in")
+
+
+async def confirm_at_commit(site):
+    return await _work(site, "handlers:copy -t in --confirm commit")
+
+
+async def confirm_at_commit_sync(site):
+    await _create(site.client, "in", site.records)
+    await _create(site.client, "out")
+    await site.run("-c", _CONFIRM_AT_COMMIT, is_service=True)
+    return await site.stored()
 
 
 async def queue_worker(site):

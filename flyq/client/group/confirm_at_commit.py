@@ -1,0 +1,179 @@
+"""Implements `consumer.run(confirm="commit")`: a record is finished when its handler returns, and commits wait.
+
+One task confirms the sends of finished records, by the same rules as for a single attempt. Every commit chooses its
+offsets first, and then waits for that task. A send that fails can no longer be retried with its record, so it ends the
+run. A run that ends with sends that are not confirmed rewinds the consumer to its last commit, as a crash would.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.events import log
+from flyq.client.group.assignment import AssignedPartition
+from flyq.client.group.runner import Runner
+from flyq.client.group.session import GroupSession
+from flyq.client.group.transaction_offsets import TransactionOffsets
+from flyq.client.handlers.failure import describe
+from flyq.client.handlers.sends import TrackedSends, Unconfirmed, close_stored
+from flyq.client.handlers.settings import RunSettings
+from flyq.client.records import ConsumerRecord
+from flyq.host.tasks import start_loop
+from flyq.model.errors import CommitFailed, DeliveryFailed, FlyqError
+
+MAX_UNCONFIRMED = 20_000
+"""Polling pauses at this many finished records. `buffer_memory` does not limit those that have sent nothing."""
+
+_REDELIVERED = "the records since the last commit will be delivered again"
+
+
+class ConfirmAtCommitRunner(Runner):
+    """A `Runner` whose commits wait for the sends of its finished records."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        session: GroupSession,
+        poll: Callable[[int], Awaitable[dict[AssignedPartition, list[ConsumerRecord]]]],
+        handler: Callable[..., Any] | None,
+        settings: RunSettings,
+        offsets: TransactionOffsets,
+    ) -> None:
+        super().__init__(cluster, session, poll, handler, settings)
+        self._offsets = offsets
+        self._confirming: list[Unconfirmed] = []
+        """The sends that `_confirm_loop` has taken from `attempts.finished_sends`, and has yet to confirm."""
+        self._confirmation_due = asyncio.Event()
+        self._waiters: list[asyncio.Future[FlyqError | None]] = []
+        self._refusal: FlyqError | None = None
+        """Why no further send will be confirmed."""
+        self._confirm_task: asyncio.Task[None] | None = None
+
+    def _begin_run(self) -> None:
+        self._session.committer.confirm_output = self._request_confirmation
+        self._confirm_task = start_loop("flyq-confirm", self._confirm_loop, on_failure=self._stop_without_committing)
+        self._confirm_task.add_done_callback(lambda _: self._refuse_commits(self._not_acknowledged()))
+        super()._begin_run()
+
+    def _report_progress(self) -> None:
+        super()._report_progress()
+        if self.attempts.finished_sends:
+            self._confirmation_due.set()
+
+    def _outstanding(self) -> int:
+        if self._count_unconfirmed() < MAX_UNCONFIRMED:
+            return super()._outstanding()
+        if not self._waiters:
+            self._request_confirmation()
+        return self._max_outstanding
+
+    # -- confirmation ----------------------------------------------------------------------------------------
+
+    def _count_unconfirmed(self) -> int:
+        return len(self._confirming) + len(self.attempts.finished_sends)
+
+    def _request_confirmation(self) -> asyncio.Future[FlyqError | None]:
+        """Return a future that gets None once the sends of the records finished so far are stored, or else an error.
+
+        The futures complete in order, so that commits do not overtake each other.
+        """
+        waiter: asyncio.Future[FlyqError | None] = self._loop.create_future()
+        if self._refusal is not None:
+            waiter.set_result(self._refusal)
+            return waiter
+        self._waiters.append(waiter)
+        self._confirmation_due.set()
+        if self._count_unconfirmed():
+            self._skip_linger()
+        return waiter
+
+    def _skip_linger(self) -> None:
+        """Start a flush. Nothing waits for it, because it also covers other senders' records."""
+        producer = self._settings.producer
+        if self._settings.has_blocking_producer:
+            producer._flush_soon()
+        else:
+            self._cluster.own(start_loop("flyq-flush", producer._writer.flush, on_failure=self._refuse_commits))
+
+    async def _confirm_loop(self) -> None:
+        confirming, finished = self._confirming, self.attempts.finished_sends
+        while self._refusal is None:
+            await self._confirmation_due.wait()
+            self._confirmation_due.clear()
+            confirming += finished
+            finished.clear()
+            waiters = len(self._waiters)
+            await asyncio.sleep(0)  # starts the tasks that the handlers have created
+            if waiters and confirming:  # some may have been sent since the waiters' own flush
+                self._skip_linger()
+            while confirming:
+                if not (count := close_stored(confirming)):
+                    try:
+                        await TrackedSends.of(confirming[0], 0.0).confirm()
+                    except Exception as error:
+                        self._refuse_commits(_failed(error))
+                        return
+                del confirming[: count or 1]
+            self._wake_waiters(waiters)
+            self._capacity_freed.set()
+
+    def _wake_waiters(self, count: int) -> None:
+        for waiter in self._waiters[:count]:
+            if not waiter.done():
+                waiter.set_result(self._refusal)
+        del self._waiters[:count]
+
+    def _refuse_commits(self, error: FlyqError) -> None:
+        """Fail the commits that wait and all later ones, and end the run."""
+        if self._refusal is None:
+            self._refusal = error
+            self._wake_waiters(len(self._waiters))
+            if self._session.committer.confirm_output == self._request_confirmation:
+                log.warning("the run is stopping: %s", error.message)  # a run in a task may never be awaited
+                self._stop_without_committing(error)
+
+    def _not_acknowledged(self) -> FlyqError:
+        return CommitFailed(f"the run stopped before its output was acknowledged, so {_REDELIVERED}")
+
+    # -- ending ----------------------------------------------------------------------------------------------
+
+    async def _wait_for_handlers(self, deadline: float) -> None:
+        """The sends get the rest of the shutdown timeout, as they would as part of an attempt."""
+
+        async def wait_for_sends() -> None:
+            await self._request_confirmation()
+
+        await super()._wait_for_handlers(deadline)
+        if not self._aborting:
+            self._spawn(wait_for_sends())
+            await super()._wait_for_handlers(deadline)
+
+    async def _commit_at_end(self) -> None:
+        assert self._confirm_task is not None
+        if self._refusal is None:
+            await super()._commit_at_end()
+        else:  # after the rewind, closing could move the group back behind a commit that is still in flight
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._final_commit_seconds):
+                    await self._session.committer.wait_until_idle()
+        self._session.committer.confirm_output = None
+        self._confirm_task.cancel()
+        if not self._count_unconfirmed():
+            self._wake_waiters(len(self._waiters))
+            return
+        if self._refusal is None:
+            self._refuse_commits(error := self._not_acknowledged())
+            self._cluster.events.emit("commit_failed", self._cluster.explain(error.message), error="CommitFailed")
+        self._offsets.rewind_partitions()
+        self._session.restore_auto_commits()
+
+
+def _failed(cause: Exception) -> DeliveryFailed:
+    message = f"a handler's send failed, so {_REDELIVERED}: {describe(cause).summary}"
+    error = DeliveryFailed(message, {"error": type(cause).__name__})
+    error.__cause__ = cause
+    return error
