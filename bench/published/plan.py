@@ -10,7 +10,7 @@ from bench.fleet.plan import SECURE
 from bench.headline.plan import Row, Setup
 from bench.published import kafka_tools
 from bench.queues.plan import DJANGO_PREFORK, DJANGO_TASKS, ISOLATE, KAFKA_BACKLOG, PREFORK
-from bench.transactions.plan import KAFKA_COPY, KAFKA_PIPELINE, TRACKED_COPY
+from bench.transactions import plan as copying
 
 
 class Line(NamedTuple):
@@ -99,8 +99,12 @@ _FLYQ_CLIENT = (
     _on_both("Delivery time, 99th percentile", _LATENCY, "p99"),
 )
 _COPIES = (
-    Line("Copy a topic at least once", TRACKED_COPY, KAFKA_COPY),
-    Line("Copy a topic exactly once", Row(_ONE, "pipeline", "flyq", "exactly-once"), KAFKA_PIPELINE),
+    Line("At least once, in a plain loop", copying.LOOP_COPY, copying.KAFKA_COPY),
+    Line("At least once, with `run`", copying.TRACKED_COPY, copying.KAFKA_COPY),
+    Line("At least once, with `run` and 100 keys", copying.TRACKED_FEW_KEYS, copying.KAFKA_FEW_KEYS),
+    Line('With `confirm="commit"`', copying.CONFIRM_AT_COMMIT, copying.KAFKA_COPY),
+    Line('With `confirm="commit"` and 100 keys', copying.CONFIRM_AT_COMMIT_FEW_KEYS, copying.KAFKA_FEW_KEYS),
+    Line("Exactly once", Row(_ONE, "pipeline", "flyq", "exactly-once"), copying.KAFKA_PIPELINE),
 )
 _CONFLUENT = (
     _python("Produce", "produce", "confluent", _ONE),
@@ -217,7 +221,8 @@ STAGES = (
         Group(_rows("1n", kafka_tools.PRODUCE), 150, warm_up=15),
         Group(_rows("1n", kafka_tools.CONSUME), 110, warm_up=8),
         Group(_rows("1n", "pipeline"), 100, warm_up=20),
-        Group(_rows("1n", "copy"), 80, warm_up=8),
+        Group(_rows("1n", "copy"), 140, warm_up=8),
+        Group(_rows("1n", copying.COPY_FEW_KEYS), 110, warm_up=8),
         Group(_rows("1n", "backlog"), 80, warm_up=35, seconds=2),
         Group(_rows("1n", "delivery"), 220, warm_up=10, seconds=10),
         Group(_rows("1n", "compact"), 480, warm_up=10),

@@ -12,7 +12,7 @@ from typing import Any, cast
 from bench.headline.meter import Meter, Sample
 from bench.headline.records import CHUNK, Record
 from bench.stats import latency_ms
-from bench.transactions.job import CopyJob, input_records, verify_copy
+from bench.transactions.job import CopyJob, verify_copy
 from bench.transactions.plan import BULK_ACTIONS, COMMIT_SECONDS
 from flyq import Client, ConsumerRecord, Producer, connect
 from flyq.errors import TransactionAborted
@@ -23,13 +23,13 @@ _WAITING_HANDLERS = 1000
 
 async def measure(job: CopyJob, meter: Meter) -> Sample:
     async with connect(job.address) as client:
-        records = input_records(job.records)
+        records = job.input
         gc.freeze()
         async with client.producer() as producer:
             for start in range(0, len(records), 10 * CHUNK):
                 await producer.send_many(job.topic, records[start : start + 10 * CHUNK])
         if job.action in BULK_ACTIONS:
-            counts, sample = [await _pipeline(client, job, meter)], {}
+            counts, sample = [await (_loop if job.client == "loop" else _pipeline)(client, job, meter)], {}
         else:
             counts, sample = await _transactions(job, meter)
         committed = [await client.admin.group_offsets(group) for group in job.groups]
@@ -90,6 +90,34 @@ async def _transactions(job: CopyJob, meter: Meter) -> tuple[list[int], Sample]:
     return counts, latency_ms(durations) | {"longest": max(durations) * 1000}
 
 
+async def _loop(client: Client, job: CopyJob, meter: Meter) -> int:
+    """Copy the whole input in the same steps as confluent-kafka's loop."""
+    output, [name] = job.output, job.groups
+    consumer = client.consumer(job.topic, group_id=name, auto_offset_reset="earliest", enable_auto_commit=False)
+
+    async def copy_and_commit(limit: int) -> int:
+        count, begin = 0, time.perf_counter()
+        while count < limit and (not count or time.perf_counter() < begin + COMMIT_SECONDS):
+            polled = await consumer.getmany(
+                timeout_ms=int(COMMIT_SECONDS * 1000), max_records=min(limit - count, CHUNK)
+            )
+            for records in polled.values():
+                for record in records:
+                    await producer.send(output, record.value, key=record.key, headers=record.headers)
+                count += len(records)
+        await producer.flush()
+        await consumer.commit()
+        return count
+
+    async with client.producer() as producer, consumer:
+        count = await copy_and_commit(1)
+        meter.start()
+        while count < job.records:
+            count += await copy_and_commit(job.records - count)
+        meter.stop(count - 1)
+    return count
+
+
 async def _pipeline(client: Client, job: CopyJob, meter: Meter) -> int:
     """Copy the whole input with `run`, timed from the first record to the last commit."""
     count, output, [name] = 0, job.output, job.groups
@@ -121,6 +149,8 @@ async def _pipeline(client: Client, job: CopyJob, meter: Meter) -> int:
             await consumer.run(handler, concurrency=_WAITING_HANDLERS)
         elif job.client == "tracked":
             await consumer.run(tracked, producer=producer)
+        elif job.client == "confirm-commit":
+            await consumer.run(tracked, producer=producer, confirm="commit")
         else:
             await consumer.run(handler, exactly_once=producer if exactly_once else None)
         await producer.flush()

@@ -11,8 +11,8 @@ from typing import Any
 from bench.headline.meter import Meter, Sample
 from bench.headline.records import CHUNK, Record
 from bench.stats import latency_ms
-from bench.transactions.job import CopyJob, input_records, verify_copy
-from bench.transactions.plan import COMMIT_SECONDS
+from bench.transactions.job import CopyJob, verify_copy
+from bench.transactions.plan import COMMIT_SECONDS, COPY_ACTIONS
 
 _TIMEOUT_SECONDS = 60
 _LOW_LATENCY = {"linger.ms": 0, "socket.nagle.disable": True, "retry.backoff.ms": 1}
@@ -22,7 +22,7 @@ _THROUGHPUT = {"delivery.report.only.error": True, "retry.backoff.ms": 1}
 def measure(job: CopyJob, meter: Meter) -> Sample:
     """Run each worker in a thread. The figures are meaningful only for one; several warm up the JVMs."""
     producer = _producer(job, {"enable.idempotence": True})
-    for key, value, headers in input_records(job.records):
+    for key, value, headers in job.input:
         _produce(producer, job.topic, key, value, headers)
     producer.flush()
     gc.freeze()
@@ -61,7 +61,7 @@ def _produce(producer: Any, topic: str, key: bytes, value: bytes, headers: Any) 
 
 def _copy(job: CopyJob, name: str, meter: Meter, durations: list[float]) -> tuple[int, int]:
     """Copy the input. Returns the number of records, and the sum of the committed offsets."""
-    single, transactional = job.action == "single", job.action != "copy"
+    single, transactional = job.action == "single", job.action not in COPY_ACTIONS
     identity = {"transactional.id": name} if transactional else {"enable.idempotence": True}
     producer = _producer(job, identity | (_LOW_LATENCY if single else _THROUGHPUT))
     if transactional:

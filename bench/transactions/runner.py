@@ -20,21 +20,21 @@ from bench.options import Options
 from bench.process import Child
 from bench.systems.system import System
 from bench.transactions.job import CopyJob
-from bench.transactions.plan import BULK_ACTIONS, KAFKA_PIPELINE, KAFKA_SINGLE, WORKERS
+from bench.transactions.plan import BULK_ACTIONS, KAFKA_PIPELINE, KAFKA_SINGLE, TRACKED_FEW_KEYS, WORKERS
 from flyq import Client, connect
 from flyq.errors import FlyqError
 
 _CLIENT_SECONDS = 180
 """The time after which a client counts as hung."""
-_RECORDS_PER_SECOND = {
+_RECORDS_PER_SECOND: dict[Row | str, int] = {
     "single": 2_000,
     "workers": 20,
     "failover": 20,
-    "pipeline": 100_000,
-    "copy": 100_000,
+    **dict.fromkeys(BULK_ACTIONS, 100_000),
     "at-least-once": 20_000,
+    TRACKED_FEW_KEYS: 20_000,
 }
-"""The size of the input for each second of a run, by action or client."""
+"""The size of the input for each second of a run, by action, client or row."""
 _PROBE_SECONDS = 0.005
 _SURROUNDING_ACKS = 40
 
@@ -90,7 +90,7 @@ class TransactionRunner(Runner):
             address = ",".join(brokers.addresses)
         else:
             address = brokers.kafka_address if row.client == "confluent" else brokers.address
-        rate = _RECORDS_PER_SECOND.get(row.client) or _RECORDS_PER_SECOND[row.action]
+        rate = _RECORDS_PER_SECOND.get(row) or _RECORDS_PER_SECOND.get(row.client) or _RECORDS_PER_SECOND[row.action]
         input_setup = row.setup if row.action in BULK_ACTIONS else row.setup._replace(partitions=1)
         async with temporary_topic(brokers, input_setup) as source, temporary_topic(brokers, row.setup) as output:
             job = CopyJob(
