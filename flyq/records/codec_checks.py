@@ -20,6 +20,7 @@ _MSGPACK_NON_FINITE = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
 _SCALARS = frozenset((str, int, bool, bytes, type(None)))
 _LEAVES = _SCALARS | {float, date, datetime, Decimal, UUID}
 """Common types that have no parts."""
+_FieldReader = Callable[[Any], tuple[Any, ...]]
 
 
 def has_non_finite(value: Any) -> bool:
@@ -34,8 +35,7 @@ def has_non_finite(value: Any) -> bool:
 
 def _encodable(value: Any) -> Any:
     """Replace a value that msgspec cannot encode by one that holds the same floats."""
-    kind: type = type(value)
-    if read_fields := _field_reader(kind):
+    if read_fields := _field_reader(type(value)):
         return read_fields(value)
     return float(value) if isinstance(value, float) else list((_parts(value) or {}).values())
 
@@ -43,8 +43,7 @@ def _encodable(value: Any) -> Any:
 _encode_numbers = msgspec.msgpack.Encoder(enc_hook=_encodable).encode
 
 
-@lru_cache(maxsize=1024)
-def _field_reader(kind: Any) -> Callable[[Any], tuple[Any, ...]] | None:
+def _make_field_reader(kind: Any) -> _FieldReader | None:
     """For a pydantic model, return a function that reads the same values as `_parts`, but in one call.
 
     The function raises `AttributeError` if a field has no value, as after `model_construct`.
@@ -53,6 +52,9 @@ def _field_reader(kind: Any) -> Callable[[Any], tuple[Any, ...]] | None:
         return None
     names = list(kind.model_fields)
     return attrgetter(*names, "__pydantic_extra__") if names and all(map(str.isidentifier, names)) else None
+
+
+_field_reader: Callable[[Any], _FieldReader | None] = lru_cache(maxsize=1024)(_make_field_reader)
 
 
 def _contains_non_finite(value: Any) -> bool:
@@ -118,7 +120,7 @@ def _is_unchanged(value: Any, decoded: Any) -> bool:
 
     It does not use a model's `==`, which may ignore fields, or compare encodings, in which a UUID equals its text.
     """
-    kind: type = type(value)
+    kind = type(value)
     if kind in _LEAVES:
         return bool(value == decoded)
     if kind is not type(decoded):
