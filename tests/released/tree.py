@@ -19,6 +19,18 @@ MISSING_NAMES = "missing-names.json"
 """For each test module, the internal names that it can no longer import."""
 _NAME_LISTS = ("tests/compat/public_api.txt", "tests/compat/public_types.txt")
 _TIME_LIMIT = "tests/support/plugins/time_limit.py"
+_CONTEXTS = "tests/support/brokers/contexts.py"
+_SET_UP = {
+    '"flyq.broker.lifecycle.Auditor"': '"flyq.broker.running.Auditor"',
+    "import ClusterContext, LogContext\n": (
+        "import ClusterContext, LogContext; from tests.released.contexts import Contexts\n"
+    ),
+    'ClusterContext(*common, "c", self.metadata,': "Contexts(*common[1:3], broker).cluster(self.metadata,",
+    "LogContext(\n            *common,\n            NoPartitions(),": (
+        "Contexts(*common[1:3], broker).logs(\n\n            NoPartitions(),"
+    ),
+}
+"""Adapts the fixtures that build a broker from internals, whose tests are of public interfaces. Keeps line numbers."""
 
 
 def build(checkout: Path, commit: str, tree: Path) -> list[str]:
@@ -39,6 +51,7 @@ def build(checkout: Path, commit: str, tree: Path) -> list[str]:
     for name in (*CURRENT, *_NAME_LISTS):
         (tree / name).parent.mkdir(parents=True, exist_ok=True)
         (shutil.copytree if (checkout / name).is_dir() else shutil.copy)(checkout / name, tree / name)
+    shutil.copy(checkout / _CONTEXTS, tree / "tests/released")
     _follow_moves(tree, {name: data.decode() for name, (data, _) in files.items() if _is_product_module(name)})
 
     options = ["-c", PYTEST_CONFIG, "-p", "tests.released.plugin"]
@@ -51,6 +64,13 @@ def build(checkout: Path, commit: str, tree: Path) -> list[str]:
 def public_names(tree: Path) -> PublicNames:
     """Return the names that `tests/compat` pins or the release's manual mentions."""
     return PublicNames(path.read_text() for path in (*(tree / name for name in _NAME_LISTS), *_manual(tree)))
+
+
+def adapt_set_up(source: str) -> str:
+    """Return a released test module whose fixtures fit today's internals."""
+    for old, new in _SET_UP.items():
+        source = source.replace(old, new)
+    return source
 
 
 def _manual(tree: Path) -> Iterator[Path]:
@@ -67,5 +87,5 @@ def _follow_moves(tree: Path, released: dict[str, str]) -> None:
     moves, missing = Moves(Package(released), Package(current), public_names(tree)), {}
     for path in (*tree.glob("tests/**/*.py"), *tree.glob("bench/**/*.py")):
         source, missing[str(path.relative_to(tree))] = moves.rewrite(path.read_text())
-        path.write_text(source)
+        path.write_text(adapt_set_up(source))
     (tree / MISSING_NAMES).write_text(json.dumps(missing))
