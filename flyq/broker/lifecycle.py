@@ -199,9 +199,10 @@ class BrokerCore:
             settings.offsets_retention_ms,
         )  # fmt: skip
         await groups.start()
-        running = RunningBroker(resources, directory, control_plane, transactions, partitions, groups, self.facts)
+        running = RunningBroker(
+            resources, directory, control_plane, transactions, partitions, groups, self.facts, self._stops
+        )
         self._running, self._services, self._pipeline = running, running.services, running.pipeline
-        self._stops.push_async_callback(running.stop)
         await create_initial_topics(settings.initial_topics, self.image, self.execute)
         self._security.warn_of_anonymous_access()
         self._security.warn_of_oauth_administrators()

@@ -33,7 +33,10 @@ from flyq.replica.peers.calls import Method
 
 
 class RunningBroker:
-    """A broker that can serve requests. Creating it starts its monitors and services; `stop` ends only those."""
+    """A broker that can serve requests. Creating it starts its monitors and services.
+
+    Each is added to `stops` as it starts, so that it is also stopped if a later one fails.
+    """
 
     def __init__(
         self,
@@ -44,13 +47,15 @@ class RunningBroker:
         partitions: PartitionManager,
         groups: Groups,
         facts: FactsSource,
+        stops: contextlib.AsyncExitStack,
     ) -> None:
         self._resources, self._transactions, self._facts = resources, transactions, facts
         self.control_plane, self.partitions, self.groups = control_plane, partitions, groups
         cluster, logs = self._contexts(directory)
-        describer = self._start_monitoring(logs, directory.cluster_id)
-        self._rewinder = OffsetRewinder(cluster, logs.partitions)
+        describer = self._start_monitoring(logs, directory.cluster_id, stops)
         self.services = self._start_services(cluster, logs, describer)
+        stops.push_async_callback(self.services.queues.stop)
+        stops.push_async_callback(OffsetRewinder(cluster, logs.partitions).stop)
         self.pipeline = Pipeline(self.services, cluster, logs.response_size_limit, resources.security.logins)
         self._connect_services(cluster)
         self.plugins = PluginMonitor(
@@ -62,6 +67,7 @@ class RunningBroker:
             resources.clock.monotonic,
             resources.settings.housekeeping_seconds,
         )
+        stops.push_async_callback(self.plugins.stop)
 
     def _contexts(self, directory: LockedDirectory) -> tuple[ClusterContext, LogContext]:
         resources, control_plane, partitions = self._resources, self.control_plane, self.partitions
@@ -106,7 +112,7 @@ class RunningBroker:
         )
         return cluster, logs
 
-    def _start_monitoring(self, logs: LogContext, cluster_id: str) -> BrokerDescriber:
+    def _start_monitoring(self, logs: LogContext, cluster_id: str, stops: contextlib.AsyncExitStack) -> BrokerDescriber:
         resources, settings, metrics = self._resources, self._resources.settings, logs.metrics.metrics
         registry, threads = resources.registry, resources.monitor_threads
         self.process_monitor, lag, self._group_metrics, dead_letters = start_monitoring(
@@ -123,9 +129,11 @@ class RunningBroker:
             resources.retired_groups,
             by_topic=settings.metrics_by_topic,
         )
+        stops.callback(self.process_monitor.stop)
         log_starts = self.partitions.directory.leader_log_starts
         self.history = History(logs.broker_id, metrics, resources.events, lag, logs.wall_ms, log_starts, dead_letters)
         self.history.start()
+        stops.callback(self.history.stop)
         return BrokerDescriber(
             logs, cluster_id, settings, registry, self._facts, metrics.text, threads, self.process_monitor
         )
@@ -152,15 +160,6 @@ class RunningBroker:
         control_plane.serve(Method.WAIT_SERVING, serving_wait.handle_call)
         if self.pipeline.forwarding is not None:
             control_plane.serve(Method.FORWARD, self.pipeline.forwarding.receive)
-
-    async def stop(self) -> None:
-        """Stop the monitors, and the services' background work. If one fails, the rest are stopped before raising."""
-        self.process_monitor.stop()
-        self.history.stop()
-        async with contextlib.AsyncExitStack() as stack:
-            stack.push_async_callback(self.services.queues.stop)
-            stack.push_async_callback(self._rewinder.stop)
-            stack.push_async_callback(self.plugins.stop)
 
 
 @contextlib.contextmanager

@@ -8,6 +8,7 @@ import os
 import threading
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -201,6 +202,19 @@ async def test_a_stop_leaks_no_resources(others: set[threading.Thread], rig: Any
     assert asyncio.all_tasks() == {asyncio.current_task()}
     left = [thread.name for thread in set(threading.enumerate()) - others if thread.name.startswith("flyq")]
     assert left == []
+
+
+@pytest.mark.parametrize("part", ["BrokerServices", "PluginMonitor"])
+async def test_a_start_that_fails_in_its_last_stage_leaves_nothing_running(
+    rig: Any, monkeypatch: pytest.MonkeyPatch, part: str
+) -> None:
+    await rig.stop()
+    callbacks = list(gc.callbacks)
+    monkeypatch.setattr(f"flyq.broker.running.{part}", Mock(side_effect=MemoryError))
+    with pytest.raises(MemoryError):
+        await rig.start()
+    await asyncio.sleep(0)
+    assert (asyncio.all_tasks(), gc.callbacks) == ({asyncio.current_task()}, callbacks)
 
 
 def test_advertised_address_parsing() -> None:
