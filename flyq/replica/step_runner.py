@@ -283,14 +283,11 @@ class StepRunner:
             return
         self._flushes[partition] = step
         flushed = partial(self._in_slices, self._flushed, partition, step)
+        flusher = self._context.catch_up_flusher if self._is_catching_up(partition) else self._context.flusher
         if (router := self._context.flush_router) is not None:
             # A nearly caught-up replica needs the journal to keep up with the ISR, and adds no flush to it.
-            if log.has_journal_entry or not self._is_catching_up(partition):
-                router.submit(log, flushed)
-                return
-            log.enable_journal()
-            log.take_journal_entry()  # the flush of the file covers it
-        flusher = self._context.catch_up_flusher if self._is_catching_up(partition) else self._context.flusher
+            router.submit(log, flushed, flusher)
+            return
         try:
             flusher.submit(log, partial(self._context.call_soon, flushed))
         except (StorageFailed, LogClosed):

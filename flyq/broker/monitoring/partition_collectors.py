@@ -48,7 +48,7 @@ class PartitionCollector:
     def __init__(
         self,
         partitions: PartitionManager,
-        secondary: SecondaryIndexes | None,
+        secondary: SecondaryIndexes,
         wall_ms: Callable[[], int],
         *,
         by_topic: bool = False,
@@ -160,7 +160,7 @@ class PartitionCollector:
 
     def _secondary(self) -> Iterator[Snapshot | None]:
         series = [Series(name, self._by_topic) for name in (*_INDEX_METRICS, "flyq_index_unreadable_records")]
-        for partition, fields in self._indexes.describe_all() if self._indexes is not None else ():
+        for partition, fields in self._indexes.describe_all():
             size = partition.log.size_bytes
             for field in fields:
                 totals = (

@@ -8,10 +8,12 @@ import pytest
 from msgspec.structs import replace
 
 from flyq.model.errors import FlyqError, FrameTooLarge, LogClosed
+from flyq.model.limits import MIB
 from flyq.replica.core.messages import PeerFrame
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.driver import ReplicationDriver
 from flyq.replica.manager import stop_driver
+from flyq.storage.journal.router import FlushRouter
 from flyq.storage.log.journal_copy import MAX_JOURNAL_ENTRY_BYTES
 from tests.support.replica.partitions import Bench, HeldFlusher, outcome, produce
 from tests.support.replica.replicas import Bench as Three
@@ -36,13 +38,14 @@ async def test_a_defect_ends_the_broker_with_its_reason(
 
 
 async def test_only_large_flushes_outside_the_isr_go_to_the_catch_up_flusher(bench: Bench) -> None:
-    router = bench.context.flush_router = HeldFlusher()
-    catch_up = bench.context.catch_up_flusher = HeldFlusher()
+    context, soon = bench.context, bench.context.call_soon
+    context.flush_router = FlushRouter(bench.flusher, bench.logs.journal, MIB, bench.clock, soon, soon)
+    catch_up = context.catch_up_flusher = HeldFlusher()
     partition, large, counts = await bench.partition(), bytes(MAX_JOURNAL_ENTRY_BYTES), []
     for isr, value in (((2,), large), ((2,), b"small"), ((2,), large), ((1, 2), large)):
         partition.replica.state = replace(partition.replica.state, isr=isr)  # the role keeps its own copy, and appends
         await outcome(produce(partition, [value]))
-        counts.append((router.submitted, catch_up.submitted))
+        counts.append((bench.flusher.submitted, catch_up.submitted))
     assert counts == [(0, 1), (1, 1), (1, 2), (2, 2)]
 
 
