@@ -184,15 +184,15 @@ def test_a_follower_is_probed_only_after_it_has_processed_earlier_pushes() -> No
     bench = lagging(0)
     link = bench.shared.links[3] = Link(1, 1, 0.0)
     bench.ack(3, -1, -1, code=GAP, hint=0, round=1)
-    bench.pushes(3)
+    bench.run()
+    assert bench.pushes(3)
     [frame] = link.frames([], [], bench.now.seconds)
     for _ in range(100):
         bench.advance(0.1)
     assert bench.pushes(3) == []
     assert link.record_frame(PeerFrame(3, 1, 1, frame.seq))
-    bench.advance(0.1)
-    bench.run()
-    assert [push.prev_offset for push in bench.pushes(3)] == [-1]
+    bench.advance(RESEND_SECONDS + BACKLOG_RETRY_SECONDS)
+    assert [(push.prev_offset, len(push.data)) for push in bench.pushes(3)] == [(0, 0)]
 
 
 def test_the_records_of_a_probe_are_sent_again_only_if_the_follower_lacks_them() -> None:
