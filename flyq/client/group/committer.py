@@ -76,7 +76,18 @@ class Committer:
         if self.refusal is not None:
             return dict.fromkeys(offsets, self.refusal)
         if self.confirm_output is not None and (error := await self.confirm_output()) is not None:
+            await self._commit_starts(offsets)
             return dict.fromkeys(offsets, error)
+        return await self._submit(offsets)
+
+    async def _commit_starts(self, partitions: Iterable[AssignedPartition]) -> None:
+        """Commit where reading began in those without an offset, whose next owner could start at the log end."""
+        await self.wait_until_idle()
+        new = [owned for owned in partitions if owned.committed is None and owned.rewind_offset >= 0]
+        if new:
+            await self._submit({owned: OffsetAndMetadata(owned.rewind_offset) for owned in new})
+
+    async def _submit(self, offsets: CommitOffsets) -> Outcome:
         for owned, offset in offsets.items():
             as_commit_partition(owned.key, offset, None)  # validate now, so that the caller gets any error
         self._next_offsets.update(offsets)

@@ -169,7 +169,7 @@ class ConfirmAtCommitRunner(Runner):
             self._refuse_commits(error := self._not_acknowledged())
             self._cluster.events.emit("commit_failed", self._cluster.explain(error.message), error="CommitFailed")
         self._offsets.rewind_partitions()
-        self._session.restore_auto_commits()
+        await super()._commit_at_end()  # without an offset, a partition's next owner could start at the log end
 
 
 def _failed(cause: Exception) -> DeliveryFailed:

@@ -203,6 +203,25 @@ async def test_a_failed_send_ends_the_run_at_the_last_commit(client, fail):
     assert await committed(client) == 10
 
 
+@pytest.mark.parametrize("trigger", ["cancellation", "revocation", "assign", "close"])
+async def test_a_group_without_an_offset_does_not_skip_the_records_of_a_failed_run(client, trigger):
+    options, trigger = TRIGGERS[trigger]
+    options = options | {"auto_offset_reset": "latest", "enable_auto_commit": False}  # stores no start offset
+    async with client.producer() as producer, reader(client, **options) as consumer:
+        await until(lambda: consumer.assignment)
+        assert await consumer.position(IN) == COUNT
+        await producer.send_and_wait("in", b"new")
+        with held(producer):
+            copier = Copier(consumer, producer, lambda _, producer: rejected(producer))
+            await copier.handled(1)
+            triggered = asyncio.create_task(trigger(copier))
+            await until(lambda: consumer._runner._waiters)
+        await asyncio.wait_for(triggered, HANG_SECONDS)
+        await copier.ended()
+        await until(lambda: committed(client))
+    assert await committed(client) == COUNT
+
+
 @pytest.mark.parametrize("trigger", ["explicit", "revocation", "assign", "close"])
 async def test_a_commit_that_waits_for_a_failing_send_is_not_made(client, trigger):
     options, trigger = TRIGGERS[trigger]
