@@ -122,7 +122,8 @@ def occupied_ports(
     Only DIR has the ports of a broker that has never started, and those behind an advertised address. The file of a
     broker that was removed, or has moved, does not count.
     """
-    registered, configured = _registered_ports(cluster, broker_id), {}
+    registered = _registered_ports(cluster, broker_id)
+    configured: dict[tuple[str, int], int] = {}
     for file in read_configs(find_configs(fs, os.path.abspath(directory)), cluster.cluster_id):
         config = file.config()
         member, listen = config.cluster.entry(config.broker.id), config.listen
