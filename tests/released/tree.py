@@ -51,8 +51,8 @@ def build(checkout: Path, commit: str, tree: Path) -> list[str]:
     for name in (*CURRENT, *_NAME_LISTS):
         (tree / name).parent.mkdir(parents=True, exist_ok=True)
         (shutil.copytree if (checkout / name).is_dir() else shutil.copy)(checkout / name, tree / name)
-    shutil.copy(checkout / _CONTEXTS, tree / "tests/released")
     _follow_moves(tree, {name: data.decode() for name, (data, _) in files.items() if _is_product_module(name)})
+    shutil.copy(checkout / _CONTEXTS, tree / "tests/released")  # afterwards, so that it is not adapted itself
 
     options = ["-c", PYTEST_CONFIG, "-p", "tests.released.plugin"]
     if not any(name.endswith("/time_limit.py") for name in files):
