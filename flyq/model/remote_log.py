@@ -1,0 +1,181 @@
+"""The remote log of a tiered partition: which objects in the store hold which offsets. Immutable, and without I/O."""
+
+from __future__ import annotations
+
+import re
+import struct
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from operator import attrgetter, itemgetter
+from typing import NamedTuple
+
+import msgspec
+
+ROWS_PER_PAGE = 256
+_ROW = struct.Struct(">qqqqIIQ")
+ROW_BYTES = _ROW.size
+_OBJECT_NAME = re.compile(r"[0-9]{20}-([0-9]{20})-[0-9a-f]{16}")
+
+
+class RemoteObject(NamedTuple):
+    """The row of the object that holds the offsets from `base` up to `end`, which is exclusive.
+
+    Its first batch begins below `base` if a deletion had moved the log start into that batch.
+    """
+
+    base: int
+    end: int
+    max_timestamp: int
+    uploaded_ms: int
+    size: int
+    """The bytes of its batches."""
+    index_size: int
+    """The bytes of its index."""
+    token: int
+    """The random part of its name (U5)."""
+
+    @property
+    def missing(self) -> bool:
+        """Whether a forced recovery lost the rows of these offsets, so that their objects are unknown."""
+        return not self.size
+
+    @property
+    def age_from_ms(self) -> int:
+        """The time from which retention counts. A timestamp in the future counts from the upload (U7)."""
+        return self.max_timestamp if 0 <= self.max_timestamp < self.uploaded_ms else self.uploaded_ms
+
+
+def object_name(prefix: str, row: RemoteObject) -> str:
+    """Return an object's name in the store."""
+    return f"{prefix}/{row.base:020d}-{row.end:020d}-{row.token:016x}"
+
+
+def object_end(prefix: str, name: str) -> int | None:
+    """Return the end offset in the name of an object, or None if `object_name` gives no such name under `prefix`."""
+    directory, _, last = name.rpartition("/")
+    match = _OBJECT_NAME.fullmatch(last) if directory == prefix else None
+    return int(match[1]) if match else None
+
+
+class Page(msgspec.Struct, frozen=True, gc=False):
+    """Up to `ROWS_PER_PAGE` consecutive packed rows, with the totals that let a search skip them."""
+
+    packed: bytes
+    end: int
+    size: int
+    max_timestamp: int
+
+    @classmethod
+    def of(cls, packed: bytes) -> Page:
+        """Return the page of at least one packed row."""
+        _, ends, timestamps, _, sizes, _, _ = zip(*_ROW.iter_unpack(packed), strict=True)
+        return cls(packed, ends[-1], sum(sizes), max(timestamps))
+
+    def __len__(self) -> int:
+        return len(self.packed) // ROW_BYTES
+
+    def row(self, position: int) -> RemoteObject:
+        return RemoteObject._make(_ROW.unpack_from(self.packed, position * ROW_BYTES))
+
+    def rows(self, first: int = 0) -> Iterator[RemoteObject]:
+        return map(RemoteObject._make, _ROW.iter_unpack(self.packed[first * ROW_BYTES :]))
+
+    def position_of(self, offset: int) -> int:
+        """Return the position of the first row that ends above `offset`."""
+        return bisect_right(range(len(self)), offset, key=lambda position: self.row(position).end)
+
+
+class RemoteLog(msgspec.Struct, frozen=True, gc=False):
+    """The objects under `prefix` hold the offsets from `start` up to `end`, which is exclusive.
+
+    The rows are contiguous, and the first contains `start`. There are none if `start` equals `end`.
+    """
+
+    prefix: str
+    start: int
+    """The partition's log start offset (U7)."""
+    end: int
+    pages: tuple[Page, ...] = ()
+    epochs: tuple[tuple[int, int], ...] = ()
+    """Increasing pairs of a leader epoch and its first offset, as in a log's epoch cache."""
+    transactional: bool = False
+    """Whether a batch of a transaction was ever uploaded."""
+
+    @property
+    def size(self) -> int:
+        """The bytes of the batches in all objects."""
+        return sum(page.size for page in self.pages)
+
+    @property
+    def object_count(self) -> int:
+        return sum(map(len, self.pages))
+
+    @property
+    def max_timestamp(self) -> int:
+        """The largest timestamp in any object, or -1. It can belong to a record below `start`."""
+        return max((page.max_timestamp for page in self.pages), default=-1)
+
+    def object_at(self, offset: int) -> RemoteObject | None:
+        """Return the row that contains `offset`, or None if it is outside the remote log."""
+        if not self.start <= offset < self.end:
+            return None
+        page = self.pages[self._page_of(offset)]
+        return page.row(page.position_of(offset))
+
+    def objects(self, offset: int = 0, *, timestamp: int | None = None) -> Iterator[RemoteObject]:
+        """Yield the rows that end above `offset`, in order; with `timestamp`, only those that reach that time."""
+        for page in self.pages[self._page_of(offset) :]:
+            if timestamp is None or page.max_timestamp >= timestamp:
+                for row in page.rows(page.position_of(offset)):
+                    if timestamp is None or row.max_timestamp >= timestamp:
+                        yield row
+
+    def size_from(self, offset: int) -> int:
+        """Return the bytes from `offset` up to `end`. Those of the object that contains `offset` are prorated."""
+        offset = max(offset, self.start)
+        if offset >= self.end:
+            return 0
+        page, *later = self.pages[self._page_of(offset) :]
+        first, *rest = page.rows(page.position_of(offset))
+        part = first.size * (first.end - offset) // (first.end - first.base)
+        return part + sum(row.size for row in rest) + sum(page.size for page in later)
+
+    def epoch_at(self, offset: int) -> int:
+        """Return the leader epoch of an offset below `end`, or -1 if it is unknown."""
+        position = bisect_right(self.epochs, offset, key=itemgetter(1))
+        return self.epochs[position - 1][0] if position else -1
+
+    def epochs_with(self, local: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+        """Return the epochs of the whole log, given the local log's. Below `end`, the uploaded ones prevail (U12)."""
+        merged = list(self.epochs)
+        for epoch, start in local:
+            if not merged:
+                merged.append((epoch, start))
+            elif epoch > merged[-1][0]:
+                start = max(start, self.end) if self.epochs else start
+                if merged[-1][1] == start:
+                    merged.pop()
+                merged.append((epoch, start))
+        return merged
+
+    def with_object(self, row: RemoteObject, epochs: Iterable[tuple[int, int]], transactional: bool) -> RemoteLog:
+        """Return a copy with a row that continues at `end`. `epochs` are the leader epochs of its batches."""
+        pages, packed = self.pages, _ROW.pack(*row)
+        if pages and len(pages[-1]) < ROWS_PER_PAGE:
+            pages, packed = pages[:-1], pages[-1].packed + packed
+        merged = tuple(self.epochs_with(epochs))
+        transactional = self.transactional or transactional
+        return RemoteLog(self.prefix, self.start, row.end, (*pages, Page.of(packed)), merged, transactional)
+
+    def with_start(self, start: int) -> RemoteLog:
+        """Return a copy without the offsets below a higher `start`. If that passes `end`, so does `end` (U7)."""
+        pages = self.pages[self._page_of(start) :]
+        if pages and (first := pages[0].position_of(start)):
+            pages = (Page.of(pages[0].packed[first * ROW_BYTES :]), *pages[1:])
+        # As in a local log, the epoch of the last deleted offset is kept (L10). Beyond `end`, only that log knows it.
+        kept = max(0, bisect_right(self.epochs, start - 1, key=itemgetter(1)) - 1)
+        epochs = self.epochs[kept:] if start <= self.end else ()
+        return RemoteLog(self.prefix, start, max(start, self.end), pages, epochs, self.transactional)
+
+    def _page_of(self, offset: int) -> int:
+        return bisect_right(self.pages, offset, key=attrgetter("end"))
