@@ -1,4 +1,4 @@
-"""Backup storage in S3, Google Cloud Storage or Azure, through obstore. This is the only module that imports it."""
+"""Backup storage in S3, Google Cloud Storage or Azure, through obstore."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from obstore.exceptions import AlreadyExistsError, BaseError, InvalidPathError, 
 from obstore.store import from_url
 
 from flyq.client.backup.storage import LOCK, Entry, NewFile, request_each
-from flyq.client.backup.store_errors import http_status, is_connect_failure, is_transient, summary
 from flyq.host.clock import boot_time
 from flyq.host.filesystem import Buffer
+from flyq.host.store_errors import http_status, is_connect_failure, is_transient, panic_summary, summary
 from flyq.model.errors import StorageFailed
 from flyq.model.limits import MIB
 
@@ -301,9 +301,6 @@ def _translated_errors(path: str) -> Iterator[None]:
     except (BaseError, OSError, ValueError, RuntimeError) as error:
         raise StorageFailed(f"{path}: {summary(error)}") from None
     except BaseException as error:
-        if type(error).__name__ != "PanicException":  # a Rust panic, whose class cannot be imported
+        if (reason := panic_summary(error)) is None:
             raise
-        raise StorageFailed(
-            f"{path}: cannot build a request ({error}); check that the endpoint starts with https:// or http://, "
-            "and that no credential ends with a line break"
-        ) from None
+        raise StorageFailed(f"{path}: {reason}") from None

@@ -37,6 +37,16 @@ def summary(error: Exception) -> str:
     return f"{message} ({cause})" if cause else message
 
 
+def panic_summary(error: BaseException) -> str | None:
+    """Explain a Rust panic, whose class cannot be imported. Return None for any other error."""
+    if type(error).__name__ != "PanicException":
+        return None
+    return (
+        f"cannot build a request ({error}); check that the endpoint starts with https:// or http://, "
+        "and that no credential ends with a line break"
+    )
+
+
 def _cause(dump: str) -> str:
     if certificate := _CERTIFICATE.search(dump):
         reason = certificate[1]

@@ -1,0 +1,34 @@
+"""The marker that identifies a cluster's remote store (U1).
+
+A marker is named after its id, so clusters can share a store, and writing one needs no conditional request.
+"""
+
+from __future__ import annotations
+
+from flyq.host.object_store import ObjectStore, StoreUnavailable
+
+
+def _name(store_id: str) -> str:
+    return f"markers/{store_id}"
+
+
+async def write_marker(store: ObjectStore, store_id: str) -> None:
+    """Write the marker for a new random id. Raises `StoreUnavailable`."""
+    await store.put(_name(store_id), store_id.encode())
+
+
+async def check_marker(store: ObjectStore, store_id: str) -> None:
+    """Raise `StoreUnavailable` unless the store has the marker, and keep the result in `store.problems`."""
+    name, expected = _name(store_id), store_id.encode()
+    try:
+        if await store.get(name, 0, len(expected)) == expected:
+            store.problems.pop("marker", None)
+            return
+        fault = "damaged"
+    except FileNotFoundError:
+        fault = "missing"
+    raise store.failure(
+        "marker",
+        f"{store.url}/{name} is {fault}, so this may not be the cluster's remote store; check storage.remote_url, and "
+        "that its file system is mounted",
+    )
