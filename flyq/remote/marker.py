@@ -5,7 +5,7 @@ A marker is named after its id, so clusters can share a store, and writing one n
 
 from __future__ import annotations
 
-from flyq.host.object_store import ObjectStore, StoreUnavailable
+from flyq.host.object_store import ObjectStore
 
 
 def _name(store_id: str) -> str:
