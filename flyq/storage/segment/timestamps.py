@@ -27,15 +27,16 @@ def first_at_or_after(
         header = BatchHeader(*fields)
         if header.next_offset <= start or (skips is not None and skips(header)):
             continue
-        found = _first_in_batch(batch, header, timestamp_ms, start, end)
+        found = first_in_batch(batch, header, timestamp_ms, start, end)
         if found is not None:
             return found
     return None
 
 
-def _first_in_batch(
+def first_in_batch(
     batch: memoryview, header: BatchHeader, timestamp_ms: int, start: int, end: int
 ) -> tuple[int, int] | None:
+    """Like `first_at_or_after`, within one batch."""
     if not header.record_count:
         return None
     try:
