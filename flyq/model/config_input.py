@@ -13,6 +13,7 @@ from flyq.model.config_key import Kind
 from flyq.model.errors import ConfigError, InvalidConfig
 from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, LONG_MAX
 from flyq.model.limits import MAX_CONFIG_VALUE
+from flyq.model.tiered_config import TIERED_DEFAULTS, split_tiered
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, canonical_config, kafka_maximum
 from flyq.model.units import parse_duration_ms, parse_size, parse_stored_size
 
@@ -35,6 +36,24 @@ def normalize_config(configs: Mapping[str, str]) -> dict[str, str]:
         except ConfigError as error:
             raise InvalidConfig(f"{key}={text[:100]}: {error.message}") from None
     return canonical_config(rewritten)
+
+
+def normalize_topic_config(configs: Mapping[str, str]) -> dict[str, str]:
+    """Like `normalize_config`, but also accept the settings of tiered storage, for which a broker needs a store."""
+    others, tiered = normalize_tiered(configs)
+    return normalize_config(others) | tiered
+
+
+def normalize_tiered(configs: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:
+    """Like `split_tiered`, for user input. The local limits are written as their `retention.*` settings are."""
+    rewritten = dict(configs)
+    for key, text in configs.items():
+        if key in TIERED_DEFAULTS and not text.strip().startswith("-"):
+            try:
+                rewritten[key] = rewrite_value(key.removeprefix("local."), text)
+            except ConfigError as error:
+                raise InvalidConfig(f"{key}={text[:100]}: {error.message}") from None
+    return split_tiered(rewritten)
 
 
 def normalize_group_config(configs: Mapping[str, str]) -> dict[str, str]:

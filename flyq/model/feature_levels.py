@@ -79,6 +79,8 @@ SKIP_EPOCHS_LEVEL = 13
 """Raising the leader epochs of one restored topic."""
 DEMOTION_LEVEL = 13
 """Demoted brokers. Brokers that support this level exchange delay reports, even if it is not enabled."""
+TIERED_LEVEL = 13
+"""The settings of tiered storage, the store's id and remote logs."""
 
 ROLLBACK_LEVEL = 5
 """The highest level of any release that lacks `BACKUP_LEVEL`. A cluster above it cannot roll back to such a release."""

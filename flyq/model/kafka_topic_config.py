@@ -2,7 +2,8 @@
 
 A value is accepted if it describes what FlyQ does anyway, or if it only tunes performance. From feature level 5 on, the
 value is stored so that tools read back what they set. Values are validated in the replicated state machine, where every
-release must reach the same result, so the set of accepted values must not change.
+release must reach the same result, so the set of accepted values must not change. For the keys that take effect
+with a remote store, see `tiered_config`.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from typing import NamedTuple
 
 from flyq.model.config_key import Kind
 from flyq.model.errors import InvalidConfig
-from flyq.model.feature_levels import KAFKA_LEVEL
+from flyq.model.feature_levels import KAFKA_LEVEL, TIERED_LEVEL
+from flyq.model.tiered_config import DELETE_ON_DISABLE, TIERED_DEFAULTS
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS
 
 LONG_MAX = str(2**63 - 1)
@@ -81,6 +83,8 @@ def required_feature_level(configs: Mapping[str, str], *, for_topic: bool = True
 
 def _level_of(key: str, value: str, for_topic: bool) -> int:
     setting = TOPIC_CONFIG_KEYS.get(key)
+    if key == DELETE_ON_DISABLE or TIERED_DEFAULTS.get(key, value) != value:
+        return TIERED_LEVEL
     if setting is None:
         return KAFKA_LEVEL if key in KAFKA_ONLY_KEYS else 1
     if for_topic and value == setting.kafka_only_value:
@@ -92,7 +96,10 @@ def is_storable(key: str, level: int, *, for_topic: bool = True) -> bool:
     """Return whether some value of a known key can be stored at a feature level."""
     if key in TOPIC_CONFIG_KEYS and key not in RECORD_SETTINGS:
         return TOPIC_CONFIG_KEYS[key].feature_level <= level
-    return required_feature_level({key: RECORD_SETTINGS.get(key, "")}, for_topic=for_topic) <= level
+    return (
+        required_feature_level({key: RECORD_SETTINGS.get(key) or TIERED_DEFAULTS.get(key, "")}, for_topic=for_topic)
+        <= level
+    )
 
 
 def split_kafka_only(

@@ -45,6 +45,11 @@ class RemoteObject(NamedTuple):
         return self.max_timestamp if 0 <= self.max_timestamp < self.uploaded_ms else self.uploaded_ms
 
 
+def cluster_prefix(cluster_id: str) -> str:
+    """Return the first part of the names of a cluster's objects. Clusters that share it have other random parts."""
+    return re.sub(r"[^A-Za-z0-9_-]", "_", cluster_id)
+
+
 def object_name(prefix: str, row: RemoteObject) -> str:
     """Return an object's name in the store."""
     return f"{prefix}/{row.base:020d}-{row.end:020d}-{row.token:016x}"
@@ -64,12 +69,13 @@ class Page(msgspec.Struct, frozen=True, gc=False):
     end: int
     size: int
     max_timestamp: int
+    has_missing: bool
 
     @classmethod
     def of(cls, packed: bytes) -> Page:
         """Return the page of at least one packed row."""
         _, ends, timestamps, _, sizes, _, _ = zip(*_ROW.iter_unpack(packed), strict=True)
-        return cls(packed, ends[-1], sum(sizes), max(timestamps))
+        return cls(packed, ends[-1], sum(sizes), max(timestamps), not all(sizes))
 
     def __len__(self) -> int:
         return len(self.packed) // ROW_BYTES
@@ -114,6 +120,11 @@ class RemoteLog(msgspec.Struct, frozen=True, gc=False):
     def max_timestamp(self) -> int:
         """The largest timestamp in any object, or -1. It can belong to a record below `start`."""
         return max((page.max_timestamp for page in self.pages), default=-1)
+
+    def missing_ranges(self) -> list[tuple[int, int]]:
+        """Return the first and the next offset of each range whose objects are unknown."""
+        rows = (row for page in self.pages if page.has_missing for row in page.rows())
+        return [(max(row.base, self.start), row.end) for row in rows if row.missing]
 
     def object_at(self, offset: int) -> RemoteObject | None:
         """Return the row that contains `offset`, or None if it is outside the remote log."""

@@ -30,6 +30,7 @@ from flyq.model.limits import (
     MIN_SEGMENT_BYTES,
 )
 from flyq.model.nearest import did_you_mean
+from flyq.model.tiered_config import AS_RETENTION, LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, is_tiered, tiered_settings
 from flyq.model.units import parse_stored_duration_ms, parse_stored_size
 
 FOREVER: Final = -1
@@ -42,6 +43,7 @@ MAX_FLUSH_MESSAGES = 10**12
 NO_TIMESTAMP_LIMIT = 2**63 - 1
 
 SHARE_DELAY_MS = "share.delay.ms"
+BUILT_IN_RETENTION: Final = ("time-and-size", "none")
 
 RESTORED_FROM = "restore.backup.id"
 RESTORE_INCOMPLETE = "restore.incomplete"
@@ -101,6 +103,10 @@ class TopicConfig(msgspec.Struct, frozen=True, dict=True):
     message_timestamp_after_max_ms: int = NO_TIMESTAMP_LIMIT
     share_delay_ms: int = 0
     errors_deadletterqueue_group_enable: str = "false"
+    tiered: bool = False
+    local_ms: int = FOREVER
+    """The age at which a tiered topic evicts uploaded records. It also applies during a restore (U6)."""
+    local_bytes: int = FOREVER
 
     def retention_cutoff(self, now_ms: int) -> int:
         """Return the oldest timestamp that a finite `retention.ms` keeps. It counts from when a job is due (Q14)."""
@@ -490,11 +496,45 @@ def parse_topic_config(canonical: Mapping[str, str]) -> TopicConfig:
         config_key = TOPIC_CONFIG_KEYS.get(key)
         if config_key is not None:
             fields[field_name(key)] = config_key.parse(text)
+    if is_tiered(canonical):
+        fields.update(_tiered_fields(TopicConfig(**fields), canonical))
     if RESTORE_INCOMPLETE in canonical:
         # Until the restore is complete, neither retention nor compaction may remove records.
         fields.update(cleanup_policy="delete", retention_strategy="none", flush_policy="group")
         return RestoringConfig(**fields)
     return TopicConfig(**fields)
+
+
+def _tiered_fields(config: TopicConfig, canonical: Mapping[str, str]) -> dict[str, Any]:
+    """Replace the inherited values that a tiered topic cannot have with ones that keep its records."""
+    strategy = config.retention_strategy if config.retention_strategy in BUILT_IN_RETENTION else "none"
+    fields: dict[str, Any] = {"cleanup_policy": "delete" if config.deletes else "", "retention_strategy": strategy}
+    total = msgspec.structs.replace(config, **fields)
+    for name, key, limit in (
+        ("local_ms", LOCAL_RETENTION_MS, total.expiry_ms),
+        ("local_bytes", LOCAL_RETENTION_BYTES, total.size_limit),
+    ):
+        value = int(canonical.get(key, AS_RETENTION))
+        fields[name] = value if value != AS_RETENTION else FOREVER if limit is None else limit
+    return {**fields, "tiered": True, "index_secondary": ""}
+
+
+def tiering_conflicts(canonical: Mapping[str, str]) -> list[str]:
+    """Describe the settings that a tiered topic cannot have. `canonical` includes the inherited values."""
+    if not is_tiered(canonical):
+        return []
+    config = parse_topic_config({key: value for key, value in canonical.items() if key in TOPIC_CONFIG_KEYS})
+    unsupported = {
+        "cleanup.policy": config.compacts,
+        "index.secondary": config.index_secondary,
+        "retention.strategy": config.retention_strategy not in BUILT_IN_RETENTION,
+    }
+    found = [f"a tiered topic cannot have {key}={canonical[key]}" for key, is_set in unsupported.items() if is_set]
+    for key, total in ((LOCAL_RETENTION_MS, config.retention_ms), (LOCAL_RETENTION_BYTES, config.retention_bytes)):
+        local = int(canonical.get(key, AS_RETENTION))
+        if total != FOREVER and (local > total or local == FOREVER):
+            found.append(f"{key}={local} exceeds {key.removeprefix('local.')}={total}")
+    return found
 
 
 def effective_values(canonical: Mapping[str, str]) -> dict[str, str]:
@@ -517,4 +557,5 @@ def describe_config(**layers: Mapping[str, str]) -> dict[str, tuple[str, str]]:
         for key, value in effective_values(merged).items()
         if key in merged or key not in _DESCRIBED_ONLY_IF_SET
     }
+    described |= {key: (value, origins[key]) for key, value in tiered_settings(merged).items()}
     return described | {RESTORE_INCOMPLETE: (incomplete, "topic")} if incomplete else described

@@ -14,6 +14,7 @@ from msgspec import Meta
 from flyq.metadata.commands.field_types import MAX_ID as MAX_ID
 from flyq.metadata.commands.field_types import Epoch, PartitionName, PartitionNumber, TimeMs, TopicId
 from flyq.metadata.commands.group_commands import GroupCommand
+from flyq.metadata.commands.remote_commands import RemoteCommand
 from flyq.metadata.commands.security_commands import SecurityCommand
 from flyq.metadata.commands.transaction_commands import ChangeTransactions
 from flyq.model.errors import InvalidRequest
@@ -425,6 +426,7 @@ Command: TypeAlias = (
     | GroupCommand
     | SecurityCommand
     | ChangeTransactions
+    | RemoteCommand
 )
 
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from flyq.metadata.commands.commands import AlterClusterConfigs, AlterTopicConfigs
 from flyq.model.errors import InvalidConfig, MetadataConflict
-from flyq.model.feature_levels import KAFKA_LEVEL
+from flyq.model.feature_levels import KAFKA_LEVEL, TIERED_LEVEL
 from flyq.model.kafka_topic_config import (
     KAFKA_ONLY_KEYS,
     RECORD_SETTINGS,
@@ -15,6 +15,7 @@ from flyq.model.kafka_topic_config import (
     split_kafka_only,
 )
 from flyq.model.nearest import did_you_mean
+from flyq.model.tiered_config import TIERED_DEFAULTS, split_tiered
 from flyq.model.topic_config import SHARE_DELAY_MS, TOPIC_CONFIG_KEYS, TOPIC_ONLY_KEYS, canonical_config
 
 
@@ -34,7 +35,7 @@ def altered_configs(
     for_topic = isinstance(command, AlterTopicConfigs)
     added = checked_configs(command.set, level, for_topic=for_topic)
     for key in command.remove:
-        known = key in TOPIC_CONFIG_KEYS or (for_topic and key in KAFKA_ONLY_KEYS)
+        known = key in TOPIC_CONFIG_KEYS or (for_topic and (key in KAFKA_ONLY_KEYS or key in TIERED_DEFAULTS))
         if key not in current and not (known and is_storable(key, level, for_topic=for_topic)):
             raise InvalidConfig(f"unknown topic configuration {key[:100]!r}{did_you_mean(key, TOPIC_CONFIG_KEYS)}")
     if conflicting := sorted(set(added) & set(command.remove)):
@@ -50,6 +51,7 @@ def checked_configs(configs: Mapping[str, str], level: int = 1, *, for_topic: bo
     for key, value in configs.items():
         if not (value.isascii() and value.isprintable()):
             raise InvalidConfig(f"{key[:100]}: the value must contain only printable ASCII characters")
+    configs, tiered = split_tiered(configs) if for_topic and level >= TIERED_LEVEL else (configs, {})
     native, kafka_only = split_kafka_only(configs) if for_topic and level >= KAFKA_LEVEL else (configs, {})
     # `RECORD_SETTINGS` are the compression and timestamp settings.
     native = {key: value.strip() if key in RECORD_SETTINGS else value for key, value in native.items()}
@@ -59,7 +61,7 @@ def checked_configs(configs: Mapping[str, str], level: int = 1, *, for_topic: bo
         needed = required_feature_level({key: value}, for_topic=for_topic) if key in TOPIC_CONFIG_KEYS else 1
         if needed > level:
             raise InvalidConfig(f"{key}={value[:100]} needs feature level {needed}; upgrade all brokers first")
-    return dict(sorted((canonical_config(native) | kafka_only).items()))
+    return dict(sorted((canonical_config(native) | kafka_only | tiered).items()))
 
 
 def check_share_delay(configs: Mapping[str, str]) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any
 
-from flyq.metadata.commands import commands, group_commands, security_commands, transaction_commands
+from flyq.metadata.commands import commands, group_commands, remote_commands, security_commands, transaction_commands
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.commands.reply import error_reply
 from flyq.metadata.controller import (
@@ -26,6 +26,7 @@ from flyq.metadata.controller import (
     managed,
     partitions,
     reassignments,
+    remote_logs,
     roster,
     security,
     share_groups,
@@ -88,6 +89,11 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
         group_commands.SetClassicGroup: kafka_groups.set_classic_group,
         group_commands.CommitKafkaOffsets: kafka_groups.commit_kafka_offsets,
         group_commands.DeleteOffsets: kafka_groups.delete_offsets,
+        remote_commands.RecordRemoteStore: remote_logs.record_store,
+        remote_commands.OpenRemoteLog: remote_logs.open_log,
+        remote_commands.AddRemoteObject: remote_logs.add_object,
+        remote_commands.RaiseRemoteStart: remote_logs.raise_start,
+        remote_commands.DropRemoteLog: remote_logs.drop_log,
         security_commands.SwitchSecurity: security.switch_security,
         security_commands.CreateUser: security.create_user,
         security_commands.AlterUser: security.alter_user,

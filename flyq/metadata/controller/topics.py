@@ -15,6 +15,7 @@ from flyq.metadata.controller.configs import altered_configs, check_share_delay,
 from flyq.metadata.controller.decision import Decision, apply_min_insync, change_isr
 from flyq.metadata.controller.group_topics import partitions_added, topic_created, topic_deleted
 from flyq.metadata.controller.placement import place, position_after_leader
+from flyq.metadata.controller.remote_logs import check_tiering, end_tiering
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState, min_insync_of
 from flyq.metadata.image.records import ConfigsChanged, PartitionsAdded, Record, TopicCreated, TopicDeleted
@@ -31,6 +32,7 @@ from flyq.model.errors import (
 from flyq.model.feature_levels import KAFKA_LEVEL, RESTORE_LEVEL, UNDERSCORE_TOPICS_LEVEL
 from flyq.model.limits import MAX_PARTITIONS_PER_CLUSTER, MAX_PARTITIONS_PER_TOPIC
 from flyq.model.names import check_topic_name, is_internal
+from flyq.model.tiered_config import is_tiered
 from flyq.model.topic_config import FROZEN, RESTORE_INCOMPLETE, RESTORED_FROM
 
 
@@ -57,6 +59,7 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
             f"{command.replication_factor}"
         )
     configs = MappingProxyType(_initial_configs(image, command))
+    check_tiering(image, index, {}, configs)
     empty = TopicState(name, index, configs, (), command.time_ms)
     assignable_brokers = image.assignable_brokers
     replicas = place(assignable_brokers, image.partition_count, command.partitions, command.replication_factor)
@@ -85,7 +88,9 @@ def _initial_configs(image: MetadataImage, command: CreateTopic) -> dict[str, st
 def delete_topic(image: MetadataImage, index: int, command: DeleteTopic) -> Decision:
     topic = require_topic(image, command.topic_id)
     offsets = topic_deleted(image, index, topic, command.time_ms)
-    return (TopicDeleted(topic.topic_id), *offsets), Reply({"topic_id": topic.topic_id})
+    return (TopicDeleted(topic.topic_id), *offsets, *end_tiering(image, index, topic)), Reply(
+        {"topic_id": topic.topic_id}
+    )
 
 
 def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicConfigs) -> Decision:
@@ -93,10 +98,13 @@ def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicCon
     topic = require_topic(image, command.topic_id)
     configs = altered_configs(topic.configs, command, f"topic {topic.name!r}", image.feature_level)
     check_share_delay(configs)
+    check_tiering(image, topic.topic_id, topic.configs, configs)
     if configs == topic.configs:
         return (), Reply({"configs": configs})
     records: list[Record] = [ConfigsChanged(topic.topic_id, configs)]
     records += apply_min_insync(image, topic, {**image.configs, **configs})
+    if not is_tiered(configs):
+        records += end_tiering(image, index, topic)
     return tuple(records), Reply({"configs": configs})
 
 

@@ -11,6 +11,7 @@ import msgspec
 
 from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry
 from flyq.metadata.image.image import BrokerState, PartitionState, ProducerIds, Roster, TopicState
+from flyq.metadata.image.remote_image import RemoteImage
 from flyq.metadata.image.transaction_image import TransactionHistory, TransactionState
 from flyq.model.security import SecurityView
 from flyq.model.slow_broker import Cause
@@ -189,6 +190,12 @@ class TransactionsChanged(msgspec.Struct, frozen=True):
     history: TransactionHistory | None = None
 
 
+class RemoteChanged(msgspec.Struct, frozen=True):
+    """The new value of `MetadataImage.remote`, which shares its unchanged parts with the old one."""
+
+    remote: RemoteImage
+
+
 TopicRecord: TypeAlias = TopicDeleted | ConfigsChanged | PartitionsAdded | PartitionsChanged
 """Records that refer to an existing topic."""
 Record: TypeAlias = (
@@ -208,4 +215,5 @@ Record: TypeAlias = (
     | SecurityChanged
     | GroupRecord
     | TransactionsChanged
+    | RemoteChanged
 )

@@ -17,6 +17,8 @@ class RemoteImage(msgspec.Struct, frozen=True):
     logs: PersistentMap[PartitionId, RemoteLog] = PersistentMap()
     retired: PersistentMap[PartitionId, str] = PersistentMap()
     """The prefixes of the remote logs whose topic or tiering has ended, until the controller has emptied them (U9)."""
+    retired_at: int = 0
+    """The Raft index at which the tiering of a topic last ended."""
 
 
 NO_REMOTE = RemoteImage()

@@ -33,6 +33,7 @@ from flyq.metadata.image.records import (
     PartitionsChanged,
     ProducerIdsChanged,
     Record,
+    RemoteChanged,
     RosterChanged,
     SecurityChanged,
     TopicCreated,
@@ -81,6 +82,8 @@ def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
         return image.with_managed(index, record.keys)
     if isinstance(record, BackupRecorded):
         return image.with_last_backup(index, record.time_ms)
+    if isinstance(record, RemoteChanged):
+        return image.with_remote(index, record.remote)
     return image.with_feature_level(index, record.level)
 
 

@@ -20,8 +20,10 @@ import msgspec
 from flyq.metadata.image.group_image import GroupState, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.persistent_map import PersistentMap
+from flyq.metadata.image.remote_image import RemoteImage
 from flyq.metadata.image.transaction_image import NO_TRANSACTIONS, TransactionsImage
 from flyq.metadata.snapshot.group_snapshot import group_fields
+from flyq.metadata.snapshot.remote_snapshot import log_fields, retired_fields
 from flyq.metadata.snapshot.security_snapshot import security_fields
 from flyq.metadata.snapshot.snapshot import broker_config_fields, broker_fields, topic_fields
 from flyq.metadata.snapshot.transaction_snapshot import transaction_fields
@@ -107,6 +109,17 @@ def _parts(image: MetadataImage) -> Iterator[_Part]:
         yield ("managed", None), image.managed, lambda: [image.managed]
     for topic in image.topics_by_id.values():
         yield ("topic", topic.topic_id), topic, partial(topic_fields, topic)
+    if image.remote.store_id:
+        yield from _remote_parts(image.remote)
+
+
+def _remote_parts(remote: RemoteImage) -> Iterator[_Part]:
+    yield ("store", None), remote, lambda: [remote.store_id, remote.retired_at]
+    yield ("retired", None), remote.retired, partial(retired_fields, remote)
+    for partition, log in remote.logs.items():
+        yield ("remote log", partition), log, partial(log_fields, partition, log)
+        for page in log.pages:
+            yield ("remote page", (partition, page.end)), page, partial(list, (log.prefix, page.packed))
 
 
 def _cluster_fields(image: MetadataImage) -> list[object]:

@@ -13,7 +13,8 @@
 Version 7 always has `roster` and `settings`, and ends with `transactions` (see `transaction_snapshot`).
 Version 8 adds `last_backup_ms` after that, and version 9 the `history` of transactions and any `managed` keys.
 Version 10 has the same fields, but its share groups can have pages, which older releases would drop.
-In version 11, `security` can list deleted users. In version 13, a broker can have `demoted` and `slow`.
+In version 11, `security` can list deleted users. In version 13, a broker can have `demoted` and `slow`, and
+`managed` is followed by `remote` (see `remote_snapshot`) once a remote store is recorded.
 
 `index` is the Raft index of the last change. A broker's `level` is the highest feature level that it supports. In a
 partition, `elr` lists the eligible leader replicas, and the last two fields hold the reassignment in progress and the
@@ -48,7 +49,9 @@ from flyq.metadata.image.image import (
     Roster,
     TopicState,
 )
+from flyq.metadata.image.remote_image import NO_REMOTE
 from flyq.metadata.snapshot.group_snapshot import GROUPS_LAYOUT, GroupsRow, groups_fields, groups_from
+from flyq.metadata.snapshot.remote_snapshot import REMOTE_LAYOUT, RemoteRow, remote_fields, remote_from
 from flyq.metadata.snapshot.security_snapshot import SecurityRow, security_fields, security_from
 from flyq.metadata.snapshot.transaction_snapshot import (
     HistoryRow,
@@ -134,6 +137,7 @@ class _Snapshot(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     last_backup_ms: Annotated[int, msgspec.Meta(ge=0)] | msgspec.UnsetType = msgspec.UNSET
     history: HistoryRow | msgspec.UnsetType = msgspec.UNSET
     managed: bytes = b""
+    remote: RemoteRow | None = None
 
 
 def encode_image(image: MetadataImage) -> bytes:
@@ -159,7 +163,7 @@ def _image_fields(image: MetadataImage) -> list[Any]:
         if image.feature_level >= TRANSACTIONS_LEVEL:
             rest = [roster, broker_config_fields(image), transactions_fields(image.transactions)]
             if image.feature_level >= TRANSACTION_HISTORY_LEVEL:
-                added = [history_fields(image.transactions.history), *([image.managed] if image.managed else [])]
+                added = [history_fields(image.transactions.history), *_optional_fields(image)]
                 version = max(known for known in _READABLE_VERSIONS if known <= image.feature_level)
                 return [version, *content, groups, security, *rest, image.last_backup_ms, *added]
             if image.feature_level >= BACKUP_LEVEL:
@@ -171,6 +175,12 @@ def _image_fields(image: MetadataImage) -> list[Any]:
     if security is not None:
         return [_VERSION_WITH_SECURITY, *content, groups, security]
     return [_VERSION_WITHOUT_GROUPS, *content] if groups is None else [_VERSION_WITHOUT_SECURITY, *content, groups]
+
+
+def _optional_fields(image: MetadataImage) -> list[Any]:
+    if image.remote.store_id:
+        return [image.managed, remote_fields(image.remote)]
+    return [image.managed] if image.managed else []
 
 
 def broker_config_fields(image: MetadataImage) -> list[Any]:
@@ -231,6 +241,7 @@ _LAYOUT: cbor.Layout = {
     _position("groups"): GROUPS_LAYOUT,
     _position("transactions"): [partial(msgspec.convert, type=TransactionRow)],
     _position("history"): {0: [None]},
+    _position("remote"): REMOTE_LAYOUT,
 }
 
 
@@ -280,6 +291,7 @@ def decode_image(data: bytes) -> MetadataImage:
         broker_configs=dict(row.broker_configs),
         last_backup_ms=row.last_backup_ms or 0,
         managed=row.managed,
+        remote=remote_from(row.remote) if row.remote else NO_REMOTE,
     )
     if row.transactions:
         image = with_transactions_from(image, row.transactions)

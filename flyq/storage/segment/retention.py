@@ -10,9 +10,10 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol
 
 from flyq.model.disk_space import MIN_RECLAIM_BYTES, min_reclaim_bytes
+from flyq.model.limits import MIB
 from flyq.model.plugin_status import PluginStatus
 from flyq.model.registry import Registry, integer_result
-from flyq.model.topic_config import FOREVER, TopicConfig
+from flyq.model.topic_config import BUILT_IN_RETENTION, FOREVER, TopicConfig
 from flyq.storage.files.log_types import SegmentInfo
 
 MAX_SEGMENTS_PER_STEP = 64
@@ -22,6 +23,8 @@ EXPIRED_ROLL_MS = 5 * 60 * 1000
 be deleted before a running consumer has read it. This is the interval at which Kafka checks retention."""
 SEGMENTS_PER_RETENTION = 4
 """A segment is rolled at retention.bytes divided by this number, which bounds how far a log exceeds retention.bytes."""
+MIN_REMAINDER_BYTES = 4 * MIB
+"""A tiered partition neither uploads nor rolls fewer bytes because of their age (U4)."""
 _DEFAULT_SEGMENT_BYTES = TopicConfig().segment_bytes
 
 
@@ -77,6 +80,8 @@ RETENTION_STRATEGIES.register("none", KeepAll())
 
 def segment_limit(config: TopicConfig) -> int:
     """Return the size at which the topic's settings seal a segment."""
+    if config.local_bytes != FOREVER:
+        return min(config.segment_bytes, max(config.local_bytes // SEGMENTS_PER_RETENTION, MIN_RECLAIM_BYTES))
     if config.retention_bytes == FOREVER or not config.deletes or config.retention_strategy == "none":
         return config.segment_bytes
     return min(config.segment_bytes, max(config.retention_bytes // SEGMENTS_PER_RETENTION, MIN_RECLAIM_BYTES))
@@ -86,14 +91,16 @@ def may_roll_early(max_timestamp: int, first_append_ms: int, config: TopicConfig
     """Return whether the active segment may be sealed below `segment_limit` because the disk is small.
 
     Sealing must not expose records to early deletion: compaction would start, a plugin may count segments, and a
-    backfill would expire less than retention.ms after its first append.
+    backfill would expire less than retention.ms after its first append. A tiered topic must seal in order to evict (U6).
     """
-    return (
-        config.segment_bytes == _DEFAULT_SEGMENT_BYTES
-        and not config.restoring  # the topic's own policy and strategy are hidden until the restore ends
-        and config.cleanup_policy == "delete"
-        and config.retention_strategy in ("time-and-size", "none")
-        and (config.retention_ms == FOREVER or max_timestamp >= first_append_ms)
+    return config.segment_bytes == _DEFAULT_SEGMENT_BYTES and (
+        config.tiered
+        or (
+            not config.restoring  # the topic's own policy and strategy are hidden until the restore ends
+            and config.cleanup_policy == "delete"
+            and config.retention_strategy in BUILT_IN_RETENTION
+            and (config.retention_ms == FOREVER or max_timestamp >= first_append_ms)
+        )
     )
 
 
@@ -109,7 +116,9 @@ def roll_for_space(active: SegmentInfo, log_start: int, *, disk_low: bool) -> bo
 
 
 def roll_for_retention(active: SegmentInfo, first_append_ms: int, config: TopicConfig, now_ms: int) -> bool:
-    """Return whether the active segment, first written at `first_append_ms`, must roll for retention.ms to apply."""
+    """Return whether the active segment, first written at `first_append_ms`, must roll for a time limit to apply."""
+    if config.local_ms != FOREVER and active.size >= MIN_REMAINDER_BYTES and now_ms - first_append_ms > config.local_ms:
+        return True
     if not active.size or not config.deletes or config.retention_ms == FOREVER or config.retention_strategy == "none":
         return False
     open_ms = now_ms - first_append_ms
