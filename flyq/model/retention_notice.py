@@ -23,22 +23,25 @@ class _Segment(Protocol):
 
 
 class _Partition(Protocol):
-    @property
-    def segments(self) -> Iterable[_Segment]: ...
+    def size_from(self, offset: int) -> float: ...
+
+
+def size_from(segments: Iterable[_Segment], offset: int) -> float:
+    """Return the bytes from `offset` on. The records of a segment are assumed to be equal in size."""
+    newer = (each for each in segments if each.next_offset > max(offset, each.base_offset))
+    return sum(s.size * min(1, (s.next_offset - offset) / (s.next_offset - s.base_offset)) for s in newer)
 
 
 def retention_ratio(config: TopicConfig, partition: _Partition, offset: int, age_ms: float) -> float:
     """Return the used fraction of `retention.ms` or `retention.bytes`, whichever is greater, for one record.
 
-    From 1 on, retention may remove the record. The records of a segment are assumed to be equal in size.
+    From 1 on, retention may remove the record.
     """
     ratio = 0.0
     if config.expiry_ms is not None:
         ratio = max(0, age_ms - config.share_delay_ms) / max(1, config.retention_ms)
     if config.size_limit is not None:
-        newer = (each for each in partition.segments if each.next_offset > max(offset, each.base_offset))
-        size = sum(s.size * min(1, (s.next_offset - offset) / (s.next_offset - s.base_offset)) for s in newer)
-        ratio = max(ratio, size / max(1, config.size_limit))
+        ratio = max(ratio, partition.size_from(offset) / max(1, config.size_limit))
     return round(ratio, 4)
 
 

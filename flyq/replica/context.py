@@ -13,6 +13,7 @@ from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import FlyqError, StorageFull
 from flyq.model.ids import PartitionId
+from flyq.remote.reader import RemoteReader
 from flyq.replica.read_pool import ReadPool
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.flusher import Flusher
@@ -62,6 +63,8 @@ class ReplicaContext:
         """Set to start the next housekeeping round immediately."""
         self.before_retention: Callable[[PartitionId, int], Awaitable[Callable[[], None]]] | None = None
         """Awaited with the new log start offset before retention deletes records. Its result is called if it does."""
+        self.remote: RemoteReader | None = None
+        """None without `storage.remote_url`."""
         self._on_fatal = on_fatal
         self.failed = False
         """Whether a fatal error has occurred. If so, nothing more is acknowledged or sent (S3)."""

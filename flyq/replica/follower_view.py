@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Hashable
 
 from flyq.model.errors import NotLeader
 from flyq.replica.core.follower import Follower
 from flyq.replica.partition import Partition
-from flyq.replica.readable import PartitionView, StoredRead
+from flyq.replica.readable import PartitionView, ReadOutcome
 
 
 class FollowerView(PartitionView):
@@ -42,7 +41,7 @@ class FollowerView(PartitionView):
 
     def read(
         self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True
-    ) -> StoredRead | asyncio.Future[StoredRead]:
+    ) -> ReadOutcome:
         """See `Partition.read`."""
         end = self.check_read(offset, leader_epoch, last_epoch, committed)
         return self.partition.read_below(end, offset, max_bytes)

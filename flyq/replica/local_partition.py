@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
-from collections.abc import Awaitable, Hashable, Sequence
+from collections.abc import Awaitable, Hashable
 from typing import Protocol, TypeVar
 
 from flyq.model.errors import CorruptLog, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.messages.transaction import ProducerInfo
+from flyq.model.remote_log import RemoteLog
 from flyq.model.request import Peer
+from flyq.model.retention_notice import size_from
 from flyq.model.topic_config import TopicConfig
 from flyq.replica.context import ReplicaContext
-from flyq.replica.readable import StoredBatches, StoredRead
+from flyq.replica.readable import ReadOutcome, StoredBatches, StoredRead
 from flyq.replica.waiters import Watchers
-from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription, SegmentInfo
+from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription
 from flyq.storage.log.log import Log
 from flyq.storage.segment.details import SegmentDetails
 
@@ -71,6 +73,14 @@ class LocalPartition:
         return self._holder.log.log_start_offset
 
     @property
+    def local_start_offset(self) -> int:
+        return self._holder.log.log_start_offset
+
+    @property
+    def remote_log(self) -> RemoteLog | None:
+        return None
+
+    @property
     def last_stable_offset(self) -> int:
         return self._holder.log.last_stable_offset
 
@@ -86,9 +96,8 @@ class LocalPartition:
     def has_transactions(self) -> bool:
         return self._holder.log.has_transactions
 
-    @property
-    def segments(self) -> Sequence[SegmentInfo]:
-        return self.log.segments
+    def size_from(self, offset: int) -> float:
+        return size_from(self.log.segments, offset)
 
     def max_timestamp(self) -> int:
         return max(segment.max_timestamp for segment in self.log.describe().segments)
@@ -126,7 +135,7 @@ class LocalPartition:
 
     def read(
         self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True
-    ) -> StoredRead | asyncio.Future[StoredRead]:
+    ) -> ReadOutcome:
         """Read whole batches below the LSO or high watermark (C1). Return a future if they are not in the page cache.
 
         `last_epoch` is the leader epoch of the last record that the client read, and is used to detect truncation.
@@ -138,7 +147,7 @@ class LocalPartition:
     def large_batch_size(self, offset: int) -> int:
         return self._holder.log.large_batch_size(offset)
 
-    def read_below(self, watermark: int, offset: int, max_bytes: int) -> StoredRead | asyncio.Future[StoredRead]:
+    def read_below(self, watermark: int, offset: int, max_bytes: int) -> ReadOutcome:
         """Like `read`, for a position that the caller has checked."""
         if offset >= watermark:
             return StoredRead(b"", offset, None)

@@ -32,9 +32,10 @@ from flyq.replica.core.outputs import Now, WriteOutcome
 from flyq.replica.core.produce import check_acks
 from flyq.replica.core.replica import Replica
 from flyq.replica.driver import BUSY_TICK_SECONDS, PendingWrite, ReplicationDriver
-from flyq.replica.local_partition import LocalPartition, LogHolder
+from flyq.replica.local_partition import LogHolder
 from flyq.replica.readable import StoredRead
 from flyq.replica.retention import Retention
+from flyq.replica.tiered_partition import TieredPartition
 from flyq.storage.compaction.cleaner import PreparedSwap
 
 REINDEX_SECONDS = 1.0
@@ -43,14 +44,14 @@ MANY_PRODUCERS = 100
 """Housekeeping yields to the event loop before a partition with more producers, because it may have to visit each."""
 
 
-class Partition(LocalPartition):
+class Partition(TieredPartition):
     """A local replica as seen by requests. Invariant: log start <= LSO <= high watermark <= log end."""
 
     def __init__(
         self, topic: str, replica: Replica, driver: ReplicationDriver, context: ReplicaContext, damage: str = ""
     ) -> None:
         """`damage` describes the data that log recovery had to drop, if any."""
-        super().__init__(replica.id, topic, cast(LogHolder, replica.store), context)
+        super().__init__(replica.id, topic, cast(LogHolder, replica.store), context, driver.shared)
         self.replica = replica
         self._damage = damage
         self._driver = driver
@@ -211,7 +212,11 @@ class Partition(LocalPartition):
         `NotReady`, `LogTruncated` (C3) or `LogClosed`.
         """
         self.check_epoch(leader_epoch)
-        return self.replica.leader.check_fetch(offset, -1, last_epoch, committed)
+        leader = self.replica.leader
+        if self._shared.image.remote.store_id and (remote := self.remote_log) is not None:
+            self.check_position(remote, offset, last_epoch)
+            offset, last_epoch = self.log_end_offset, -1  # a position that no eviction makes invalid
+        return leader.check_fetch(offset, -1, last_epoch, committed)
 
     async def read_frozen(self, offset: int, max_bytes: int, leader_epoch: int) -> StoredRead:
         """Read a frozen topic (M14). Raises `NotReady` while its log can still gain committed records."""
@@ -231,9 +236,7 @@ class Partition(LocalPartition):
         self._check_open()
         self.check_restored()
         end = self.last_stable_offset if committed else self.high_watermark
-        return await self._context.reads.scan(
-            self.topic, self.log.offset_for_timestamp, timestamp_ms, end, committed, peer=peer
-        )
+        return await self.first_since(timestamp_ms, end, committed, peer)
 
     def latest_offset(self, committed: bool = True) -> int:
         """Return the LSO if `committed`, and otherwise the high watermark, for ListOffsets.

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Hashable
-from typing import Protocol
+from collections.abc import Callable, Hashable
+from typing import Any, Protocol, TypeAlias
 
 import msgspec
 
@@ -12,6 +12,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.ids import PartitionId
 from flyq.model.request import Peer
 from flyq.records.isolation.visibility import IsAborted
+from flyq.remote.cache import Download
 from flyq.replica.waiters import Watchers
 
 
@@ -25,6 +26,24 @@ class StoredRead(msgspec.Struct, frozen=True, gc=False):
     data: Buffer
     next_offset: int
     is_aborted: IsAborted
+
+
+class RemoteRead(msgspec.Struct, frozen=True):
+    """A read that lacks a part of a remote object. Call `again` once `download` has ended (U10)."""
+
+    download: Download[Any]
+    again: Callable[[], ReadOutcome]
+
+
+ReadOutcome: TypeAlias = StoredRead | asyncio.Future[StoredRead] | RemoteRead
+
+
+async def stored_read(outcome: ReadOutcome) -> StoredRead:
+    """Wait for the disk or the remote store. Raises the read's error, or `NotAvailable` if the store is slow."""
+    while isinstance(outcome, RemoteRead):
+        await outcome.download.wait()
+        outcome = outcome.again()
+    return await outcome if isinstance(outcome, asyncio.Future) else outcome
 
 
 class StoredBatches(list[Buffer]):
@@ -50,6 +69,10 @@ class ReadablePartition(Protocol):
     def log_start_offset(self) -> int: ...
 
     @property
+    def local_start_offset(self) -> int:
+        """The first offset on this broker's disk. Earlier offsets of a tiered topic are read from the store."""
+
+    @property
     def high_watermark(self) -> int: ...
 
     @property
@@ -72,7 +95,7 @@ class ReadablePartition(Protocol):
 
     def read(
         self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True
-    ) -> StoredRead | asyncio.Future[StoredRead]: ...
+    ) -> ReadOutcome: ...
 
     async def read_backwards(
         self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True, peer: Peer | None = None
@@ -97,6 +120,10 @@ class PartitionView:
     @property
     def log_start_offset(self) -> int:
         return self._viewed.log_start_offset
+
+    @property
+    def local_start_offset(self) -> int:
+        return self._viewed.local_start_offset
 
     @property
     def high_watermark(self) -> int:

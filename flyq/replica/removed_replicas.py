@@ -6,7 +6,6 @@ is a `_Comparison`.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
@@ -25,6 +24,7 @@ from flyq.replica.core.peer_restarts import PeerRestarts
 from flyq.replica.directory import PartitionDirectory
 from flyq.replica.log_directories import LogDirectories
 from flyq.replica.peers.calls import Method, Response
+from flyq.replica.readable import stored_read
 from flyq.replica.steps import batch_differs
 from flyq.storage.files.failures import is_disk_failure
 from flyq.storage.log.log import Log
@@ -169,6 +169,6 @@ class RemovedReplicas:
         if partition.latest_offset(committed=False) < end:
             raise NotReady("the records are not replicated yet")
         if end > start:
-            read = partition.read(end - 1, 1, -1, -1, committed=False)
-            header = list(parse_header((await read if isinstance(read, asyncio.Future) else read).data))
+            read = await stored_read(partition.read(end - 1, 1, -1, -1, committed=False))
+            header = list(parse_header(read.data))
         return cbor.encode([start, end, header]), ()

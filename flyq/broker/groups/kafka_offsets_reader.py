@@ -12,7 +12,7 @@ from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.model.limits import KIB
 from flyq.records.header import iter_headers
 from flyq.replica.context import ReplicaContext
-from flyq.replica.readable import StoredRead
+from flyq.replica.readable import ReadOutcome, StoredRead, stored_read
 
 MAX_DELETED_TOPICS = 10_000
 _READ_BYTES = 64 * KIB
@@ -40,16 +40,13 @@ class KafkaOffsetsReader:
                 self._deleted_topic_names.popitem(last=False)
             self._topics = image.topics_by_id
 
-    async def read(
-        self, source: Callable[[int], StoredRead | asyncio.Future[StoredRead]], max_bytes: int
-    ) -> StoredRead:
+    async def read(self, source: Callable[[int], ReadOutcome], max_bytes: int) -> StoredRead:
         """Return the translated batches that fit into `max_bytes`. The first batch is returned even if it is larger.
 
         `source` reads the stored batches from the log. Its argument is the maximum number of bytes to read.
         """
         async with self._one_at_a_time:
-            result = source(min(max_bytes, _READ_BYTES))
-            stored = await result if isinstance(result, asyncio.Future) else result
+            stored = await stored_read(source(min(max_bytes, _READ_BYTES)))
             return await self._context.reads.scan(OFFSETS_TOPIC, self._translate, stored, max_bytes)
 
     def _translate(self, stored: StoredRead, max_bytes: int) -> StoredRead:

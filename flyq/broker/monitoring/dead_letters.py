@@ -163,7 +163,14 @@ class DeadLetterMonitor:
         return led
 
     async def _is_recognized(self, partition: ServedPartition) -> bool:
-        offset = partition.log_start_offset
+        # A tiered partition is recognized by its first local record, if it has one, which needs no download.
+        start = partition.log_start_offset
+        local_start = max(start, partition.local_start_offset)
+        if await self._starts_with_letter(partition, local_start):
+            return True
+        return start < local_start and await self._starts_with_letter(partition, start)
+
+    async def _starts_with_letter(self, partition: ServedPartition, offset: int) -> bool:
         try:
             while partition.id not in self._holds_letters:
                 data = await self._read(partition, Reader(committed=False), offset, 1)

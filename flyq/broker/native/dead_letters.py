@@ -9,7 +9,6 @@ from functools import partial
 from itertools import repeat
 
 from flyq.broker.services.context import ClusterContext
-from flyq.broker.services.reads.visible_reads import await_read
 from flyq.broker.services.served_partitions import ServedPartition
 from flyq.host.filesystem import Buffer
 from flyq.metadata.image.share_configs import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC
@@ -29,6 +28,7 @@ from flyq.records.formats.compression import codec_number
 from flyq.records.header import iter_headers
 from flyq.records.message import Headers
 from flyq.records.reader import record_offsets
+from flyq.replica.readable import stored_read
 
 _log = logging.getLogger("flyq.broker")
 
@@ -112,7 +112,7 @@ async def _read(source: ServedPartition, epoch: int, offset: int, end: int) -> t
     """Return batches from `offset` on, and the offset up to which they are complete, which is at most `end`."""
     if offset < source.log_start_offset:
         return b"", min(end, source.log_start_offset)
-    read = await await_read(source.read(offset, _READ_BYTES, epoch, NO_EPOCH, False))
+    read = await stored_read(source.read(offset, _READ_BYTES, epoch, NO_EPOCH, False))
     if read.next_offset <= offset:
         raise NotReady(f"offset {offset} cannot be read yet")
     return read.data, min(end, read.next_offset)

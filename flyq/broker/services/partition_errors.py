@@ -26,9 +26,9 @@ def client_partition_error(context: BrokerContext, partition_id: PartitionId, er
     """Return the error to send to the client, based on this broker's current metadata."""
     if not isinstance(error, NotLeader | CorruptLog | StorageFailed):
         return error
-    # "conversion" means that a batch could not be converted to the client's format. The log is intact, and another
-    # leader would fail as well.
-    if error.details.get("conversion"):
+    # "conversion" means that a batch could not be converted to the client's format. "remote" means that an object of
+    # the remote store is damaged. This replica is intact, and another leader would fail as well.
+    if error.details.get("conversion") or error.details.get("remote"):
         return error
     image = context.image()
     state = image.partition(partition_id)

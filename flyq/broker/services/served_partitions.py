@@ -10,13 +10,14 @@ from flyq.broker.groups.offsets_logs import OffsetsLogs
 from flyq.host.filesystem import Buffer
 from flyq.model.ids import PartitionId
 from flyq.model.messages.transaction import ProducerInfo
+from flyq.model.remote_log import RemoteLog
 from flyq.model.request import Peer
 from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.replica.directory import Offline
 from flyq.replica.driver import PendingWrite
 from flyq.replica.readable import ReadablePartition
-from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription, SegmentInfo
+from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription
 from flyq.storage.segment.details import SegmentDetails
 
 Batches: TypeAlias = list[tuple[int, BatchHeader]]
@@ -66,8 +67,11 @@ class ServedPartition(ReadablePartition, Protocol):
     def log_end_offset(self) -> int: ...
 
     @property
-    def segments(self) -> Sequence[SegmentInfo]:
-        """The offset ranges and sizes of all stored records, oldest first."""
+    def remote_log(self) -> RemoteLog | None:
+        """The objects of a tiered partition, or None."""
+
+    def size_from(self, offset: int) -> float:
+        """Estimate the bytes from `offset` on. Those that are in both tiers count once."""
 
     def max_timestamp(self) -> int:
         """Return an upper bound of the records' timestamps, which a marker or a deleted record may have set."""

@@ -46,7 +46,7 @@ async def collect(admin: Admin) -> list[UndoneDeletion]:
 
 def _starts(logs: Iterable[BrokerLog]) -> dict[tuple[str, int, int], int]:
     return {
-        (it.log.topic, it.log.partition, it.broker_id): it.log.log_start_offset
+        (it.log.topic, it.log.partition, it.broker_id): it.log.first_offset_on_disk
         for it in logs
         if it.log.log_start_offset >= 0
     }

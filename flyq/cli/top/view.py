@@ -46,9 +46,9 @@ def rates(before: Sample | None, current: Sample) -> dict[Key, Rate]:
 
 
 def _bytes(old: LogInfo, log: LogInfo, records: int) -> float:
-    if log.log_start_offset == old.log_start_offset and log.size >= old.size:
+    if log.first_offset_on_disk == old.first_offset_on_disk and log.size >= old.size:
         return log.size - old.size if records else 0.0
-    retained = log.log_end_offset - log.log_start_offset
+    retained = log.log_end_offset - log.first_offset_on_disk
     return records * log.size / retained if retained > 0 else 0.0
 
 

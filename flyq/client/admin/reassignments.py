@@ -93,7 +93,7 @@ class _PartitionStatus(NamedTuple):
         assignment, state, log = self
         if state is None or log is None:
             return {}
-        records = max(1, log.log_end_offset - log.log_start_offset)
+        records = max(1, log.log_end_offset - log.first_offset_on_disk)
         lags = {f.broker_id: min(f.lag_records, records) for f in state.followers if f.lag_records >= 0}
         syncing_brokers = set(assignment.target) - set(assignment.original) - set(state.isr)
         return {broker: log.size * lags.get(broker, records) // records for broker in syncing_brokers}

@@ -134,7 +134,7 @@ class Remote:
 
     async def _pages(self, connection: Connection) -> tuple[b.ExportMetadataResponse, b.ClusterMetadata]:
         """Read all pages at one Raft index, so that they include all or none of a transaction's offsets (T12)."""
-        request = b.ExportMetadataRequest(parked=True, revocations=True)
+        request = b.ExportMetadataRequest(parked=True, revocations=True, tiered=True)
         response, data = await self._request(connection, apis.EXPORT_METADATA, request)
         first, metadata = response, msgspec.json.decode(data, type=b.ClusterMetadata)
         while response.next_page:

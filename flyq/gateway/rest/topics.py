@@ -238,7 +238,8 @@ def _with_error(found: dict[str, Any]) -> dict[str, Any]:
 
 def _log(info: m.LogInfo) -> dict[str, Any]:
     """Group a log's fields for display. The offsets are named as in `flyq admin partitions`."""
-    fields = _with_error(message_to_dict(info))
+    absent = ("local_start_offset", "remote_end_offset", "remote_size") if info.local_start_offset < 0 else ()
+    fields = _with_error(message_to_dict(info, absent))
     error = fields.pop("error", None)
     watermarks = {
         "low": fields.pop("log_start_offset"),

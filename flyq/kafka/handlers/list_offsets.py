@@ -13,11 +13,17 @@ from flyq.model.errors import BrokerBusy, FlyqError, NotAvailable
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages import core as m
 
-_SPECIAL_TIMESTAMPS = {-1: m.AT_LATEST, -2: m.AT_EARLIEST, -3: m.AT_MAX_TIMESTAMP, -4: m.AT_EARLIEST}
-"""The native equivalents of Kafka's special timestamps. Kafka's -4 means the earliest offset on local disk."""
+_SPECIAL_TIMESTAMPS = {
+    -1: m.AT_LATEST,
+    -2: m.AT_EARLIEST,
+    -3: m.AT_MAX_TIMESTAMP,
+    -4: m.AT_EARLIEST_LOCAL,
+    -5: m.AT_LAST_UPLOADED,
+}
+"""The native equivalents of Kafka's special timestamps."""
 _LATEST_TIERED = -5
 _AFTER_ALL_TIMESTAMPS = 2**63 - 1
-"""A timestamp that matches no record. It replaces `_LATEST_TIERED`, because FlyQ has no tiered storage."""
+"""A timestamp that matches no record. It replaces unknown special ones, whose results are errors."""
 
 
 async def list_offsets(call: Call, request: t.ListOffsetsRequest) -> t.ListOffsetsResponse:

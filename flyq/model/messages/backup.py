@@ -129,6 +129,7 @@ class ExportMetadataRequest(Message):
 
     `parked` says that the client keeps the pages of share groups. Otherwise their progress is rewound (Q17).
     `revocations` says that it keeps the record of deleted users. Otherwise the broker logs a warning.
+    `tiered` says that it knows the settings of tiered topics. Otherwise the export fails if there is such a topic.
     """
 
     page: Number = 0
@@ -137,6 +138,7 @@ class ExportMetadataRequest(Message):
     parked: bool = False
     lineage_only: bool = False
     revocations: bool = False
+    tiered: bool = False
 
 
 class RestoreRisks(Message):

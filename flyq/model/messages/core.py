@@ -462,6 +462,8 @@ AT_LATEST = -1
 AT_LOG_END = -3
 AT_MAX_TIMESTAMP = -4
 AT_EPOCH_END = -5
+AT_EARLIEST_LOCAL = -6
+AT_LAST_UPLOADED = -7
 """Special values of `OffsetQuery.at`. Any other value is a timestamp, and selects the first record at or after it."""
 
 
@@ -469,10 +471,11 @@ class OffsetQuery(PartitionRef):
     """Looks up one offset. `at` is a timestamp or one of the `AT_` constants.
 
     `AT_LATEST` is the high watermark, `AT_LOG_END` the leader's log end, `AT_MAX_TIMESTAMP` the first record with the
-    largest timestamp, and `AT_EPOCH_END` the end of the leader epoch `record_epoch`.
+    largest timestamp, and `AT_EPOCH_END` the end of the leader epoch `record_epoch`. `AT_EARLIEST_LOCAL` is the first
+    offset on the leader's disk, and `AT_LAST_UPLOADED` the last one in the remote store, or -1.
     """
 
-    at: Annotated[int, Meta(ge=-5, le=2**63 - 1)] = AT_LATEST
+    at: Annotated[int, Meta(ge=-7, le=2**63 - 1)] = AT_LATEST
     leader_epoch: Epoch = NO_EPOCH
     record_epoch: Epoch = NO_EPOCH
 
@@ -560,6 +563,9 @@ class LogInfo(PartitionResult):
     `index_stale_bytes` is the size of the segments whose index is stale (see `SegmentInfo`), and `index_stale_segments`
     counts the sealed ones among them. Compaction has processed all offsets below `compacted_to`. `health` is "ok", or
     describes the log's damage or error.
+
+    `size` and `segments` describe the broker's disk. A tiered partition has the offsets from `local_start_offset` on
+    there, and `remote_size` bytes below `remote_end_offset` in the remote store. Otherwise these three are -1.
     """
 
     topic: str = ""
@@ -581,6 +587,14 @@ class LogInfo(PartitionResult):
     compacted_to: int = 0
     segments: list[SegmentInfo] = field(default_factory=list)
     last_stable_offset: int = -1
+    local_start_offset: int = -1
+    remote_end_offset: int = -1
+    remote_size: int = -1
+
+    @property
+    def first_offset_on_disk(self) -> int:
+        """The offset from which `size` counts."""
+        return self.log_start_offset if self.local_start_offset < 0 else self.local_start_offset
 
 
 class DescribeLogsResponse(Message):

@@ -26,6 +26,9 @@ class BackupCuts:
     @property
     def transactions_in_use(self) -> bool:
         """Whether transactions are in use, so that a backup without a cut could hold only part of one."""
+        remote = self._shared.image.remote_log(self._store.id)
+        if remote is not None and remote.transactional:
+            return True
         return self._store.log.has_transactions or bool(self._shared.image.transactions.ids)
 
     def check_marked(self, cut: int) -> None:

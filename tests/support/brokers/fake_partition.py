@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from flyq.model.errors import OffsetOutOfRange
 from flyq.model.ids import PartitionId
+from flyq.model.retention_notice import size_from
 from flyq.model.topic_config import TopicConfig
 from flyq.replica.readable import StoredBatches, StoredRead
 from flyq.replica.waiters import Watchers
@@ -33,7 +34,9 @@ class FakePartition:
         self.lease_held = True
         self.records: list[bytes] = []
         self.high_watermark = 0
-        self.log_start_offset = 0
+        self.log_start_offset = self.local_start_offset = 0
+        self.remote_log = None
+        self.segments: list[Any] = []
         self.produced: list[tuple[bytes, int]] = []
         self.pending: list[asyncio.Future[Any]] = []
         self.responds_later = False
@@ -48,6 +51,9 @@ class FakePartition:
     @property
     def last_stable_offset(self) -> int:
         return self.high_watermark
+
+    def size_from(self, offset: int) -> float:
+        return size_from(self.segments, offset)
 
     def check_restored(self) -> None:
         pass

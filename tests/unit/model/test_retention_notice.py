@@ -1,10 +1,11 @@
 """How close retention is to removing a record."""
 
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
-from flyq.model.retention_notice import retention_notice, retention_ratio
+from flyq.model.retention_notice import retention_notice, retention_ratio, size_from
 from flyq.model.topic_config import TopicConfig
 from flyq.storage.files.log_types import SegmentInfo
 
@@ -26,7 +27,8 @@ SEGMENTS = [SegmentInfo(*each, 0, True) for each in ((0, 10, 900), (10, 20, 400)
     ],
 )
 def test_the_nearer_limit_counts(settings, ratio):
-    assert retention_ratio(TopicConfig(**settings), SimpleNamespace(segments=SEGMENTS), 15, 600) == ratio
+    partition = SimpleNamespace(size_from=partial(size_from, SEGMENTS))
+    assert retention_ratio(TopicConfig(**settings), partition, 15, 600) == ratio
 
 
 def test_notice_starts_after_half():

@@ -139,6 +139,9 @@ def log_info(partition: ServedPartition, segments: bool) -> LogInfo:
         compacted_to=log.compacted_to,
         last_stable_offset=min(partition.last_stable_offset, log.high_watermark),
     )
+    if (remote := partition.remote_log) is not None:
+        info.log_start_offset, info.local_start_offset = remote.start, log.log_start_offset
+        info.remote_end_offset, info.remote_size = remote.end, remote.size
     if segments:
         info.segments = [
             SegmentInfo(

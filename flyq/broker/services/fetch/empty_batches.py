@@ -22,6 +22,7 @@ from flyq.model.request import Peer
 from flyq.records.header import HEADER_SIZE, NO_PRODUCER, BatchHeader, iter_headers
 from flyq.records.isolation.visibility import MAX_SPAN, control_batch
 from flyq.records.rewriting.rewrite import emptied_batch
+from flyq.remote.cache import Download
 from flyq.replica.readable import ReadablePartition
 
 _SCAN_BYTES = 64 * KIB
@@ -77,6 +78,8 @@ async def _read(
     result = await converter.pacer.run(
         partial(converter.read, partition, reader, offset, size, NO_EPOCH, NO_EPOCH, peer)
     )
+    if isinstance(result, Download):
+        raise BrokerBusy("the records are being downloaded")
     if isinstance(result, DiskRead):
         if (shared := source.disk_reads.share(result, may_start=True)) is not None:
             await asyncio.shield(shared.done_or_slow)

@@ -20,6 +20,7 @@ from flyq.model.request import Peer
 from flyq.records.batch_scan import count_batches
 from flyq.records.header import iter_headers
 from flyq.records.isolation.visibility import ABORTED_ENTRY_BYTES
+from flyq.remote.cache import Download
 from flyq.replica.readable import ReadablePartition
 
 MAX_SLOW_READS = 2
@@ -103,10 +104,13 @@ class ReadPass:
         """Whether the slot may be short of `min_bytes` only because batches were hidden, or a read was capped.
 
         The fetch must not wait in that case, or the client would skip only one read's aborted batches per
-        `max_wait_ms`. A response has the reads of one pass, so counting further batches is wasted.
+        `max_wait_ms`. A response has the reads of one pass, so counting further batches is wasted. Remote batches
+        are sent at once too, because they may no longer be cached when the fetch reads them again.
         """
         assert slot.partition is not None
         capped = slot.next_offset - slot.wanted.offset >= MAX_READ_BATCHES
+        if slot.wanted.offset < slot.partition.local_start_offset:
+            return True
         return (slot.partition.has_transactions or capped) and slot.unread_records() > 0
 
     def _read(self, slot: Slot) -> asyncio.Future[Any] | ReadPacer | None:
@@ -127,13 +131,18 @@ class ReadPass:
                 self._discard(slot, size)  # as `_add` would, but without reading it
                 return None
             slot.read_in_epoch = partition.leader_epoch
+            if slot.download is not None:
+                slot.set_download(None)
             result = converter.read(
                 partition, self._set.reader, slot.next_offset, self._room(slot), wanted.leader_epoch,
                 NO_EPOCH if slot.size else wanted.last_epoch, self._peer,
             )  # fmt: skip
             if not isinstance(result, DiskRead):
                 slot.watch()
-                return self._take(slot, partition, result)
+                if not isinstance(result, Download):
+                    return self._take(slot, partition, result)
+                slot.set_download(result)  # the other partitions do not wait for it (U10)
+                return None
             slow = max(self._slow_waits, self._slow_topics.count(wanted.topic_id))
             may_start = slow < MAX_SLOW_READS and not (self.overdue and self.total)
             slot.set_disk_read(self._source.disk_reads.share(result, may_start))

@@ -63,6 +63,8 @@ class SharedResults:
         for slot, result in zip(slots, results.results, strict=True):
             if not (slot.idle and result.lease) or slot.error is not None or slot.disk_read is not None:
                 return
+            if slot.download is not None:
+                return
             assert slot.partition is not None
             self._watched.append(watchers := slot.partition.watchers)
             watchers[self] = None

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from operator import attrgetter
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from flyq.broker.services.reads.disk_reads import DiskRead
 from flyq.broker.services.reads.visible_reads import Reader
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError
 from flyq.model.messages.core import FetchPartition, FetchResponse, FetchResult
+from flyq.remote.cache import Download
 from flyq.replica.readable import ReadablePartition
 
 _IDLE = attrgetter("idle")
@@ -49,8 +50,8 @@ class Slot:
     """One partition of a fetch or a fetch session: its offset, and what the current fetch has read."""
 
     __slots__ = (
-        "aborted", "checked", "data", "disk_read", "error", "idle", "next_offset", "order", "owner", "partition",
-        "read_in_epoch", "reported", "served_to", "size", "wanted",
+        "aborted", "checked", "data", "disk_read", "download", "error", "idle", "next_offset", "order", "owner",
+        "partition", "read_in_epoch", "reported", "served_to", "size", "wanted",
     )  # fmt: skip
 
     def __init__(self, owner: SlotSet, wanted: FetchPartition, order: int = 0) -> None:
@@ -67,6 +68,8 @@ class Slot:
         self.size = 0
         """The bytes that the current fetch has read, including dropped ones."""
         self.disk_read: DiskRead | None = None
+        self.download: Download[Any] | None = None
+        """What the latest read lacked. Its failure does not end the fetch's wait: Java would retry without a pause."""
         self.idle = False
         """Whether the partition is unchanged since the current fetch read it. Only this class assigns it."""
         self.error: FlyqError | Redirect | None = None
@@ -109,7 +112,7 @@ class Slot:
         partition.watchers[self] = None
 
     def watch(self) -> None:
-        """Become idle until the partition changes or the disk read ends."""
+        """Become idle until the partition changes, or the disk read or download ends."""
         assert self.partition is not None
         self.partition.watchers[self] = None
         self.idle = True
@@ -144,6 +147,19 @@ class Slot:
             self.idle = False
             self.owner.fetch.wake()
 
+    def set_download(self, download: Download[Any] | None) -> None:
+        """Replace the download whose end wakes the fetch."""
+        if self.download is not None:
+            self.download.waiters.pop(self, None)
+        self.download = download
+        if download is not None:
+            download.waiters[self] = self._on_download
+
+    def _on_download(self) -> None:
+        if self.owner.fetch is not None:
+            self.idle = False
+            self.owner.fetch.wake()
+
     def drop_data(self) -> None:
         """Keep only the size of what was read, and continue reading if there are more records and room for them."""
         if len(self.data):
@@ -156,6 +172,8 @@ class Slot:
         self.next_offset, self.data, self.aborted, self.size, self.idle = self.wanted.offset, b"", (), 0, False
         if self.disk_read is not None:
             self.set_disk_read(None)
+        if self.download is not None:
+            self.set_download(None)
 
     def release(self) -> None:
         """Stop watching the partition."""
@@ -204,8 +222,11 @@ class SlotSet:
         return not all(map(_IDLE, self.changed))
 
     def is_reading(self) -> bool:
-        """Return whether a slot waits for the disk, or must be read again."""
-        return any(slot.disk_read is not None or not slot.idle for slot in self.changed)
+        """Return whether a slot waits for the disk or the remote store, or must be read again."""
+        return any(
+            slot.disk_read is not None or not slot.idle or (slot.download is not None and slot.download.pending)
+            for slot in self.changed
+        )
 
     def drop_data(self) -> None:
         """See `Slot.drop_data`."""
@@ -235,5 +256,7 @@ class SlotSet:
                 slot.partition.watchers.pop(slot, None)
             if slot.disk_read is not None:
                 slot.set_disk_read(None)
+            if slot.download is not None:
+                slot.set_download(None)
             slot.error = None  # its traceback refers to the slot
         self.changed.clear()

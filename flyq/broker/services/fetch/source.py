@@ -85,6 +85,9 @@ class FetchSource:
             elif slot.error is not None:
                 results.append(self._unread_result(slot, slot.error))
                 continue
+            elif slot.download is not None and slot.download.error is not None:
+                results.append(self.error_result(slot.wanted, slot.download.error))
+                continue
             assert slot.partition is not None
             results.append(self.success_result(slot.wanted, slot.partition, slots.reader, slot.size, slot.aborted))
         if share_as is not None and self.may_share():

@@ -22,6 +22,7 @@ from flyq.model.messages.core import NO_EPOCH
 from flyq.records.decoding import budget
 from flyq.records.header import MAGIC, iter_headers
 from flyq.records.rewriting.selection import LocatedBatch, locate_records
+from flyq.remote.cache import Download
 
 CACHE_BYTES = 24 * MIB
 """The limit on kept reads. The newest may exceed it."""
@@ -98,6 +99,11 @@ class RecordCache:
         self, group: bytes, partition: ServedPartition, source: _Source, offset: int, max_bytes: int
     ) -> _Window | None:
         read = self._converter.read(partition, source[2], offset, max_bytes, source[1], NO_EPOCH)
+        if isinstance(read, Download):  # it is no load, so that a slow store takes no turn from local reads (U10)
+            read.waiters[self, group] = partial(self._loop.call_soon, self._loaded, group)
+            if read.error is not None:
+                raise read.error.with_traceback(None)
+            return None
         if not isinstance(read, DiskRead | asyncio.Future) and _is_cheap(read, source[2]):
             self._converter.pacer.charge_bytes(len(read.data))
             return self._add(source, offset, locate_records(read.data, offset), len(read.data))

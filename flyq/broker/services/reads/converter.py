@@ -46,7 +46,8 @@ from flyq.records.rewriting.conversion import (
     is_mislabeled,
     needs_conversion,
 )
-from flyq.replica.readable import ReadablePartition
+from flyq.remote.cache import Download
+from flyq.replica.readable import ReadablePartition, RemoteRead, StoredRead
 from flyq.secondary.search import Query, SearchResult
 
 RESPONSE_BYTES = 4 * MIB if accelerator.ENABLED else MIB
@@ -171,16 +172,19 @@ class Converter:
         leader_epoch: int,
         last_epoch: int,
         peer: Peer | None = None,
-    ) -> Read | asyncio.Future[Any] | DiskRead:
+    ) -> Read | asyncio.Future[Any] | DiskRead | Download[Any]:
         """Like `ReadablePartition.read`, but filtered and converted for `reader`. The caller must obey `pacer`.
 
-        Returns a future if the conversion needs a thread, and a `DiskRead`, for `finish`, if the read does.
+        Returns a future if the conversion needs a thread, and a `DiskRead`, for `finish`, if the read does. After a
+        `Download` has ended, the caller must read again.
         """
         shared, key = self._shared_reads, (partition.id, reader, offset, max_bytes, leader_epoch, last_epoch)
         if shared is not None and (known := shared.get(key)) is not None:
             return known
         stored = partition.read(offset, max_bytes, leader_epoch, last_epoch, reader.committed)
-        if isinstance(stored, asyncio.Future):
+        if not isinstance(stored, StoredRead):
+            if isinstance(stored, RemoteRead):
+                return stored.download
             return DiskRead(stored, partition, reader, offset, max_bytes)
         if not len(stored.data):  # if this were shared, a fetch could sleep although there are records
             return stored
@@ -219,7 +223,8 @@ class Converter:
             if not isinstance(converted, budget.BudgetLock):
                 return converted
         size = min(max_bytes, RESPONSE_BYTES)
-        reread = partial(read_visible, self.pacer, partition, reader, offset, size, partition.leader_epoch)
+        epoch = partition.leader_epoch
+        reread = partial(read_visible, self.pacer, partition, reader, offset, size, epoch, awaits_store=False)
         return asyncio.create_task(self._convert_in_thread(read, reread, work, max_bytes, peer))
 
     async def backwards(

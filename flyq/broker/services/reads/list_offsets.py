@@ -14,7 +14,9 @@ from flyq.model.errors import FencedLeaderEpoch, FlyqError, NotReady
 from flyq.model.ids import PartitionId
 from flyq.model.messages.core import (
     AT_EARLIEST,
+    AT_EARLIEST_LOCAL,
     AT_EPOCH_END,
+    AT_LAST_UPLOADED,
     AT_LATEST,
     AT_LOG_END,
     AT_MAX_TIMESTAMP,
@@ -54,8 +56,8 @@ async def _find(context: LogContext, query: OffsetQuery, committed: bool, peer: 
             (epoch, offset), timestamp = _epoch_end(partition, query.record_epoch), -1
         else:
             offset, timestamp = await _look_up(partition, query.at, committed, peer)
-            if query.at in (AT_EARLIEST, AT_LATEST):
-                context.offset_listed(partition.id, peer, query.at, offset)
+            if query.at in (AT_EARLIEST, AT_EARLIEST_LOCAL, AT_LATEST):
+                context.offset_listed(partition.id, peer, AT_LATEST if query.at == AT_LATEST else AT_EARLIEST, offset)
             epoch = partition.epoch_at(offset) if offset < partition.log_end_offset else partition.leader_epoch
     except FlyqError as error:
         context.metrics.item_error("list_offsets", error.code)
@@ -73,9 +75,13 @@ async def _find(context: LogContext, query: OffsetQuery, committed: bool, peer: 
 
 async def _look_up(partition: ServedPartition, target: int, committed: bool, peer: Peer) -> tuple[int, int]:
     """Return (offset, timestamp), with -1 for a value that does not exist."""
-    if target == AT_EARLIEST:
+    if target in (AT_EARLIEST, AT_EARLIEST_LOCAL):
         partition.check_restored()  # the start still moves, so a consumer that sought it would fall out of range
-        return partition.log_start_offset, -1
+        return max(partition.log_start_offset, 0 if target == AT_EARLIEST else partition.local_start_offset), -1
+    if target == AT_LAST_UPLOADED:
+        partition.latest_offset()  # raises if this broker's metadata may be stale
+        remote = partition.remote_log
+        return -1 if remote is None or remote.start == remote.end else remote.end - 1, -1
     if target == AT_LATEST:
         return partition.latest_offset(committed), -1
     if target == AT_LOG_END:

@@ -23,7 +23,7 @@ from flyq.records.batch_scan import count_batches
 from flyq.records.header import ALL_FORMATS, MAGIC, MAGIC_KAFKA
 from flyq.records.isolation.visibility import IsAborted, Visible, aborted_transactions, with_control_batches, with_holes
 from flyq.replica.follower_view import FollowerView
-from flyq.replica.readable import ReadablePartition, StoredRead
+from flyq.replica.readable import ReadablePartition, RemoteRead, StoredRead, stored_read
 
 _R = TypeVar("_R", bound=Read)
 _MAX_BUFFERS = 64
@@ -47,10 +47,23 @@ class Reader(msgspec.Struct, frozen=True, gc=False):
 
 
 async def read_visible(
-    pacer: ReadPacer, partition: ReadablePartition, reader: Reader, offset: int, max_bytes: int, epoch: int
+    pacer: ReadPacer,
+    partition: ReadablePartition,
+    reader: Reader,
+    offset: int,
+    max_bytes: int,
+    epoch: int,
+    *,
+    awaits_store: bool = True,
 ) -> Read:
-    """Like `ReadablePartition.read`, but filtered for `reader`. The partition must stay in leader epoch `epoch`."""
-    read = await await_read(partition.read(offset, max_bytes, NO_EPOCH, NO_EPOCH, reader.committed))
+    """Like `ReadablePartition.read`, but filtered for `reader`. The partition must stay in leader epoch `epoch`.
+
+    Without `awaits_store`, the result is empty if it needs a download.
+    """
+    outcome = partition.read(offset, max_bytes, NO_EPOCH, NO_EPOCH, reader.committed)
+    if isinstance(outcome, RemoteRead) and not awaits_store:
+        return Visible(b"", offset)
+    read = await stored_read(outcome)
 
     def filter_read() -> Read:
         check_not_truncated(partition, epoch)

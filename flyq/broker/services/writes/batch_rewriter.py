@@ -16,6 +16,7 @@ from flyq.model.topic_config import TopicConfig
 from flyq.records.decoding import budget
 from flyq.records.header import HEADER_SIZE, TIMESTAMP_LOG_APPEND, parse_header
 from flyq.records.rewriting.stored_form import needs_rewrite, rewrite
+from flyq.replica.readable import stored_read
 
 _MAX_CONCURRENT_REWRITES = 2
 
@@ -95,8 +96,7 @@ async def with_append_times(partition: ServedPartition, batches: Batches, outcom
 
 async def _stored_time(partition: ServedPartition, offset: int) -> int:
     try:
-        read = partition.read(offset, HEADER_SIZE, -1, -1, committed=False)
-        header = parse_header((await read if isinstance(read, asyncio.Future) else read).data)
+        header = parse_header((await stored_read(partition.read(offset, HEADER_SIZE, -1, -1, committed=False))).data)
     except FlyqError:  # the write has succeeded, even if its records are already deleted
         return -1
     return header.max_timestamp if header.attributes & TIMESTAMP_LOG_APPEND else -1
