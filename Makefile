@@ -157,6 +157,7 @@ sim-mutants: $(VENV)/.installed-test
 	$(PY) -m tests.sim.replication.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.replication.link_mutants
 	$(PY) -m tests.sim.replication.slow_mutants
+	$(PY) -m tests.sim.replication.tiered_mutants --first $(FIRST) $(ARGS)
 	FLYQ_TEST_SEED=$(FIRST) $(PY) -m pytest -qs tests/sim/test_journal_crashes.py
 	$(PY) -m tests.sim.groups.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.transactions.mutants --first $(FIRST) $(ARGS)

@@ -43,6 +43,8 @@ MAX_FLUSH_MESSAGES = 10**12
 NO_TIMESTAMP_LIMIT = 2**63 - 1
 
 SHARE_DELAY_MS = "share.delay.ms"
+TIERED_FIELDS: Final = frozenset(("tiered", "local_ms", "local_bytes"))
+"""The fields of `TopicConfig` that are derived from the settings in `tiered_config`."""
 BUILT_IN_RETENTION: Final = ("time-and-size", "none")
 
 RESTORED_FROM = "restore.backup.id"
@@ -66,7 +68,7 @@ def is_importing(configs: Mapping[str, str]) -> bool:
 
 
 class TopicConfig(msgspec.Struct, frozen=True, dict=True):
-    """Parsed configuration. Field names are the keys with `.` written `_`."""
+    """Parsed configuration. Field names are the keys with `.` written `_`, except for `TIERED_FIELDS`."""
 
     restoring: ClassVar[bool] = False
 

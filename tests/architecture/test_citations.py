@@ -23,7 +23,7 @@ SOURCES = sorted(
     if path.suffix in {".py", ".patch", ".txt", ".sh"} and path != Path(__file__)
 )
 
-RULE = r"\b((?:RF|[ABCFILMPQRSV]|[OT](?!0))\d{1,2}[a-z]?)\b"
+RULE = r"\b((?:RF|[ABCFILMPQRSV]|U(?![36]2)|[OT](?!0))\d{1,2}[a-z]?)\b"
 DEFINITION = rf"^\*\*{RULE}\. "
 EXTERNAL_DOCUMENT = r"\b((?:DESIGN|REPLICATION|INTERFACES)\b|RAFT(?:\.md|\s+(?:section\s+|RF)?\d))"
 PYTHON_FILE = r"`([\w/*]+\.py)[`:]"

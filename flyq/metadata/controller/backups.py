@@ -24,7 +24,6 @@ from flyq.metadata.image.replay import replay_all
 from flyq.model.errors import InvalidRequest, MetadataConflict, TopicExists
 from flyq.model.feature_levels import BACKUP_LEVEL, SKIP_EPOCHS_LEVEL, STANDBY_LEVEL, WAITING_CONSUMERS_LEVEL
 from flyq.model.standby import FAILOVER, STANDBY, is_standby, marker_conflict, no_longer_standby
-from flyq.model.tiered_config import is_tiered
 from flyq.model.topic_config import FROZEN, RESTORE_INCOMPLETE, RESTORED_FROM
 
 
@@ -63,8 +62,6 @@ def continue_standby(image: MetadataImage, index: int, command: ContinueStandby)
     if conflict := marker_conflict(topic.configs[RESTORED_FROM], command.marker):
         raise TopicExists(f"standby topic {topic.name!r} cannot be continued: {conflict}; run the restore again")
     check_share_delay(configs := checked_configs(command.configs, image.feature_level))
-    if is_tiered(topic.configs) and not is_tiered(configs):  # it may have evicted records that its primary has kept
-        raise TopicExists(f"standby topic {topic.name!r} cannot be continued without tiered storage; delete it")
     check_tiering(image, topic.topic_id, topic.configs, configs)
     configs[RESTORED_FROM] = command.backup_id or command.marker
     final = FAILOVER if image.feature_level >= WAITING_CONSUMERS_LEVEL else "true"

@@ -23,6 +23,7 @@ from flyq.model.feature_levels import TIERED_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.model.remote_log import RemoteLog, RemoteObject, cluster_prefix
 from flyq.model.tiered_config import DELETE_ON_DISABLE, REMOTE_STORAGE, is_tiered
+from flyq.model.topic_config import RESTORE_INCOMPLETE
 
 
 def uses_store(image: MetadataImage) -> bool:
@@ -34,26 +35,25 @@ def record_store(image: MetadataImage, index: int, command: RecordRemoteStore) -
     """Return the recorded id, which is another one if two brokers made the first use at the same time."""
     if image.feature_level < TIERED_LEVEL:
         raise InvalidRequest(f"tiered storage needs feature level {TIERED_LEVEL}; upgrade all brokers first")
-    if uses_store(image):
+    if image.remote.store_id and uses_store(image):
         return (), Reply({"store_id": image.remote.store_id})
     return (RemoteChanged(replace(image.remote, store_id=command.store_id)),), Reply({"store_id": command.store_id})
 
 
 def check_tiering(image: MetadataImage, topic_id: int, before: Mapping[str, str], after: Mapping[str, str]) -> None:
     """Raise `InvalidConfig` if a change of a topic's settings may not start or end its tiering."""
+    if is_tiered(before) and not is_tiered(after) and RESTORE_INCOMPLETE in before:  # its copy would seem complete
+        raise InvalidConfig(f"{REMOTE_STORAGE} cannot be turned off during a restore or import; delete the topic")
     if is_tiered(before) and not is_tiered(after) and after.get(DELETE_ON_DISABLE) != "true":
         raise InvalidConfig(
             f"turning {REMOTE_STORAGE} off deletes the records that are only in the remote store; "
             f"to allow that, set {DELETE_ON_DISABLE}=true"
         )
-    if is_tiered(after) and not is_tiered(before):
-        if not image.remote.store_id:
-            raise InvalidConfig(f"{REMOTE_STORAGE}=true: the cluster has not recorded a remote store")
-        if any(partition.topic_id == topic_id for partition in image.remote.retired):
-            raise InvalidConfig(
-                f"{REMOTE_STORAGE}=true: the topic's earlier objects have yet to be removed from the remote store; "
-                "retry later, and check `flyq admin cluster health`"
-            )
+    if is_tiered(after) and not is_tiered(before) and any(key.topic_id == topic_id for key in image.remote.retired):
+        raise InvalidConfig(
+            f"{REMOTE_STORAGE}=true: the topic's earlier objects have yet to be removed from the remote store; "
+            "retry later, and check `flyq admin cluster health`"
+        )
 
 
 def end_tiering(image: MetadataImage, index: int, topic: TopicState) -> tuple[Record, ...]:
@@ -71,6 +71,8 @@ def open_log(image: MetadataImage, index: int, command: OpenRemoteLog) -> Decisi
     partition = _led_partition(image, command)
     if not is_tiered(image.topics_by_id[command.topic_id].configs) or command.seen_index < image.remote.retired_at:
         raise MetadataConflict(f"the settings of partition {image.partition_name(partition)} have changed")
+    if not image.remote.store_id:
+        raise InvalidRequest("the cluster has not recorded a remote store")
     if image.remote_log(partition) is not None:
         return (), Reply({})
     prefix = f"{cluster_prefix(image.cluster_id)}/{command.topic_id}/{command.partition}-{command.random_id}"

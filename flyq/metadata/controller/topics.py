@@ -59,7 +59,6 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
             f"{command.replication_factor}"
         )
     configs = MappingProxyType(_initial_configs(image, command))
-    check_tiering(image, index, {}, configs)
     empty = TopicState(name, index, configs, (), command.time_ms)
     assignable_brokers = image.assignable_brokers
     replicas = place(assignable_brokers, image.partition_count, command.partitions, command.replication_factor)

@@ -20,7 +20,7 @@ import msgspec
 from flyq.metadata.image.group_image import GroupState, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.persistent_map import PersistentMap
-from flyq.metadata.image.remote_image import RemoteImage
+from flyq.metadata.image.remote_image import NO_REMOTE, RemoteImage
 from flyq.metadata.image.transaction_image import NO_TRANSACTIONS, TransactionsImage
 from flyq.metadata.snapshot.group_snapshot import group_fields
 from flyq.metadata.snapshot.remote_snapshot import log_fields, retired_fields
@@ -109,7 +109,7 @@ def _parts(image: MetadataImage) -> Iterator[_Part]:
         yield ("managed", None), image.managed, lambda: [image.managed]
     for topic in image.topics_by_id.values():
         yield ("topic", topic.topic_id), topic, partial(topic_fields, topic)
-    if image.remote.store_id:
+    if image.remote is not NO_REMOTE:
         yield from _remote_parts(image.remote)
 
 

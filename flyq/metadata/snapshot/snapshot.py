@@ -178,7 +178,7 @@ def _image_fields(image: MetadataImage) -> list[Any]:
 
 
 def _optional_fields(image: MetadataImage) -> list[Any]:
-    if image.remote.store_id:
+    if image.remote is not NO_REMOTE:
         return [image.managed, remote_fields(image.remote)]
     return [image.managed] if image.managed else []
 

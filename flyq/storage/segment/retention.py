@@ -91,7 +91,7 @@ def may_roll_early(max_timestamp: int, first_append_ms: int, config: TopicConfig
     """Return whether the active segment may be sealed below `segment_limit` because the disk is small.
 
     Sealing must not expose records to early deletion: compaction would start, a plugin may count segments, and a
-    backfill would expire less than retention.ms after its first append. A tiered topic must seal in order to evict (U6).
+    backfill would expire less than retention.ms after its first append. A tiered topic seals in order to evict (U6).
     """
     return config.segment_bytes == _DEFAULT_SEGMENT_BYTES and (
         config.tiered

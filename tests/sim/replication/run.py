@@ -11,6 +11,7 @@ Each seed chooses its features, unless a flag sets them for all seeds:
   or full for 30 s (`--outage`, which implies `--disks`). Both flags have a `--no-` form.
 - In about half of the seeds, brokers have racks, whose readers use followers (`--racks`, `--no-racks`).
 - One seed in five instead reverts disks to earlier states, with its own checker (`--reverts`, `--no-reverts`).
+- One seed in ten instead has tiered topics (`--tiered`, `--no-tiered`).
 
 `--evict` limits each partition to two producers.
 
@@ -35,6 +36,7 @@ from tests.sim.replication.node import Node
 from tests.sim.replication.rack_readers import RackReaders
 from tests.sim.replication.raft_world import RaftFaults, RaftWorld
 from tests.sim.replication.reverts import RevertFaults, RevertWorld
+from tests.sim.replication.tiered import run_tiered
 from tests.sim.replication.world import World
 from tests.sim.seeds import run_seeds, seed_options
 
@@ -47,6 +49,7 @@ LATE_ACKS_EVERY = 4
 """About one seed in this many repeatedly sets the `late_acks` trap."""
 OUTAGE_EVERY = 8
 REVERTS_EVERY = 5
+TIERED_EVERY = 10
 
 
 def run_seed(
@@ -158,16 +161,19 @@ def main() -> int:
     parser.add_argument("--outage", action=argparse.BooleanOptionalAction, help="an outage in every seed or in none")
     parser.add_argument("--trap", choices=("late_join", "slow_join"), help="set this trap often")
     parser.add_argument("--reverts", action=argparse.BooleanOptionalAction, help="reverts in every seed or in none")
+    parser.add_argument("--tiered", action=argparse.BooleanOptionalAction, help="tiering in every seed or in none")
     parser.add_argument("--racks", action=argparse.BooleanOptionalAction, help="rack readers in every seed or in none")
     options = parser.parse_args()
     logging.disable(logging.WARNING)  # full disks are expected
     modes = ("raft", "compact", "late_acks", "evict", "moves", "disks", "outage", "trap", "racks", "demotions")
     chosen = {name: getattr(options, name) for name in modes}
-    is_mixed = all(getattr(options, name) == parser.get_default(name) for name in (*modes, "reverts"))
+    is_mixed = all(getattr(options, name) == parser.get_default(name) for name in (*modes, "reverts", "tiered"))
 
     def run(seed: int) -> World:
         if options.reverts or (is_mixed and seed % REVERTS_EVERY == 2):
             return run_reverts(seed, options.steps)
+        if options.tiered or (is_mixed and seed % TIERED_EVERY == 4):
+            return run_tiered(seed, options.steps)
         return run_seed(seed, options.steps, **chosen)
 
     return run_seeds(options, run)

@@ -11,6 +11,7 @@ from flyq.model.errors import InvalidConfig
 from flyq.model.feature_levels import SHARE_GROUPS_LEVEL
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.topic_config import (
+    TIERED_FIELDS,
     TOPIC_CONFIG_KEYS,
     TopicConfig,
     canonical_config,
@@ -21,7 +22,7 @@ from flyq.model.topic_config import (
 
 
 def test_keys_and_fields_are_the_same_and_every_default_is_allowed() -> None:
-    assert {field_name(key) for key in TOPIC_CONFIG_KEYS} == set(TopicConfig.__struct_fields__)
+    assert {field_name(key) for key in TOPIC_CONFIG_KEYS} == set(TopicConfig.__struct_fields__) - TIERED_FIELDS
     defaults = {key: str(getattr(TopicConfig(), field_name(key))) for key in TOPIC_CONFIG_KEYS}
     assert canonical_config(defaults) == defaults
     assert parse_topic_config(defaults) == TopicConfig()
@@ -91,7 +92,7 @@ def test_description_says_where_a_value_comes_from() -> None:
 
 def test_every_key_has_a_description() -> None:
     assert all(key.meaning for key in TOPIC_CONFIG_KEYS.values())
-    assert len(msgspec.structs.fields(TopicConfig)) == len(TOPIC_CONFIG_KEYS)
+    assert len(msgspec.structs.fields(TopicConfig)) == len(TOPIC_CONFIG_KEYS) + len(TIERED_FIELDS)
 
 
 @pytest.mark.slow

@@ -1,0 +1,142 @@
+"""Applies the planner's decisions to the leader of one tiered partition, for one leader epoch. No I/O.
+
+It evicts and appends holes through the replication engine, whose outputs the caller must execute. Everything else is
+returned as a command or an upload. A command may be lost, delayed or repeated (R6).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple, cast
+
+from flyq.metadata.commands.remote_commands import AddRemoteObject, OpenRemoteLog, RaiseRemoteStart
+from flyq.model.remote_log import RemoteLog, RemoteObject
+from flyq.records.builder import hole_batch
+from flyq.records.header import parse_header
+from flyq.remote import planner
+from flyq.remote.object_format import EncodedObject
+from flyq.remote.planner import Tiers, UploadPlanner
+from flyq.remote.upload import MAX_HOLE_OFFSETS, TooLittle, hole_object, read_object
+from flyq.replica.core.engine import ReplicationEngine
+from flyq.replica.core.outputs import Now
+from flyq.replica.core.produce import ACKS_LEADER
+from flyq.replica.core.replica import Replica
+from flyq.storage.log.log import Log
+
+
+class UploadJob(NamedTuple):
+    """The next object of `remote`. Call `read` in a worker, and `too_little` on the event loop if it returns that."""
+
+    remote: RemoteLog
+    read: Callable[[], EncodedObject | TooLittle]
+    too_little: Callable[[int, int], None] = lambda size, next_offset: None
+
+
+class TieredLeader:
+    """`random_bits` returns that many random bits, which no other broker or process repeats."""
+
+    def __init__(self, engine: ReplicationEngine, replica: Replica, random_bits: Callable[[int], int]) -> None:
+        self._engine = engine
+        self._replica = replica
+        self._role = replica.leader
+        self._log = cast(Log, replica.store.log)
+        self._random_bits = random_bits
+        self._uploads = UploadPlanner()
+
+    @property
+    def is_current(self) -> bool:
+        """Whether this broker still leads in the same epoch."""
+        return self._replica.role is self._role and self._engine.replicas.get(self._replica.id) is self._replica
+
+    @property
+    def remote(self) -> RemoteLog | None:
+        """The applied remote log."""
+        return self._engine.shared.image.remote_log(self._replica.id)
+
+    @property
+    def _is_active(self) -> bool:
+        # Until the log has the topic's latest settings, it may delete by the old ones, or not be tiered any more.
+        return self.is_current and self._role.serving and self._replica.configured and self._log.config.tiered
+
+    def advance(self, now: Now, disk_low: bool) -> OpenRemoteLog | AddRemoteObject | RaiseRemoteStart | None:
+        """Evict what is due, and return the command to propose, if any. Raises the errors of `Leader.admit`."""
+        log, remote = self._log, self.remote
+        if not self._is_active:
+            return None
+        if remote is None:
+            return self._opening()
+        if log.log_start_offset > remote.end:  # the metadata has lost rows (M17)
+            return self._add(remote, RemoteObject(remote.end, log.log_start_offset, now.wall_ms, now.wall_ms, 0, 0, 0))
+        if planner.would_reuse_offsets(log, remote):
+            self._skip_uploaded_offsets(remote, now)
+            return None
+        tiers = self._tiers(remote, now, disk_low)
+        self._evict(planner.local_start(tiers, is_uploading=self._uploads.next_upload(tiers) is not None), now)
+        start = planner.retention_start(tiers)
+        return self.deletion(remote, start) if start > remote.start else None
+
+    def deletion(self, remote: RemoteLog, start: int) -> RaiseRemoteStart:
+        return RaiseRemoteStart(*self._replica.id, self._role.leader_epoch, remote.prefix, start)
+
+    def next_upload(self, now: Now, disk_low: bool) -> UploadJob | None:
+        log, remote = self._log, self.remote
+        if not self._is_active or remote is None or log.log_start_offset > remote.end:
+            return None
+        if (end := planner.stale_tail_end(log, remote)) > remote.end:
+            return UploadJob(remote, partial(hole_object, remote.end, end, remote.epoch_at(remote.end - 1)))
+        if planner.would_reuse_offsets(log, remote):
+            return None
+        tiers = self._tiers(remote, now, disk_low)
+        upload = self._uploads.next_upload(tiers)
+        if upload is None or planner.retention_start(tiers) > remote.end:
+            return None
+        return UploadJob(remote, partial(read_object, log, upload), partial(self._uploads.found_too_little, upload))
+
+    def addition(self, remote: RemoteLog, encoded: EncodedObject, now: Now) -> AddRemoteObject:
+        """Name an object, and return the command to propose once it is durable (U5)."""
+        sizes = encoded.size, encoded.index_size
+        row = RemoteObject(
+            remote.end, encoded.next_offset, encoded.max_timestamp, now.wall_ms, *sizes, self._random_bits(63)
+        )
+        return self._add(remote, row, encoded.epochs, encoded.transactional)
+
+    def backlog_bytes(self, now: Now) -> int:
+        """Return about how many bytes are not uploaded."""
+        remote = self.remote
+        return self._log.size_bytes if remote is None else self._uploads.backlog_bytes(self._tiers(remote, now, False))
+
+    def _add(
+        self, remote: RemoteLog, row: RemoteObject, epochs: Sequence[tuple[int, int]] = (), transactional: bool = False
+    ) -> AddRemoteObject:
+        return AddRemoteObject(*self._replica.id, self._role.leader_epoch, remote.prefix, row, [*epochs], transactional)
+
+    def _tiers(self, remote: RemoteLog, now: Now, disk_low: bool) -> Tiers:
+        log = self._log
+        return Tiers(
+            remote, log.config, log.segments, log.last_stable_offset, log.high_watermark, disk_low, now.wall_ms
+        )
+
+    def _opening(self) -> OpenRemoteLog | None:
+        """U2. A follower can have applied a deletion that this log missed, and would otherwise seem to have evicted."""
+        role, log = self._role, self._log
+        followers = [progress for broker, progress in role.pusher.followers.items() if broker in role.state.isr]
+        if self._replica.store.busy is not None or any(progress.log_start < 0 for progress in followers):
+            return None
+        start = min(max([log.log_start_offset, *(progress.log_start for progress in followers)]), log.log_end_offset)
+        random_id, index = f"{self._random_bits(64):016x}", self._engine.shared.image.index
+        return OpenRemoteLog(*self._replica.id, role.leader_epoch, random_id, start, index)
+
+    def _skip_uploaded_offsets(self, remote: RemoteLog, now: Now) -> None:
+        """U12. A stale tail must first be covered by the object from `next_upload`."""
+        missing = remote.end - self._log.log_end_offset
+        if missing > 0 and not self._role.produce_queue.waiting:
+            hole = hole_batch(0, min(missing, MAX_HOLE_OFFSETS) - 1, 0)
+            self._engine.produce(self._replica.id, None, memoryview(hole), [(0, parse_header(hole))], ACKS_LEADER, now)
+        elif missing <= 0 and planner.stale_tail_end(self._log, remote) <= remote.end:
+            self._evict(remote.end, now)
+
+    def _evict(self, offset: int, now: Now) -> None:
+        offset = min(offset, self._log.high_watermark)  # a new leader's can be behind (C2)
+        if offset > self._log.log_start_offset:
+            self._engine.leader(self._replica.id).move_start(offset, now)

@@ -1,0 +1,320 @@
+"""Uploads, evicts and deletes the records of the tiered partitions that this broker leads (U2 to U7, U12).
+
+Each partition has a task for its commands and one for its uploads, so retention never waits for the store.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
+from typing import Any
+
+from flyq.host.object_store import StoreUnavailable
+from flyq.host.pacing import Paced
+from flyq.host.tasks import report_failure
+from flyq.metadata.commands.commands import Command
+from flyq.metadata.commands.remote_commands import AddRemoteObject, RaiseRemoteStart
+from flyq.metadata.image.image import TopicState
+from flyq.model.errors import (
+    CorruptLog,
+    FlyqError,
+    LogClosed,
+    MetadataConflict,
+    NotReady,
+    OffsetOutOfRange,
+    StorageFailed,
+)
+from flyq.model.ids import PartitionId
+from flyq.model.remote_log import RemoteObject, object_name
+from flyq.model.tiered_config import is_tiered
+from flyq.remote.checked_store import CheckedStore
+from flyq.remote.planner import would_reuse_offsets
+from flyq.remote.upload import TooLittle
+from flyq.replica.context import ReplicaContext
+from flyq.replica.directory import PartitionDirectory
+from flyq.replica.driver import ReplicationDriver
+from flyq.replica.maintenance.tiered_leader import TieredLeader, UploadJob
+from flyq.replica.partition import Partition
+
+_log = logging.getLogger("flyq.remote")
+
+ROUND_SECONDS = 0.25
+_BUSY_VISIT_SECONDS = 1.0
+"""The interval between decisions for a partition whose only change is new records."""
+_UPLOADS_AT_ONCE = 3
+"""Each holds an object in memory."""
+_COMMANDS_AT_ONCE = 32
+_MAX_RETRY_SECONDS = 8.0
+_RESTORE_WAIT_SECONDS = 5.0
+
+
+class _Led:
+    """A partition in one leader epoch."""
+
+    def __init__(self, partition: Partition, leader: TieredLeader) -> None:
+        self.partition = partition
+        self.leader = leader
+        self.command: asyncio.Task[None] | None = None
+        self.upload: asyncio.Task[None] | None = None
+        self.problem = ""
+        self.seen: tuple[object, ...] = ()
+        self.seen_watermark = -1
+        self.visited_at = float("-inf")
+
+    def __str__(self) -> str:
+        return f"{self.partition.topic}-{self.partition.id.partition}"
+
+
+class Tiering:
+    """The driver of `TieredLeader`.
+
+    `propose` returns once this broker has applied the command, or raises `FlyqError`. `on_abandoned` is called with the
+    prefix of a remote log that was retired during an upload. `idle_seconds` is the interval between retention checks.
+
+    Attributes:
+        low_disks: The other brokers whose disks are low (S7). The broker keeps it current for `followers`.
+    """
+
+    def __init__(
+        self,
+        context: ReplicaContext,
+        driver: ReplicationDriver,
+        partitions: PartitionDirectory,
+        store: CheckedStore,
+        propose: Callable[[Command], Awaitable[object]],
+        on_abandoned: Callable[[str], None],
+        idle_seconds: float,
+    ) -> None:
+        self._context = context
+        self._driver = driver
+        self._partitions = partitions
+        self._store = store
+        self._propose = propose
+        self._on_abandoned = on_abandoned
+        self._idle_seconds = idle_seconds
+        self._topics: Mapping[int, TopicState] | None = None
+        self._led: dict[PartitionId, _Led] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._uploads, self._commands = asyncio.Semaphore(_UPLOADS_AT_ONCE), asyncio.Semaphore(_COMMANDS_AT_ONCE)
+        self.led: list[PartitionId] = []
+        """The tiered partitions that the metadata assigns to this broker as their leader."""
+        self.followers: set[int] = set()
+        self.low_disks: Collection[int] = ()
+
+    # -- state for monitoring and restores ----------------------------------------------------------------
+
+    def backlog_bytes(self, partition: PartitionId) -> int:
+        """Return about how many bytes of a led partition are not uploaded. Up to one object's size is normal."""
+        led = self._led.get(partition)
+        return led.leader.backlog_bytes(self._driver.now()) if led is not None and led.leader.is_current else 0
+
+    def upload_problems(self) -> dict[PartitionId, str]:
+        """Return the reason for each led partition whose last upload failed."""
+        return {key: led.problem for key, led in self._led.items() if led.problem and led.leader.is_current}
+
+    async def wait_for_uploads(self, partition_id: PartitionId) -> None:
+        """Delay a restore's write while a replica's disk is low and uploads are due. Raises `NotReady`."""
+        partition = self._partitions.get(partition_id)
+        if self._is_disk_low(partition) and (led := self._current(partition)) is not None:
+            self._visit(led)
+            if led.upload is not None:
+                await asyncio.wait((led.upload,), timeout=_RESTORE_WAIT_SECONDS)
+            if led.upload is not None or led.leader.remote is None:
+                reason = led.problem or "its uploads are behind"
+                raise NotReady(f"a disk is low, and partition {led} cannot evict records: {reason}")
+
+    # -- DeleteRecords ------------------------------------------------------------------------------------
+
+    async def raise_start(self, partition_id: PartitionId, offset: int) -> int:
+        """U7: delete the records below `offset`, and return the log start. The caller then moves the local start.
+
+        Raises `NotLeader`, `NotReady`, `OffsetOutOfRange`, or the errors of a proposal.
+        """
+        partition = self._partitions.get(partition_id)
+        partition.replica.leader.check_epoch(-1)
+        led = self._current(partition)
+        if led is not None and led.leader.remote is None:
+            self._visit(led)
+            if led.command is not None:
+                await asyncio.wait((led.command,))
+        if led is None or (remote := led.leader.remote) is None:
+            raise NotReady(f"topic {partition.topic} is still being prepared for tiered storage; retry shortly")
+        watermark = partition.high_watermark
+        if offset > max(watermark, remote.start):
+            raise OffsetOutOfRange(
+                f"cannot delete up to {offset}: the high watermark of partition {led} is {watermark}",
+                {"start": remote.start, "end": watermark},
+            )
+        if (offset := watermark if offset < 0 else offset) > remote.start:
+            try:
+                await self._propose(led.leader.deletion(remote, offset))
+            except MetadataConflict as error:
+                raise NotReady(f"{error.message}; retry") from None
+            partition.watchers.changed()
+        return max(offset, remote.start)
+
+    # -- rounds -------------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Run until cancelled. Then call `stop`."""
+        while True:
+            await asyncio.sleep(ROUND_SECONDS)
+            self._find_led()
+            async for key in Paced(self.led):
+                partition = self._partitions.online.get(key)
+                if partition is not None and (led := self._current(partition)) and self._is_due(led):
+                    self._visit(led)
+
+    async def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _find_led(self) -> None:
+        topics, me = self._driver.shared.image.topics_by_id, self._driver.shared.me
+        if topics is not self._topics:
+            self._topics = topics
+            states = [s for t in topics.values() if is_tiered(t.configs) for s in t.partitions if s.leader == me]
+            self.led = [state.id for state in states]
+            self.followers = {broker for state in states for broker in state.replicas} - {me}
+            self._led = {key: self._led[key] for key in self.led if key in self._led}
+
+    def _current(self, partition: Partition) -> _Led | None:
+        led = self._led.get(partition.id)
+        if led is not None and led.leader.is_current:
+            return led
+        if not partition.leads or not partition.config.tiered:
+            return None
+        led = _Led(partition, TieredLeader(self._driver.engine, partition.replica, secrets.randbits))
+        self._led[partition.id] = led
+        return led
+
+    def _is_disk_low(self, partition: Partition) -> bool:
+        return self._context.disk_low or any(broker in self.low_disks for broker in partition.replica.state.replicas)
+
+    def _is_due(self, led: _Led) -> bool:
+        """A decision visits every segment, which would be wasted on most partitions in most rounds."""
+        partition, remote = led.partition, led.leader.remote
+        elapsed, is_low = self._context.clock.monotonic() - led.visited_at, self._is_disk_low(partition)
+        seen = remote and (remote.start, remote.end), partition.config, is_low
+        has_grown = partition.last_stable_offset != led.seen_watermark
+        is_settled = remote is not None and not would_reuse_offsets(partition.log, remote)
+        pause = self._idle_seconds if not has_grown else 0 if is_low else min(_BUSY_VISIT_SECONDS, self._idle_seconds)
+        if is_settled and seen == led.seen and elapsed < pause:
+            return False
+        led.seen, led.seen_watermark = seen, partition.last_stable_offset
+        return True
+
+    def _visit(self, led: _Led) -> None:
+        now, is_low = self._driver.now(), self._is_disk_low(led.partition)
+        led.visited_at = now.seconds
+        try:
+            command = led.leader.advance(now, is_low)
+        except FlyqError as error:  # holes cannot be appended now
+            command = None
+            _log.debug("%s cannot skip its uploaded offsets: %s", led, error.message)
+        self._driver.execute_outputs()
+        if is_low and led.partition.log.has_deleted_segments:
+            self._context.maintenance_requested.set()  # which unlinks them
+        if command is not None and led.command is None:
+            led.command = self._start(led, self._commit(led, command))
+        if led.upload is None and led.leader.next_upload(now, is_low) is not None:
+            led.upload = self._start(led, self._upload_all(led))
+
+    def _start(self, led: _Led, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        def done(task: asyncio.Task[None]) -> None:
+            self._tasks.discard(task)
+            if led.command is task:
+                led.command = None
+            else:
+                led.upload = None
+            if not task.cancelled() and (error := task.exception()) is not None:
+                report_failure("flyq-tiering", error, str(led))
+
+        # Not `create_task`: an eager task factory would run the work before the caller has stored the task.
+        task = asyncio.Task(work, loop=asyncio.get_running_loop(), name="flyq-tiering")
+        self._tasks.add(task)
+        task.add_done_callback(done)
+        return task
+
+    # -- commands -----------------------------------------------------------------------------------------
+
+    async def _commit(self, led: _Led, command: Command) -> None:
+        """Propose a command once. If it fails, a later round decides again."""
+        config, notify, report = led.partition.config, self._context.before_retention, None
+        async with self._commands:
+            if isinstance(command, RaiseRemoteStart) and notify is not None:
+                report = await notify(led.partition.id, command.start)
+            if not led.leader.is_current or not led.partition.replica.configured or led.partition.config != config:
+                return  # the decision is out of date
+            try:
+                await self._propose(command)
+            except FlyqError as error:
+                _log.debug("%s of %s was not confirmed: %s", type(command).__name__, led, error.message)
+                return
+        if report is not None:
+            report()
+        if isinstance(command, RaiseRemoteStart):
+            led.partition.watchers.changed()
+        if isinstance(command, AddRemoteObject):
+            base, end = command.row[:2]
+            _log.error("the metadata has lost the remote objects of %s from offset %d to %d", led, base, end - 1)
+
+    # -- uploads ------------------------------------------------------------------------------------------
+
+    async def _upload_all(self, led: _Led) -> None:
+        pause = ROUND_SECONDS
+        while True:
+            try:
+                async with self._uploads:
+                    job = led.leader.next_upload(self._driver.now(), self._is_disk_low(led.partition))
+                    if job is None:
+                        break
+                    command = await self._put(led, job)
+                if command is not None:
+                    await self._record(led, command)
+                    self._visit(led)
+                led.problem, pause = "", ROUND_SECONDS
+            except (StoreUnavailable, FlyqError) as error:
+                self._upload_failed(led, error)
+                await asyncio.sleep(pause := min(2 * pause, _MAX_RETRY_SECONDS))
+        led.problem = ""
+
+    async def _put(self, led: _Led, job: UploadJob) -> AddRemoteObject | None:
+        await self._store.check()
+        encoded = await self._context.run_maintenance(job.read)
+        if isinstance(encoded, TooLittle):
+            job.too_little(*encoded)
+            return None
+        command = led.leader.addition(job.remote, encoded, self._driver.now())
+        try:
+            await self._store.put(object_name(command.prefix, RemoteObject(*command.row)), encoded.data)
+        finally:
+            if (remote := led.leader.remote) is None or remote.prefix != command.prefix:
+                self._on_abandoned(command.prefix)
+        return command
+
+    async def _record(self, led: _Led, command: AddRemoteObject) -> None:
+        """Repeat the command until the metadata decides it. Whatever the outcome, the object stays (U5)."""
+        while led.leader.is_current and (remote := led.leader.remote) is not None:
+            if (remote.prefix, remote.end) != (command.prefix, command.row[0]):
+                return
+            try:
+                await self._propose(command)
+                return
+            except FlyqError as error:
+                led.problem = f"an uploaded object cannot be recorded: {error.message}"
+                await asyncio.sleep(ROUND_SECONDS)
+
+    def _upload_failed(self, led: _Led, error: Exception) -> None:
+        if not led.leader.is_current or isinstance(error, NotReady | OffsetOutOfRange | LogClosed):
+            return  # a deletion or a new leader has overtaken the read
+        if isinstance(error, StorageFailed):
+            self._context.on_fatal(error)
+        elif isinstance(error, CorruptLog):
+            led.partition.report_corruption(error)
+        if not any(other.problem for other in self._led.values()):
+            _log.warning("%s cannot be uploaded, so its replicas keep growing: %s", led, error)
+        led.problem = str(error)

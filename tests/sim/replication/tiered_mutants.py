@@ -1,0 +1,73 @@
+"""Mutation tests of tiered storage: disable one rule at a time, and check that the simulation detects it.
+
+    python -m tests.sim.replication.tiered_mutants --seeds 500 --first 0 [--only NAME]
+
+Prints the seed that caught each mutant and the violation. Exits with 1 if a mutant survives.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+
+from flyq.metadata.controller import remote_logs
+from flyq.remote import checked_store, planner, upload
+from flyq.replica.maintenance.tiered_leader import TieredLeader
+from tests.sim.replication.run import STEPS
+from tests.sim.replication.tiered import run_tiered
+from tests.sim.seeds import seed_options
+from tests.support.mutation import Edit, FunctionEdit, check_detection
+
+MUTANTS: dict[str, Edit | FunctionEdit] = {
+    "u2_opens_at_offset_0": Edit(TieredLeader, "_opening", "random_id, start, index)", "random_id, 0, index)"),
+    "u3_uploads_uncommitted_batches": FunctionEdit(upload.read_object, "upload.stable)", "log_end)"),
+    "u5_objects_need_not_continue": FunctionEdit(remote_logs.add_object, "row.base != log.end", "False"),
+    "u5_deposed_leaders_record": FunctionEdit(
+        remote_logs._led_partition, " or state.leader_epoch != command.leader_epoch", ""
+    ),
+    "u6_evicts_what_is_not_uploaded": FunctionEdit(
+        planner.local_start, "min(eviction_due(tiers), tiers.remote.end)", "eviction_due(tiers)"
+    ),
+    "u7_counts_uploaded_bytes_twice": FunctionEdit(
+        planner.retention_start, " if segment.base_offset >= remote.end", ""
+    ),
+    "u7_start_can_fall": FunctionEdit(remote_logs.raise_start, "command.start <= log.start", "False"),
+    "u9_removes_the_object_of_the_start": FunctionEdit(
+        checked_store.deleted_objects, "end <= start", "end <= start + 9"
+    ),
+    "u12_a_shorter_log_serves": FunctionEdit(
+        planner.would_reuse_offsets, "    if log.log_end_offset < remote.end or", "    return False\n    if"
+    ),
+    "u12_another_epoch_serves": FunctionEdit(planner.would_reuse_offsets, "epoch >= 0 and", "False and"),
+    "u12_a_stale_tail_is_uploaded": FunctionEdit(planner.stale_tail_end, "if epoch < 0 or", "if True or"),
+}
+
+
+def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> tuple[int, str] | None:
+    """Return the number of seeds needed to detect the mutant and the violation, or None."""
+    with MUTANTS[name].applied():
+        for number in range(seeds):
+            try:
+                run_tiered(first + number, steps)
+            except AssertionError as error:
+                check_detection(error)
+                return number + 1, str(error).partition("\n")[0]
+    return None
+
+
+def main() -> int:
+    parser = seed_options("Mutation tests of tiered storage", STEPS)
+    parser.add_argument("--only", default="", help="only mutants whose name contains this text")
+    parser.set_defaults(seeds=1000)
+    options = parser.parse_args()
+    logging.disable(logging.WARNING)  # full disks are expected
+    missed = []
+    for name in (name for name in MUTANTS if options.only in name):
+        if (found := hunt(name, options.first, options.seeds, options.steps)) is None:
+            missed.append(name)
+        print(f"{name}: {'NOT CAUGHT' if found is None else f'after {found[0]} seeds: {found[1][:150]}'}", flush=True)
+    return 1 if missed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

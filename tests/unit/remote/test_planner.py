@@ -1,0 +1,89 @@
+"""What a leader uploads, evicts and deletes (U4, U6, U7, U12)."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from types import SimpleNamespace
+
+import pytest
+
+from flyq.model.limits import MIB
+from flyq.model.remote_log import RemoteLog, RemoteObject
+from flyq.model.topic_config import parse_topic_config
+from flyq.remote import planner
+from flyq.remote.planner import Tiers, UploadPlanner
+from flyq.storage.files.log_types import SegmentInfo
+from flyq.storage.segment.epochs import EpochEntry, LeaderEpochCache
+
+HOUR = 3_600_000
+NOW = 100 * HOUR
+
+
+def tiers(uploaded, segments, *, timestamp=NOW, uploaded_ms=0, disk_low=False, **configs):
+    """Each offset has 1 MiB. `uploaded` and `segments` are lists of boundaries."""
+    remote = RemoteLog("p", 0, 0)
+    for end in uploaded:
+        row = RemoteObject(remote.end, end, timestamp, uploaded_ms or NOW, (end - remote.end) * MIB, 1, 1)
+        remote = remote.with_object(row, (), False)
+    end = segments[-1]
+    infos = [SegmentInfo(a, b, (b - a) * MIB, timestamp, b < end) for a, b in pairwise(segments)]
+    values = {"remote.storage.enable": "true"} | {key.replace("_", "."): str(value) for key, value in configs.items()}
+    return Tiers(remote, parse_topic_config(values), infos, end, end, disk_low, NOW)
+
+
+def test_bytes_that_are_in_both_tiers_count_once():
+    assert planner.retention_start(tiers([16, 32], [0, 20, 40], retention_bytes=30 * MIB)) == 0
+    assert planner.retention_start(tiers([16, 32], [0, 32, 50], retention_bytes=30 * MIB)) == 16
+
+
+def test_retention_passes_the_uploads_but_waits_for_a_backfill():
+    old = {"timestamp": 1, "retention_ms": HOUR}
+    assert planner.retention_start(tiers([16], [0, 20, 30, 40], uploaded_ms=NOW - HOUR, **old)) == 30
+    assert planner.retention_start(tiers([16], [0, 20, 30, 40], **old)) == 0
+
+
+def test_a_restore_evicts_but_does_not_delete():
+    restoring = tiers([16, 32], [0, 20, 40], timestamp=1, uploaded_ms=1, retention_ms=HOUR, restore_incomplete="true")
+    assert (planner.retention_start(restoring), planner.local_start(restoring, is_uploading=False)) == (0, 20)
+
+
+def test_a_due_segment_is_evicted_in_part_only_once_its_uploads_have_ended():
+    due = tiers([16, 32], [0, 20, 34, 35], local_retention_bytes=0)
+    assert [planner.local_start(due, is_uploading=flag) for flag in (True, False)] == [20, 32]
+    assert planner.local_start(tiers([16, 32], [0, 50], disk_low=True), is_uploading=True) == 32
+
+
+@pytest.mark.parametrize(
+    ("end", "disk_low", "uploads"), [(16, False, True), (15, False, False), (4, True, True), (3, True, False)]
+)
+def test_a_remainder_needs_four_mebibytes_and_a_due_eviction(end, disk_low, uploads):
+    assert (UploadPlanner().next_upload(tiers([], [0, end], disk_low=disk_low)) is not None) == uploads
+
+
+def test_a_short_read_is_repeated_only_when_it_will_succeed():
+    uploads = UploadPlanner()
+    uploads.found_too_little(uploads.next_upload(tiers([16], [0, 20])), 4 * MIB, 20)
+    assert uploads.next_upload(tiers([16], [0, 31])) is None and uploads.backlog_bytes(tiers([16], [0, 31])) == 15 * MIB
+    blocked = tiers([16], [0, 32])._replace(last_stable_offset=18)
+    uploads.found_too_little(uploads.next_upload(blocked), 16 * MIB, 32)
+    assert uploads.next_upload(blocked) is None and uploads.next_upload(tiers([16], [0, 32])) is not None
+
+
+@pytest.mark.parametrize(
+    ("start", "end", "epochs", "reuses", "stale_end"),
+    [
+        (0, 30, [(1, 0), (3, 10)], False, 20),
+        (0, 15, [(1, 0), (3, 10)], True, 20),
+        (0, 30, [(1, 0), (4, 8)], True, 20),
+        (20, 30, [(4, 8)], False, 20),
+        (0, 30, [(1, 0), (2, 8), (5, 27)], True, 27),
+    ],
+)
+def test_a_log_must_continue_the_uploaded_epochs(start, end, epochs, reuses, stale_end):
+    remote = RemoteLog("p", 0, 0).with_object(RemoteObject(0, 20, 0, 0, 1, 1, 1), [(1, 0), (3, 10)], False)
+    cache = LeaderEpochCache(None, "", tuple(EpochEntry(*pair) for pair in epochs))
+    log = SimpleNamespace(log_start_offset=start, log_end_offset=end, leader_epochs=cache)
+    assert (planner.would_reuse_offsets(log, remote), max(20, planner.stale_tail_end(log, remote))) == (
+        reuses,
+        stale_end,
+    )
