@@ -213,6 +213,7 @@ class Broker:
             open_segment_files=config.storage.open_segment_files,
             flush_threads=config.storage.flush_threads,
             journal_bytes=config.storage.journal_bytes,
+            remote_url=config.storage.remote_url,
             reserve_bytes=config.storage.reserve_bytes,
             housekeeping_seconds=config.storage.housekeeping_interval_ms / 1000,
             shutdown_seconds=config.broker.shutdown_timeout_ms / 1000,
@@ -334,6 +335,7 @@ class Broker:
             self._config.log.cleanup_policy,
             self._config.limits.max_transaction_timeout_ms,
             kafka.min_session_timeout_ms,
+            bool(self._config.storage.remote_url),
         )
         return KafkaBroker(core, self._config.broker.id, settings)
 

@@ -46,6 +46,7 @@ from flyq.broker.settings import BrokerSettings
 from flyq.broker.transactions.manager import TransactionManager
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
+from flyq.host.object_store import open_store
 from flyq.host.pacing import Paced
 from flyq.host.tasks import task_failures
 from flyq.metadata.commands.commands import AlterIsr, BrokerEndpoint, Command
@@ -55,6 +56,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.request import ServiceRequest, ServiceResult
 from flyq.protocol.request import Request
 from flyq.raft.store.store import check_mode
+from flyq.remote.reader import RemoteReader
 from flyq.replica.context import create_context
 from flyq.replica.core.lease import Lease
 from flyq.replica.directory import Offline
@@ -107,6 +109,7 @@ class BrokerCore:
         self._task_failures, self._loop_time = task_failures(), asyncio.get_running_loop().time
         # The stages, in the order in which startup reaches them. A failed start can end at any of them.
         self._logs: LogManager | None = None
+        self._remote: RemoteReader | None = None
         self._control_plane: ControlPlane | None = None
         self._local_logs: LocalLogs | None = None
         self._partitions: PartitionManager | None = None
@@ -187,6 +190,9 @@ class BrokerCore:
         started_at, resources, settings = self._loop_time(), self._resources, self._settings
         if self._security.oauth is not None:
             self._security.oauth.start()
+        if settings.remote_url:
+            self._remote = RemoteReader(await asyncio.to_thread(open_store, settings.remote_url))
+            self._stops.callback(self._remote.close)
         control_plane = await self._start_control_plane(directory)
         transactions = TransactionManager(control_plane, resources.clock, resources.disk_reserve.make_room)
         self._stops.push_async_callback(transactions.stop)
@@ -260,6 +266,7 @@ class BrokerCore:
             disk_reserve=resources.disk_reserve,
             has_peers=control_plane.frames is not None,
         )
+        context.remote = self._remote
         logs = self._local_logs = LocalLogs(context, settings.broker_id, self.cluster_id, resources.defaults.values)
         logs.removed_replicas.call = None if control_plane.calls is None else control_plane.calls.call
         control_plane.serve(Method.COMPARE_LOG, logs.removed_replicas.respond)

@@ -26,6 +26,7 @@ from flyq.broker.services.coordination.offset_rewinder import OffsetRewinder
 from flyq.broker.services.dispatcher import BrokerServices
 from flyq.broker.services.policies.audit import Auditor
 from flyq.broker.services.served_partitions import AllPartitions
+from flyq.broker.tiered_storage import TieredStorage
 from flyq.broker.transactions.manager import TransactionManager
 from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.replica.manager import PartitionManager
@@ -51,6 +52,8 @@ class RunningBroker:
     ) -> None:
         self._resources, self._transactions, self._facts = resources, transactions, facts
         self.control_plane, self.partitions, self.groups = control_plane, partitions, groups
+        self.tiered = TieredStorage(resources, directory.lineage, control_plane, partitions)
+        stops.push_async_callback(self.tiered.stop)
         cluster, logs = self._contexts(directory)
         describer = self._start_monitoring(logs, directory.cluster_id, stops)
         self.services = self._start_services(cluster, logs, describer)
@@ -91,6 +94,7 @@ class RunningBroker:
             monotonic=resources.clock.monotonic,
             lineage=directory.lineage,
             created_since_0_9=directory.created_since_0_9,
+            agree_on_store=self.tiered.agree_on_store if settings.remote_url else None,
             cluster_clock=resources.cluster_clock,
             clients=resources.registry.clients,
         )

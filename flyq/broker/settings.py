@@ -81,3 +81,5 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     oauth: tuple[Provider, ...] = ()
     offsets_retention_ms: int = OFFSETS_RETENTION_MS
     address_warnings: Sequence[str] = ()
+    remote_url: str = ""
+    """The store of tiered topics, or an empty string."""

@@ -33,6 +33,7 @@ class KafkaSettings(NamedTuple):
     default_cleanup_policy: str = "delete"
     max_transaction_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
     min_session_timeout_ms: int = MIN_CLASSIC_SESSION_MS
+    has_remote_store: bool = False
 
 
 class BoundPort(NamedTuple):

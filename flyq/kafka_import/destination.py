@@ -42,6 +42,11 @@ class Destination:
         """The highest feature level that every broker supported when `metadata` was last called."""
         return self._remote.supported_level
 
+    @property
+    def has_remote_store(self) -> bool:
+        """Whether the broker that answered the last call of `metadata` has `storage.remote_url`."""
+        return self._remote.has_remote_store
+
     async def metadata(self) -> b.ClusterMetadata:
         return await self._remote.metadata("imports")
 

@@ -26,6 +26,7 @@ from flyq.model.errors import (
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.backup import ExportedTopic
 from flyq.model.messages.core import NewTopic
+from flyq.model.tiered_config import REMOTE_STORAGE, is_tiered
 from flyq.model.topic_config import IMPORT_MARKER_PREFIX, is_import_marker
 
 _MARKER_LENGTH = 16
@@ -187,6 +188,8 @@ def plan_topic(
     existing: ExportedTopic | None,
     state: TopicState | None,
     now_ms: int,
+    *,
+    has_store: bool = False,
 ) -> TopicCopy:
     """Plan a topic, or raise `FlyqError`. `requested` has Kafka's partition count and the user's overrides."""
     if existing is not None:
@@ -197,11 +200,13 @@ def plan_topic(
     # Overrides persist, so that omitting `-c retention.ms=-1` from the last run does not delete records.
     overrides = state.overrides | requested.configs
     detected = {PARTITIONER: state.partitioner} if state.partitioner else {}
-    wanted = detected | translate_settings(requested.name, settings, overrides)[0]
+    wanted = detected | translate_settings(requested.name, settings, overrides, has_store=has_store)[0]
     for key, value in effective(existing.configs if existing else {}).items():
         if value not in (state.settings.get(key), wanted.get(key)) and key not in requested.configs:
             overrides[key] = value
-    wanted, omissions = translate_settings(requested.name, settings, overrides)
+    if existing is not None and is_tiered(existing.configs) and not is_tiered(wanted):
+        overrides.setdefault(REMOTE_STORAGE, "true")  # the copy may have evicted records that Kafka has kept
+    wanted, omissions = translate_settings(requested.name, settings, overrides, has_store=has_store)
     periods = [ms for ms in (state.tombstone_ms, tombstone_retention_ms(settings)) if ms is not None]
     state = replace(state, overrides=overrides, tombstone_ms=min(periods, default=None), final_ends=None)
     new, action = replace(requested, configs=detected | wanted), Action.CREATE

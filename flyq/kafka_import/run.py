@@ -172,6 +172,7 @@ class ImportRun:
         options, kafka_topics = self._options, self._source.topics
         existing = {topic.name: topic for topic in cluster.topics}
         all_settings = await read_settings(self._source, TOPIC, self._names, ALWAYS_COPIED)
+        has_store = self._flyq.has_remote_store
         for name in self._names:
             marker = import_marker(self._source.cluster_id, name, kafka_topics[name].topic_id)
             requested = NewTopic(name, len(kafka_topics[name].leaders), options.replication_factor, options.configs)
@@ -184,7 +185,8 @@ class ImportRun:
                         "the topic was imported, and then deleted in FlyQ; pass --exclude-topic, or import it again by "
                         "naming it or using a new --state file"
                     )
-                self.topics.append(topic := plan_topic(requested, marker, settings, existing.get(name), state, now_ms))
+                topic = plan_topic(requested, marker, settings, existing.get(name), state, now_ms, has_store=has_store)
+                self.topics.append(topic)
                 self.report.omissions += topic.omissions
             except FlyqError as error:
                 self.report.fail(name, error)

@@ -12,6 +12,7 @@ from flyq.model.errors import InvalidConfig
 from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, KAFKA_ONLY_KEYS, split_kafka_only
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.retention_changes import RETENTION_KEYS
+from flyq.model.tiered_config import TIERED_DEFAULTS, split_tiered, tiered_settings
 from flyq.model.topic_config import FOREVER, MAX_DURATION_MS, MAX_LIMIT, TOPIC_CONFIG_KEYS
 
 PARTITIONER = "partitioner"
@@ -25,9 +26,9 @@ _KEPT_PREFIXES = ("flush.", "min.insync.replicas", "leader.replication.", "follo
 
 
 def translate_settings(
-    topic: str, settings: Mapping[str, Setting], overrides: Mapping[str, str]
+    topic: str, settings: Mapping[str, Setting], overrides: Mapping[str, str], *, has_store: bool = False
 ) -> tuple[dict[str, str], list[Omission]]:
-    """Return the copy's canonical settings, and those that are left out.
+    """Return the copy's canonical settings, and those that are left out. `has_store` describes the target.
 
     Raises:
         InvalidConfig: One of `ALWAYS_COPIED` is missing or unsupported, and is not overridden.
@@ -47,7 +48,8 @@ def translate_settings(
             wanted[key], reason = str(MAX_BATCH_BYTES), f"lowered to FlyQ's limit of {MAX_BATCH_BYTES}"
         else:
             try:
-                wanted |= _canonical(key, value)
+                is_copied = has_store and key in TIERED_DEFAULTS
+                wanted |= tiered_settings(split_tiered({key: value})[1]) if is_copied else _canonical(key, value)
             except InvalidConfig as error:
                 if key in ALWAYS_COPIED:
                     raise InvalidConfig(f"{error.message}; choose a value with -c") from None
@@ -70,7 +72,7 @@ def tombstone_retention_ms(settings: Mapping[str, Setting]) -> int | None:
 
 def effective(configs: Mapping[str, str]) -> dict[str, str]:
     """Leave out the Kafka-only settings, which have no effect and which native requests cannot alter."""
-    return {key: value for key, value in configs.items() if key in TOPIC_CONFIG_KEYS}
+    return {key: value for key, value in configs.items() if key in TOPIC_CONFIG_KEYS} | tiered_settings(configs)
 
 
 def _canonical(key: str, value: str) -> dict[str, str]:

@@ -13,6 +13,7 @@ from flyq.model.broker_config import FOLLOWER_REPLICAS, LEADER_REPLICAS
 from flyq.model.config_key import ConfigKey, Kind, NumberParser
 from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, LONG_MAX
 from flyq.model.limits import MAX_CONFIG_VALUE, MAX_DECOMPRESSED_BYTES
+from flyq.model.tiered_config import TIERED_DEFAULTS
 from flyq.model.topic_config import FOREVER, TOPIC_CONFIG_KEYS
 
 _INTS = range(-(2**31), 2**31)
@@ -28,7 +29,6 @@ _TIERED_STORAGE_MINIMUMS = {
     "remote.copy.lag.ms": -1,
 }
 _TIERED_STORAGE_FLAGS = ("remote.log.copy.disable", "remote.log.delete.on.disable")
-_WITHOUT_TIERED_STORAGE = "is ignored, because FlyQ has no tiered storage"
 
 
 class Adjusted(NamedTuple):
@@ -45,7 +45,7 @@ def adjust_setting(key: str, text: str, *, for_topic: bool = True) -> Adjusted:
         if len(text) > MAX_CONFIG_VALUE and re.fullmatch(r"[0-9:, ]+", text):
             return Adjusted("*", f"has over {MAX_CONFIG_VALUE} characters, and is stored as *")
     elif key in _TIERED_STORAGE_FLAGS and value.lower() == "true":
-        return Adjusted(ACCEPTED_KAFKA_KEYS[key].default, _WITHOUT_TIERED_STORAGE)
+        return Adjusted(ACCEPTED_KAFKA_KEYS[key].default, _why_ignored(key))
     elif _NUMBER.fullmatch(value):
         if key in TOPIC_CONFIG_KEYS:
             return _adjust_number(key, TOPIC_CONFIG_KEYS[key], int(value), for_topic) or Adjusted(text)
@@ -78,10 +78,16 @@ def _adjust_kafka_only(key: str, number: int) -> Adjusted:
     if str(number) != setting.default and _fits(setting.kind, number):
         # Without tiered storage, these have no effect in Kafka either.
         if key in _TIERED_STORAGE_MINIMUMS and number >= _TIERED_STORAGE_MINIMUMS[key]:
-            return Adjusted(setting.default, _WITHOUT_TIERED_STORAGE)
+            return Adjusted(setting.default, _why_ignored(key))
         if key == "max.decompressed.message.bytes" and number >= MAX_DECOMPRESSED_BYTES:
             return Adjusted(setting.default, f"is ignored, because FlyQ's limit is {MAX_DECOMPRESSED_BYTES} bytes")
     return Adjusted(str(number))
+
+
+def _why_ignored(key: str) -> str:
+    if key in TIERED_DEFAULTS:
+        return "is ignored, because this broker has no tiered storage"
+    return "is ignored, because FlyQ's tiered storage has no such setting"
 
 
 def _fits(kind: Kind, number: int) -> bool:

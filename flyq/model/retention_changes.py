@@ -56,6 +56,8 @@ def find_losses(before: Mapping[str, str], after: Mapping[str, str]) -> Iterator
     if new.deletes and new.retention_strategy not in (old.retention_strategy, "none"):
         text = f"retention.strategy {new.retention_strategy} can delete records that {old.retention_strategy} kept"
         yield Loss(text, age, size) if new.retention_strategy == "time-and-size" else Loss(text, 0, is_selective=True)
+    if old.tiered and not new.tiered:
+        yield Loss("turning tiered storage off deletes the records that are only in the store", 0, is_selective=True)
     compacted = partial(Loss, age_ms=new.min_compaction_lag_ms, is_selective=True)
     if new.compacts and not old.compacts:
         yield compacted("compaction will delete all records but the latest of each key")

@@ -7,7 +7,7 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, Protocol, TypeVar
 
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
@@ -27,6 +27,14 @@ _log = logging.getLogger("flyq.replica")
 
 REPLICATION_READ_THREADS = 4
 MAINTENANCE_THREADS = 4
+
+
+class TieredWrites(Protocol):
+    """Implemented by `flyq.replica.maintenance.tiering.Tiering`."""
+
+    async def raise_start(self, partition_id: PartitionId, offset: int) -> int: ...
+
+    async def wait_for_uploads(self, partition_id: PartitionId) -> None: ...
 
 
 class ReplicaContext:
@@ -65,6 +73,8 @@ class ReplicaContext:
         """Awaited with the new log start offset before retention deletes records. Its result is called if it does."""
         self.remote: RemoteReader | None = None
         """None without `storage.remote_url`."""
+        self.tiering: TieredWrites | None = None
+        """Set before the broker serves requests."""
         self._on_fatal = on_fatal
         self.failed = False
         """Whether a fatal error has occurred. If so, nothing more is acknowledged or sent (S3)."""

@@ -26,6 +26,7 @@ from flyq.model.request import Peer
 from flyq.model.standby import STANDBY_TEXT, is_standby
 from flyq.model.topic_config import IMPORT_TEXT, RESTORED_FROM, is_import_marker
 from flyq.records.header import BatchHeader
+from flyq.remote.planner import would_reuse_offsets
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.outputs import Now, WriteOutcome
@@ -235,6 +236,7 @@ class Partition(TieredPartition):
         """Return (offset, timestamp) of the first readable record at or after `timestamp_ms`, or None."""
         self._check_open()
         self.check_restored()
+        self._check_offsets_are_new()
         end = self.last_stable_offset if committed else self.high_watermark
         return await self.first_since(timestamp_ms, end, committed, peer)
 
@@ -245,6 +247,7 @@ class Partition(TieredPartition):
         """
         self._check_open()
         self.check_restored()
+        self._check_offsets_are_new()
         return self.replica.leader.latest_offset(-1, self._driver.now(), committed)
 
     # -- log maintenance ----------------------------------------------------------------------------------
@@ -256,12 +259,24 @@ class Partition(TieredPartition):
         the high watermark.
         """
         self._check_open()
+        tiering, start = self._context.tiering, None
+        if tiering is not None and self._retention().is_tiered:
+            self._check_offsets_are_new()
+            start = await tiering.raise_start(self.id, before_offset)
+            # Replicas must not keep the records either, or they would be back if tiering were turned off.
+            self._check_open()
+            before_offset = min(start, self.high_watermark)
         pending = PendingWrite()
         self._driver.engine.leader(self.id).delete_records(pending, before_offset, self._driver.now())
         self._driver.execute_outputs()
         result = pending.result(self._driver.loop)
         outcome = result if isinstance(result, WriteOutcome) else await result
-        return outcome.base_offset
+        return outcome.base_offset if start is None else start
+
+    async def wait_for_uploads(self) -> None:
+        """See `Tiering.wait_for_uploads`."""
+        if self._context.tiering is not None and self.config.tiered:
+            await self._context.tiering.wait_for_uploads(self.id)
 
     async def housekeeping(self) -> bool:
         """Apply retention (on the leader, L10), roll by age, checkpoint, unlink deleted segments and reindex.
@@ -274,7 +289,7 @@ class Partition(TieredPartition):
         if self.replica.damage is not None:
             return False
         start = log.log_start_offset
-        retention = Retention(self, self.replica, self._driver, context, lambda: self._close_reason is not None)
+        retention = self._retention()
         # Apply retention before rolling, because a roll needs disk space.
         more = await retention.apply(now.wall_ms)
         # `store.busy` is the disk operation that is in progress on this log, if any.
@@ -298,6 +313,9 @@ class Partition(TieredPartition):
             if context.clock.monotonic() >= until:
                 break
         return more and log.log_start_offset > start
+
+    def _retention(self) -> Retention:
+        return Retention(self, self.replica, self._driver, self._context, lambda: self._close_reason is not None)
 
     async def _checkpoint(self) -> None:
         """Save the state that a restart would otherwise rebuild from many batches (S4)."""
@@ -338,6 +356,15 @@ class Partition(TieredPartition):
         if self._close_reason is not None:
             raise LogClosed(self._close_reason)
 
+    def _check_offsets_are_new(self) -> None:
+        """Raise `NotReady` until the leader of a log that has lost uploaded records has skipped their offsets (U12)."""
+        remote = self._driver.shared.image.remote_log(self.id)
+        if remote is not None and would_reuse_offsets(self.log, remote) and self.leads:
+            raise NotReady(
+                f"partition {self.replica.store.name} has lost records that are in the remote store, and must first "
+                "skip their offsets; if this lasts, check its in-sync replicas and the store"
+            )
+
     def check_restored(self) -> None:
         """Raise `PartitionOffline` while the topic is being restored from a backup or imported (M11)."""
         if self.config.restoring:
@@ -357,6 +384,8 @@ class Partition(TieredPartition):
             raise LogClosed(self._close_reason)
         if self.replica.store.log.config.restoring and not restore:
             self.check_restored()
+        if self._driver.shared.image.remote.store_id:
+            self._check_offsets_are_new()
         current_epoch = self.replica.state.leader_epoch
         if leader_epoch >= 0 and leader_epoch != current_epoch:
             details: dict[str, Any] = {"leader_epoch": current_epoch, "leader": self.replica.state.leader}

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from flyq.model.errors import InvalidConfig
+from flyq.model.tiered_config import is_tiered
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.replica import Replica
@@ -24,13 +25,19 @@ class Retention(msgspec.Struct, frozen=True):
     _context: ReplicaContext
     _is_closed: Callable[[], bool]
 
+    @property
+    def is_tiered(self) -> bool:
+        """Whether deletions go through the remote log (U7). The log gets new settings later than the metadata."""
+        topic = self._driver.shared.image.topic_by_id(self._replica.id.topic_id)
+        return self._partition.log.config.tiered or (topic is not None and is_tiered(topic.configs))
+
     async def apply(self, wall_ms: int) -> bool:
         """Delete some of the data that retention has expired. Return whether more remains to be deleted.
 
         Deleting pauses appends, so first check whether there is anything to delete.
         """
         log, role = self._partition.log, self._replica.role
-        if not isinstance(role, Leader) or len(log.segments) < 2:
+        if not isinstance(role, Leader) or len(log.segments) < 2 or self.is_tiered:
             log.plugin_status.clear(RETENTION_STRATEGIES.kind)
             return False
         if self._is_closed() or self._replica.store.busy is not None:
@@ -44,7 +51,7 @@ class Retention(msgspec.Struct, frozen=True):
         if start <= log.log_start_offset and not expired.segments:
             return False
         report = None if notify is None else await notify(self._replica.id, start)
-        if self._is_closed() or self._replica.role is not role or log.config != config:
+        if self._is_closed() or self._replica.role is not role or log.config != config or self.is_tiered:
             return False  # the decision is out of date
         leader = self._driver.engine.leader(self._replica.id)
         if leader.serving:

@@ -29,6 +29,7 @@ from flyq.metadata.commands.commands import (
     UnfenceBroker,
     decode_command,
 )
+from flyq.metadata.commands.remote_commands import AddRemoteObject, OpenRemoteLog, RaiseRemoteStart, RecordRemoteStore
 from flyq.metadata.commands.transaction_commands import (
     AbortTransaction,
     ChangeTransactions,
@@ -40,6 +41,7 @@ from flyq.model.errors import FlyqError, StorageFull
 from flyq.raft.interfaces import Applied, Consensus
 
 _ESSENTIAL_COMMANDS = (
+    AddRemoteObject,
     AlterBrokerConfigs,
     AlterClusterConfigs,
     AlterIsr,
@@ -50,7 +52,10 @@ _ESSENTIAL_COMMANDS = (
     ElectPreferred,
     FenceBroker,
     MarkSlow,
+    OpenRemoteLog,
+    RaiseRemoteStart,
     ReassignPartitions,
+    RecordRemoteStore,
     RegisterBroker,
     Resign,
     SetDiskState,

@@ -66,6 +66,8 @@ class ClusterContext(BrokerContext):
     """See `ControlPlane.slow_cause`."""
     created_since_0_9: bool
     """Whether the cluster is known never to have run an earlier release, so that it needs no rollback to one."""
+    agree_on_store: Callable[[bool], Awaitable[str]] | None
+    """See `TieredStorage.agree_on_store`. None without `storage.remote_url`."""
 
     def within(self, deadline: float | None) -> RequestConsensus:
         """Return the consensus interface to use for a request that times out at `deadline` (event loop time)."""

@@ -18,6 +18,7 @@ from flyq.model.errors import CorruptState, InvalidConfig, UnsupportedVersion
 from flyq.model.kafka_topic_config import split_kafka_only
 from flyq.model.messages.backup import BackupId, ClusterMetadata, Lineage
 from flyq.model.messages.core import NO_EPOCH, Epoch, Id
+from flyq.model.tiered_config import split_tiered
 from flyq.model.topic_config import canonical_config
 
 VERSION = 4
@@ -232,7 +233,7 @@ def _number_guests(manifest: Manifest) -> None:
 def _check_consistency(manifest: Manifest) -> None:
     metadata = manifest.metadata
     for configs in metadata.broker_configs, metadata.configs, *(topic.configs for topic in metadata.topics):
-        canonical_config(split_kafka_only(configs)[0])
+        canonical_config(split_kafka_only(split_tiered(configs)[0])[0])
     expected = sorted((topic.name, topic.partitions) for topic in metadata.topics)
     if expected != sorted((name, len(partitions)) for name, partitions in manifest.partitions.items()):
         raise ValueError("its topics and partitions do not match")

@@ -22,7 +22,7 @@ from flyq.client.backup.retention import Retention
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import log
 from flyq.host.clock import SystemClock
-from flyq.model.config_input import normalize_config
+from flyq.model.config_input import normalize_topic_config
 from flyq.model.errors import CorruptState, FlyqError
 
 
@@ -76,7 +76,7 @@ async def verify(location: str, backup_id: str | None) -> BackupInfo:
 
 
 async def restore(cluster: Cluster, location: str, backup_id: str | None, options: RestoreOptions) -> list[str]:
-    options = options._replace(configs=normalize_config(options.configs))
+    options = options._replace(configs=normalize_topic_config(options.configs))
     options.check()
 
     def choose() -> Choice:

@@ -65,6 +65,8 @@ class Remote:
         """That of the `ExportMetadataResponse`. Set by `metadata`."""
         self.risks = b.RestoreRisks()
         """Set by `metadata`."""
+        self.has_remote_store = False
+        """Set by `metadata`."""
         self.index = 0
         """The Raft index of the latest result of `metadata`."""
         self._lineage: b.Lineage | None = None
@@ -83,6 +85,7 @@ class Remote:
             raise NotAuthorized(f"{purpose} require a superuser: {error.message}") from None
         self.principal, self.index, self._lineage = first.principal, first.index, first.lineage
         self.supported_level, self.risks = first.supported_level, first.risks or b.RestoreRisks()
+        self.has_remote_store = first.remote_store
 
         async def catch_up() -> None:
             await self._cluster.refresh(())

@@ -13,6 +13,7 @@ from flyq.client.backup.manifest import PartitionBackup
 from flyq.model.messages.backup import ExportedTopic
 from flyq.model.messages.core import NewTopic
 from flyq.model.standby import marker_conflict
+from flyq.model.tiered_config import is_tiered
 
 
 def series_prefix(cluster_id: str) -> str:
@@ -42,6 +43,8 @@ class StandbyCopy(NamedTuple):
             return f"its replication factor is {self.topic.replication_factor} instead of {new.replication_factor}"
         if self.topic.partitions > new.partitions:
             return "it has more partitions than the backup"
+        if is_tiered(self.topic.configs) and not is_tiered(new.configs):
+            return "it may have evicted records, and is not tiered any more"
         for number, (log, partition) in enumerate(zip(self.logs, partitions, strict=False)):
             if log.start > partition.start_offset or log.end > partition.end_offset:
                 return f"its partition {number} is ahead of the backup"

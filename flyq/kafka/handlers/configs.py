@@ -196,7 +196,7 @@ async def _alter(call: Call, wanted: t.ResourceChanges, replace: bool, dry_run: 
             call, ka.AlterGroupConfigsRequest(name.encode(), values, removed, validate_only=dry_run), GroupResult
         )
         return
-    adjusted = AdjustedConfigs(name if kind == TOPIC else None, values)
+    adjusted = AdjustedConfigs(name if kind == TOPIC else None, values, has_store=call.broker.settings.has_remote_store)
     if isinstance(resource, kc.BrokerResource):
         await _alter_brokers(call, resource.broker_id, adjusted.values, removed, dry_run)
     else:

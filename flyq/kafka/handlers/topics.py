@@ -40,7 +40,7 @@ async def create_topics(call: Call, request: t.CreateTopicsRequest) -> t.CreateT
         try:
             if topic.name in repeated:
                 raise e.InvalidRequest(_DUPLICATE_MESSAGE)
-            configs[topic.name] = _configs(topic)
+            configs[topic.name] = _configs(call, topic)
             wanted.append(_new_topic(call, topic, configs[topic.name].values))
         except e.FlyqError as error:
             report(results[topic.name], error, _ASSIGNMENT_ERRORS if topic.assignments else RETRY_ERRORS)
@@ -61,13 +61,13 @@ async def create_topics(call: Call, request: t.CreateTopicsRequest) -> t.CreateT
     return t.CreateTopicsResponse(0, list(results.values()))
 
 
-def _configs(topic: t.NewTopic) -> AdjustedConfigs:
+def _configs(call: Call, topic: t.NewTopic) -> AdjustedConfigs:
     configs = {}
     for config in topic.configs:
         if config.value is None:
             raise e.InvalidConfig(f"{config.name[:100]} has no value")
         configs[config.name] = config.value
-    return AdjustedConfigs(topic.name, configs)
+    return AdjustedConfigs(topic.name, configs, has_store=call.broker.settings.has_remote_store)
 
 
 def _new_topic(call: Call, topic: t.NewTopic, configs: dict[str, str]) -> ka.KafkaNewTopic:

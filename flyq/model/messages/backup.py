@@ -172,6 +172,8 @@ class ExportMetadataResponse(Message):
     supported_level: int = 0
     """The highest feature level that every broker supports. Releases before 0.5 omit it."""
     risks: RestoreRisks | None = None
+    remote_store: bool = False
+    """Whether the responding broker has `storage.remote_url`."""
 
 
 class ExportRecordsRequest(PartitionRef):

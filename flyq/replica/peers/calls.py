@@ -47,6 +47,8 @@ class Method(IntEnum):
     """Request the receiver's wall clock."""
     REPORT_DELAYS = 15
     """Send the caller's delay report (B12)."""
+    DESCRIBE_REMOTE_STORE = 16
+    """Ask whether the receiver reads the remote store's marker (U1), and whether its disk is low (U6)."""
 
 
 class Quota:

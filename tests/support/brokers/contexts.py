@@ -47,6 +47,7 @@ class Contexts:
             "clients": ClientTable(),
             "slow_cause": lambda broker_id: "",
             "created_since_0_9": False,
+            "agree_on_store": None,
         }
         return ClusterContext(*self._common, consensus=consensus, **defaults | fields)
 

@@ -6,7 +6,7 @@ from flyq.kafka_import.batches import Translation
 from flyq.kafka_import.broker_settings import plan_broker_settings
 from flyq.kafka_import.offsets import plan_group
 from flyq.kafka_import.plan import import_marker, plan_topic
-from flyq.kafka_import.settings import translate_settings
+from flyq.kafka_import.settings import ALWAYS_COPIED, translate_settings
 from flyq.kafka_import.source.cluster import Leader
 from flyq.kafka_import.source.configs import Setting
 from flyq.kafka_import.source.groups import SourceGroup, SourceOffset
@@ -16,7 +16,7 @@ from flyq.model.kafka_topic_config import LONG_MAX
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.messages.backup import ExportedGroup, ExportedOffset, ExportedTopic
 from flyq.model.messages.core import NewTopic
-from flyq.model.topic_config import MAX_DURATION_MS
+from flyq.model.topic_config import MAX_DURATION_MS, effective_values
 from tests.support.kafka.batches import kafka_batch, sample
 
 TP = TopicPartition("t", 0)
@@ -269,3 +269,12 @@ def test_an_unusable_state_file_is_refused(tmp_path):
         use(path)
     with pytest.raises(errors.StorageFailed, match="--state"):
         use(tmp_path / "missing" / "state")
+
+
+def test_tiered_storage_is_copied_only_into_a_cluster_with_a_store():
+    settings = {key: Setting(value) for key, value in effective_values({}).items() if key in ALWAYS_COPIED}
+    settings |= {"remote.storage.enable": Setting("true"), "local.retention.ms": Setting("5")}
+    for has_store, expected in ((True, ["true", "5"]), (False, [None, None])):
+        copied, omissions = translate_settings("t", settings, {}, has_store=has_store)
+        assert [copied.get("remote.storage.enable"), copied.get("local.retention.ms")] == expected
+        assert len(omissions) == (0 if has_store else 2)

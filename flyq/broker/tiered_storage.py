@@ -1,0 +1,245 @@
+"""A broker's part in tiered storage: its background work, and its agreement with the others on one store (U1).
+
+A DESCRIBE_REMOTE_STORE request has the body `[marker]`. Its response is `[problem, disk_low]`. If `marker` is not null,
+`problem` says why the responder has no store, or cannot read the marker with that id. An empty id is not read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Annotated
+
+import msgspec
+
+from flyq.broker.cluster.control_plane import ControlPlane
+from flyq.broker.cluster.disk_reserve_proposer import DiskReserveProposer
+from flyq.broker.resources import BrokerResources
+from flyq.host.filesystem import Buffer
+from flyq.host.object_store import StoreUnavailable
+from flyq.host.pacing import Paced
+from flyq.host.tasks import start_loop
+from flyq.metadata.commands.commands import Command, encode_command
+from flyq.metadata.controller.remote_logs import uses_store
+from flyq.metadata.image.image import MetadataImage
+from flyq.model import cbor
+from flyq.model.errors import FlyqError, InvalidConfig, InvalidRequest, RequestTimedOut
+from flyq.model.messages.backup import Lineage
+from flyq.model.tiered_config import REMOTE_STORAGE
+from flyq.remote.checked_store import NO_STORE, CheckedStore
+from flyq.remote.marker import check_marker, write_marker
+from flyq.replica.maintenance.remote_removal import Remover
+from flyq.replica.maintenance.tiering import Tiering
+from flyq.replica.manager import PartitionManager
+from flyq.replica.peers.calls import Method
+from flyq.storage.datadir.copy_guard import removal_obstacle
+
+_log = logging.getLogger("flyq.remote")
+
+MANY_OBJECTS = 1_000_000
+_MARKER_INTERVAL_SECONDS = 5.0
+_DISK_INTERVAL_SECONDS = 1.0
+_ENABLE_SECONDS = 8.0
+"""Limits each request to the store while a topic is enabled, so that the client gets the reason, and no timeout."""
+_PROPOSE_SECONDS = 30.0
+_MarkerId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,32}\Z")]
+
+
+class TieredStorage:
+    """It also runs on a broker without a store, which must keep the records of tiered topics and report the outage."""
+
+    def __init__(
+        self,
+        resources: BrokerResources,
+        lineage: Lineage | None,
+        control_plane: ControlPlane,
+        partitions: PartitionManager,
+    ) -> None:
+        settings, self._context = resources.settings, partitions.context
+        self._broker_id, self._control_plane = settings.broker_id, control_plane
+        self._proposer = DiskReserveProposer(control_plane.consensus, resources.disk_reserve.make_room)
+        self._store = None if self._context.remote is None else self._context.remote.store
+        self._guard = partial(removal_obstacle, resources.fs, settings.data_dir, lineage)
+        self._obstacle: str | None = None
+        self._new_id, self._writing = "", asyncio.Lock()
+        self.store = CheckedStore(self._store, lambda: self._image().remote.store_id)
+        self.remover = Remover(
+            self.store, self._image, self._propose, control_plane.consensus.is_leader, self._removal_obstacle
+        )
+        self.tiering = self._context.tiering = Tiering(
+            self._context,
+            partitions.driver,
+            partitions.directory,
+            self.store,
+            self._propose,
+            self.remover.abandoned,
+            settings.housekeeping_seconds,
+        )
+        self.object_count = 0
+        """The rows of all remote logs, as of the last check of the marker."""
+        control_plane.serve(Method.DESCRIBE_REMOTE_STORE, self._respond)
+        self._had_objects = uses_store(self._image())
+        self._has_store_id = asyncio.Event()
+        self._metadata_changed()
+        control_plane.add_listener(self._metadata_changed)
+        self._tasks = [start_loop("flyq-remote-store", self._run)]
+
+    async def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self.tiering.stop()
+
+    def problems(self) -> list[str]:
+        """Return why this broker cannot reach the store, upload or remove objects, and which rows are lost."""
+        image = self._image()
+        if not image.remote.store_id or not uses_store(image):
+            return []
+        if self.store.problem:
+            return [f"the remote store is unavailable: {self.store.problem}"]
+        failed = self.tiering.upload_problems()
+        found = [self.remover.problem] if self.remover.problem else []
+        for partition in sorted(failed)[:1]:
+            name = image.partition_name(partition)
+            found.append(f"{len(failed)} partition(s) cannot upload to the remote store; {name}: {failed[partition]}")
+        for partition in self.tiering.led:
+            if (log := image.remote_log(partition)) is not None and (ranges := log.missing_ranges()):
+                lost = f"{image.partition_name(partition)} from offset {ranges[0][0]} to {ranges[-1][1] - 1}"
+                found.append(f"the metadata lacks the remote store's objects of {lost}; delete those records")
+        return found
+
+    def _image(self) -> MetadataImage:
+        return self._control_plane.machine.image
+
+    def _metadata_changed(self, *_: object) -> None:
+        if self._image().remote.store_id:
+            self._has_store_id.set()
+
+    async def _propose(self, command: Command) -> None:
+        try:
+            async with asyncio.timeout(_PROPOSE_SECONDS):
+                applied = await self._proposer(encode_command(command))
+        except TimeoutError:
+            raise RequestTimedOut("the change was not confirmed in time and may still take effect") from None
+        applied.result.reply.unwrap()
+
+    # -- enabling a topic ---------------------------------------------------------------------------------
+
+    async def agree_on_store(self, dry_run: bool) -> str:
+        """Return the id of a marker that every live broker has just read. Raises `InvalidConfig`.
+
+        While no topic uses the recorded store, a new marker can replace its own. A dry run writes none.
+        """
+        image = self._image()
+        store_id = image.remote.store_id
+        if not (store_id and (uses_store(image) or not await self._marker_problem(store_id))):
+            store_id = "" if dry_run else await self._write_marker()
+        brokers = sorted((image.brokers.keys() - image.fenced) | {self._broker_id})
+        problems = await asyncio.gather(*(self._problem_of(broker, store_id) for broker in brokers))
+        for broker, problem in zip(brokers, problems, strict=True):
+            if problem:
+                raise InvalidConfig(f"{REMOTE_STORAGE}=true: broker {broker} cannot use the remote store: {problem}")
+        return store_id
+
+    async def _write_marker(self) -> str:
+        assert self._store is not None
+        try:
+            async with asyncio.timeout(_ENABLE_SECONDS), self._writing:  # the topics of a request share one marker
+                if not self._new_id or await self._marker_problem(self._new_id):
+                    await write_marker(self._store, new_id := secrets.token_hex(16))
+                    self._new_id = new_id
+        except (StoreUnavailable, TimeoutError) as error:
+            reason = str(error) or f"{self._store.url} does not respond"
+            raise InvalidConfig(f"{REMOTE_STORAGE}=true: the remote store cannot be written: {reason}") from None
+        return self._new_id
+
+    async def _marker_problem(self, store_id: str) -> str:
+        if self._store is None:
+            return NO_STORE
+        try:
+            if store_id:
+                async with asyncio.timeout(_ENABLE_SECONDS):
+                    await check_marker(self._store, store_id)
+        except (StoreUnavailable, TimeoutError) as error:
+            return str(error) or f"{self._store.url} does not respond"
+        return ""
+
+    async def _problem_of(self, broker: int, store_id: str) -> str:
+        if broker == self._broker_id:
+            return await self._marker_problem(store_id)
+        try:
+            return (await self._ask(broker, store_id, _ENABLE_SECONDS + 1))[0]
+        except FlyqError as error:
+            return error.message
+
+    async def _ask(self, broker: int, store_id: str | None, timeout: float) -> tuple[str, bool]:
+        calls = self._control_plane.calls
+        assert calls is not None
+        body, _ = await calls.call(broker, Method.DESCRIBE_REMOTE_STORE, cbor.encode([store_id]), timeout=timeout)
+        try:
+            return msgspec.convert(cbor.decode(body), tuple[str, bool])
+        except msgspec.ValidationError as error:
+            raise InvalidRequest(f"invalid description of a remote store: {error}") from None
+
+    async def _respond(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
+        try:
+            (store_id,) = msgspec.convert(cbor.decode(body), tuple[_MarkerId | None])
+        except msgspec.ValidationError as error:
+            raise InvalidRequest(f"invalid request for a remote store: {error}") from None
+        problem = "" if store_id is None else await self._marker_problem(store_id)
+        return cbor.encode([problem, self._context.disk_low]), ()
+
+    # -- background work ----------------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        """Start the other loops only once a store is recorded, so that other clusters pay nothing for them."""
+        if self._store is not None:
+            await self._removal_obstacle()  # notes a copy that was made while there were no objects
+        await self._has_store_id.wait()
+        self._tasks += [
+            start_loop("flyq-tiering", self.tiering.run),
+            start_loop("flyq-remote-removal", self.remover.run, lambda: self.tiering.led),
+            start_loop("flyq-remote-marker", self._watch_store),
+            start_loop("flyq-remote-disks", self._watch_disks),
+        ]
+
+    async def _removal_obstacle(self) -> str:
+        if self._obstacle != "":
+            self._obstacle = await asyncio.to_thread(self._guard, has_objects=self._had_objects)
+        return self._obstacle
+
+    async def _watch_store(self) -> None:
+        """Notice an outage even if there is nothing to upload."""
+        while True:
+            if uses_store(self._image()):
+                had_problem = self.store.problem
+                with suppress(StoreUnavailable):
+                    await self.store.check()
+                if self.store.problem and not had_problem:
+                    _log.warning("the remote store is unavailable: %s", self.store.problem)
+            logs = list(self._image().remote.logs.values())
+            count = sum([log.object_count async for log in Paced(logs)])
+            if count >= MANY_OBJECTS > self.object_count:
+                _log.warning("tiered topics have %d objects, each of which enlarges every metadata snapshot", count)
+            self.object_count = count
+            await asyncio.sleep(_MARKER_INTERVAL_SECONDS)
+
+    async def _watch_disks(self) -> None:
+        """U6: only a leader evicts, so it must know that a follower's disk is low before that disk is full."""
+
+        async def is_low(broker: int) -> bool:
+            with suppress(FlyqError):
+                return (await self._ask(broker, None, _DISK_INTERVAL_SECONDS))[1]
+            return False
+
+        while True:
+            brokers = sorted(self.tiering.followers - self._image().fenced)
+            lows = await asyncio.gather(*map(is_low, brokers))
+            self.tiering.low_disks = {broker for broker, low in zip(brokers, lows, strict=True) if low}
+            if self._context.disk_low:
+                self._context.maintenance_requested.set()  # which unlinks the segments that a follower has evicted
+            await asyncio.sleep(_DISK_INTERVAL_SECONDS)

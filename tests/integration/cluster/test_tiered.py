@@ -1,0 +1,68 @@
+"""Three real brokers upload, evict, expire and remove the records of a tiered topic (U1 to U9)."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from flyq.model.errors import InvalidConfig
+from flyq.model.ids import TopicPartition
+from tests.support.backup.backups import contents
+from tests.support.clusters.cluster import ProcessCluster
+
+pytestmark = pytest.mark.heavy
+
+EVENTS = TopicPartition("events", 0)
+TIERED = {"remote.storage.enable": True, "segment.bytes": "64KiB", "local.retention.bytes": 0, "retention.ms": -1}
+
+
+async def test_the_history_survives_a_replaced_leader_and_then_expires(tmp_path: Path) -> None:
+    (store := tmp_path / "store").mkdir()
+    settings = {"FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS": "200", "FLYQ_STORAGE__REMOTE_URL": str(store)}
+    async with ProcessCluster(tmp_path / "cluster", settings=settings) as cluster:
+        admin, sent = (client := await cluster.client()).admin, []
+
+        def objects() -> list[Path]:
+            return list(store.glob("*/*/*/*"))
+
+        def is_evicted() -> bool:
+            bases = [[int(path.stem) for path in node.data.glob("events-0/*.log")] for node in cluster.nodes.values()]
+            return all(found and min(found) > len(sent) - 30 for found in bases)
+
+        async def write() -> None:
+            async with client.producer() as producer:
+                for _ in range(100):
+                    sent.append(b"%06d" % len(sent) + os.urandom(8000))
+                    await producer.send_and_wait("events", sent[-1])
+            await cluster.until(is_evicted, "every replica evicts")
+
+        await cluster.nodes[3].stop()
+        await cluster.nodes[3].start(FLYQ_STORAGE__REMOTE_URL=str(tmp_path))
+        await cluster.until(cluster._know_each_other, "broker 3 is back")
+        with pytest.raises(InvalidConfig, match=r"broker \d cannot use the remote store"):
+            await admin.create_topics({"events": {"configs": TIERED}})
+        await cluster.nodes[3].stop()
+        await cluster.start([cluster.nodes[3]])
+
+        await admin.create_topics({"events": {"num_partitions": 1, "configs": TIERED}})
+        await cluster.in_sync()
+        await write()
+        leader = await cluster.leader("events")
+        await leader.kill()
+        leader.wipe()
+        await cluster.start([leader])
+        await cluster.in_sync()
+        await write()
+        start, _, records = await contents(client, "events")
+        assert (start, [record.value for record in records]) == (0, sent)
+
+        assert await admin.delete_records({EVENTS: 50}) == {EVENTS: 50}
+        await admin.alter_configs("events", {"retention.bytes": "400KiB"})
+        await cluster.until(lambda: len(objects()) < 12, "expired objects are removed")
+        start, _, records = await contents(client, "events")
+        assert [record.value for record in records] == sent[start:] and len(records) * 8100 >= 400 * 1024
+
+        await admin.delete_topics(["events"])
+        await cluster.until(lambda: not objects(), "the deleted topic's objects are removed")
