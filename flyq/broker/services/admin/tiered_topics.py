@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 
 from flyq.broker.services.context import ClusterContext
@@ -13,6 +14,8 @@ from flyq.model.errors import InvalidConfig
 from flyq.model.feature_levels import TIERED_LEVEL
 from flyq.model.tiered_config import REMOTE_STORAGE, TIERED_DEFAULTS, is_tiered, tiered_settings
 from flyq.model.topic_config import tiering_conflicts
+
+_log = logging.getLogger("flyq.remote")
 
 
 class TieredTopics:
@@ -52,6 +55,7 @@ class TieredTopics:
             result = await self._proposer.change(RecordRemoteStore(store_id), deadline, level=TIERED_LEVEL)
             if result["store_id"] != store_id:  # another broker made the first use at the same time
                 await context.agree_on_store(dry_run)
+            _log.warning("`backup create` of FlyQ 0.8 and earlier fails while any topic is tiered; upgrade backup jobs")
 
 
 def restorable_configs(context: ClusterContext, configs: Mapping[str, str]) -> dict[str, str]:
