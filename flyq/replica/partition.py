@@ -359,7 +359,8 @@ class Partition(TieredPartition):
     def _check_offsets_are_new(self) -> None:
         """Raise `NotReady` until the leader of a log that has lost uploaded records has skipped their offsets (U12)."""
         remote = self._driver.shared.image.remote_log(self.id)
-        if remote is not None and would_reuse_offsets(self.log, remote) and self.leads:
+        if remote is not None and would_reuse_offsets(self.log, remote):
+            self.replica.leader.check_epoch(-1)  # a follower raises `NotLeader`, because it may have the same records
             raise NotReady(
                 f"partition {self.replica.store.name} has lost records that are in the remote store, and must first "
                 "skip their offsets; if this lasts, check its in-sync replicas and the store"
