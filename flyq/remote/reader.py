@@ -106,7 +106,7 @@ class RemoteReader:
         block = download.value
         if cursor is not None and cursor.at_end:
             # Only a reader that has to wait gets more, so a slow one does not fill the cache.
-            depth = cursor.depth if block is not None else min(max(2, 2 * cursor.depth), MAX_BLOCKS_AHEAD)
+            depth = cursor.depth if block is not None else min(max(4, 2 * cursor.depth), MAX_BLOCKS_AHEAD)
             cursor.key, cursor.position, cursor.depth, cursor.at_end = download.key, 0, depth * was_cached, False
             for ahead in islice(self._entries_from(source, found[1].next_offset), cursor.depth):
                 if self.blocks.read_ahead(*self._block_request(*ahead)) is None:

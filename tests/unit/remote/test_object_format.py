@@ -71,7 +71,9 @@ def test_a_later_version_is_not_damage():
 
 
 @pytest.mark.parametrize(
-    "second", [stored_batch(2), stored_batch(0), stored_batch(1)[:-1], stored_batch(1, producer=1)]
+    "second",
+    [stored_batch(2), stored_batch(0), stored_batch(1)[:-1], stored_batch(1, producer=1)],
+    ids=["gap", "overlap", "partial", "transactional"],
 )
 def test_gaps_partial_batches_and_unknown_outcomes_are_refused(second):
     writer = ObjectWriter()
