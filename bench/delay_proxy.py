@@ -34,9 +34,9 @@ class Bottleneck:
 
 @asynccontextmanager
 async def delay_proxy(
-    port: int, target_port: int, seconds: float, inbound: Bottleneck | None = None
+    port: int, target_port: int, seconds: float, inbound: Bottleneck | None = None, outbound: Bottleneck | None = None
 ) -> AsyncIterator[None]:
-    """Forward connections. Each byte takes `seconds` longer, and those for the target also pass `inbound`."""
+    """Forward connections. Each byte takes `seconds` longer. Requests pass `inbound`, and responses `outbound`."""
     connections = []
 
     async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -44,7 +44,10 @@ async def delay_proxy(
             target_reader, target_writer = await asyncio.open_connection(_HOST, target_port)
             with closing(target_writer):
                 async with asyncio.TaskGroup() as tasks:
-                    for source, destination, link in ((reader, target_writer, inbound), (target_reader, writer, None)):
+                    for source, destination, link in (
+                        (reader, target_writer, inbound),
+                        (target_reader, writer, outbound),
+                    ):
                         chunks: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
                         tasks.create_task(_receive(source, chunks, seconds, link or Bottleneck()))
                         tasks.create_task(_deliver(chunks, destination))
