@@ -21,6 +21,7 @@ from flyq.kafka.tables.metadata import MetadataRequest, MetadataRequestTopic
 from flyq.records.header import iter_headers
 from flyq.records.markers import is_marker
 from tests.support.backup.backups import back_up, restore
+from tests.support.brokers.evictions import BOTH_TIERS, evict, tiered_broker
 from tests.support.clusters.cluster import TIMEOUT
 from tests.support.kafka.listener import RawClient, kafka_broker, raw_client
 from tests.support.kafka.requests import fetch_request
@@ -36,17 +37,24 @@ Records = list[tuple[int, bytes]]
 
 
 @pytest.fixture
-async def broker(tmp_path: Path) -> AsyncIterator[Broker]:
-    async with kafka_broker(tmp_path) as broker:
+def tiered() -> bool:
+    return False
+
+
+@pytest.fixture
+async def broker(tmp_path: Path, tiered: bool) -> AsyncIterator[Broker]:
+    async with (tiered_broker if tiered else kafka_broker)(tmp_path) as broker:
         yield broker
 
 
 @pytest.fixture
-async def writer(broker: Broker) -> AsyncIterator[TransactionWriter]:
+async def writer(broker: Broker, tiered: bool) -> AsyncIterator[TransactionWriter]:
     """The sample, followed by a transaction that stays open."""
     async with transaction_writer(broker.address, "t") as writer:
         await writer.write_sample()
         await writer.write("one", b"open")
+        if tiered:
+            await evict(broker, "t")
         yield writer
 
 
@@ -58,14 +66,16 @@ async def fetch(raw: RawClient, isolation_level: int, offset: int, size: int = 1
 
 @pytest.mark.slow
 @pytest.mark.parametrize("version", [4, 12])
+@BOTH_TIERS
 async def test_fetch_and_list_offsets_follow_the_isolation_level(
-    broker: Broker, writer: TransactionWriter, version: int
+    broker: Broker, writer: TransactionWriter, version: int, tiered: bool
 ) -> None:
     async with raw_client(broker.kafka_address) as raw:
         for level, data_offsets, end in ((0, [0, 1, 3, 5, 7, 9, 11, 13], END + 1), (1, [0, 1, 5, 9], END)):
             result = await fetch(raw, level, 0, version=version)
             assert (result.error_code, result.last_stable_offset, result.high_watermark) == (0, END, END + 1)
-            headers = [header for _, header in iter_headers(result.records)]
+            local = (await fetch(raw, level, END, version=version)).records if tiered else b""  # a read has one tier
+            headers = [header for _, header in iter_headers(bytes(result.records) + bytes(local or b""))]
             assert [h.base_offset for h in headers if is_marker(h)] == [6, 8, 10, 12]
             assert [h.base_offset for h in headers if not is_marker(h)] == data_offsets
             for timestamp, offset in ((-1, end), (-3, data_offsets[-1]), (writer.first_timestamp + 3, data_offsets[2])):
@@ -87,6 +97,7 @@ def assert_abort_markers_are_listed(result: Any) -> int:
 
 
 @pytest.mark.slow
+@BOTH_TIERS
 async def test_every_version_lists_abort_markers_for_committed_reads(broker: Broker, writer: TransactionWriter) -> None:
     async with raw_client(broker.kafka_address) as raw:
         topic_uuid = (await raw.call(MetadataRequest([MetadataRequestTopic(name="t")]), 12)).topics[0].topic_id
@@ -102,13 +113,14 @@ async def test_every_version_lists_abort_markers_for_committed_reads(broker: Bro
 
 
 @pytest.mark.parametrize("version", [7, 12])
+@BOTH_TIERS
 async def test_a_session_lists_the_abort_markers_of_each_response(
     broker: Broker, writer: TransactionWriter, version: int
 ) -> None:
     async with raw_client(broker.kafka_address) as raw:
         session_id, counts = 0, []
         for epoch, offset in enumerate((0, 9, 3, 5)):
-            request = fetch_request(fetch_offset=offset, partition_max_bytes=1 if epoch > 1 else 1 << 20)
+            request = fetch_request("t", 60_000, fetch_offset=offset, partition_max_bytes=1 if epoch > 1 else 1 << 20)
             request.isolation_level, request.session_id, request.session_epoch = 1, session_id, epoch
             response = await raw.call(request, version)
             session_id = response.session_id
@@ -129,6 +141,7 @@ async def assert_every_fetch_ends_with_a_record(broker: Broker, end: int) -> Non
 
 
 @pytest.mark.slow
+@BOTH_TIERS
 async def test_every_fetch_moves_a_client_that_ignores_empty_batches(broker: Broker, writer: TransactionWriter) -> None:
     await assert_every_fetch_ends_with_a_record(broker, END)
 
@@ -206,6 +219,7 @@ async def aiokafka_read(address: str, level: str, end: int, size: int) -> Record
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 1 << 20])
+@BOTH_TIERS
 async def test_clients_read_to_their_end(broker: Broker, writer: TransactionWriter, size: int) -> None:
     everything = [*EVERYTHING, (END, b"open")]
     for level, expected, end in (("read_committed", COMMITTED, END), ("read_uncommitted", everything, END + 1)):

@@ -28,6 +28,7 @@ from flyq.records.reader import read_records
 from flyq.replica.partition import Partition
 from flyq.storage.log.log import Log
 from flyq.testing.helpers import AsyncHelpers
+from tests.support.brokers.evictions import BOTH_TIERS, evict, tiered_broker
 from tests.support.clusters.cluster import TIMEOUT, ProcessCluster
 from tests.support.kafka.listener import kafka_broker
 from tests.support.storage.log_inspection import aborted_ranges
@@ -48,10 +49,15 @@ LEVELS = pytest.mark.parametrize(
 
 
 @pytest.fixture
-async def broker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Broker]:
+def tiered() -> bool:
+    return False
+
+
+@pytest.fixture
+async def broker(tmp_path: Path, tiered: bool, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Broker]:
     monkeypatch.setattr(group_lag, "CACHE_SECONDS", 0)
     monkeypatch.setattr("flyq.testing.helpers._GRACE_SECONDS", TIMEOUT)  # all the time that a wait of 0 s has
-    async with kafka_broker(tmp_path) as broker:
+    async with (tiered_broker if tiered else kafka_broker)(tmp_path) as broker:
         yield broker
 
 
@@ -62,9 +68,11 @@ async def client(broker: Broker) -> AsyncIterator[Client]:
 
 
 @pytest.fixture
-async def writer(broker: Broker) -> AsyncIterator[TransactionWriter]:
+async def writer(broker: Broker, tiered: bool) -> AsyncIterator[TransactionWriter]:
     async with transaction_writer(broker.address, "t") as writer:
         await writer.write_sample()
+        if tiered:
+            await evict(broker, "t")
         yield writer
 
 
@@ -85,6 +93,7 @@ def pairs(records: Any) -> list[tuple[int, bytes]]:
 
 @pytest.mark.slow
 @LEVELS
+@BOTH_TIERS
 async def test_consumer(writer: TransactionWriter, client: Client, level: Any, expected: list[Any], end: int) -> None:
     await leave_open(writer)
     async with client.consumer("t", isolation_level=level) as consumer:
@@ -117,6 +126,7 @@ async def test_an_unknown_isolation_level_is_refused(broker: Broker, writer: Tra
 @pytest.mark.slow
 @pytest.mark.parametrize("formats", [(3,), (2,), (2, 3)])
 @pytest.mark.parametrize("from_disk", [False, True])
+@BOTH_TIERS
 async def test_fetches_of_any_start_and_size_are_contiguous(
     writer: TransactionWriter, formats: tuple[int, ...], from_disk: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -245,6 +255,7 @@ async def test_http_pages(broker: Broker, writer: TransactionWriter, level: str,
     assert page["records"][0]["offset"] == next(offset for offset, _ in expected if offset >= ABORTED[0][0])
 
 
+@BOTH_TIERS
 async def test_a_group_commits_past_the_final_marker(writer: TransactionWriter, client: Client) -> None:
     async with client.consumer("t", group_id="g", auto_offset_reset="earliest") as consumer:
         assert pairs([await consumer.getone() for _ in COMMITTED]) == COMMITTED
@@ -255,6 +266,7 @@ async def test_a_group_commits_past_the_final_marker(writer: TransactionWriter, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("level", ["read_committed", "read_uncommitted"])
+@BOTH_TIERS
 async def test_a_new_group_starts_at_its_own_end(writer: TransactionWriter, client: Client, level: Any) -> None:
     await leave_open(writer)
     async with client.consumer("t", group_id="g", isolation_level=level) as consumer:
@@ -264,6 +276,7 @@ async def test_a_new_group_starts_at_its_own_end(writer: TransactionWriter, clie
 
 
 @pytest.mark.slow
+@BOTH_TIERS
 async def test_every_tool_shows_the_same_lag(broker: Broker, writer: TransactionWriter, client: Client) -> None:
     """The group commits its last record plus one, as released and many Kafka clients do."""
     poller, helpers = ClusterPoller(compile_name_filter(".*", "", ".*", "")), AsyncHelpers(lambda: [broker.address])

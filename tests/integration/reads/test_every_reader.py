@@ -18,6 +18,7 @@ from flyq.testing import FlyqBroker
 from tests.compat.versions import shared_release
 from tests.support.commands import environment
 from tests.support.kafka.share import EARLIEST
+from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +31,16 @@ SETTINGS = {
     "compacted": {"cleanup.policy": "compact", "min.compaction.lag.ms": 0},
 }
 WRITERS = [("rest", "none"), *((writer, codec) for writer in ("native", "kafka") for codec in CODECS)]
-TOPICS = [*SETTINGS, *(f"restored-{name}" for name in SETTINGS)]
+INDEXED = [*SETTINGS, *(f"restored-{name}" for name in SETTINGS)]
+TIERED = {name: f"tiered-{name}" for name in ("producer", "both", "compacted")}
+"""Restored with `TIERING`, so that their records are only in the remote store."""
+TIERING = {
+    "remote.storage.enable": True,
+    "local.retention.ms": 1,
+    "cleanup.policy": "delete",
+    "index.secondary": "",
+}
+TOPICS = [*INDEXED, *TIERED.values()]
 HEADERS = [("flyq-topic", b"source"), ("empty", b"")]
 """The first makes each record a dead letter too."""
 
@@ -81,9 +91,23 @@ def write(broker, client, writer, codec):
             assert not producer.flush(SECONDS)
 
 
+def restore_to_store(client, backup):
+    def logs():
+        return [it.log for it in client.admin.describe_logs(TIERED.values())]
+
+    with pytest.MonkeyPatch.context() as patches:
+        for module in ("flyq.remote.planner", "flyq.storage.segment.retention"):
+            patches.setattr(f"{module}.MIN_REMAINDER_BYTES", 1)
+        client.admin.restore_backup(backup, list(TIERED), rename=TIERED, configs=TIERING)
+        block_until(
+            lambda: all(log.local_start_offset == log.log_end_offset for log in logs()), details=lambda: str(logs())
+        )
+
+
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with FlyqBroker() as broker, flyq.sync.connect(broker.bootstrap_servers) as client:
+    settings = {"storage.remote_url": str(tmp_path_factory.mktemp("store")), "storage.housekeeping_interval_ms": 200}
+    with FlyqBroker(settings) as broker, flyq.sync.connect(broker.bootstrap_servers) as client:
         client.admin.create_topics(
             {
                 name: {"num_partitions": 1, "configs": each | {"index.secondary": "key"}}
@@ -99,6 +123,7 @@ def broker(tmp_path_factory):
         backup = tmp_path_factory.mktemp("backup")
         client.admin.create_backup(backup)
         client.admin.restore_backup(backup, SETTINGS, rename={name: f"restored-{name}" for name in SETTINGS})
+        restore_to_store(client, backup)
         yield broker
 
 
@@ -140,8 +165,8 @@ def test_reading_backwards(client):
 
 @pytest.mark.parametrize("newest_first", [False, True])
 def test_lookup(client, newest_first):
-    found = (r for topic in TOPICS for r in client.lookup(topic, "key", "k", prefix=True, newest_first=newest_first))
-    assert rows(found) == EXPECTED
+    found = (r for topic in INDEXED for r in client.lookup(topic, "key", "k", prefix=True, newest_first=newest_first))
+    assert rows(found) == [row for row in EXPECTED if row[0] in INDEXED]
 
 
 WORKER = """
@@ -221,14 +246,14 @@ def test_kafka_share_consumer(broker, client):
 
 @pytest.mark.parametrize("route", ["records?", "records?backwards=1&", "lookup?field=key&value=k&prefix=1&"])
 def test_rest(broker, route):
-    found = []
-    for topic in TOPICS:
+    found, topics = [], INDEXED if route.startswith("lookup") else TOPICS
+    for topic in topics:
         page = rest(broker, f"{topic}/{route}limit=30")
         found += page["records"]
         while page.get("more", page["cursor"]):
             page = rest(broker, f"{topic}/{route}limit=30&cursor={page['cursor']}")
             found += page["records"]
-    assert json_rows(found) == EXPECTED
+    assert json_rows(found) == [row for row in EXPECTED if row[0] in topics]
 
 
 def test_dead_letter_commands(broker, capfd):

@@ -22,6 +22,7 @@ from flyq.model.messages import core as m
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from flyq.records.header import ALL_FORMATS, iter_headers
+from tests.support.brokers.evictions import BOTH_TIERS, evict, tiered_broker
 from tests.support.clusters.cluster import TIMEOUT
 from tests.support.kafka.listener import kafka_broker
 
@@ -41,7 +42,12 @@ class Ledger(NamedTuple):
 
 
 @pytest.fixture
-async def ledger(request: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Ledger]:
+def tiered() -> bool:
+    return False
+
+
+@pytest.fixture
+async def ledger(request: Any, tiered: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Ledger]:
     """A broker whose partitions have about 3,200 batches each. The parameter is the share of aborts."""
     async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
         await client.admin.create_topics({"t": {"num_partitions": PARTITIONS}})
@@ -65,8 +71,11 @@ async def ledger(request: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
 
     for name in ("with_holes", "with_control_batches"):
         monkeypatch.setattr(visible_reads, name, counting(getattr(visible_reads, name)))
-    async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
+    start = tiered_broker if tiered else kafka_broker
+    async with start(tmp_path) as broker, flyq.connect(broker.address) as client:
         await readable(client, log.next_offset)
+        if tiered:
+            await evict(broker, "t", [log.next_offset // 2], 100 * KIB)
         ticker = loop.call_soon(tick)
         yield Ledger(broker, topic_id, log, filtered)
         ticker.cancel()
@@ -94,6 +103,7 @@ async def assert_replay_is_paced(ledger: Ledger, protocol: str, committed: bool)
 
 
 @pytest.mark.parametrize("protocol", ["native", "kafka"])
+@BOTH_TIERS
 async def test_a_replay_from_memory_and_from_disk(ledger: Ledger, protocol: str, monkeypatch: Any) -> None:
     for committed in (True, False):
         await assert_replay_is_paced(ledger, protocol, committed)
@@ -102,6 +112,7 @@ async def test_a_replay_from_memory_and_from_disk(ledger: Ledger, protocol: str,
 
 
 @pytest.mark.parametrize("ledger", [1.0], indirect=True)
+@BOTH_TIERS
 async def test_a_long_run_of_aborted_transactions(ledger: Ledger) -> None:
     for protocol in ("native", "kafka", "http"):
         await assert_replay_is_paced(ledger, protocol, True)
