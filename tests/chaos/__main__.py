@@ -23,7 +23,7 @@ from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
-from tests.chaos.campaign import ALL, MIN_ACKNOWLEDGED_SHARE, PRIVILEGED, Outcome, Plan, campaign
+from tests.chaos.campaign import KNOWN, MIN_ACKNOWLEDGED_SHARE, PRIVILEGED, Outcome, Plan, campaign
 from tests.chaos.environment import why_unprivileged
 from tests.chaos.hangs import STACKS_PREFIX
 from tests.chaos.rounds import plan_rounds
@@ -40,7 +40,7 @@ _ONLY = {"workloads": "--workloads", "faults": "--kinds", "settings": "--setting
 
 def _describe_fault(name: str) -> str:
     """Return a fault's entry in the help, with the first paragraph of its docstring."""
-    fault = ALL[name]
+    fault = KNOWN[name]
     # An outage is a partial application, whose argument is the impairment.
     docstring = inspect.getdoc(fault.args[0] if isinstance(fault, partial) else fault)
     if not docstring:
@@ -51,7 +51,7 @@ def _describe_fault(name: str) -> str:
 
 def make_parser() -> argparse.ArgumentParser:
     groups = [textwrap.fill(f"{group}: {' '.join(sorted(NAMES[group]))}") for group in ("workloads", "settings")]
-    names = "\n\n".join([*groups, "\n".join(["faults:", *map(_describe_fault, sorted(ALL))])])
+    names = "\n\n".join([*groups, "\n".join(["faults:", *map(_describe_fault, sorted(KNOWN))])])
     parser = argparse.ArgumentParser(
         prog="python -m tests.chaos", description=__doc__, epilog=names, formatter_class=argparse.RawTextHelpFormatter
     )

@@ -31,6 +31,7 @@ from tests.chaos import (
     slow_disks,
     slowed,
     storm,
+    tiered,
     voters,
 )
 from tests.chaos.context import LIMITS, RECOVERY_SECONDS, FaultContext, Limits, NoEffect, log_tail
@@ -39,7 +40,7 @@ from tests.chaos.hangs import deadline
 from tests.chaos.schedule import Step, schedule
 from tests.chaos.slowdown import slowed_down
 from tests.chaos.transactions import sole_tail
-from tests.chaos.tuning import DEFAULT, Tuning
+from tests.chaos.tuning import DEFAULT, TIERED, Tuning
 from tests.chaos.workload import MIXED, WORKLOADS, Workload, open_workload
 from tests.support.clusters.cluster import NodeExited
 
@@ -59,6 +60,8 @@ PRIVILEGED: dict[str, Fault] = (
     | slow_broker.PRIVILEGED
 )
 ALL = UNPRIVILEGED | PRIVILEGED
+KNOWN = ALL | tiered.FAULTS
+"""Also the faults that need a setting which is drawn only on request."""
 LONG_OUTAGES = frozenset({
     *outages.FAULTS, *outages.PRIVILEGED, *narrow.PRIVILEGED, *reverts.FAULTS, *storm.FAULTS, *slow_broker.FAULTS,
     *slow_broker.PRIVILEGED,
@@ -104,8 +107,12 @@ class Outcome(NamedTuple):
 
 async def campaign(directory: Path, plan: Plan, *, privileged: bool) -> Outcome:
     """Run the plan in a new directory. After a violation, it keeps the history and all brokers' logs and data."""
+    settings = plan.tuning.broker
+    if TIERED in plan.tuning:
+        (store := tiered.store_of(directory)).mkdir(parents=True)
+        settings["FLYQ_STORAGE__REMOTE_URL"] = str(store)
     async with open_environment(
-        directory, privileged=privileged, settings=plan.tuning.broker, racks="racks" in plan.tuning
+        directory, privileged=privileged, settings=settings, racks="racks" in plan.tuning
     ) as env:
         context = FaultContext(env, 1 + plan.seed % len(env.cluster.nodes), plan.limits)
         context.has_sole_replicas = plan.tuning.replicas == 1
@@ -213,7 +220,7 @@ async def _inject(context: FaultContext, step: Step, counts: Counter[str]) -> bo
     context.log(str(step))
     before = counts[step.kind]
     try:
-        await ALL[step.kind](context, step)
+        await KNOWN[step.kind](context, step)
         counts[step.kind] += 1
     except (NoEffect, NodeExited) as reason:
         context.log(f"not counted: {str(reason).splitlines()[0]}")

@@ -9,11 +9,19 @@ import hashlib
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from tests.chaos import damage, rounds, scaling, slowed, tuning
-from tests.chaos.campaign import ALL, LONG_OUTAGES, PRIVILEGED, QUIET
+from tests.chaos import damage, rounds, scaling, slowed, tiered, tuning
+from tests.chaos.campaign import ALL, KNOWN, LONG_OUTAGES, PRIVILEGED, QUIET
 from tests.chaos.workload import EXACT, MIXED, WORKLOADS
 
-NAMES = {"workloads": (*WORKLOADS, *slowed.WORKLOADS), "faults": tuple(ALL), "settings": tuning.SETTINGS}
+NAMES = {
+    "workloads": (*WORKLOADS, *slowed.WORKLOADS),
+    "faults": tuple(KNOWN),
+    "settings": (*tuning.SETTINGS, tuning.TIERED),
+}
+ON_REQUEST = frozenset({tuning.TIERED, *tiered.FAULTS})
+"""Asking for one of these draws them all, except in `corrupt`."""
+_NEED_SEGMENTS = frozenset({"damaged-segment", "damaged-segment-in-use", "torn-tails", "damaged-index"})
+"""These expect the files that they choose to stay until a reader finds the damage."""
 _PRIVILEGED = frozenset({*PRIVILEGED, *slowed.PRIVILEGED, *tuning.PRIVILEGED, "outbox"})
 _NEED_REPLICAS = frozenset(damage.FAULTS) - {"damaged-index"} | {"read-only", "held-read-only", "reverted-disk"}
 """These destroy a replica's records or make them unreadable, so the workloads need another replica."""
@@ -73,6 +81,10 @@ def draw(mode: str, seed: int, choices: Choices, *, privileged: bool) -> Draw:
         excluded.add("slow-links")
     if not forced.isdisjoint({"damaged-journal", "small-journal"}):
         excluded.add("no-journal")
+    if mode != "corrupt" and not forced.isdisjoint(ON_REQUEST):
+        chances |= dict.fromkeys(ON_REQUEST, 1.0)
+        forced.add(tuning.TIERED)
+        excluded = (excluded - {tuning.TIERED}) | {*choices.excluded, *_NEED_SEGMENTS}
     if unavailable := forced - chances.keys():
         raise ValueError(f"not available in this campaign, or without privileges: {' '.join(sorted(unavailable))}")
     if both := forced & excluded:
@@ -86,7 +98,7 @@ def draw(mode: str, seed: int, choices: Choices, *, privileged: bool) -> Draw:
         *(["damaged-journal"] if "no-journal" in drawn else ()),
     }
     drawn -= impossible
-    main = set(rounds.MAIN.get(mode, ALL))
+    main = set(rounds.MAIN.get(mode, KNOWN))
     if drawn.isdisjoint(main) and (mode != "chaos" or "faults" not in choices.only):
         if not (candidates := (main & rolls.keys()) - impossible):
             raise ValueError(f"the options leave no fault for {mode}")

@@ -6,7 +6,7 @@ import pytest
 
 from tests.chaos import damage, rounds, scaling, slowed
 from tests.chaos.campaign import PRIVILEGED, Plan, phases
-from tests.chaos.swarm import NAMES, Choices, draw
+from tests.chaos.swarm import NAMES, ON_REQUEST, Choices, draw
 from tests.chaos.tuning import SETTINGS
 
 SEEDS = range(200)
@@ -29,7 +29,7 @@ def test_the_seed_determines_the_draw(mode):
 
 def test_every_feature_is_both_drawn_and_omitted():
     draws = [features("chaos", seed) for seed in SEEDS]
-    assert set.union(*draws) == {*itertools.chain(*NAMES.values())}
+    assert set.union(*draws) == {*itertools.chain(*NAMES.values())} - ON_REQUEST
     assert set.intersection(*draws) == {"exact"}
 
 
@@ -64,6 +64,14 @@ def test_a_forced_fault_gets_what_it_needs():
     for seed in SEEDS:
         drawn = features("chaos", seed, forced=["new-disk", "reassign"])
         assert drawn >= {"new-disk", "reassign", "mixed"} and "one-replica" not in drawn
+
+
+@pytest.mark.parametrize("mode", ["chaos", "powercut"])
+def test_tiered_topics_and_store_outages_come_together(mode):
+    for name in ON_REQUEST:
+        drawn = features(mode, 1, forced=[name])
+        assert drawn >= ON_REQUEST and "damaged-segment" not in drawn
+    assert features(mode, 1, forced=["tiered"], excluded=["store-outage"]) & ON_REQUEST == {"tiered"}
 
 
 def test_a_part_of_the_draw_can_be_replaced():

@@ -8,6 +8,8 @@ SETTINGS = (
     "one-replica", "produce-quota", "fetch-quota", "slow-links", "backlog", "compaction", "short-timeouts",
     "small-broker-limits", "small-client-limits", "small-journal", "no-journal", "racks",
 )  # fmt: skip
+TIERED = "tiered"
+"""A further setting, which is drawn only on request."""
 PRIVILEGED = frozenset({"slow-links"})
 _BACKLOG_RECORDS = 2_000
 _SMALL_BROKER_LIMITS = {
@@ -23,6 +25,7 @@ _COMPACTION = {
     "min.cleanable.dirty.ratio": 0.1,
     "delete.retention.ms": 20_000,  # Markers expire during the run (T9).
 }
+_TIERED = {"remote.storage.enable": True, "local.retention.bytes": 0}
 
 
 class Tuning(frozenset[str]):
@@ -52,6 +55,10 @@ class Tuning(frozenset[str]):
     @property
     def keyed_topic(self) -> dict[str, object]:
         return self._when("compaction", _COMPACTION)
+
+    def log_topic(self, configs: dict[str, object]) -> dict[str, object]:
+        """Return the settings of a topic without keys, which is tiered if it has small segments."""
+        return configs | self._when(TIERED, _TIERED if "segment.bytes" in configs else {})
 
     @property
     def transaction_timeout_ms(self) -> int:

@@ -17,11 +17,12 @@ from tests.chaos.outbox.workload import OutboxWorkload, open_outbox_workload
 from tests.chaos.queues.worker import GROUPS
 from tests.chaos.queues.workload import QueueWorkload, open_queues
 from tests.chaos.table import TableWorkload, open_table
+from tests.chaos.tiered import check_evictions
 from tests.chaos.topic_changes import TopicChanges
 from tests.chaos.transactions.takeover import TakeoverWorkload, open_takeovers
 from tests.chaos.transactions.worker import KINDS
 from tests.chaos.transactions.workload import TransactionWorkload, open_transactions
-from tests.chaos.tuning import DEFAULT, Tuning
+from tests.chaos.tuning import DEFAULT, TIERED, Tuning
 from tests.support.clusters.cluster import NodeExited, ProcessCluster
 from tests.support.clusters.history import AnyEvent, Info, Ok
 from tests.support.clusters.history_check import Report, check
@@ -146,6 +147,7 @@ class Workload:
         self.table: TableWorkload | None = None
         self.queues: QueueWorkload | None = None
         self.outbox: OutboxWorkload | None = None
+        self.is_tiered = False
         self._admin_task: asyncio.Task[None] | None = None
 
     @property
@@ -208,6 +210,8 @@ class Workload:
         yield "the check of the group", self._check_group(timeout)
         for each in filter(None, (self.table, self.takeovers, self.transactions, self.queues, self.outbox)):
             yield f"the check of {type(each).__name__}", each.final_check(timeout)
+        if self.is_tiered:
+            yield "the check of evictions", check_evictions(self.cluster, timeout)
         yield "the check of topics", self._check_topics()
         yield "the check of replicas", self._check_replicas(timeout)
         if self.transactions is not None:
@@ -267,6 +271,7 @@ async def open_workload(
         for p in PROFILES:
             if p.topic in names:
                 options = p.settings if p is MIXED else p.settings | limits  # Its large records would take minutes.
+                options = options | {"configs": tuning.log_topic(options.get("configs", {}))}
                 traffic = p.traffic(
                     cluster, p.topic, senders=p.senders, rate=p.rate, replicas=tuning.replicas, **options
                 )
@@ -274,7 +279,7 @@ async def open_workload(
         if "group" in names:
             group = await enter(GroupWorkload(cluster, 4, rate=_GROUP_RATE, replicas=tuning.replicas))
         workload = Workload(cluster, traffics, group)
-        workload.outbox = outbox
+        workload.outbox, workload.is_tiered = outbox, TIERED in tuning
         if kinds := [kind for kind in KINDS if kind in names]:
             workload.transactions = await enter(open_transactions(cluster, kinds, seed, tuning))
         if queues := [name for name in GROUPS if name in names]:

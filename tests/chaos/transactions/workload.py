@@ -244,7 +244,7 @@ async def open_transactions(
 ) -> AsyncIterator[TransactionWorkload]:
     """Create the topics and yield the running workload. `seed` determines the order of the workers' faults."""
     async with flyq.connect(cluster.bootstrap, client_id="transactions") as client:
-        configs = {INPUT: {}, OUTPUT: {"segment.bytes": "64KiB"}, STATE: tuning.keyed_topic}
+        configs = {INPUT: {}, OUTPUT: tuning.log_topic({"segment.bytes": "64KiB"}), STATE: tuning.keyed_topic}
         specs = {
             topic: {"num_partitions": count, "replication_factor": tuning.replicas, "configs": configs[topic]}
             for topic, count in PARTITIONS.items()
