@@ -38,6 +38,7 @@ from flyq.broker.monitoring.facts import (
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.monitoring.recent_events import REPLICAS
 from flyq.broker.monitoring.recent_metrics import client_bytes
+from flyq.broker.monitoring.tiered import add_tiered_facts
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.resources import BrokerResources
 from flyq.broker.running import RunningBroker
@@ -435,6 +436,7 @@ class BrokerCore:
             add_replica_facts(facts, self._partitions)
         if self._running is not None:
             add_monitor_facts(facts, self._running.process_monitor, self._running.plugins)
+            add_tiered_facts(facts, self._running.tiered, self._running.partitions.context.remote, self.image)
         return facts
 
     def log_start_offset(self, topic_id: int, partition: int) -> int:

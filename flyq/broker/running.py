@@ -17,6 +17,7 @@ from flyq.broker.monitoring.history import History
 from flyq.broker.monitoring.monitoring import start_monitoring
 from flyq.broker.monitoring.plugins import PluginMonitor
 from flyq.broker.monitoring.recent_events import ADMIN, DELETIONS, TRANSACTIONS
+from flyq.broker.monitoring.tiered import tiered_snapshots
 from flyq.broker.native.dead_letters import DeadLetterProducer
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.resources import BrokerResources
@@ -134,6 +135,8 @@ class RunningBroker:
             by_topic=settings.metrics_by_topic,
         )
         stops.callback(self.process_monitor.stop)
+        reader = self.partitions.context.remote
+        metrics.source(lambda: tiered_snapshots(self.tiered, reader, logs.image(), by_topic=settings.metrics_by_topic))
         log_starts = self.partitions.directory.leader_log_starts
         self.history = History(logs.broker_id, metrics, resources.events, lag, logs.wall_ms, log_starts, dead_letters)
         self.history.start()

@@ -85,6 +85,7 @@ TopicConfigs = TypedDict(
         "message.timestamp.before.max.ms": _Duration,
         "message.timestamp.after.max.ms": _Duration,
         # Kafka's keys, which a topic accepts at their defaults. They cannot be cluster-wide defaults.
+        # With `storage.remote_url`, those of tiered storage take other values too.
         "compression.gzip.level": int | str,
         "compression.lz4.level": int | str,
         "compression.zstd.level": int | str,

@@ -35,6 +35,8 @@ DELETION_UNDONE = "deletion-undone"  # a leader serves records that a follower h
 PRODUCER_LIMIT = "producer-limit"  # a partition's limit on tracked idempotent producers
 QUARANTINED = "quarantined"  # data that does not match the metadata is kept in a separate directory
 REMOVAL_FAILED = "removal-failed"
+REMOTE_STORE = "remote-store"  # the objects of tiered topics cannot be uploaded, read or removed
+REMOTE_OBJECTS = "remote-objects"  # tiered topics have very many objects
 
 BOOTSTRAP_UNREACHABLE = "bootstrap-unreachable"
 NOT_FLYQ = "not-flyq"

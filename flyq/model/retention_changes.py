@@ -16,13 +16,15 @@ RETENTION_KEYS = tuple(key for key, setting in TOPIC_CONFIG_KEYS.items() if sett
 class Loss(NamedTuple):
     """Records that a change can delete: those older than `age_ms`, and those beyond `size` bytes in a partition.
 
-    `is_selective` means that compaction or a plugin chooses among them.
+    `is_selective` means that compaction or a plugin chooses among them. `is_remote` adds those that are only in the
+    remote store.
     """
 
     text: str
     age_ms: int | None = None
     size: int | None = None
     is_selective: bool = False
+    is_remote: bool = False
 
 
 def protective_settings(candidates: Mapping[str, str], base: Mapping[str, str]) -> dict[str, str]:
@@ -57,7 +59,7 @@ def find_losses(before: Mapping[str, str], after: Mapping[str, str]) -> Iterator
         text = f"retention.strategy {new.retention_strategy} can delete records that {old.retention_strategy} kept"
         yield Loss(text, age, size) if new.retention_strategy == "time-and-size" else Loss(text, 0, is_selective=True)
     if old.tiered and not new.tiered:
-        yield Loss("turning tiered storage off deletes the records that are only in the store", 0, is_selective=True)
+        yield Loss("turning tiered storage off deletes the records that are only in the store", is_remote=True)
     compacted = partial(Loss, age_ms=new.min_compaction_lag_ms, is_selective=True)
     if new.compacts and not old.compacts:
         yield compacted("compaction will delete all records but the latest of each key")

@@ -24,11 +24,22 @@ TIERED_DEFAULTS: Final = {
     LOCAL_RETENTION_BYTES: str(AS_RETENTION),
     DELETE_ON_DISABLE: "false",
 }
+OLD_BACKUPS_WARNING: Final = (
+    "while a topic is tiered, the backup commands of FlyQ 0.8 and older cannot back up this cluster; upgrade them"
+)
 
 
 def is_tiered(configs: Mapping[str, str]) -> bool:
     """Whether a topic's canonical settings enable tiered storage."""
     return configs.get(REMOTE_STORAGE) == "true"
+
+
+def requested_tiering(configs: Mapping[str, str]) -> bool | None:
+    """Whether a user's settings turn tiered storage on or off. None if they do neither, or the value is invalid."""
+    try:
+        return _flag(configs.get(REMOTE_STORAGE, "")) == "true"
+    except ConfigError:
+        return None
 
 
 def tiered_settings(configs: Mapping[str, str]) -> dict[str, str]:

@@ -188,6 +188,17 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
         Metric("flyq_topic_retained_offsets", GAUGE,
                "Offsets from the log start to the high watermark, in the partitions that this broker leads", _TOPIC),
     ),
+    "Tiered storage": (
+        Metric("flyq_partition_remote_size_bytes", GAUGE, "Bytes in the remote store; reported by the leader",
+               _PARTITION),
+        Metric("flyq_partition_upload_backlog_bytes", GAUGE,
+               "Bytes that are not uploaded yet; reported by the leader", _PARTITION,
+               "far above 16 MiB per partition, and growing"),
+        Metric("flyq_remote_failed_requests_total", COUNTER,
+               "Failed requests to the remote store: `put`, `get`, `list`, `remove`, or a missing `marker`",
+               ("request",), "increasing for 2 minutes"),
+        Metric("flyq_remote_objects", GAUGE, "Objects of all tiered topics in the cluster", (), "above a million"),
+    ),
     "Replication": (
         Metric("flyq_partition_is_leader", GAUGE, "1 if this broker leads the partition", _PARTITION),
         Metric("flyq_isr_shrinks_total", COUNTER, "Replicas removed from the ISR; reported by the leader", (),

@@ -30,6 +30,7 @@ storage:
 # Broker settings by section, as in flyq.toml. For example: {kafka: {num_partitions: 6}, log: {retention_ms: 3d}}
 # `oauth` has a section for each identity provider. `service_accounts: true` there fetches the keys from this cluster's
 # API server: {oauth: {pods: {issuer: URL, audience: [flyq], principals: [RULE], service_accounts: true}}}
+# Tiered topics need {storage: {remote_url: "s3://BUCKET/PREFIX"}}, and the bucket's credentials in extraEnvFrom.
 config: {}
 
 # The node label that gives each broker its rack, such as topology.kubernetes.io/zone. Setting it adds a ClusterRole to

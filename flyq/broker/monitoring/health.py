@@ -85,6 +85,10 @@ class HealthFacts(msgspec.Struct):
     """A description of each identity provider whose keys the broker lacks."""
     growing_backlogs: Mapping[str, int] = {}
     """The kinds of background work that keep falling behind, each with its backlog in bytes."""
+    remote_problems: Sequence[str] = ()
+    """Why this broker cannot upload, read or remove the objects of tiered topics."""
+    excess_objects: int = 0
+    """The number of objects in the remote store, if they are so many that they burden the metadata."""
 
 
 def warnings(*, reachable: bool, exposed: bool, peers_exposed: bool, enforced: bool) -> list[str]:
@@ -145,6 +149,9 @@ def notices(facts: HealthFacts) -> list[NoticeInfo]:
     for work, size in facts.growing_backlogs.items():
         found.append(Reason(reasons.BACKLOG_GROWING, f"the {work} backlog keeps growing, and is {format_size(size)}"))
     advice = _listed(reasons.PLUGIN_FAILING, facts.plugins.in_requests, "plugins failed in a request")
+    if facts.excess_objects:
+        text = f"the remote store has {facts.excess_objects:,} objects, each of which enlarges every metadata snapshot"
+        advice.append(Reason(reasons.REMOTE_OBJECTS, text))
     return [NoticeInfo(*reason) for reason in found] + [NoticeInfo(*reason, advisory=True) for reason in advice]
 
 
@@ -174,6 +181,7 @@ def failures(facts: HealthFacts) -> list[Reason]:
         found.append(Reason(reasons.TASK_FAILING, f"the background task {task} fails repeatedly with {error}"))
     found += _listed(reasons.PLUGIN_FAILING, facts.plugins.not_loaded, "plugins fail")
     found += _listed(reasons.OAUTH_KEYS, facts.oauth_problems, "providers have no keys")
+    found += _listed(reasons.REMOTE_STORE, facts.remote_problems, "problems with the remote store")
     if facts.slow_reads:
         found.append(Reason(reasons.SLOW_READS, "reads of records that are not in the page cache hang or are slow"))
     if facts.disk_refusal:

@@ -9,16 +9,16 @@ from flyq.model.messages.cluster import PartitionDescription
 
 if TYPE_CHECKING:
     from flyq.client.admin.client import AdminClient
-    from flyq.model.messages.core import TopicDescription, TopicInfo
+    from flyq.model.messages.core import LogInfo, TopicDescription, TopicInfo
 
-PartitionSizes = dict[int, int]
-"""The bytes in each partition of a topic. A partition whose leader did not report them is left out."""
+PartitionLogs = dict[int, "LogInfo"]
+"""The leader's log of each partition of a topic. A partition whose leader did not report it is left out."""
 
 
-async def partition_sizes(
+async def partition_logs(
     client: AdminClient, topics: Sequence[TopicInfo | TopicDescription]
-) -> dict[str, PartitionSizes]:
-    """Ask each leader about all its partitions together. Return the sizes by topic name."""
+) -> dict[str, PartitionLogs]:
+    """Ask each leader about all its partitions together. Return the logs by topic name."""
     logs = await client.admin._cluster.leader_logs(
         PartitionDescription(
             topic.name, topic.topic_id, part.partition, part.leader, part.leader_epoch, -1, part.replicas, part.isr
@@ -26,7 +26,7 @@ async def partition_sizes(
         for topic in topics
         for part in topic.partitions
     )
-    sizes: dict[str, PartitionSizes] = {}
+    found: dict[str, PartitionLogs] = {}
     for log in logs.values():
-        sizes.setdefault(log.topic, {})[log.partition] = log.size
-    return sizes
+        found.setdefault(log.topic, {})[log.partition] = log
+    return found

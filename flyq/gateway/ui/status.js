@@ -13,7 +13,7 @@ export const errorNotice = (error) => h("p", { class: "notice bad", role: "alert
 export const definitionList = (pairs) => h("dl", { class: "facts" }, pairs.filter(Boolean).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
 
 /** The codes of problems that block clients. The others are less urgent. */
-export const CRITICAL_CODES = new Set(["broker-fenced", "offline", "leaderless", "broker-failed", "no-controller", "quorum", "damaged-data", "data-loss", "broker-unreachable", "disk-full", "disk-stalled", "under-min-isr", "transaction-markers"]);
+export const CRITICAL_CODES = new Set(["broker-fenced", "offline", "leaderless", "broker-failed", "no-controller", "quorum", "damaged-data", "data-loss", "broker-unreachable", "disk-full", "disk-stalled", "under-min-isr", "transaction-markers", "remote-store"]);
 
 /** More problems of one kind count as one, because they usually share a cause such as a failed broker. */
 export const MAX_LISTED_PER_KIND = 3;

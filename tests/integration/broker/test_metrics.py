@@ -39,6 +39,9 @@ OF_QUEUES = {name for name in METRICS if name.startswith("flyq_queue_")}
 """Checked in tests/integration/cli/test_queues.py."""
 OF_SECURITY = {"flyq_certificate_expiry_timestamp_seconds", "flyq_oauth_keys_age_seconds"}
 OF_BACKUPS = {"flyq_last_backup_timestamp_seconds"}
+OF_STORES = {name for name in METRICS if "_remote_" in name or "_upload_" in name}
+"""Checked in tests/integration/cli/test_tiered.py."""
+ABSENT = OF_CLUSTERS | OF_TROUBLE | OF_SECURITY | OF_BACKUPS | OF_QUEUES | OF_STORES
 
 
 def empty(found: dict[str, Any]) -> set[str]:
@@ -66,7 +69,7 @@ async def test_the_catalogue_and_the_broker_agree(rig: Any, make_batch: Any) -> 
     found = await families(rig)
     with contextlib.suppress(TimeoutError):  # then the last assertion names what is missing
         async with asyncio.timeout(30):
-            while empty(found) - OF_CLUSTERS - OF_TROUBLE - OF_SECURITY - OF_BACKUPS - OF_QUEUES:  # some are read later
+            while empty(found) - ABSENT:  # some are read later
                 await asyncio.sleep(0.1)
                 found = await families(rig)
     assert found.keys() == METRICS.keys()
@@ -75,7 +78,7 @@ async def test_the_catalogue_and_the_broker_agree(rig: Any, make_batch: Any) -> 
         assert (family.type, family.documentation) == (known.kind, known.meaning), name
         for sample in family.samples:
             assert sample.labels.keys() - {"le"} == set(known.labels), sample
-    assert empty(found) == OF_CLUSTERS | OF_TROUBLE | OF_SECURITY | OF_BACKUPS | OF_QUEUES
+    assert empty(found) == ABSENT
 
 
 @pytest.mark.interpreted

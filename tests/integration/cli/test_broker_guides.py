@@ -2,14 +2,12 @@
 
 import json
 import re
-import subprocess
-import tempfile
 
 import pytest
 
 from flyq.sync import connect
 from tests.support.commands import ROOT
-from tests.support.manual.console import console_steps
+from tests.support.manual.console import console_steps, run_step
 
 pytestmark = pytest.mark.slow
 
@@ -24,24 +22,11 @@ def outline(output):
     return [" ".join(TIMES.sub("TIME", line).split()) for line in output.splitlines()]
 
 
-def run(command, env, directory):
-    """Return the output of a command that must succeed. It goes to a file, because `consume` warns about a pipe."""
-    with tempfile.TemporaryFile("w+") as file:
-        done = subprocess.run(
-            ["bash", "-o", "pipefail", "-c", command],
-            stdin=subprocess.DEVNULL, stdout=file, stderr=file, env=env, cwd=directory, timeout=120, check=False,
-        )  # fmt: skip
-        file.seek(0)
-        output = file.read()
-    assert done.returncode == 0, (command, output)
-    return output
-
-
 @pytest.mark.parametrize("page", TASKS)
 def test_the_commands(page, shell, tmp_path):
     steps = console_steps(PAGES[page])
     assert len(steps) >= 5
-    found = [(command, outline(run(command, shell, tmp_path))) for command, _ in steps]
+    found = [(command, outline(run_step(command, shell, tmp_path))) for command, _ in steps]
     assert found == [(command, outline(output)) for command, output in steps]
 
 

@@ -58,6 +58,7 @@ OK, FAILED = 'flyq_requests_total{api="produce",error="0"}', 'flyq_requests_tota
 ITEMS = 'flyq_request_item_errors_total{api="produce",error="91"}'
 EXPIRY = 'flyq_certificate_expiry_timestamp_seconds{use="client"}'
 KEYS_AGE = 'flyq_oauth_keys_age_seconds{provider="sso"}'
+STORE_FAILURES = 'flyq_remote_failed_requests_total{request="put"}'
 BACKUP = "flyq_last_backup_timestamp_seconds"
 STARTED = "process_start_time_seconds"
 USED, MISSED = "flyq_consumer_group_retention_ratio", "flyq_consumer_group_missed_records"
@@ -83,6 +84,8 @@ CASES = [
     above_zero("FlyqBrokersImpaired", 0.5, "flyq_cluster_brokers_impaired"),
     above_zero("FlyqSlowBroker", 0.5, 'flyq_cluster_broker_slow{broker_id="2",cause="disk"}'),
     above_zero("FlyqHealthProblem", 5, 'flyq_health_problems{code="clock"}'),
+    above_zero("FlyqRemoteStoreFailing", 2, 'flyq_health_problems{code="remote-store"}'),
+    Case("FlyqRemoteStoreFailing", 2.25, {STORE_FAILURES: (0, 1)}, {STORE_FAILURES: (7, 0)}),
     above_zero("FlyqPartitionsLeaderless", 0.5, "flyq_partitions_leaderless"),
     above_zero("FlyqPartitionsUnderMinIsr", 0.5, "flyq_partitions_under_min_isr"),
     above_zero("FlyqDataLoss", 0.5, "flyq_partitions_data_loss"),

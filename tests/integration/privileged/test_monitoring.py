@@ -57,6 +57,8 @@ ONLY_WITH_APPLICATIONS = ("flyq_consumer_group_usage", "flyq-schedules-")
 """`test_application_alerts.py` checks these series."""
 ONLY_WITH_A_SLOW_BROKER = "flyq_cluster_broker_slow"
 """`tests/integration/cluster/test_slow_broker.py` checks the series."""
+ONLY_WITH_A_STORE = "flyq_remote_failed_requests_total"
+"""`tests/integration/cli/test_tiered.py` checks the series."""
 AT_WORK = ("RequestErrors", "PartitionErrors", "GroupWithoutMembers", "DeadLetters")
 """Alerts whose condition `work` and `prepare` make true."""
 WITH_BROKERS = {
@@ -282,6 +284,7 @@ async def check_series(server: Prometheus, cluster: ProcessCluster, exporter_por
             ONLY_AFTER_A_BACKUP,
             ONLY_WITH_OAUTH,
             ONLY_WITH_A_SLOW_BROKER,
+            ONLY_WITH_A_STORE,
             *ONLY_WITH_APPLICATIONS,
         ]
         await server.until(cluster, [*wanted, *split(QUERIES, absent)[1]])

@@ -1,6 +1,9 @@
-"""Reads the commands that a page of the manual shows."""
+"""Reads and runs the commands that a page of the manual shows."""
 
 import re
+import subprocess
+import tempfile
+from pathlib import Path
 
 
 def console_steps(text: str) -> list[tuple[str, str]]:
@@ -14,3 +17,16 @@ def console_steps(text: str) -> list[tuple[str, str]]:
                 command, output = steps[-1]
                 steps[-1] = (command, output + line + "\n")
     return steps
+
+
+def run_step(command: str, env: dict[str, str], directory: Path) -> str:
+    """Return the output of a command that must succeed. It goes to a file, because `consume` warns about a pipe."""
+    with tempfile.TemporaryFile("w+") as file:
+        done = subprocess.run(
+            ["bash", "-o", "pipefail", "-c", command],
+            stdin=subprocess.DEVNULL, stdout=file, stderr=file, env=env, cwd=directory, timeout=120, check=False,
+        )  # fmt: skip
+        file.seek(0)
+        output = file.read()
+    assert done.returncode == 0, (command, output)
+    return output

@@ -119,6 +119,17 @@ groups:
           description: "Run flyq admin cluster health or flyq doctor for details."
           runbook: docs/runbook.md#{{ $labels.code }}
 
+      - alert: FlyqRemoteStoreFailing
+        expr: |
+          max by (cluster, instance) (flyq_health_problems{code="remote-store"}) > 0
+          or sum by (cluster, instance) (increase(flyq_remote_failed_requests_total[1m])) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot upload, read or remove objects in the remote store"
+          description: "Older records of tiered topics may be unreadable, and the disks fill while uploads fail."
+          runbook: docs/runbook.md#remote-store
+
   - name: flyq-partitions
     rules:
       - alert: FlyqPartitionsLeaderless

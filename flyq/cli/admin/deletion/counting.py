@@ -37,7 +37,7 @@ async def count_offsets(
     await cluster.refresh(estimates)  # otherwise each topic needs its own metadata request
     now_ms = SystemClock().wall_ms()
     find = partial(list_offsets, cluster, timeout=seconds, read_uncommitted=True)
-    sized = [tp for tp in tps if deletions[tp.topic].size_limit is not None]
+    sized = [tp for tp in tps if deletions[tp.topic].size_limit is not None or deletions[tp.topic].ends_tiering]
     starts, ends, cutoffs, logs = await asyncio.gather(
         find(dict.fromkeys(tps, m.AT_EARLIEST)),
         find(dict.fromkeys(tps, m.AT_LATEST)),

@@ -35,6 +35,10 @@ class Deletion(NamedTuple):
     def size_limit(self) -> int | None:
         return min((loss.size for loss in self.losses if loss.size is not None), default=None)
 
+    @property
+    def ends_tiering(self) -> bool:
+        return any(loss.is_remote for loss in self.losses)
+
 
 @dataclass
 class Estimate:
@@ -67,7 +71,7 @@ class Estimate:
     def add_partition(
         self, partition: int, offsets: range, at_cutoff: OffsetResult | None, log: LogInfo | None, now_ms: int
     ) -> None:
-        """Count a partition. A deletion by age needs the first record `at_cutoff`, and one by size needs the `log`."""
+        """Count a partition. Age needs the first record `at_cutoff`; size and the end of tiering need the `log`."""
         stop = offsets.start if self.deletion.losses else offsets.stop
         if self.deletion.before is not None and (stop := self.deletion.before[partition]) > offsets.stop:
             self._warnings.append(
@@ -81,6 +85,8 @@ class Estimate:
             stop = offsets.stop if is_future or at_cutoff.offset < 0 else at_cutoff.offset
         if log is not None and (limit := self.deletion.size_limit) is not None:
             stop = max(stop, _first_offset_within(log, limit))
+        if log is not None and self.deletion.ends_tiering:
+            stop = max(stop, log.first_offset_on_disk)
         self.deleted[partition] = range(offsets.start, min(stop, offsets.stop))
         self.total += len(offsets)
 
@@ -141,10 +147,22 @@ def _unread(deleted: range, entry: CommittedPartition | None) -> tuple[int, bool
 
 def _first_offset_within(log: LogInfo, limit: int) -> int:
     """Return the offset from which the log has `limit` bytes, assuming that a segment's records are of equal size."""
-    spans = [(segment.base_offset, segment.next_offset, segment.size) for segment in log.segments]
-    # A broker omits the segments from a large response.
-    for start, stop, size in reversed(spans or [(log.log_start_offset, log.log_end_offset, log.size)]):
+    for start, stop, size in reversed(list(_spans(log))):
         if size > limit:
             return stop - (stop - start) * limit // size
         limit -= size
     return log.log_start_offset
+
+
+def _spans(log: LogInfo) -> Iterator[tuple[int, int, int]]:
+    """Yield the first offset, next offset and size of each part of a log. Uploaded bytes count once (U7)."""
+    uploaded = log.remote_end_offset
+    if log.remote_size > 0:
+        yield log.log_start_offset, uploaded, log.remote_size
+    local = [(segment.base_offset, segment.next_offset, segment.size) for segment in log.segments]
+    # A broker omits the segments from a large response.
+    for start, stop, size in local or [(log.first_offset_on_disk, log.log_end_offset, log.size)]:
+        if start >= uploaded:
+            yield start, stop, size
+        elif stop > uploaded:
+            yield uploaded, stop, size * (stop - uploaded) // (stop - start)

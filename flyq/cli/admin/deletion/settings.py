@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, cast
 from flyq.cli.admin.deletion.estimate import Deletion
 from flyq.cli.admin.deletion.preview import has_login, in_time, preview_deletions
 from flyq.cli.admin.deletion.space_preview import warn_of_ignored_limits
+from flyq.cli.admin.previews import warn_of_tiering
 from flyq.cli.common.options import confirm
 from flyq.cli.common.output import note
 from flyq.cli.common.results import error_of
@@ -17,6 +18,7 @@ from flyq.model.config_input import normalize_config
 from flyq.model.errors import FlyqError, InvalidConfig, NotAuthorized
 from flyq.model.report_limits import abbreviate
 from flyq.model.retention_changes import RETENTION_KEYS, Loss, find_losses
+from flyq.model.tiered_config import REMOTE_STORAGE, requested_tiering
 from flyq.model.topic_config import RESTORE_INCOMPLETE, SHARE_DELAY_MS
 
 if TYPE_CHECKING:
@@ -26,7 +28,7 @@ if TYPE_CHECKING:
     from flyq.model.messages.core import ConfigValue
 
 _KEYS = (*RETENTION_KEYS, SHARE_DELAY_MS, RESTORE_INCOMPLETE)
-"""The settings that `find_losses` depends on."""
+"""The settings that `find_losses` depends on, besides `REMOTE_STORAGE`, which only a topic can have."""
 
 _Changes = Mapping[str, str | None]
 """New canonical values. None stands for a setting that is reset."""
@@ -46,7 +48,8 @@ async def alter_topics(
     spec: TopicChange = {"set": cast("TopicConfigs", values), "remove": list(removed), "num_partitions": partitions}
     timeout_ms = client.settings.request_timeout_ms
     send = partial(client.admin.alter_topics, dict.fromkeys(names, spec), timeout_ms=timeout_ms, raise_errors=False)
-    affected = await _preview_topics(client, names, _relevant_changes(values, removed), dry_run=dry_run)
+    changes = {**_relevant_changes(values, removed), **_end_of_tiering(values, removed)}
+    affected = await _preview_topics(client, names, changes, dry_run=dry_run)
     if not (dry_run or yes) and (partitions or (affected and can_ask())):
         checked = await send(validate_only=True)
         if all(outcome.error for outcome in checked.values()):
@@ -58,7 +61,10 @@ async def alter_topics(
             confirm(f"{risk}Adding partitions changes key routing, and cannot be undone. Add partitions?", yes=False)
         elif affected:
             confirm_or_continue(f"{risk}Continue?")
-    return await send(validate_only=dry_run)
+    outcomes = await send(validate_only=dry_run)
+    if any(outcome.error is None for outcome in outcomes.values()):
+        warn_of_tiering(values)
+    return outcomes
 
 
 async def preview_defaults(
@@ -131,11 +137,15 @@ def _relevant_changes(values: Mapping[str, str], removed: Collection[str]) -> _C
     return {**{key: None for key in removed if key in _KEYS}, **changed}
 
 
+def _end_of_tiering(values: Mapping[str, str], removed: Collection[str]) -> _Changes:
+    return {REMOTE_STORAGE: "false"} if REMOTE_STORAGE in removed or requested_tiering(values) is False else {}
+
+
 def _losses(
     current: Mapping[str, ConfigValue], changes: _Changes, origin: str, defaults: Mapping[str, ConfigValue]
 ) -> list[Loss]:
     """Find the losses from changing the settings at `origin`. A reset one gets its value in `defaults`, if any."""
-    before = {key: config.value for key, config in current.items() if key in _KEYS}
+    before = {key: config.value for key, config in current.items() if key in (*_KEYS, REMOTE_STORAGE)}
     after = dict(before)
     for key, value in changes.items():
         if value is not None:

@@ -88,7 +88,7 @@ def _split(cuts: Sequence[tuple[LogInfo, Cut]], *, disk_full: bool) -> tuple[int
                     freed += segment.size
                 continue
             # The records deleted earlier may have been trimmed, so assume that the others occupy the whole segment.
-            first = min(start, max(segment.base_offset, log.log_start_offset))
+            first = min(start, max(segment.base_offset, log.first_offset_on_disk))
             kept = segment.size * (segment.next_offset - start) // (segment.next_offset - first)
             if limit is not None:
                 later = sum(it.size for it in log.segments if it.base_offset > segment.base_offset)
@@ -111,7 +111,7 @@ def _remedy(remainder: _Remainder, room: int) -> Iterator[str]:
         )
     else:
         yield f"too little of a segment of {name} is deleted for the broker to rewrite it"
-    if log.log_start_offset > segment.base_offset:
+    if log.first_offset_on_disk > segment.base_offset:
         yield "that estimate may be too pessimistic, because part of the segment was deleted earlier"
     through = sum(it.size for it in log.segments if it.base_offset <= segment.base_offset)
     scope = "all records of the partition" if segment.next_offset >= log.log_end_offset else "that whole segment"

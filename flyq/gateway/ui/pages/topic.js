@@ -94,6 +94,7 @@ export default async function topic(page) {
   const name = page.path[1];
   page.head(name, { back: ["#/topics", "Topics"], actions: [h("a", { class: "button", href: pageUrl(["clients"], { topic: name }) }, "Clients"), h("a", { class: "button main", href: pageUrl(["messages", name]) }, "Messages")] });
   const path = `/v1/topics/${encodeURIComponent(name)}`;
+  const { configs, readable_configs: readable, partitions } = await get(path);
   const logs = new Map();
   const open = new Map();
   const rows = [];
@@ -108,6 +109,10 @@ export default async function topic(page) {
     table.draw();
   };
   const followerLags = (row) => row.followers.map((entry) => [entry.broker_id, entry.lag_records, entry.caught_up_ms]);
+  const tierColumns = configs["remote.storage.enable"]?.value !== "true" ? [] : [
+    { title: "Local start", numeric: true, hideIfNarrow: true, of: (row) => count(logOf(row)?.local_start_offset ?? null) },
+    { title: "Remote size", numeric: true, of: (row) => bytes(logOf(row)?.remote_size ?? null), by: (row) => logOf(row)?.remote_size ?? 0 },
+  ];
   const table = new Table({
     label: "Partitions", key: (row) => row.partition, open: (row) => open.get(row.partition),
     onVisibleRows: (visibleRows) => { clearTimeout(debounceTimer); debounceTimer = setTimeout(() => follow(visibleRows), debounceTimer ? 120 : 0); },
@@ -123,6 +128,7 @@ export default async function topic(page) {
         return h("span", { title: text }, found.some(([, records]) => records < 0) ? "unknown" : count(lag));
       }, by: (row) => Math.max(0, ...row.followers.map((entry) => entry.lag_records)) },
       { title: "Size", numeric: true, of: (row) => bytes(logOf(row)?.size ?? null), by: (row) => logOf(row)?.size ?? 0 },
+      ...tierColumns,
       { title: "Segments", numeric: true, hideIfNarrow: true, of: (row) => count(logOf(row)?.segment_count ?? null) },
       { title: "Index / MiB", numeric: true, hideIfNarrow: true, of: (row) => (logOf(row) ? logOf(row).index.entries_per_mib.toFixed(0) : "–") },
       { title: "State", of: (row) => row.problems, draw: problemSummary },
@@ -144,11 +150,10 @@ export default async function topic(page) {
       [`${path}/partitions?${after}`]: (response) => {
         for (const log of response.partitions) if (log.error) logs.delete(log.partition); else logs.set(log.partition, log);
         table.draw();
-        setChildren(page.sub, [plural(rows.length, "partition"), ...(logs.size >= rows.length ? [plural(sum((log) => Math.max(0, log.watermarks.high - log.watermarks.low)), "offset"), bytes(sum((log) => log.size))] : [])].join(" · "));
+        setChildren(page.sub, [plural(rows.length, "partition"), ...(logs.size >= rows.length ? [plural(sum((log) => Math.max(0, log.watermarks.high - log.watermarks.low)), "offset"), bytes(sum((log) => log.size)), ...(tierColumns.length ? [`${bytes(sum((log) => log.remote_size ?? 0))} in the remote store`] : [])] : [])].join(" · "));
       },
     });
   }
-  const { configs, readable_configs: readable, partitions } = await get(path);
   rows.push(...partitions.map((entry) => ({ topic: name, followers: [], problems: [], high_watermark: -1, ...entry })));
   table.set(rows);
   const entries = Object.entries(configs);

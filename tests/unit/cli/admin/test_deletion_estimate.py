@@ -59,6 +59,15 @@ def test_a_size_limit_follows_the_segments(limit: int, count: int) -> None:
     assert estimate(Deletion([Loss("", size=limit)]), log=log).count == count
 
 
+@pytest.mark.parametrize("has_segments", [True, False])
+@pytest.mark.parametrize(("limit", "count"), [(0, 100), (100, 90), (600, 40), (1000, 0)])
+def test_a_size_limit_counts_uploaded_bytes_once(limit: int, count: int, has_segments: bool) -> None:
+    segments = [SegmentInfo(base, base + 20, 200, 0, 0, 0, "", True) for base in (140, 160, 180) if has_segments]
+    tiers = {"local_start_offset": 140, "remote_end_offset": 170, "remote_size": 700}
+    log = LogInfo(log_start_offset=100, log_end_offset=200, size=600, segments=segments, **tiers)
+    assert estimate(Deletion([Loss("", size=limit)]), log=log).count == count
+
+
 def test_a_future_timestamp_does_not_hide_a_loss() -> None:
     found = estimate(Deletion([Loss("", 30)]), OffsetResult(offset=100, timestamp=10**15))
     assert "up to 100 of 100" in next(found.lines())
