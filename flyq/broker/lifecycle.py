@@ -38,12 +38,12 @@ from flyq.broker.monitoring.facts import (
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.monitoring.recent_events import REPLICAS
 from flyq.broker.monitoring.recent_metrics import client_bytes
-from flyq.broker.monitoring.tiered import add_tiered_facts
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.resources import BrokerResources
 from flyq.broker.running import RunningBroker
 from flyq.broker.services.dispatcher import BrokerServices
 from flyq.broker.settings import BrokerSettings
+from flyq.broker.tiered_monitoring import add_tiered_facts
 from flyq.broker.transactions.manager import TransactionManager
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem

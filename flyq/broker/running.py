@@ -17,7 +17,6 @@ from flyq.broker.monitoring.history import History
 from flyq.broker.monitoring.monitoring import start_monitoring
 from flyq.broker.monitoring.plugins import PluginMonitor
 from flyq.broker.monitoring.recent_events import ADMIN, DELETIONS, TRANSACTIONS
-from flyq.broker.monitoring.tiered import tiered_snapshots
 from flyq.broker.native.dead_letters import DeadLetterProducer
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.resources import BrokerResources
@@ -27,6 +26,7 @@ from flyq.broker.services.coordination.offset_rewinder import OffsetRewinder
 from flyq.broker.services.dispatcher import BrokerServices
 from flyq.broker.services.policies.audit import Auditor
 from flyq.broker.services.served_partitions import AllPartitions
+from flyq.broker.tiered_monitoring import tiered_snapshots
 from flyq.broker.tiered_storage import TieredStorage
 from flyq.broker.transactions.manager import TransactionManager
 from flyq.replica.maintenance.secondary import SecondaryIndexes
