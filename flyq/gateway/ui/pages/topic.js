@@ -90,11 +90,13 @@ function groupsOf(page, path) {
 /** Show the last stable offset too, while a transaction holds back consumers. */
 const highWatermark = ([high, stable], row) => [count(high), stable >= 0 && stable < high && [" ", h("a", { href: pageUrl(["transactions"], { search: `${row.topic}-${row.partition}` }), title: "Consumers wait here for a transaction" }, `(stable to ${count(stable)})`)]];
 
+/** Add the value for the other tier, if the partition is tiered. */
+const withTier = (format, label) => ([value, other]) => [format(value), other !== undefined && h("span", { class: "quiet" }, ` (${label} ${format(other)})`)];
+
 export default async function topic(page) {
   const name = page.path[1];
   page.head(name, { back: ["#/topics", "Topics"], actions: [h("a", { class: "button", href: pageUrl(["clients"], { topic: name }) }, "Clients"), h("a", { class: "button main", href: pageUrl(["messages", name]) }, "Messages")] });
   const path = `/v1/topics/${encodeURIComponent(name)}`;
-  const { configs, readable_configs: readable, partitions } = await get(path);
   const logs = new Map();
   const open = new Map();
   const rows = [];
@@ -109,10 +111,6 @@ export default async function topic(page) {
     table.draw();
   };
   const followerLags = (row) => row.followers.map((entry) => [entry.broker_id, entry.lag_records, entry.caught_up_ms]);
-  const tierColumns = configs["remote.storage.enable"]?.value !== "true" ? [] : [
-    { title: "Local start", numeric: true, hideIfNarrow: true, of: (row) => count(logOf(row)?.local_start_offset ?? null) },
-    { title: "Remote size", numeric: true, of: (row) => bytes(logOf(row)?.remote_size ?? null), by: (row) => logOf(row)?.remote_size ?? 0 },
-  ];
   const table = new Table({
     label: "Partitions", key: (row) => row.partition, open: (row) => open.get(row.partition),
     onVisibleRows: (visibleRows) => { clearTimeout(debounceTimer); debounceTimer = setTimeout(() => follow(visibleRows), debounceTimer ? 120 : 0); },
@@ -120,15 +118,14 @@ export default async function topic(page) {
       { title: "Partition", of: (row) => [row.partition, open.has(row.partition)], draw: ([partition, expanded]) => h("button", { type: "button", class: "plain", "aria-expanded": String(expanded), title: "Segments and indexes", on: { click: () => toggle(partition) } }, `${expanded ? "\u25be" : "\u25b8"} ${partition}`), by: (row) => row.partition },
       { title: "Replicas", of: (row) => [row.leader, row.replicas, row.isr], draw: (_, row) => replicas(row) },
       { title: "Epoch", numeric: true, hideIfNarrow: true, of: (row) => row.leader_epoch },
-      { title: "Start offset", numeric: true, hideIfNarrow: true, of: (row) => count(logOf(row)?.watermarks.low ?? null) },
+      { title: "Start offset", numeric: true, hideIfNarrow: true, of: (row) => [logOf(row)?.watermarks.low ?? null, logOf(row)?.local_start_offset], draw: withTier(count, "local") },
       { title: "High watermark", numeric: true, of: (row) => [logOf(row)?.watermarks.high ?? row.high_watermark, logOf(row)?.last_stable_offset ?? -1], draw: highWatermark, by: (row) => logOf(row)?.watermarks.high ?? 0 },
       { title: "Replica lag", numeric: true, of: followerLags, draw: (found) => {
         const lag = Math.max(0, ...found.map(([, records]) => records));
         const text = found.map(([broker, records, ms]) => `broker ${broker}: ${records < 0 ? "unknown" : plural(records, "record")}${ms > 1000 ? `, ${duration(ms)}` : ""}`).join("\n");
         return h("span", { title: text }, found.some(([, records]) => records < 0) ? "unknown" : count(lag));
       }, by: (row) => Math.max(0, ...row.followers.map((entry) => entry.lag_records)) },
-      { title: "Size", numeric: true, of: (row) => bytes(logOf(row)?.size ?? null), by: (row) => logOf(row)?.size ?? 0 },
-      ...tierColumns,
+      { title: "Size", numeric: true, of: (row) => [logOf(row)?.size ?? null, logOf(row)?.remote_size], draw: withTier(bytes, "remote"), by: (row) => logOf(row)?.size ?? 0 },
       { title: "Segments", numeric: true, hideIfNarrow: true, of: (row) => count(logOf(row)?.segment_count ?? null) },
       { title: "Index / MiB", numeric: true, hideIfNarrow: true, of: (row) => (logOf(row) ? logOf(row).index.entries_per_mib.toFixed(0) : "–") },
       { title: "State", of: (row) => row.problems, draw: problemSummary },
@@ -150,10 +147,11 @@ export default async function topic(page) {
       [`${path}/partitions?${after}`]: (response) => {
         for (const log of response.partitions) if (log.error) logs.delete(log.partition); else logs.set(log.partition, log);
         table.draw();
-        setChildren(page.sub, [plural(rows.length, "partition"), ...(logs.size >= rows.length ? [plural(sum((log) => Math.max(0, log.watermarks.high - log.watermarks.low)), "offset"), bytes(sum((log) => log.size)), ...(tierColumns.length ? [`${bytes(sum((log) => log.remote_size ?? 0))} in the remote store`] : [])] : [])].join(" · "));
+        setChildren(page.sub, [plural(rows.length, "partition"), ...(logs.size >= rows.length ? [plural(sum((log) => Math.max(0, log.watermarks.high - log.watermarks.low)), "offset"), bytes(sum((log) => log.size))] : [])].join(" · "));
       },
     });
   }
+  const { configs, readable_configs: readable, partitions } = await get(path);
   rows.push(...partitions.map((entry) => ({ topic: name, followers: [], problems: [], high_watermark: -1, ...entry })));
   table.set(rows);
   const entries = Object.entries(configs);
