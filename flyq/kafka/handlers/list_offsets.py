@@ -13,28 +13,22 @@ from flyq.model.errors import BrokerBusy, FlyqError, NotAvailable
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages import core as m
 
-_SPECIAL_TIMESTAMPS = {
-    -1: m.AT_LATEST,
-    -2: m.AT_EARLIEST,
-    -3: m.AT_MAX_TIMESTAMP,
-    -4: m.AT_EARLIEST_LOCAL,
-    -5: m.AT_LAST_UPLOADED,
-}
-"""The native equivalents of Kafka's special timestamps."""
+_SPECIAL_TIMESTAMPS = {-1: m.AT_LATEST, -2: m.AT_EARLIEST, -3: m.AT_MAX_TIMESTAMP, -4: m.AT_EARLIEST}
+"""The native equivalents of Kafka's special timestamps. Kafka's -4 means the earliest offset on local disk."""
 _LATEST_TIERED = -5
+_WITH_REMOTE_STORE = _SPECIAL_TIMESTAMPS | {-4: m.AT_EARLIEST_LOCAL, _LATEST_TIERED: m.AT_LAST_UPLOADED}
 _AFTER_ALL_TIMESTAMPS = 2**63 - 1
-"""A timestamp that matches no record. It replaces unknown special ones, whose results are errors."""
+"""A timestamp that matches no record. It replaces the special ones that have no equivalent."""
 
 
 async def list_offsets(call: Call, request: t.ListOffsetsRequest) -> t.ListOffsetsResponse:
-    queries = [
-        (
-            topic.name,
-            m.OffsetQuery(0, p.partition_index, _native_timestamp(p.timestamp), max(p.current_leader_epoch, -1)),
-        )
-        for topic in request.topics
-        for p in topic.partitions
-    ]
+    special = _WITH_REMOTE_STORE if call.broker.image.remote.store_id else _SPECIAL_TIMESTAMPS
+
+    def query(p: t.ListOffsetsPartition) -> m.OffsetQuery:
+        at = p.timestamp if p.timestamp >= 0 else special.get(p.timestamp, _AFTER_ALL_TIMESTAMPS)
+        return m.OffsetQuery(0, p.partition_index, at, max(p.current_leader_epoch, -1))
+
+    queries = [(topic.name, query(p)) for topic in request.topics for p in topic.partitions]
     unavailable = Code.OFFSET_NOT_AVAILABLE if call.version >= 5 else Code.LEADER_NOT_AVAILABLE
     results = await _query(call, queries, unavailable, read_uncommitted=request.isolation_level == 0)
 
@@ -48,10 +42,6 @@ async def list_offsets(call: Call, request: t.ListOffsetsRequest) -> t.ListOffse
 
     topics = [t.ListOffsetsTopicResult(topic.name, list(map(partition, topic.partitions))) for topic in request.topics]
     return t.ListOffsetsResponse(0, topics)
-
-
-def _native_timestamp(timestamp: int) -> int:
-    return timestamp if timestamp >= 0 else _SPECIAL_TIMESTAMPS.get(timestamp, _AFTER_ALL_TIMESTAMPS)
 
 
 async def epoch_ends(call: Call, request: t.OffsetForLeaderEpochRequest) -> t.OffsetForLeaderEpochResponse:

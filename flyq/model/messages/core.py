@@ -472,7 +472,8 @@ class OffsetQuery(PartitionRef):
 
     `AT_LATEST` is the high watermark, `AT_LOG_END` the leader's log end, `AT_MAX_TIMESTAMP` the first record with the
     largest timestamp, and `AT_EPOCH_END` the end of the leader epoch `record_epoch`. `AT_EARLIEST_LOCAL` is the first
-    offset on the leader's disk, and `AT_LAST_UPLOADED` the last one in the remote store, or -1.
+    offset on the leader's disk, and `AT_LAST_UPLOADED` the last one in the remote store, or -1. These two are
+    refused until a topic of the cluster has been tiered.
     """
 
     at: Annotated[int, Meta(ge=-7, le=2**63 - 1)] = AT_LATEST

@@ -10,7 +10,7 @@ import asyncio
 from flyq.broker.services.context import LogContext
 from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.broker.services.served_partitions import ServedPartition
-from flyq.model.errors import FencedLeaderEpoch, FlyqError, NotReady
+from flyq.model.errors import FencedLeaderEpoch, FlyqError, InvalidRequest, NotReady
 from flyq.model.ids import PartitionId
 from flyq.model.messages.core import (
     AT_EARLIEST,
@@ -36,6 +36,8 @@ _MAX_CONCURRENT_LOOKUPS = 16
 async def list_offsets(context: LogContext, request: ServiceRequest[ListOffsetsRequest]) -> Reply[ListOffsetsResponse]:
     """Return one result per query, in request order. An error affects only its own partition."""
     message = request.message
+    if not context.image().remote.store_id and any(query.at <= AT_EARLIEST_LOCAL for query in message.partitions):
+        raise InvalidRequest(f"`at` must be at least {AT_EPOCH_END} in a cluster without tiered storage")
     committed, peer = not message.read_uncommitted, request.peer
     semaphore = asyncio.Semaphore(_MAX_CONCURRENT_LOOKUPS)
 
