@@ -52,23 +52,19 @@ class ObjectStore:
         self.url = url
         self._backend = backend
         self._deadline_seconds = deadline_seconds
-        self.uploaded_bytes = self.downloaded_bytes = 0
         self.failed_requests: Counter[str] = Counter()
         self.problems: dict[str, str] = {}
 
     async def put(self, name: str, data: Buffer) -> None:
         """Store an object durably. A failure can leave a part of it, so each attempt needs a new name."""
         await self._request("put", name, lambda: self._backend.put(name, data))
-        self.uploaded_bytes += len(data)
 
     async def get(self, name: str, position: int, length: int) -> Buffer:
         """Read `length` bytes, or fewer if the object ends earlier.
 
         Raises `FileNotFoundError` if the object is missing, but also if the whole store is (U1).
         """
-        data = await self._request("get", name, lambda: self._backend.get(name, position, length))
-        self.downloaded_bytes += len(data)
-        return data
+        return await self._request("get", name, lambda: self._backend.get(name, position, length))
 
     async def remove(self, name: str) -> None:
         """Remove an object, if it exists."""

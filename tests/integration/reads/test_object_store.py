@@ -48,7 +48,7 @@ async def test_objects_are_stored_read_listed_and_removed(store):
     assert await names(store, "a/b") == ["a/b/2"] and await names(store, "other") == []
     with pytest.raises(FileNotFoundError):
         await store.get("a/b/1", 0, 1)
-    assert not store.failed_requests and (store.uploaded_bytes, store.downloaded_bytes) == (40, 14)
+    assert not store.failed_requests
 
 
 async def test_only_the_store_with_the_marker_is_accepted(store):

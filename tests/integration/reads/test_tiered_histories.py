@@ -272,4 +272,4 @@ async def test_every_reader_gets_the_same_result(tmp_path, monkeypatch, seed):
             await world.compare(read)
         await back_up(world.client, tmp_path / "backup")
         await world.compare(restored)
-        assert world.partition._context.remote.store.downloaded_bytes
+        assert world.partition._context.remote.blocks.size
