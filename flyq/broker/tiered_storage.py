@@ -24,6 +24,7 @@ from flyq.host.object_store import StoreUnavailable
 from flyq.host.pacing import Paced
 from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import Command, encode_command
+from flyq.metadata.commands.remote_commands import HoldRemoteRemovals
 from flyq.metadata.controller.remote_logs import uses_store
 from flyq.metadata.image.image import MetadataImage
 from flyq.model import cbor
@@ -31,7 +32,7 @@ from flyq.model.errors import FlyqError, InvalidConfig, InvalidRequest, RequestT
 from flyq.model.messages.backup import Lineage
 from flyq.model.tiered_config import REMOTE_STORAGE
 from flyq.remote.checked_store import NO_STORE, CheckedStore
-from flyq.remote.marker import check_marker, write_marker
+from flyq.remote.marker import marker_problem, write_marker
 from flyq.replica.maintenance.remote_removal import Remover
 from flyq.replica.maintenance.tiering import Tiering
 from flyq.replica.manager import PartitionManager
@@ -160,13 +161,7 @@ class TieredStorage:
     async def _marker_problem(self, store_id: str) -> str:
         if self._store is None:
             return NO_STORE
-        try:
-            if store_id:
-                async with asyncio.timeout(_ENABLE_SECONDS):
-                    await check_marker(self._store, store_id)
-        except (StoreUnavailable, TimeoutError) as error:
-            return str(error) or f"{self._store.url} does not respond"
-        return ""
+        return store_id and await marker_problem(self._store, store_id, _ENABLE_SECONDS)
 
     async def _problem_of(self, broker: int, store_id: str) -> str:
         if broker == self._broker_id:
@@ -197,7 +192,7 @@ class TieredStorage:
 
     async def _run(self) -> None:
         """Start the other loops only once a store is recorded, so that other clusters pay nothing for them."""
-        if self._store is not None:
+        if self._store is not None and not self._had_objects:
             await self._removal_obstacle()  # notes a copy that was made while there were no objects
         await self._has_store_id.wait()
         self._tasks += [
@@ -208,8 +203,14 @@ class TieredStorage:
         ]
 
     async def _removal_obstacle(self) -> str:
-        if self._obstacle != "":
-            self._obstacle = await asyncio.to_thread(self._guard, has_objects=self._had_objects)
+        """U9. The metadata keeps the hold, because a broker that joins a copied cluster has no copied disk."""
+        is_held = self._image().remote.holds_removals
+        if self._obstacle != "" or is_held:
+            guard = partial(self._guard, has_objects=self._had_objects, is_held=is_held)
+            self._obstacle, must_hold = await asyncio.to_thread(guard)
+            if must_hold != is_held:
+                with suppress(FlyqError):  # the obstacle is then reported again
+                    await self._propose(HoldRemoteRemovals(must_hold))
         return self._obstacle
 
     async def _watch_store(self) -> None:

@@ -7,14 +7,20 @@ import struct
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from operator import attrgetter, itemgetter
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 import msgspec
+from msgspec.structs import replace
 
 ROWS_PER_PAGE = 256
 _ROW = struct.Struct(">qqqqIIQ")
 ROW_BYTES = _ROW.size
 _OBJECT_NAME = re.compile(r"[0-9]{20}-([0-9]{20})-[0-9a-f]{16}")
+
+Epochs: TypeAlias = tuple[tuple[int, int], ...]
+"""Increasing pairs of a leader epoch and its first offset, as in a log's epoch cache."""
+Unmarked: TypeAlias = tuple[tuple[int, int, bool], ...]
+"""The producer id, producer epoch and outcome (true for a commit) of transactions whose markers are not uploaded."""
 
 
 class RemoteObject(NamedTuple):
@@ -39,10 +45,9 @@ class RemoteObject(NamedTuple):
         """Whether a forced recovery lost the rows of these offsets, so that their objects are unknown."""
         return not self.size
 
-    @property
-    def age_from_ms(self) -> int:
-        """The time from which retention counts. A timestamp in the future counts from the upload (U7)."""
-        return self.max_timestamp if 0 <= self.max_timestamp < self.uploaded_ms else self.uploaded_ms
+    def newest_ms(self, latest_ms: int) -> int:
+        """U7: return the time from which its age counts. That is the upload while a timestamp exceeds `latest_ms`."""
+        return self.max_timestamp if 0 <= self.max_timestamp <= latest_ms else self.uploaded_ms
 
 
 def cluster_prefix(cluster_id: str) -> str:
@@ -102,10 +107,14 @@ class RemoteLog(msgspec.Struct, frozen=True, gc=False):
     """The partition's log start offset (U7)."""
     end: int
     pages: tuple[Page, ...] = ()
-    epochs: tuple[tuple[int, int], ...] = ()
-    """Increasing pairs of a leader epoch and its first offset, as in a log's epoch cache."""
+    epochs: Epochs = ()
+    """As in a local log, they include that of the last deleted offset (L10)."""
     transactional: bool = False
     """Whether a batch of a transaction was ever uploaded."""
+    unmarked: Unmarked = ()
+    opened_in_epoch: int = 0
+    skipped_to: int = 0
+    """The `end` when a leader last skipped uploaded offsets. Producer state below it is wrong (U12)."""
 
     @property
     def size(self) -> int:
@@ -169,24 +178,32 @@ class RemoteLog(msgspec.Struct, frozen=True, gc=False):
                 merged.append((epoch, start))
         return merged
 
-    def with_object(self, row: RemoteObject, epochs: Iterable[tuple[int, int]], transactional: bool) -> RemoteLog:
+    def with_object(self, row: RemoteObject, epochs: Epochs, transactional: bool, unmarked: Unmarked = ()) -> RemoteLog:
         """Return a copy with a row that continues at `end`. `epochs` are the leader epochs of its batches."""
         pages, packed = self.pages, _ROW.pack(*row)
         if pages and len(pages[-1]) < ROWS_PER_PAGE:
             pages, packed = pages[:-1], pages[-1].packed + packed
-        merged = tuple(self.epochs_with(epochs))
-        transactional = self.transactional or transactional
-        return RemoteLog(self.prefix, self.start, row.end, (*pages, Page.of(packed)), merged, transactional)
+        return replace(
+            self,
+            end=row.end,
+            pages=(*pages, Page.of(packed)),
+            epochs=tuple(self.epochs_with(epochs)),
+            transactional=self.transactional or transactional,
+            unmarked=unmarked,
+        )
 
-    def with_start(self, start: int) -> RemoteLog:
-        """Return a copy without the offsets below a higher `start`. If that passes `end`, so does `end` (U7)."""
+    def with_start(self, start: int, epochs: Epochs = ()) -> RemoteLog:
+        """U7: return a copy without the offsets below a higher `start`.
+
+        If that passes `end`, so does `end`, and `epochs` gives the epoch of the last deleted offset.
+        """
+        if start > self.end:
+            return replace(self, start=start, end=start, pages=(), epochs=epochs, unmarked=())
         pages = self.pages[self._page_of(start) :]
         if pages and (first := pages[0].position_of(start)):
             pages = (Page.of(pages[0].packed[first * ROW_BYTES :]), *pages[1:])
-        # As in a local log, the epoch of the last deleted offset is kept (L10). Beyond `end`, only that log knows it.
         kept = max(0, bisect_right(self.epochs, start - 1, key=itemgetter(1)) - 1)
-        epochs = self.epochs[kept:] if start <= self.end else ()
-        return RemoteLog(self.prefix, start, max(start, self.end), pages, epochs, self.transactional)
+        return replace(self, start=start, pages=pages, epochs=self.epochs[kept:])
 
     def _page_of(self, offset: int) -> int:
         return bisect_right(self.pages, offset, key=attrgetter("end"))

@@ -44,5 +44,5 @@ def commits(marker: BatchHeader) -> bool:
 
 
 def decision_index(marker: BatchHeader) -> int:
-    """Return the Raft index of the marker's decision, or 0 if a leader aborted the transaction on its own (T11)."""
+    """Return the Raft index of the marker's decision, or 0 if a leader wrote it on its own (T11, U12)."""
     return marker.base_timestamp

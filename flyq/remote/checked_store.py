@@ -8,10 +8,12 @@ from collections.abc import Callable, Sequence
 from flyq.host.filesystem import Buffer
 from flyq.host.object_store import ObjectStore, StoreUnavailable
 from flyq.model.remote_log import object_end
-from flyq.remote.marker import check_marker
+from flyq.remote.marker import marker_problem
 
 NO_STORE = "this broker has no storage.remote_url"
 _CHECK_VALID_SECONDS = 1.0
+_CHECK_SECONDS = 20.0
+"""Shorter than other requests' deadline, so that health reports a store that hangs within 30 s."""
 _REMOVALS_AT_ONCE = 8
 
 
@@ -42,14 +44,13 @@ class CheckedStore:
         if self._store is None:
             self.problem = NO_STORE
             raise StoreUnavailable(NO_STORE)
-        async with self._lock:
-            if self._checked_at <= oldest:
-                sent_at = loop.time()
-                try:
-                    await check_marker(self._store, self._store_id())
-                    self._checked_at, self.problem = sent_at, ""
-                except StoreUnavailable as error:  # those who have waited for a timeout need not wait for another
-                    self._checked_at, self.problem = loop.time(), str(error)
+        if self._checked_at <= oldest:
+            async with self._lock:
+                if self._checked_at <= oldest:
+                    sent_at = loop.time()
+                    self.problem = await marker_problem(self._store, self._store_id(), _CHECK_SECONDS)
+                    # Those who have waited for a timeout need not wait for another.
+                    self._checked_at = loop.time() if self.problem else sent_at
         if self.problem:
             raise StoreUnavailable(self.problem)
         return self._store
@@ -59,8 +60,12 @@ class CheckedStore:
         await (await self.check()).put(name, data)
         await self.check(0)
 
-    async def remove_deleted(self, prefix: str, start: int | None) -> int:
-        """Remove the `deleted_objects` under `prefix`, and return their number."""
+    async def remove_deleted(self, prefix: str, start: int | None) -> None:
+        """Remove the `deleted_objects` under `prefix`. A second listing notices a store that ignores removals."""
+        if await self._remove_listed(prefix, start) and await self._remove_listed(prefix, start):
+            raise StoreUnavailable(f"{prefix} still has objects that were removed")
+
+    async def _remove_listed(self, prefix: str, start: int | None) -> int:
         count = 0
         async for page in (await self.check()).pages(prefix):
             names = deleted_objects(prefix, page, start)

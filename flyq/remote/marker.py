@@ -5,7 +5,9 @@ A marker is named after its id, so clusters can share a store, and writing one n
 
 from __future__ import annotations
 
-from flyq.host.object_store import ObjectStore
+import asyncio
+
+from flyq.host.object_store import ObjectStore, StoreUnavailable
 
 
 def _name(store_id: str) -> str:
@@ -32,3 +34,15 @@ async def check_marker(store: ObjectStore, store_id: str) -> None:
         f"{store.url}/{name} is {fault}, so this may not be the cluster's remote store; check storage.remote_url, and "
         "that its file system is mounted",
     )
+
+
+async def marker_problem(store: ObjectStore, store_id: str, seconds: float) -> str:
+    """Like `check_marker` with a time limit, but return the reason, or an empty string."""
+    try:
+        async with asyncio.timeout(seconds):
+            await check_marker(store, store_id)
+    except TimeoutError:
+        return str(store.failure("marker", f"{store.url} gave no response in {seconds:g} s"))
+    except StoreUnavailable as error:
+        return str(error)
+    return ""

@@ -16,6 +16,7 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.host.filesystem import Buffer
 from flyq.model.limits import MAX_BATCH_BYTES, MIB
+from flyq.model.remote_log import Epochs, Unmarked
 from flyq.records.batch_scan import scan_run
 from flyq.records.header import CONTROL, HEADER_SIZE, TRANSACTIONAL, BatchHeader, parse_header
 from flyq.records.isolation.visibility import IsAborted
@@ -71,33 +72,37 @@ class BlockEntry(NamedTuple):
 
 
 class EncodedObject(NamedTuple):
-    """An object of the offsets [base_offset, next_offset): `size` bytes of batches, and `index_size` of index.
+    """An object of the offsets up to `next_offset`: `size` bytes of batches, and `index_size` of index.
 
     Attributes:
         max_timestamp: The largest timestamp of its batches, but at least -1.
         epochs: Each leader epoch of its batches, with the first offset that it has in this object.
         transactional: Whether a batch is a marker, or part of a transaction.
+        unmarked: The transactions in this or an earlier object whose markers follow `next_offset`.
     """
 
     data: Buffer
-    base_offset: int
     next_offset: int
     size: int
     index_size: int
     max_timestamp: int
-    epochs: tuple[tuple[int, int], ...]
+    epochs: Epochs
     transactional: bool
+    unmarked: Unmarked
 
 
 class ObjectWriter:
     """Builds one object in memory, from consecutive reads. It can run in a worker thread.
 
+    `unmarked` is that of the previous object.
+
     Attributes:
         next_offset: The offset after the last batch, or -1 if there is none.
     """
 
-    def __init__(self, block_bytes: int = BLOCK_BYTES) -> None:
+    def __init__(self, block_bytes: int = BLOCK_BYTES, unmarked: Unmarked = ()) -> None:
         self._block_bytes = block_bytes
+        self._unmarked = {transaction[0]: transaction for transaction in unmarked}
         self._data = bytearray()
         self._entries = bytearray()
         self._ranges = bytearray()
@@ -136,7 +141,7 @@ class ObjectWriter:
             if not run.size and not (run := scan_run(view, self.next_offset, max_batches=1)).size:
                 raise ValueError(f"no whole batch starts at offset {self.next_offset}")
             if run.attributes & TRANSACTIONAL:
-                self._note_aborted(view[: run.size], is_aborted)
+                self._note_transactions(view[: run.size], is_aborted)
             if not self._epochs or self._epochs[-1][0] != first.leader_epoch:
                 self._epochs.append((first.leader_epoch, first.base_offset))
             self._data += view[: run.size]
@@ -144,14 +149,18 @@ class ObjectWriter:
             self._block_attributes |= run.attributes & 0xFFFF
             self.next_offset, view = run.next_offset, view[run.size :]
 
-    def _note_aborted(self, run: Buffer, is_aborted: IsAborted) -> None:
+    def _note_transactions(self, run: Buffer, is_aborted: IsAborted) -> None:
         if is_aborted is None:
             raise ValueError(f"the outcome of the transactions from offset {self.next_offset} on is unknown")
         for _, header in list_headers(run):
-            if header.attributes & (TRANSACTIONAL | CONTROL) == TRANSACTIONAL and is_aborted(header):
-                if self._aborted and self._aborted[-1][1] == header.base_offset:
+            if header.attributes & CONTROL:
+                self._unmarked.pop(header.producer_id, None)
+            elif header.attributes & TRANSACTIONAL:
+                aborted = is_aborted(header)
+                self._unmarked[header.producer_id] = header.producer_id, header.producer_epoch, not aborted
+                if aborted and self._aborted and self._aborted[-1][1] == header.base_offset:
                     self._aborted[-1][1] = header.next_offset
-                else:
+                elif aborted:
                     self._aborted.append([header.base_offset, header.next_offset])
 
     def _end_block(self) -> None:
@@ -176,9 +185,9 @@ class ObjectWriter:
         index = self._entries + self._ranges + _TRAILER.pack(self._base_offset, blocks, VERSION, _MAGIC)
         index += crc32c(index).to_bytes(_CRC_SIZE, "big")
         self._data += index
-        offsets, transactional = (self._base_offset, self.next_offset), self._attributes & (TRANSACTIONAL | CONTROL)
+        transactions = bool(self._attributes & (TRANSACTIONAL | CONTROL)), tuple(self._unmarked.values())
         return EncodedObject(
-            self._data, *offsets, size, len(index), self._max_timestamp, tuple(self._epochs), bool(transactional)
+            self._data, self.next_offset, size, len(index), self._max_timestamp, tuple(self._epochs), *transactions
         )
 
 

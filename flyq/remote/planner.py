@@ -1,7 +1,7 @@
 """Decides what the leader of a tiered partition uploads, evicts and deletes (U4, U6, U7, U12). No I/O.
 
 To *evict* is to raise the local start, which is the start of the leader's own log. To *delete* is to raise the start of
-the remote log. `remote` must always be the applied one, and never the expected result of a command.
+the remote log. Only an upload may be planned for the expected result of a command, instead of the applied `remote`.
 """
 
 from __future__ import annotations
@@ -96,8 +96,9 @@ def _deletable_parts(tiers: Tiers) -> Iterator[tuple[int, int, int]]:
     """
     # Like an active segment, an object keeps a backfill of expired records for a while.
     backfill_ms = max(0, (tiers.config.expiry_ms or 0) - EXPIRED_ROLL_MS)
+    latest_ms = tiers.now_ms + tiers.config.timestamp_tolerance_ms
     for row in tiers.remote.objects():
-        yield row.end, row.size, max(row.age_from_ms, row.uploaded_ms - backfill_ms)
+        yield row.end, row.size, max(row.newest_ms(latest_ms), row.uploaded_ms - backfill_ms)
     for segment in deletable(tiers.unsent, tiers.high_watermark):
         yield segment.next_offset, segment.size if segment.base_offset >= tiers.remote.end else 0, segment.max_timestamp
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from flyq.model.limits import MIB
+from flyq.model.remote_log import RemoteLog
 from flyq.records.builder import hole_batch
 from flyq.remote.object_format import EncodedObject, ObjectWriter
 from flyq.remote.planner import Upload
@@ -23,7 +24,7 @@ class TooLittle(NamedTuple):
 
 def read_object(log: Log, upload: Upload) -> EncodedObject | TooLittle:
     """Read and verify the batches. Runs in a worker, and raises the errors of `Log.read` and `Log.is_aborted`."""
-    writer, offset, size = ObjectWriter(), upload.remote.end, 0
+    writer, offset, size = ObjectWriter(unmarked=upload.remote.unmarked), upload.remote.end, 0
     log_end = upload.segments[-1].next_offset
     while offset < log_end and size < upload.max_bytes:
         max_bytes = min(_READ_BYTES, upload.max_bytes - size)
@@ -36,9 +37,9 @@ def read_object(log: Log, upload: Upload) -> EncodedObject | TooLittle:
     return writer.finish() if writer.size >= upload.min_bytes else TooLittle(size, offset)
 
 
-def hole_object(base: int, end: int, leader_epoch: int) -> EncodedObject:
-    """Return an object without records for the offsets from `base` up to `end` (U12)."""
-    writer = ObjectWriter()
-    for first in range(base, end, MAX_HOLE_OFFSETS):
+def hole_object(remote: RemoteLog, end: int) -> EncodedObject:
+    """Return an object without records that continues `remote` up to `end` (U12)."""
+    writer, leader_epoch = ObjectWriter(unmarked=remote.unmarked), remote.epoch_at(remote.end - 1)
+    for first in range(remote.end, end, MAX_HOLE_OFFSETS):
         writer.add(hole_batch(first, min(first + MAX_HOLE_OFFSETS, end) - 1, leader_epoch), None)
     return writer.finish()

@@ -87,8 +87,6 @@ class TieredPartition(LocalPartition):
 
     def check_position(self, remote: RemoteLog, offset: int, last_epoch: int) -> None:
         """The checks of `Leader.check_fetch`, for both tiers."""
-        if self.log_end_offset < remote.end:
-            raise NotAvailable(f"the leader of {self._name} has yet to skip the uploaded offsets; retry")  # U12
         if not remote.start <= offset <= self.log_end_offset:
             raise self._out_of_range()
         if last_epoch >= 0 and offset > remote.start and 0 <= (epoch := self.epoch_at(offset - 1)) != last_epoch:

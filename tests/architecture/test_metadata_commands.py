@@ -22,7 +22,7 @@ COMMANDS: dict[str, Any] = {str(command.__struct_config__.tag): command for comm
 def documented() -> dict[str, set[str]]:
     """Names in the column `fields`, by command."""
     found: dict[str, set[str]] = {}
-    for document in ("metadata.md", "groups.md", "transactions.md"):
+    for document in ("metadata.md", "groups.md", "transactions.md", "tiered-storage.md"):
         text = (DOCS / document).read_text()
         for table in re.findall(r"^\| `type` \| fields \|.*\n\|[-|]+\n((?:\|.*\n)+)", text, re.MULTILINE):
             for row in table.splitlines():

@@ -29,7 +29,13 @@ from flyq.metadata.commands.commands import (
     UnfenceBroker,
     decode_command,
 )
-from flyq.metadata.commands.remote_commands import AddRemoteObject, OpenRemoteLog, RaiseRemoteStart, RecordRemoteStore
+from flyq.metadata.commands.remote_commands import (
+    AddRemoteObject,
+    OpenRemoteLog,
+    RaiseRemoteStart,
+    RecordRemoteStore,
+    SkipRemoteOffsets,
+)
 from flyq.metadata.commands.transaction_commands import (
     AbortTransaction,
     ChangeTransactions,
@@ -60,6 +66,7 @@ _ESSENTIAL_COMMANDS = (
     Resign,
     SetDiskState,
     SetFeatureLevel,  # Deleting a topic may have to raise the feature level first.
+    SkipRemoteOffsets,
     UncleanRecover,
     UnfenceBroker,
 )

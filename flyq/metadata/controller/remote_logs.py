@@ -1,4 +1,4 @@
-"""The controller's handlers for tiered storage (U1, U2, U5, U7, U9)."""
+"""The controller's handlers for tiered storage (U1, U2, U5, U7, U9, U12)."""
 
 from __future__ import annotations
 
@@ -10,9 +10,12 @@ from msgspec.structs import replace
 from flyq.metadata.commands.remote_commands import (
     AddRemoteObject,
     DropRemoteLog,
+    HoldRemoteRemovals,
     OpenRemoteLog,
     RaiseRemoteStart,
     RecordRemoteStore,
+    RemoteLogCommand,
+    SkipRemoteOffsets,
 )
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
@@ -71,12 +74,12 @@ def open_log(image: MetadataImage, index: int, command: OpenRemoteLog) -> Decisi
     partition = _led_partition(image, command)
     if not is_tiered(image.topics_by_id[command.topic_id].configs) or command.seen_index < image.remote.retired_at:
         raise MetadataConflict(f"the settings of partition {image.partition_name(partition)} have changed")
-    if not image.remote.store_id:
-        raise InvalidRequest("the cluster has not recorded a remote store")
+    _check_store(image)
     if image.remote_log(partition) is not None:
         return (), Reply({})
     prefix = f"{cluster_prefix(image.cluster_id)}/{command.topic_id}/{command.partition}-{command.random_id}"
-    return _with_log(image, partition, RemoteLog(prefix, command.start, command.start))
+    log = RemoteLog(prefix, command.start, command.start, epochs=command.epochs, opened_in_epoch=command.leader_epoch)
+    return _with_log(image, partition, log)
 
 
 def add_object(image: MetadataImage, index: int, command: AddRemoteObject) -> Decision:
@@ -87,14 +90,26 @@ def add_object(image: MetadataImage, index: int, command: AddRemoteObject) -> De
     is_ordered = all(a[0] < b[0] and a[1] < b[1] for a, b in pairwise(epochs))
     if row.end <= row.base or not is_ordered or (epochs and epochs[-1][1] >= row.end):
         raise InvalidRequest("the offsets or leader epochs of the object are out of order")
-    return _with_log(image, partition, log.with_object(row, epochs, command.transactional))
+    return _with_log(image, partition, log.with_object(row, epochs, command.transactional, command.unmarked))
 
 
 def raise_start(image: MetadataImage, index: int, command: RaiseRemoteStart) -> Decision:
     partition, log = _led_log(image, command)
     if command.start <= log.start:
         return (), Reply({})
-    return _with_log(image, partition, log.with_start(command.start))
+    return _with_log(image, partition, log.with_start(command.start, command.epochs))
+
+
+def skip_offsets(image: MetadataImage, index: int, command: SkipRemoteOffsets) -> Decision:
+    partition, log = _led_log(image, command)
+    if command.end <= log.skipped_to:
+        return (), Reply({})
+    return _with_log(image, partition, replace(log, skipped_to=command.end))
+
+
+def hold_removals(image: MetadataImage, index: int, command: HoldRemoteRemovals) -> Decision:
+    _check_store(image)
+    return (RemoteChanged(replace(image.remote, holds_removals=command.is_held)),), Reply({})
 
 
 def drop_log(image: MetadataImage, index: int, command: DropRemoteLog) -> Decision:
@@ -104,7 +119,12 @@ def drop_log(image: MetadataImage, index: int, command: DropRemoteLog) -> Decisi
     return (RemoteChanged(replace(remote, retired=remote.retired.changed({partition: None}))),), Reply({})
 
 
-def _led_partition(image: MetadataImage, command: OpenRemoteLog | AddRemoteObject | RaiseRemoteStart) -> PartitionId:
+def _check_store(image: MetadataImage) -> None:
+    if not image.remote.store_id:
+        raise InvalidRequest("the cluster has not recorded a remote store")
+
+
+def _led_partition(image: MetadataImage, command: OpenRemoteLog | RemoteLogCommand) -> PartitionId:
     partition = PartitionId(command.topic_id, command.partition)
     state = image.partition(partition)
     if state is None or state.leader_epoch != command.leader_epoch:
@@ -112,7 +132,7 @@ def _led_partition(image: MetadataImage, command: OpenRemoteLog | AddRemoteObjec
     return partition
 
 
-def _led_log(image: MetadataImage, command: AddRemoteObject | RaiseRemoteStart) -> tuple[PartitionId, RemoteLog]:
+def _led_log(image: MetadataImage, command: RemoteLogCommand) -> tuple[PartitionId, RemoteLog]:
     partition = _led_partition(image, command)
     log = image.remote_log(partition)
     if log is None or log.prefix != command.prefix:

@@ -19,6 +19,8 @@ class RemoteImage(msgspec.Struct, frozen=True):
     """The prefixes of the remote logs whose topic or tiering has ended, until the controller has emptied them (U9)."""
     retired_at: int = 0
     """The Raft index at which the tiering of a topic last ended."""
+    holds_removals: bool = False
+    """Whether the cluster may be a copy of another, which needs the same objects (U9)."""
 
 
 NO_REMOTE = RemoteImage()

@@ -114,7 +114,7 @@ def _parts(image: MetadataImage) -> Iterator[_Part]:
 
 
 def _remote_parts(remote: RemoteImage) -> Iterator[_Part]:
-    yield ("store", None), remote, lambda: [remote.store_id, remote.retired_at]
+    yield ("store", None), remote, lambda: [remote.store_id, remote.retired_at, remote.holds_removals]
     yield ("retired", None), remote.retired, partial(retired_fields, remote)
     for partition, log in remote.logs.items():
         yield ("remote log", partition), log, partial(log_fields, partition, log)

@@ -1,4 +1,4 @@
-"""Decide whether a producer's batches may be written, given the state of its transaction (T3, T5).
+"""Decide whether a producer's batches may be written, given the state of its transaction (T3, T5, U12).
 
 The produce service uses `early_write` to delay a request until the metadata admits it. The leader then calls
 `check_admitted` immediately before the append, because the transaction may have changed while the request waited in
@@ -10,8 +10,15 @@ from __future__ import annotations
 import enum
 
 from flyq.metadata.image.transaction_image import TransactionsImage, TransactionState, producer_error
-from flyq.model.errors import FlyqError, InvalidTransactionState, TransactionNotReady, UnknownTransactionalId
+from flyq.model.errors import (
+    FlyqError,
+    InvalidTransactionState,
+    OutOfOrderSequence,
+    TransactionNotReady,
+    UnknownTransactionalId,
+)
 from flyq.model.ids import PartitionId
+from flyq.model.remote_log import RemoteLog
 from flyq.records.header import TRANSACTIONAL, BatchHeader
 from flyq.storage.log.replica_log import ReplicaLog
 
@@ -76,16 +83,30 @@ def check_admitted(
         )
 
 
-def check_duplicate(log: ReplicaLog, header: BatchHeader, offset: int) -> None:
+def check_duplicate(log: ReplicaLog, remote: RemoteLog | None, header: BatchHeader, offset: int) -> None:
     """Check a duplicate batch whose first copy in the log is at or below `offset`. Raises `InvalidTransactionState`.
 
     A producer that keeps its epoch can repeat a sequence number of an earlier transaction. Acknowledging that batch
     would tell the producer that the records are part of the open transaction.
     """
-    if not header.attributes & TRANSACTIONAL or offset < log.log_start_offset:
+    # An evicted batch was uploaded from below the LSO (U3), so its transaction has ended.
+    if not header.attributes & TRANSACTIONAL or offset < (log.log_start_offset if remote is None else remote.start):
         return  # if a transaction began below the log start offset, a replica may not know where
     found = log.open_transactions.get(header.producer_id)
     if found is None or offset < found.first_offset:
         raise InvalidTransactionState(
             f"sequence {header.base_sequence} of producer {header.producer_id} belongs to a transaction that has ended"
+        )
+
+
+def check_not_skipped(log: ReplicaLog, remote: RemoteLog, header: BatchHeader) -> None:
+    """U12: raise `OutOfOrderSequence` if the producer's sequence is known only from offsets that a leader has skipped.
+
+    The store may lack a batch that seems to be a duplicate, or have one that seems to be new.
+    """
+    state = log.producers.get(header.producer_id)
+    if state is not None and state.epoch == header.producer_epoch and state.batches[-1].base_offset < remote.skipped_to:
+        raise OutOfOrderSequence(
+            f"the sequence of producer {header.producer_id} was lost in an unclean recovery; bump the producer epoch "
+            "and restart at sequence 0"
         )

@@ -32,6 +32,7 @@ from flyq.model.errors import (
     StorageFull,
 )
 from flyq.model.feature_levels import FOLLOWER_READS_LEVEL
+from flyq.replica.core.admission import check_not_skipped
 from flyq.replica.core.backup_cuts import BackupCuts
 from flyq.replica.core.comparison import REVIEW_SECONDS, LogComparison
 from flyq.replica.core.follower_starts import FollowerStarts
@@ -211,9 +212,14 @@ class Leader:
         """Admit a produce request (L2), which `append_queued` then appends. Its outcome goes to the outbox.
 
         `data` must be writable and `batches` validated. Raises `NotReady`, `NotEnoughReplicas`, `LeaseExpired`,
-        `StorageFull`, `PartitionOverloaded` or `InvalidRequest` without writing anything.
+        `StorageFull`, `PartitionOverloaded`, `InvalidRequest` or `OutOfOrderSequence` (U12) without writing anything.
         """
         self.check_admission(acks, now)
+        if self._shared.image.remote.store_id:
+            remote = self._shared.image.remote_log(self._store.id)
+            if remote is not None and remote.skipped_to:
+                for _, header in batches:
+                    check_not_skipped(self._store.log, remote, header)
         self.produce_queue.add(request, data, batches, acks)
 
     def check_admission(self, acks: int, now: Now) -> None:
@@ -430,7 +436,7 @@ class Leader:
         """Handle a follower's ack. Acks from other leader epochs are ignored (L4)."""
         if ack.leader_epoch != self.leader_epoch:
             return
-        has_later_start = ack.log_start > self._store.log.log_start_offset
+        has_later_start = ack.log_start > self._store.log.log_start_offset and self._may_adopt(ack.log_start)
         if has_later_start and sender in self.pusher.followers and incarnation == self._shared.incarnation_of(sender):
             self._follower_starts.reported(sender, ack)
         if self._comparison is not None or (ack.code == AHEAD and self.serving):
@@ -442,6 +448,11 @@ class Leader:
         if self.pusher.acknowledged(sender, incarnation, ack, now):
             self.reevaluate(now)
         self._schedule_push_if_needed(now)
+
+    def _may_adopt(self, log_start: int) -> bool:
+        """In a tiered partition, adopting a follower's log start offset (L16) is an eviction, which U6 limits."""
+        remote = self._shared.image.remote_log(self._store.id)
+        return not self._store.log.config.tiered if remote is None else log_start <= remote.end
 
     def flushed(self, now: Now) -> None:
         """Continue after the flushed offset has advanced."""

@@ -84,6 +84,10 @@ class Markers:
                     SweptTransaction(state.id, producer_id, found.first_offset, sweep.reason, sweep.decision.commit)
                 )
 
+    def repeat(self, producer_id: int, producer_epoch: int, commit: bool) -> None:
+        """Queue the marker of a transaction whose batches are in the remote store (U12)."""
+        self.unwritten.append(_Marker(None, TransactionDecision(0, commit, producer_id, producer_epoch)))
+
     def update(self, now: Now) -> None:
         """Queue a marker for each new decision in the image, and stop reporting the decisions that it no longer has."""
         before, decisions = self._decisions, self._shared.image.transactions.unmarked_in(self._store.id)

@@ -85,7 +85,7 @@ class Remover:
             jobs += [partial(self._empty_retired, *entry) for entry in remote.retired.items()]
         problems = []
 
-        async def work() -> None:
+        async def run_jobs() -> None:
             while jobs:
                 try:
                     await jobs.pop()()
@@ -94,7 +94,7 @@ class Remover:
                     if self._store.problem:
                         return
 
-        await asyncio.gather(*(work() for _ in range(_PREFIXES_AT_ONCE if jobs else 0)))
+        await asyncio.gather(*(run_jobs() for _ in range(_PREFIXES_AT_ONCE if jobs else 0)))
         return problems[0] if problems else ""
 
     def _is_due(self, log: RemoteLog, now: float) -> bool:
@@ -112,7 +112,5 @@ class Remover:
         self._abandoned.discard(prefix)
 
     async def _empty_retired(self, partition: PartitionId, prefix: str) -> None:
-        """The log is dropped only after an empty listing, so a store that ignores removals is noticed."""
-        if await self._store.remove_deleted(prefix, None) and await self._store.remove_deleted(prefix, None):
-            raise StoreUnavailable(f"{prefix} is still not empty")
+        await self._store.remove_deleted(prefix, None)
         await self._propose(DropRemoteLog(*partition, prefix))

@@ -10,8 +10,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple, cast
 
-from flyq.metadata.commands.remote_commands import AddRemoteObject, OpenRemoteLog, RaiseRemoteStart
-from flyq.model.remote_log import RemoteLog, RemoteObject
+from flyq.metadata.commands.remote_commands import (
+    AddRemoteObject,
+    OpenRemoteLog,
+    RaiseRemoteStart,
+    RemoteLogCommand,
+    SkipRemoteOffsets,
+)
+from flyq.model.remote_log import Epochs, RemoteLog, RemoteObject
 from flyq.records.builder import hole_batch
 from flyq.records.header import parse_header
 from flyq.remote import planner
@@ -43,6 +49,7 @@ class TieredLeader:
         self._log = cast(Log, replica.store.log)
         self._random_bits = random_bits
         self._uploads = UploadPlanner()
+        self._has_repeated_markers = False
 
     @property
     def is_current(self) -> bool:
@@ -59,34 +66,39 @@ class TieredLeader:
         # Until the log has the topic's latest settings, it may delete by the old ones, or not be tiered any more.
         return self.is_current and self._role.serving and self._replica.configured and self._log.config.tiered
 
-    def advance(self, now: Now, disk_low: bool) -> OpenRemoteLog | AddRemoteObject | RaiseRemoteStart | None:
+    def advance(self, now: Now, disk_low: bool) -> OpenRemoteLog | RemoteLogCommand | None:
         """Evict what is due, and return the command to propose, if any. Raises the errors of `Leader.admit`."""
         log, remote = self._log, self.remote
         if not self._is_active:
             return None
         if remote is None:
             return self._opening()
-        if log.log_start_offset > remote.end:  # the metadata has lost rows (M17)
-            return self._add(remote, RemoteObject(remote.end, log.log_start_offset, now.wall_ms, now.wall_ms, 0, 0, 0))
+        if (start := log.log_start_offset) > remote.end:
+            if 0 < log.log_start_advanced_in_epoch < remote.opened_in_epoch:  # a deletion that the opening missed (U2)
+                return self.deletion(remote, start)
+            missing = RemoteObject(remote.end, start, now.wall_ms, now.wall_ms, 0, 0, 0)  # rows were lost (M17)
+            return AddRemoteObject(*self._fence(remote), missing)
         if planner.would_reuse_offsets(log, remote):
-            self._skip_uploaded_offsets(remote, now)
-            return None
+            return self._skip_uploaded_offsets(remote, now)
         tiers = self._tiers(remote, now, disk_low)
         self._evict(planner.local_start(tiers, is_uploading=self._uploads.next_upload(tiers) is not None), now)
         start = planner.retention_start(tiers)
         return self.deletion(remote, start) if start > remote.start else None
 
     def deletion(self, remote: RemoteLog, start: int) -> RaiseRemoteStart:
-        return RaiseRemoteStart(*self._replica.id, self._role.leader_epoch, remote.prefix, start)
+        return RaiseRemoteStart(*self._fence(remote), start, self._epoch_before(start))
 
-    def next_upload(self, now: Now, disk_low: bool) -> UploadJob | None:
+    def next_upload(self, now: Now, disk_low: bool, sending: Sequence[AddRemoteObject] = ()) -> UploadJob | None:
+        """Return the upload that is due after those in `sending`, which are not recorded yet."""
         log, remote = self._log, self.remote
         if not self._is_active or remote is None or log.log_start_offset > remote.end:
             return None
         if (end := planner.stale_tail_end(log, remote)) > remote.end:
-            return UploadJob(remote, partial(hole_object, remote.end, end, remote.epoch_at(remote.end - 1)))
-        if planner.would_reuse_offsets(log, remote):
+            return None if sending else UploadJob(remote, partial(hole_object, remote, end))
+        if planner.would_reuse_offsets(log, remote) or (sending and not self.can_record(sending[0])):
             return None
+        for command in sending:
+            remote = remote.with_object(RemoteObject(*command.row), command.epochs, False, command.unmarked)
         tiers = self._tiers(remote, now, disk_low)
         upload = self._uploads.next_upload(tiers)
         if upload is None or planner.retention_start(tiers) > remote.end:
@@ -99,17 +111,26 @@ class TieredLeader:
         row = RemoteObject(
             remote.end, encoded.next_offset, encoded.max_timestamp, now.wall_ms, *sizes, self._random_bits(63)
         )
-        return self._add(remote, row, encoded.epochs, encoded.transactional)
+        return AddRemoteObject(*self._fence(remote), row, encoded.epochs, encoded.transactional, encoded.unmarked)
+
+    def can_record(self, command: AddRemoteObject) -> bool:
+        """Whether the object continues the applied remote log (U5)."""
+        remote = self.remote
+        return (
+            self.is_current and remote is not None and (remote.prefix, remote.end) == (command.prefix, command.row[0])
+        )
 
     def backlog_bytes(self, now: Now) -> int:
         """Return about how many bytes are not uploaded."""
         remote = self.remote
         return self._log.size_bytes if remote is None else self._uploads.backlog_bytes(self._tiers(remote, now, False))
 
-    def _add(
-        self, remote: RemoteLog, row: RemoteObject, epochs: Sequence[tuple[int, int]] = (), transactional: bool = False
-    ) -> AddRemoteObject:
-        return AddRemoteObject(*self._replica.id, self._role.leader_epoch, remote.prefix, row, [*epochs], transactional)
+    def _fence(self, remote: RemoteLog) -> tuple[int, int, int, str]:
+        """Return the first fields of a `RemoteLogCommand`."""
+        return *self._replica.id, self._role.leader_epoch, remote.prefix
+
+    def _epoch_before(self, start: int) -> Epochs:
+        return tuple(entry for entry in self._log.leader_epochs.entries if entry.start < start)[-1:]
 
     def _tiers(self, remote: RemoteLog, now: Now, disk_low: bool) -> Tiers:
         log = self._log
@@ -125,16 +146,26 @@ class TieredLeader:
             return None
         start = min(max([log.log_start_offset, *(progress.log_start for progress in followers)]), log.log_end_offset)
         random_id, index = f"{self._random_bits(64):016x}", self._engine.shared.image.index
-        return OpenRemoteLog(*self._replica.id, role.leader_epoch, random_id, start, index)
+        return OpenRemoteLog(*self._replica.id, role.leader_epoch, random_id, start, index, self._epoch_before(start))
 
-    def _skip_uploaded_offsets(self, remote: RemoteLog, now: Now) -> None:
-        """U12. A stale tail must first be covered by the object from `next_upload`."""
-        missing = remote.end - self._log.log_end_offset
-        if missing > 0 and not self._role.produce_queue.waiting:
+    def _skip_uploaded_offsets(self, remote: RemoteLog, now: Now) -> SkipRemoteOffsets | None:
+        """Take the next step of U12. The eviction comes last, because a later leader repeats the steps until then."""
+        log, role = self._log, self._role
+        if planner.stale_tail_end(log, remote) > remote.end or role.produce_queue.waiting or role.markers.unwritten:
+            return None  # `next_upload` covers a stale tail
+        if remote.skipped_to < remote.end:
+            return SkipRemoteOffsets(*self._fence(remote), remote.end)
+        if (missing := remote.end - log.log_end_offset) > 0:
             hole = hole_batch(0, min(missing, MAX_HOLE_OFFSETS) - 1, 0)
             self._engine.produce(self._replica.id, None, memoryview(hole), [(0, parse_header(hole))], ACKS_LEADER, now)
-        elif missing <= 0 and planner.stale_tail_end(self._log, remote) <= remote.end:
+        elif remote.unmarked and not self._has_repeated_markers:
+            self._has_repeated_markers = True
+            for transaction in remote.unmarked:
+                role.markers.repeat(*transaction)
+            self._engine.require_replica(self._replica.id).append_queued(now)
+        elif log.high_watermark == log.log_end_offset:
             self._evict(remote.end, now)
+        return None
 
     def _evict(self, offset: int, now: Now) -> None:
         offset = min(offset, self._log.high_watermark)  # a new leader's can be behind (C2)

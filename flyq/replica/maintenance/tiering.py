@@ -1,6 +1,7 @@
 """Uploads, evicts and deletes the records of the tiered partitions that this broker leads (U2 to U7, U12).
 
-Each partition has a task for its commands and one for its uploads, so retention never waits for the store.
+Each partition has a task for its commands and one for its uploads, so retention never waits for the store. The
+latter reads the next object while earlier ones are sent, and records them in order.
 """
 
 from __future__ import annotations
@@ -9,7 +10,8 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
-from typing import Any
+from contextlib import AsyncExitStack
+from typing import Any, NamedTuple
 
 from flyq.host.object_store import StoreUnavailable
 from flyq.host.pacing import Paced
@@ -30,12 +32,13 @@ from flyq.model.ids import PartitionId
 from flyq.model.remote_log import RemoteObject, object_name
 from flyq.model.tiered_config import is_tiered
 from flyq.remote.checked_store import CheckedStore
+from flyq.remote.object_format import EncodedObject
 from flyq.remote.planner import would_reuse_offsets
 from flyq.remote.upload import TooLittle
 from flyq.replica.context import ReplicaContext
 from flyq.replica.directory import PartitionDirectory
 from flyq.replica.driver import ReplicationDriver
-from flyq.replica.maintenance.tiered_leader import TieredLeader, UploadJob
+from flyq.replica.maintenance.tiered_leader import TieredLeader
 from flyq.replica.partition import Partition
 
 _log = logging.getLogger("flyq.remote")
@@ -65,6 +68,13 @@ class _Led:
 
     def __str__(self) -> str:
         return f"{self.partition.topic}-{self.partition.id.partition}"
+
+
+class _Sending(NamedTuple):
+    """An object that is not recorded yet. `put` holds one of the broker's turns to upload."""
+
+    command: AddRemoteObject
+    put: asyncio.Task[None]
 
 
 class Tiering:
@@ -225,7 +235,6 @@ class Tiering:
 
     def _start(self, led: _Led, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         def done(task: asyncio.Task[None]) -> None:
-            self._tasks.discard(task)
             if led.command is task:
                 led.command = None
             else:
@@ -233,10 +242,15 @@ class Tiering:
             if not task.cancelled() and (error := task.exception()) is not None:
                 report_failure("flyq-tiering", error, str(led))
 
+        task = self._spawn(work)
+        task.add_done_callback(done)
+        return task
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         # Not `create_task`: an eager task factory would run the work before the caller has stored the task.
         task = asyncio.Task(work, loop=asyncio.get_running_loop(), name="flyq-tiering")
         self._tasks.add(task)
-        task.add_done_callback(done)
+        task.add_done_callback(self._tasks.discard)
         return task
 
     # -- commands -----------------------------------------------------------------------------------------
@@ -265,42 +279,55 @@ class Tiering:
     # -- uploads ------------------------------------------------------------------------------------------
 
     async def _upload_all(self, led: _Led) -> None:
+        sending: list[_Sending] = []
         pause = ROUND_SECONDS
         while True:
             try:
-                async with self._uploads:
-                    job = led.leader.next_upload(self._driver.now(), self._is_disk_low(led.partition))
-                    if job is None:
-                        break
-                    command = await self._put(led, job)
-                if command is not None:
-                    await self._record(led, command)
-                    self._visit(led)
+                # After a failure, objects go one at a time, because each that follows a failed one is an orphan.
+                may_overlap = not led.problem and not self._uploads.locked()
+                if (not sending or (may_overlap and not sending[0].put.done())) and await self._send_next(led, sending):
+                    continue
+                if not sending:
+                    break
+                await sending[0].put
+                await self._record(led, sending.pop(0).command)
+                self._visit(led)
                 led.problem, pause = "", ROUND_SECONDS
             except (StoreUnavailable, FlyqError) as error:
                 self._upload_failed(led, error)
+                await asyncio.gather(*(it.put for it in sending), return_exceptions=True)
+                sending.clear()
                 await asyncio.sleep(pause := min(2 * pause, _MAX_RETRY_SECONDS))
         led.problem = ""
 
-    async def _put(self, led: _Led, job: UploadJob) -> AddRemoteObject | None:
-        await self._store.check()
-        encoded = await self._context.run_maintenance(job.read)
-        if isinstance(encoded, TooLittle):
-            job.too_little(*encoded)
-            return None
-        command = led.leader.addition(job.remote, encoded, self._driver.now())
+    async def _send_next(self, led: _Led, sending: list[_Sending]) -> bool:
+        """Read the next object, and start to send it. Return false if none is due."""
+        async with AsyncExitStack() as held:
+            await held.enter_async_context(self._uploads)
+            commands = [it.command for it in sending]
+            if (job := led.leader.next_upload(self._driver.now(), self._is_disk_low(led.partition), commands)) is None:
+                return False
+            await self._store.check()
+            encoded = await self._context.run_maintenance(job.read)
+            if isinstance(encoded, TooLittle):
+                job.too_little(*encoded)
+            else:
+                command = led.leader.addition(job.remote, encoded, self._driver.now())
+                sending.append(_Sending(command, self._spawn(self._put(led, command, encoded))))
+                held.pop_all()
+            return True
+
+    async def _put(self, led: _Led, command: AddRemoteObject, encoded: EncodedObject) -> None:
         try:
             await self._store.put(object_name(command.prefix, RemoteObject(*command.row)), encoded.data)
         finally:
+            self._uploads.release()
             if (remote := led.leader.remote) is None or remote.prefix != command.prefix:
                 self._on_abandoned(command.prefix)
-        return command
 
     async def _record(self, led: _Led, command: AddRemoteObject) -> None:
         """Repeat the command until the metadata decides it. Whatever the outcome, the object stays (U5)."""
-        while led.leader.is_current and (remote := led.leader.remote) is not None:
-            if (remote.prefix, remote.end) != (command.prefix, command.row[0]):
-                return
+        while led.leader.can_record(command):
             try:
                 await self._propose(command)
                 return

@@ -16,11 +16,13 @@ from msgspec.structs import replace
 import flyq
 from flyq.app.config import StorageSection
 from flyq.broker import tiered_storage
+from flyq.host.object_store import StoreUnavailable
 from flyq.kafka.errors import Code
 from flyq.kafka.tables import configs as kafka
 from flyq.metadata.commands.remote_commands import AddRemoteObject
 from flyq.model.errors import CorruptLog, InvalidConfig, OutcomeUnknown
 from flyq.model.ids import TopicPartition
+from flyq.remote import checked_store
 from flyq.replica.context import ReplicaContext
 from flyq.replica.maintenance import remote_removal, tiering
 from tests.support.backup.backups import back_up, contents, restore
@@ -203,6 +205,46 @@ async def test_objects_stay_if_their_commands_have_unknown_outcomes(rig, monkeyp
     await until(lambda: len(rig.objects()) == rig.remote.object_count, "one object for each row")
 
 
+@pytest.mark.parametrize("first_fails", [False, True])
+async def test_uploads_overlap_and_are_recorded_in_order(rig, monkeypatch, first_fails):
+    await rig.create(remote_storage_enable=False)
+    await rig.write()
+    store, resumed, stored = manager_of(rig.broker).context.remote.store, asyncio.Event(), []
+    put = store.put
+
+    async def hold_the_first(name, data):
+        if f"/{0:020}-" in name and not resumed.is_set():
+            await resumed.wait()
+            if first_fails:
+                raise StoreUnavailable("refused")
+        await put(name, data)
+        stored.append(name)
+
+    monkeypatch.setattr(store, "put", hold_the_first)
+    await rig.admin.alter_configs("orders", {"remote.storage.enable": True})
+    await until(lambda: len(stored) >= 3, "the marker and two later objects", seconds=10)
+    assert rig.remote.end == 0
+    resumed.set()
+    await rig.evicted()
+    assert await rig.numbers() == list(range(20))
+
+
+async def test_a_store_that_ignores_removals_is_reported(rig, monkeypatch):
+    await rig.create()
+    await rig.write()
+    await rig.evicted()
+    monkeypatch.setattr(manager_of(rig.broker).context.remote.store, "remove", lambda name: asyncio.sleep(0))
+    await rig.admin.delete_records({ORDERS: 12})
+    await until(lambda: "objects that were removed" in str(rig.tiered.problems()), "the report", seconds=10)
+
+
+async def test_a_store_that_hangs_is_reported_before_the_deadline_of_requests(rig, monkeypatch):
+    await rig.create()
+    monkeypatch.setattr(checked_store, "_CHECK_SECONDS", 0.01, raising=False)
+    monkeypatch.setattr(manager_of(rig.broker).context.remote.store, "get", lambda *_: asyncio.Event().wait())
+    await until(lambda: "no response" in str(rig.tiered.problems()), "the report", seconds=10)
+
+
 async def test_future_timestamps_are_evicted_and_expire(rig):
     await rig.create(local_retention_bytes=-2, local_retention_ms=1)
     await rig.write(timestamp=4 * 10**12)
@@ -275,6 +317,10 @@ async def test_a_copied_disk_removes_nothing_until_it_is_accepted(tmp_path):
     async with started(tmp_path / "copy", rig.store) as copy:
         await until(copy.tiered.problems, "the report after a restart")
         assert "remote.accept-copy" in copy.tiered.problems()[0] and set(copy.objects()) >= set(objects)
+    (tmp_path / "copy/data/lineage").unlink()  # like a broker that has joined the copy with a disk of its own
+    async with started(tmp_path / "copy", rig.store) as copy:
+        await until(lambda: copy.tiered.problems() or not copy.objects(), "the first round")
+        assert set(copy.objects()) >= set(objects) and "another broker" in copy.tiered.problems()[0]
         (accept := tmp_path / "copy/data/remote.accept-copy").touch()
         await until(lambda: not copy.objects() and not accept.exists(), "the removal")
 

@@ -11,6 +11,7 @@ from flyq.model.errors import (
     FlyqError,
     NotReady,
     OffsetOutOfRange,
+    OutOfOrderSequence,
     StorageFull,
 )
 from flyq.model.ids import PartitionId
@@ -111,6 +112,8 @@ class Clients:
                     self.world.after(0.02, self.append_deferred, node)
             except FlyqError as error:
                 self.world.count(f"refused {type(error).__name__}")
+                if isinstance(error, OutOfOrderSequence):  # U12
+                    self.producers.on_response(node, request, WriteOutcome(request, error=error))
             node.flush_outputs()
         self.world.check_node(node)
 

@@ -28,6 +28,7 @@ from flyq.metadata.commands.remote_commands import (
     OpenRemoteLog,
     RaiseRemoteStart,
     RecordRemoteStore,
+    RemoteLogCommand,
 )
 from flyq.metadata.machine import Outcome
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
@@ -105,7 +106,7 @@ class _Led:
     def __init__(self, leader: TieredLeader) -> None:
         self.leader = leader
         self.propose_at = self.remove_at = 0.0
-        self.is_uploading = False
+        self.sending: list[AddRemoteObject] = []
 
 
 class TieredNode(Node):
@@ -147,7 +148,7 @@ class TieredNode(Node):
             led.propose_at = world.now + RETRY_SECONDS
             world.oracle.decided(self, partition, command)
             world.propose(self.id, command)
-        if not led.is_uploading:
+        if len(led.sending) < 3:
             self._upload(partition, led)
         if (remote := led.leader.remote) is not None and world.now >= led.remove_at:
             led.remove_at = world.now + RETRY_SECONDS
@@ -161,7 +162,7 @@ class TieredNode(Node):
         return bool(names)
 
     def _upload(self, partition: PartitionId, led: _Led) -> None:
-        if (job := led.leader.next_upload(self.now(), self.disk_low)) is None:
+        if (job := led.leader.next_upload(self.now(), self.disk_low, led.sending)) is None:
             return
         assert self.engine is not None
         try:
@@ -175,20 +176,21 @@ class TieredNode(Node):
         command, store = led.leader.addition(job.remote, encoded, self.now()), self.world.store
         name = object_name(command.prefix, RemoteObject(*command.row))
         delay, succeeded = store.request(store.put, name, list(split(encoded.data[: encoded.size])))
-        led.is_uploading = True
-        self.world.after(delay, self._record, self.process_number, led, command if succeeded else None, True)
+        led.sending.append(command)
+        self.world.after(delay, self._record, self.process_number, led, command, succeeded)
 
-    def _record(self, process_number: int, led: _Led, command: AddRemoteObject | None, is_first: bool) -> None:
+    def _record(self, process_number: int, led: _Led, command: AddRemoteObject, proposes: bool) -> None:
         """The first proposal is made even if it is out of date, as one that is delayed would be."""
         if process_number != self.process_number:
             return
-        remote = led.leader.remote
-        is_open = command and led.leader.is_current and remote and remote.end == command.row[0]
-        if command is not None and (is_first or (is_open and remote.prefix == command.prefix)):
+        if proposes:
             self.world.propose(self.id, command)
-            self.world.after(0.05, self._record, process_number, led, command, False)
+            self.world.after(0.05, self._repeat, process_number, led, command)
         else:
-            led.is_uploading = False
+            led.sending.remove(command)
+
+    def _repeat(self, process_number: int, led: _Led, command: AddRemoteObject) -> None:
+        self._record(process_number, led, command, command is not led.sending[0] or led.leader.can_record(command))
 
 
 class TieredClients(Clients):
@@ -242,12 +244,20 @@ class TieredOracle(Oracle):
                 if other.state == UP and (replica := other.log(partition)) is not None:
                     start = min(replica.log_start_offset, log.log_end_offset)
                     assert command.start >= start, f"U2: {command} is below the log start {start} of broker {broker}"
+        elif isinstance(command, RaiseRemoteStart) and log.log_start_offset > node.image.remote_log(partition).end:
+            assert command.start <= self._earlier_start(partition, command.prefix), f"U2: {command} was not deleted"
+            self.world.counts["deletion repeated"] += 1
         elif isinstance(command, RaiseRemoteStart) and not (view := self.observe(node, partition)).damaged:
             remote = node.image.remote_log(partition)
             kept = sum(row.size for row in remote.objects(command.start))
             kept += sum(len(b.data) for b in view.by_base.values() if b.end > max(remote.end, command.start))
             assert kept >= log.config.retention_bytes >= 0, f"U7: {command} keeps only {kept} bytes"
             self.world.counts["expired"] += 1
+
+    def _earlier_start(self, partition: PartitionId, prefix: str) -> int:
+        """Return the highest local start that a leader has set before it knew the remote log with this prefix."""
+        starts = self.untiered_starts.get(partition, {})
+        return max((start for known, start in starts.items() if known != prefix), default=0)
 
     def step_begins(self, node: Node, partition: PartitionId, step: Step) -> None:
         super().step_begins(node, partition, step)
@@ -273,16 +283,15 @@ class TieredOracle(Oracle):
                 assert after.retired.get(partition) == old.prefix, f"U9: {old.prefix} is forgotten"
             elif old is not None:
                 assert new.prefix == old.prefix and new.start >= old.start and new.end >= old.end, f"U7: {old}, {new}"
-                if new.start == old.start:
+                if (new.start, new.skipped_to) == (old.start, old.skipped_to):
                     self._check_object(partition, old, new)
 
     def _check_object(self, partition: PartitionId, old: RemoteLog, new: RemoteLog) -> None:
         history, row = self.histories[partition], [*new.objects()][-1]
         assert row.base == old.end, f"U5: {row} does not continue at {old.end}"
         if row.missing:
-            # Without a forced recovery, only a deletion that no ISR member knew at the opening can cause this.
-            starts = self.untiered_starts.get(partition, {})
-            earlier = max((start for prefix, start in starts.items() if prefix != new.prefix), default=0)
+            # Without a forced recovery, a leader must have lost its role before it could repeat a deletion (U2).
+            earlier = self._earlier_start(partition, new.prefix)
             assert row.end <= earlier, f"U6: offsets {row.base} to {row.end} of {partition} are in neither tier"
             self.world.counts["missing after opening"] += 1
             return
@@ -317,7 +326,7 @@ class TieredOracle(Oracle):
         super().acknowledged(node, partition, request, base, end, value)
         is_current = node.image.partition(partition).leader_epoch >= self.histories[partition].recovery_epoch
         uploaded = self.uploaded_at(self.world.consensus.image.remote_log(partition), base)
-        if is_current and uploaded is not None and request.producer[0] < 0:  # a retry can predate the recovery
+        if is_current and uploaded is not None:
             assert value in uploaded.data, f"U12: {request} has reused offset {base}"
 
 
@@ -333,7 +342,7 @@ class TieredWorld(World):
         self.holds_additions = False
 
     def propose(self, node_id: int, command: Command) -> None:
-        if isinstance(command, OpenRemoteLog | AddRemoteObject | RaiseRemoteStart | DropRemoteLog):
+        if isinstance(command, OpenRemoteLog | RemoteLogCommand | DropRemoteLog):
             self.remote_commands.append(command)
         if not (self.holds_additions and isinstance(command, AddRemoteObject)):
             super().propose(node_id, command)
@@ -420,6 +429,8 @@ class TieredFaults(Faults):
         for _ in range(count):
             if (leader := world.consensus.image.partition(partition).leader) is not None:
                 world.clients.produce_at(world.nodes[leader], partition)
+                world.clients.producers.act(world.nodes[leader], partition)
+                world.clients.producers.repeat(world.nodes[leader], partition)
             world.clients.fetch()
             world.run_until(world.now + 0.005)
         world.run_until(world.now + 0.1)
@@ -451,7 +462,7 @@ class TieredFaults(Faults):
         for partition, remote in image.remote.logs.items():
             history = world.oracle.histories[partition]
             for request, (base, _, value) in history.acked.items() if not history.unchecked else ():
-                if request.producer[0] < 0 and (uploaded := world.oracle.uploaded_at(remote, base)) is not None:
+                if (uploaded := world.oracle.uploaded_at(remote, base)) is not None:
                     assert value in uploaded.data, f"I4: acknowledged {request} at {base} is not in the store"
 
 

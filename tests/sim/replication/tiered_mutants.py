@@ -12,6 +12,7 @@ import sys
 
 from flyq.metadata.controller import remote_logs
 from flyq.remote import checked_store, planner, upload
+from flyq.replica.core.leader import Leader
 from flyq.replica.maintenance.tiered_leader import TieredLeader
 from tests.sim.replication.run import STEPS
 from tests.sim.replication.tiered import run_tiered
@@ -19,7 +20,7 @@ from tests.sim.seeds import seed_options
 from tests.support.mutation import Edit, FunctionEdit, check_detection
 
 MUTANTS: dict[str, Edit | FunctionEdit] = {
-    "u2_opens_at_offset_0": Edit(TieredLeader, "_opening", "random_id, start, index)", "random_id, 0, index)"),
+    "u2_opens_at_offset_0": Edit(TieredLeader, "_opening", "random_id, start, index,", "random_id, 0, index,"),
     "u3_uploads_uncommitted_batches": FunctionEdit(upload.read_object, "upload.stable)", "log_end)"),
     "u5_objects_need_not_continue": FunctionEdit(remote_logs.add_object, "row.base != log.end", "False"),
     "u5_deposed_leaders_record": FunctionEdit(
@@ -39,6 +40,7 @@ MUTANTS: dict[str, Edit | FunctionEdit] = {
         planner.would_reuse_offsets, "    if log.log_end_offset < remote.end or", "    return False\n    if"
     ),
     "u12_another_epoch_serves": FunctionEdit(planner.would_reuse_offsets, "epoch >= 0 and", "False and"),
+    "u12_producers_continue": Edit(Leader, "admit", "remote.skipped_to:", "False:"),
     "u12_a_stale_tail_is_uploaded": FunctionEdit(planner.stale_tail_end, "if epoch < 0 or", "if True or"),
 }
 

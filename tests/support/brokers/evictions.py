@@ -46,7 +46,8 @@ async def enable_tiering(broker: Broker, topic: str) -> None:
 
 async def upload(broker: Broker, partition: Partition, end: int, block_bytes: int) -> None:
     """Upload one object, with the batches that end at or below `end`, if there are any."""
-    remote, log, writer = partition.remote_log, partition.log, ObjectWriter(block_bytes)
+    remote, log = partition.remote_log, partition.log
+    writer = ObjectWriter(block_bytes, remote.unmarked)
     end = min(end, log.last_stable_offset)
     while (offset := max(remote.end, writer.next_offset)) < end and len(data := log.read(offset, 1 << 20, end).data):
         writer.add(data, log.is_aborted)
@@ -55,7 +56,7 @@ async def upload(broker: Broker, partition: Partition, end: int, block_bytes: in
         sizes = made.size, made.index_size
         row = RemoteObject(remote.end, made.next_offset, made.max_timestamp, now_ms, *sizes, secrets.randbits(63))
         await partition._context.remote.store.put(object_name(remote.prefix, row), made.data)
-        fields = remote.prefix, tuple(row), list(made.epochs), made.transactional
+        fields = remote.prefix, tuple(row), made.epochs, made.transactional, made.unmarked
         await propose(broker, AddRemoteObject(*partition.id, partition.leader_epoch, *fields))
         await until(lambda: partition.remote_log.end == row.end)
 

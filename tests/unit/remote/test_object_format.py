@@ -34,11 +34,13 @@ def test_an_object_keeps_its_batches_epochs_and_outcomes(shapes, block_bytes, ba
     batches = [stored_batch(offsets[n], it[0], epoch=epochs[n], producer=it[2]) for n, it in enumerate(shapes)]
     reads = [b"".join(batches[n : n + batches_per_read]) for n in range(0, len(batches), batches_per_read)]
     found = encoded(reads, block_bytes)
-    assert (found.base_offset, found.next_offset, found.max_timestamp) == (50, offsets[-1], offsets[-2])
+    assert (found.next_offset, found.max_timestamp) == (offsets[-1], offsets[-2])
+    assert set(found.unmarked) == {(producer, 0, producer % 2 == 0) for _, _, producer in shapes if producer >= 0}
     assert found.epochs == tuple((epoch, offsets[epochs.index(epoch)]) for epoch in sorted(set(epochs)))
     assert found.transactional == any(producer >= 0 for _, _, producer in shapes)
     assert len(found.data) == found.size + found.index_size
     blocks = list(blocks_of(found.data, found.size))
+    assert blocks[0][0].base_offset == 50
     assert b"".join(block for _, block in blocks) == b"".join(batches)
     for entry, block in blocks:
         headers = [header for _, header in iter_headers(block)]

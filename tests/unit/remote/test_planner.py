@@ -42,6 +42,12 @@ def test_retention_passes_the_uploads_but_waits_for_a_backfill():
     assert planner.retention_start(tiers([16], [0, 20, 30, 40], **old)) == 0
 
 
+def test_records_do_not_expire_because_the_clock_was_slow_at_their_upload():
+    slow = {"uploaded_ms": 1, "retention_ms": HOUR}
+    assert planner.retention_start(tiers([16], [0, 20], **slow)) == 0
+    assert planner.retention_start(tiers([16], [0, 20], timestamp=NOW + 9 * HOUR, **slow)) == 16
+
+
 def test_a_restore_evicts_but_does_not_delete():
     restoring = tiers([16, 32], [0, 20, 40], timestamp=1, uploaded_ms=1, retention_ms=HOUR, restore_incomplete="true")
     assert (planner.retention_start(restoring), planner.local_start(restoring, is_uploading=False)) == (0, 20)

@@ -11,9 +11,11 @@ from flyq.metadata.commands.commands import AlterClusterConfigs, AlterTopicConfi
 from flyq.metadata.commands.remote_commands import (
     AddRemoteObject,
     DropRemoteLog,
+    HoldRemoteRemovals,
     OpenRemoteLog,
     RaiseRemoteStart,
     RecordRemoteStore,
+    SkipRemoteOffsets,
 )
 from flyq.metadata.snapshot.checksum import ImageChecksum
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image, image_pieces
@@ -113,6 +115,9 @@ def test_snapshots_and_checksums_show_every_change():
     for change in (
         lambda: tiered.cluster.do(tiered.addition()),
         lambda: tiered.cluster.do(tiered.addition()),
+        lambda: tiered.cluster.do(replace(tiered.addition(), unmarked=((8, 2, True),))),
+        lambda: tiered.cluster.do(SkipRemoteOffsets(*tiered.id, 1, tiered.log.prefix, 40)),
+        lambda: tiered.cluster.do(HoldRemoteRemovals(True)),
         lambda: tiered.cluster.do(RaiseRemoteStart(*tiered.id, 1, tiered.log.prefix, 25)),
         lambda: tiered.cluster.do(RaiseRemoteStart(*tiered.id, 1, tiered.log.prefix, 99)),
         lambda: tiered.alter(OFF),

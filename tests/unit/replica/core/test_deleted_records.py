@@ -5,6 +5,9 @@ from __future__ import annotations
 import pytest
 
 from flyq.metadata.commands.commands import RegisterBroker
+from flyq.metadata.image.persistent_map import PersistentMap
+from flyq.metadata.image.remote_image import RemoteImage
+from flyq.model.remote_log import RemoteLog
 from flyq.records.builder import hole_batch
 from flyq.records.fingerprints import start_fingerprint
 from flyq.replica.core.messages import GAP, NONE
@@ -95,6 +98,16 @@ def test_a_leader_deletes_nothing_without_proof(fields):
     bench.ack(1, 4, **fields)
     assert not any(isinstance(step, MoveStart) for step in bench.run())
     assert bench.log.log_start_offset == 0
+
+
+@pytest.mark.parametrize(("uploaded", "start"), [(1, 0), (3, 3)])
+def test_a_tiered_leader_keeps_the_records_that_are_not_uploaded(uploaded, start):
+    bench = leader()
+    logs, image = PersistentMap([(bench.replica.id, RemoteLog("p", 0, uploaded))]), bench.shared.image
+    bench.shared.set_image(image.with_remote(image.index, RemoteImage("a" * 32, logs)))
+    bench.ack(1, 4, log_start=3, hint=DELETED)
+    bench.run()
+    assert bench.log.log_start_offset == start
 
 
 def test_a_compacted_batch_is_no_proof():
