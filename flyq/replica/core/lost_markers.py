@@ -16,6 +16,7 @@ from flyq.metadata.image.marker_history import NO_POSITION, LogPosition, MarkerH
 from flyq.metadata.image.transaction_image import TransactionDecision
 from flyq.model.errors import CorruptLog
 from flyq.model.feature_levels import TRANSACTION_HISTORY_LEVEL
+from flyq.model.remote_log import Unmarked
 from flyq.records.isolation.transactions import OpenTransaction
 from flyq.storage.log.replica_log import ReplicaLog
 from flyq.storage.segment.epochs import UNKNOWN_EPOCH
@@ -75,6 +76,18 @@ def sweep(
     if is_pending or transactions.admits(state.id, producer_id, epoch):
         return None
     return Sweep(abort, "the metadata lacks it")
+
+
+def uploaded_transactions(image: MetadataImage, state: PartitionState, log: ReplicaLog) -> Unmarked:
+    """U12: return the transactions in the remote store whose markers may be lost, and which `sweep` does not see.
+
+    A replica that was reset (F6) does not know of transactions below its local start. A repeated marker has no effect
+    on a producer without an open transaction.
+    """
+    remote, history = image.remote_log(state.id), _history(image, state)
+    if remote is None or (history is not None and _contains(log, history.end)):
+        return ()
+    return tuple(transaction for transaction in remote.unmarked if transaction[0] not in log.open_transactions)
 
 
 def _history(image: MetadataImage, state: PartitionState) -> MarkerHistory | None:

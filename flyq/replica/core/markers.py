@@ -71,6 +71,8 @@ class Markers:
         """Queue the markers that must precede the first write of the leader epoch. Raises `CorruptLog`."""
         lost_markers.check_markers(self._shared.image, state, self._store.log)
         self._sweep(state)
+        for transaction in lost_markers.uploaded_transactions(self._shared.image, state, self._store.log):
+            self.repeat(*transaction)
         self.update(now)
         self.inherited = len(self.unwritten)
 

@@ -137,6 +137,27 @@ async def test_a_backup_has_the_outcomes_of_uploaded_transactions_whose_markers_
         assert await site.values() == [b"plain", b"committed"]
 
 
+async def test_a_backup_has_the_outcomes_of_transactions_that_a_reset_replica_never_saw(site, tmp_path, monkeypatch):
+    async with site.running():
+        await enable_tiering(site.broker, "orders")
+        await site.writer.write("one", b"committed")
+        await site.writer.write("two", b"aborted")
+        await site.writer.finish("one", commit=True)
+        await site.writer.finish("two", commit=False)
+        await upload(site.broker, site.partition, 2, 1000)
+        epoch = site.partition.leader_epoch
+    async with site.running(keep_as="reset"):
+        assert site.partition.log_end_offset == 4, "a log that has its markers gets no more"
+        site.partition.log.reset_to(2, previous_epoch=epoch, leader_epoch=epoch)
+    monkeypatch.setattr(lost_markers, "check_markers", lambda *_: None)  # as in a recovery epoch
+    async with site.running(log="reset"):
+        assert await site.values() == [b"committed"]
+        await back_up(site.client, tmp_path / "backup")
+        await site.client.admin.delete_topics(["orders"])
+        await restore(site.client, tmp_path / "backup")
+        assert await site.values() == [b"committed"]
+
+
 async def test_an_evicted_batch_of_an_ended_transaction_does_not_count_in_the_next(site):
     async with site.running():
         writer = site.writer
