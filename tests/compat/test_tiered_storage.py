@@ -1,0 +1,46 @@
+"""A released broker's topic becomes tiered after an upgrade, and released programs still read all of it."""
+
+import subprocess
+
+import pytest
+
+from tests.compat.deployment import deploy, replace
+from tests.compat.versions import CURRENT, on_releases
+from tests.support.backup.backups import contents, produce
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+@on_releases("0.8.0")
+async def test_a_rollback_works_until_a_topic_is_tiered(release, tmp_path):
+    (store := tmp_path / "store").mkdir()
+    async with deploy(release, tmp_path / "broker", "standalone") as cluster:
+        node, client = cluster.nodes[1], await cluster.client()
+        config = node.directory / "flyq.toml"
+        without_store = config.read_text()
+        with_store = f'{without_store}[storage]\nremote_url = "{store}"\n'
+        configs = {"segment.bytes": 4096, "retention.ms": -1}
+        await client.admin.create_topics({"orders": {"num_partitions": 1, "configs": configs}})
+        for first, version, text in ((0, CURRENT, with_store), (4, release, without_store), (8, CURRENT, with_store)):
+            await produce(client, range(first, first + 4))
+            config.write_text(text)
+            await replace(cluster, version, node)
+        expected = await contents(client)
+
+        await client.admin.alter_configs("orders", {"remote.storage.enable": True, "local.retention.bytes": 0})
+
+        async def is_evicted():
+            return (await client.admin.describe_logs(["orders"]))[0].log.local_start_offset >= 10
+
+        await until(is_evicted, "the eviction")
+        assert await contents(client) == expected
+        access = "-b", cluster.bootstrap
+        keys = await release.run("flyq", "consume", "orders", "-o", "start", "-n", 12, "-f", r"%k\n", *access)
+        assert keys.split() == [str(key) for key in range(12)]
+        assert "orders" in await release.run("flyq", "admin", "topics", "describe", "orders", *access)
+        assert await release.run("flyq", "admin", "cluster", "health", *access) == "healthy\n"
+
+        command = release.command("flyq", "admin", "backup", "create", tmp_path / "backup", "--yes", *access)
+        backup = subprocess.run(command, env=release.environment(), capture_output=True, text=True, check=False)  # noqa: ASYNC221
+        assert backup.returncode and "upgrade FlyQ on the machine that runs the command" in backup.stderr
