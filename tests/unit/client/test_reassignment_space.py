@@ -8,6 +8,7 @@ from flyq.client.admin.reassignments import ReassignmentAdmin
 from flyq.model.errors import InvalidRequest
 from flyq.model.ids import TopicPartition
 from flyq.model.messages import reassignment as r
+from flyq.model.messages.core import LogInfo
 
 MOVING, IDLE = TopicPartition("t", 0), TopicPartition("t", 1)
 
@@ -32,7 +33,7 @@ class Cluster:
         return [SimpleNamespace(topic_id=7, partition=n, isr=[1], followers=[], problems=[]) for n in (0, 1)]
 
     async def leader_logs(self, states):
-        return {(7, n): SimpleNamespace(size=400, log_start_offset=0, log_end_offset=10) for n in (0, 1)}
+        return {(7, n): LogInfo(7, n, size=400, log_start_offset=0, log_end_offset=10) for n in (0, 1)}
 
 
 async def move(tp, free):

@@ -11,7 +11,7 @@ from flyq.replica.core.backup_cuts import BackupCuts
 
 
 def elected_at(index: int, *, ids: tuple[bytes, ...] = (b"id",), unwritten: tuple[int, ...] = ()):
-    image = Fake(index=index, transactions=Fake(ids=ids))
+    image = Fake(index=index, transactions=Fake(ids=ids), remote_log=lambda partition: None)
     markers = Fake(unwritten=[Fake(decision=Fake(index=decided)) for decided in unwritten])
     return image, BackupCuts(Fake(image=image), Fake(name="t-0", id="1/0", log=Fake(has_transactions=False)), markers)
 
