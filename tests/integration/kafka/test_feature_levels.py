@@ -28,6 +28,7 @@ from flyq.model.security import Operation, ResourceKind
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
+from tests.support.brokers.evictions import tiered_broker
 from tests.support.kafka.listener import kafka_broker, raw_client
 from tests.support.kafka.requests import batch, produce_request
 
@@ -290,6 +291,17 @@ async def native_demotion(ports):
     await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(99, "demote"), e.UnknownBroker)
     await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(ports.broker_id, "demote"), e.InvalidRequest)
     await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(ports.broker_id, "cancel-demotion"))
+
+
+@case(13, "A setting of tiered storage")
+async def kafka_tiering(ports):
+    request = kafka_configs(TOPIC, "t", {"remote.storage.enable": "true"})
+    await ports.kafka(kafka_topic("t", settings=[("remote.storage.enable", "true")]), Code.TOPIC_ALREADY_EXISTS)
+    compacted = {"remote.storage.enable": "true", "cleanup.policy": "compact"}
+    await ports.kafka(kafka_configs(TOPIC, "t", compacted), Code.INVALID_CONFIG)
+    await ports.kafka(dry(request))
+    await ports.kafka(kafka_configs(TOPIC, "t", {"remote.storage.enable": None}))
+    return ports.kafka(request)
 
 
 @case(6, "Acknowledging a data loss")
@@ -589,7 +601,7 @@ async def deleted_offsets(ports):
 @pytest.mark.parametrize(("run", "level"), [pytest.param(c[0], c[3], id=c[0].__name__) for c in CASES])
 async def test_only_a_change_raises_the_level(tmp_path, run, level):
     async with (
-        kafka_broker(tmp_path) as broker,
+        (tiered_broker if run is kafka_tiering else kafka_broker)(tmp_path) as broker,
         flyq.connect(broker.address) as client,
         raw_client(broker.kafka_address) as raw,
     ):

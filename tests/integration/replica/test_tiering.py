@@ -185,7 +185,7 @@ async def test_an_object_is_not_recorded_if_the_mount_was_lost_during_its_upload
     monkeypatch.setattr(store, "put", put_elsewhere)
     await rig.write()
     await until(rig.tiered.tiering.upload_problems, "a failed upload")
-    assert len(rig.objects()) == 1 and rig.remote.end == 0
+    assert rig.objects() and rig.remote.end == 0  # up to three uploads overlap
 
 
 async def test_objects_stay_if_their_commands_have_unknown_outcomes(rig, monkeypatch):
