@@ -17,30 +17,21 @@ from uuid import UUID
 import msgspec
 
 _MSGPACK_NON_FINITE = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
-_SCALARS = frozenset((str, int, bool, bytes, type(None)))
-_LEAVES = _SCALARS | {float, date, datetime, Decimal, UUID}
+_LEAVES = frozenset((str, int, bool, bytes, type(None), float, date, datetime, Decimal, UUID))
 """Common types that have no parts."""
 _FieldReader = Callable[[Any], tuple[Any, ...]]
 
 
 def has_non_finite(value: Any) -> bool:
     """Whether a value contains NaN or an infinity."""
-    try:  # searching the encoded bytes is much faster than a traversal
-        if not _MSGPACK_NON_FINITE.search(_encode_numbers(value)):
-            return False
-    except (AttributeError, TypeError, OverflowError, ValueError):
-        pass
+    # msgspec cannot encode a pydantic model. A hook for that would hide the fields that msgspec omits inside it.
+    if _field_reader(type(value)) is None:
+        try:  # searching the encoded bytes is much faster than a traversal
+            if not _MSGPACK_NON_FINITE.search(msgspec.msgpack.encode(value)):
+                return False
+        except (TypeError, OverflowError, ValueError):
+            pass
     return _contains_non_finite(value)
-
-
-def _encodable(value: Any) -> Any:
-    """Replace a value that msgspec cannot encode by one that holds the same floats."""
-    if read_fields := _field_reader(type(value)):
-        return read_fields(value)
-    return float(value) if isinstance(value, float) else list((_parts(value) or {}).values())
-
-
-_encode_numbers = msgspec.msgpack.Encoder(enc_hook=_encodable).encode
 
 
 def _make_field_reader(kind: Any) -> _FieldReader | None:
@@ -58,10 +49,28 @@ _field_reader: Callable[[Any], _FieldReader | None] = lru_cache(maxsize=1024)(_m
 
 
 def _contains_non_finite(value: Any) -> bool:
-    if isinstance(value, float):
+    kind = type(value)
+    parts: Collection[Any]
+    if kind is list or kind is tuple:
+        parts = value
+    elif kind is dict:
+        parts = value.values()
+    elif read_fields := _field_reader(kind):
+        try:
+            parts = read_fields(value)
+        except AttributeError:
+            parts = (_parts(value) or {}).values()
+    elif isinstance(value, float):
         return not math.isfinite(value)
-    parts = value if isinstance(value, set | frozenset) else (_parts(value) or {}).values()
-    return any(type(part) not in _SCALARS and _contains_non_finite(part) for part in parts)
+    else:
+        parts = value if isinstance(value, set | frozenset) else (_parts(value) or {}).values()
+    for part in parts:
+        if (kind := type(part)) is float:
+            if not math.isfinite(part):
+                return True
+        elif kind not in _LEAVES and _contains_non_finite(part):
+            return True
+    return False
 
 
 def _parts(value: Any) -> Mapping[Any, Any] | None:

@@ -8,9 +8,11 @@ from collections import OrderedDict, deque
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import cached_property
-from typing import Any
+from typing import Annotated, Any
 from unittest.mock import patch
 
+import attrs
+import msgspec
 import pydantic
 import pytest
 from hypothesis import given, settings
@@ -97,12 +99,19 @@ def verdict(codec: codecs.Codec[Any], value: Any) -> bytes | str:
         return str(error)
 
 
+def visit_every_part(value: Any) -> bool:
+    if isinstance(value, float):
+        return not math.isfinite(value)
+    parts = value if isinstance(value, set | frozenset) else (codec_checks._parts(value) or {}).values()
+    return any(map(visit_every_part, parts))
+
+
 def assert_same_verdicts(pairs: list[tuple[Any, codecs.Codec[Any]]], field: Any) -> None:
     for model, codec in pairs:
         value = model.model_construct(field=field)
         fast = verdict(codec, value)
         with (
-            patch.object(codecs, "has_non_finite", codec_checks._contains_non_finite),
+            patch.object(codecs, "has_non_finite", visit_every_part),
             patch.object(codec_checks, "_is_unchanged", lambda value, decoded: False),
         ):
             assert fast == verdict(codec, value), value
@@ -149,3 +158,21 @@ def test_an_ordinary_model_is_not_traversed() -> None:
         with patch.object(codec_checks, "_parts", side_effect=AssertionError):
             data = codec.encode(value := model(field={"a": items}))
         assert codec.decode(data) == value
+
+
+@attrs.define
+class Private:
+    _limit: float
+
+
+class Unlimited(msgspec.Struct, omit_defaults=True):
+    limit: float = math.inf
+
+
+@pytest.mark.parametrize(
+    ("content", "as_dict"), [(Private(math.nan), attrs.asdict), (Unlimited(), msgspec.structs.asdict)]
+)
+def test_a_number_in_a_field_that_msgspec_omits_is_refused(content, as_dict) -> None:
+    model = pydantic.create_model("Rule", content=(Annotated[Any, pydantic.PlainSerializer(as_dict)], ...))
+    with pytest.raises(ValueError, match=r"value\.content\._?limit would be decoded as a different value: JSON has no"):
+        codecs.json(model).encode(model(content=content))
