@@ -29,6 +29,7 @@ from flyq.model.errors import FlyqError, InvalidConfig, MetadataConflict, NotAut
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.messages.core import NewTopic
 from flyq.model.names import is_internal
+from flyq.model.tiered_config import check_overrides
 from flyq.model.topic_config import is_import_marker
 
 _HIDDEN_GROUPS = "Kafka may hide groups, because its user lacks Describe on the cluster"
@@ -89,6 +90,7 @@ class ImportRun:
     async def plan(self) -> None:
         """Compare both sides, without changing either."""
         cluster = await self._flyq.metadata()
+        check_overrides(self._options.configs, has_store=self._flyq.has_remote_store)
         self.has_closed_copies = any(t.incomplete and is_import_marker(t.restored_from) for t in cluster.topics)
         await self._source.connect()
         self._states, self._names = self._state.topics(cluster.cluster_id), self._select_topics()

@@ -47,6 +47,13 @@ def tiered_settings(configs: Mapping[str, str]) -> dict[str, str]:
     return {key: value for key, value in configs.items() if TIERED_DEFAULTS.get(key, value) != value}
 
 
+def check_overrides(overrides: Mapping[str, str], *, has_store: bool) -> None:
+    """Raise `InvalidConfig` if a user's canonical settings for a restore or import need a store that is missing."""
+    if not has_store and (needing_store := tiered_settings(overrides)):
+        key, value = min(needing_store.items())
+        raise InvalidConfig(f"{key}={value}: there is no tiered storage unless brokers have storage.remote_url")
+
+
 def split_tiered(configs: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:
     """Return the other settings unchanged, and those of tiered storage in canonical form. Raises `InvalidConfig`."""
     others, tiered = {}, {}

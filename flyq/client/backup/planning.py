@@ -14,6 +14,7 @@ from flyq.model.errors import FlyqError, UnsupportedVersion, UsageError
 from flyq.model.feature_levels import REVOCATION_LEVEL, SKIP_EPOCHS_LEVEL, STANDBY_LEVEL, WAITING_CONSUMERS_LEVEL
 from flyq.model.messages import backup as b
 from flyq.model.restored_epochs import PRODUCER_IDS_WARNING, reuse_warning
+from flyq.model.tiered_config import check_overrides
 from flyq.model.topic_config import FROZEN
 from flyq.protocol import apis
 
@@ -23,6 +24,7 @@ _AFTER_ALL_OFFSETS = 2**63 - 1
 async def plan_restore(remote: Remote, manifest: Manifest, options: RestoreOptions, now_ms: int) -> RestorePlan:
     """Compare a backup with the cluster, without changing it. Raises `FlyqError`."""
     cluster, unused = await remote.metadata(), set()
+    check_overrides(options.configs, has_store=remote.has_remote_store)
     names = {options.rename.get(name, name) for name in options.topics or manifest.partitions}
     is_original = (options.access or options.standby) and await _is_original(remote, cluster, manifest)
     if options.standby:

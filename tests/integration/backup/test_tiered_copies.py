@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 import flyq
+from flyq.model.errors import InvalidConfig
 from flyq.replica.maintenance import tiering
 from tests.support.backup.backups import contents, produce
 from tests.support.brokers.evictions import partitions_of, tiered_broker
-from tests.support.kafka.migration import Migration
+from tests.support.kafka.migration import Migration, migration
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -46,6 +47,17 @@ async def test_a_standby_evicts_while_it_follows_and_fails_over_with_every_recor
     assert await contents(m.new) == await contents(m.old)
     await produce(m.new, [20])
     assert [int(record.key) for record in (await contents(m.new))[2]] == list(range(21))
+
+
+async def test_a_target_without_a_store_refuses_an_override_that_needs_one(tmp_path, monkeypatch):
+    configs = {"local.retention.ms": "1000"}
+    async with migration(tmp_path, monkeypatch) as m:
+        await m.old.admin.create_backup(tmp_path / "backup")
+        with pytest.raises(InvalidConfig, match=r"local\.retention\.ms=1000: .* storage\.remote_url"):
+            await m.new.admin.restore_backup(tmp_path / "backup", configs=configs)
+        with pytest.raises(InvalidConfig, match=r"local\.retention\.ms=1000: .* storage\.remote_url"):
+            await m.run(configs=configs)
+        assert not await m.new.admin.list_topics()
 
 
 async def test_an_import_evicts_while_it_follows_and_finishes_with_every_record(sites):

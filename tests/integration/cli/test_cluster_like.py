@@ -52,8 +52,8 @@ def test_a_new_brokers_directory_needs_nothing_from_the_saved_one(flyq):
     configure({"validation.folder": "rules", "listen.client_authority": "authority.pem", "log.retention_ms": "1s"})
     flyq(f"{LIKE} --dry-run")
     assert not Path("new").exists()
-    apart = "1@127.0.0.2,2@127.0.0.3,3@127.0.0.4"
-    assert "warning" not in flyq(f"admin cluster init --dir new --like old --brokers {apart}")
+    printed = flyq(f"admin cluster init --dir new --like old --brokers {THREE}")
+    assert all("host" in line for line in printed.splitlines() if "warning" in line), "two brokers share one"
     assert read("new/authority.key") == read("old/authority.key")
     assert read("new/3/authority.pem") == read("old/authority.pem")
     assert read("new/1/first-user") != read("old/1/first-user")

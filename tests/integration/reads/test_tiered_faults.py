@@ -235,6 +235,7 @@ async def test_a_backup_has_the_history_and_stays_incremental(rig, monkeypatch, 
     for _ in range(10):
         await rig.cold.write(None, bytes(100_000))
     await evict(rig.broker, "cold")
+    await until(lambda: rig.partition.replica.store.busy is None)  # a busy log does not roll
     rig.partition.replica.roll()
     rig.partition._driver.execute_outputs()
     await until(lambda: rig.partition.log.size_bytes < 100_000)
