@@ -121,6 +121,8 @@ class Comparison:
         if is_disk:
             return False
         usual_cpu = median_low(report.cpu for report in self._others.values())
-        if self._own.cpu >= min(SATURATED_CPU, max(BUSY_CPU, SIMILAR_LOAD * usual_cpu)):
+        # With little traffic, no long backlog can wait in the sockets, so a lack of CPU would show in the timers.
+        may_lack_cpu = is_busy or self._own.loop_lag >= CAUSE_SECONDS
+        if may_lack_cpu and self._own.cpu >= min(SATURATED_CPU, max(BUSY_CPU, SIMILAR_LOAD * usual_cpu)):
             return True
         return is_busy and self.cause() == "network" and rate >= SIMILAR_LOAD * peak_traffic
