@@ -32,6 +32,7 @@ from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
 from flyq.metadata.image import replay
 from flyq.metadata.image.tombstones import Tombstones
 from flyq.metadata.snapshot import group_snapshot as snapshot
+from flyq.model.cbor import LazyArray
 from flyq.model.errors import OK_CODE
 from tests.sim.groups import logs
 from tests.sim.groups.broker import Broker
@@ -376,7 +377,7 @@ def o5_no_tombstones_in_the_state() -> Patches:
 def o5_snapshots_lose_tombstones() -> Patches:
     """O5: a snapshot omits tombstones."""
     fields = snapshot._partition_fields
-    yield snapshot, "_partition_fields", lambda partition: [*fields(partition)[:5], []]
+    yield snapshot, "_partition_fields", lambda partition: LazyArray([*fields(partition).items[:5], []])
 
 
 @mutant
