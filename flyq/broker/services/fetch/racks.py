@@ -80,16 +80,17 @@ class RackRouter:
         """Return the leader if a Kafka client should be redirected back instead of getting `NotLeader`, or else -1.
 
         After the error, franz-go and kafka-python find their metadata unchanged, and stay here for many minutes.
-        KafkaJS, which sends no leader epoch, rejoins its group and asks this broker again.
+        KafkaJS, which sends no leader epoch, rejoins its group and asks this broker again. If a leader changes during
+        a redirect, librdkafka can stay at a broker of another rack, and believe that it reads from the leader.
         """
         location, wanted = slot.owner.location, slot.wanted
-        if location is None or not (location.is_local and slot.owner.reader.kafka):
+        if location is None or not slot.owner.reader.kafka:
             return -1
         state = self._context.image().partition(PartitionId(wanted.topic_id, wanted.partition))
         if state is None or state.leader is None or state.leader == self._context.broker_id:
             return -1
         if wanted.leader_epoch == NO_EPOCH:  # unless it was redirected here, its metadata is stale and needs the error
-            return state.leader if self._context.follower_reads else -1
+            return state.leader if location.is_local and self._context.follower_reads else -1
         return state.leader if state.leader_epoch == wanted.leader_epoch else -1
 
     def _refuse_if_isolated(self, slots: SlotSet) -> None:

@@ -286,8 +286,11 @@ async def test_a_follower_serves_nothing_before_it_has_matched_the_start_of_the_
     assert (await result(follower.fetch())).error == NOT_LEADER
 
 
-@pytest.mark.parametrize(("rack", "newer", "preferred"), [("r1", 0, 2), ("r1", 1, -1), ("", 0, -1)])
+@pytest.mark.parametrize(
+    ("rack", "newer", "preferred"), [("r1", 0, 2), ("r1", 1, -1), ("", 0, -1), ("r9", 0, 2), ("r9", 1, -1)]
+)
 async def test_a_refusal_redirects_a_kafka_client_back_without_an_error(follower, rack, newer, preferred):
+    follower.context.follower_reads = rack == "r9"
     follower.set_isr(2, 3)
     wanted = m.KafkaFetchPartition(*follower.partition.id, leader_epoch=follower.epoch + newer)
     found = await result(
@@ -393,9 +396,12 @@ async def test_a_disk_read_is_discarded_if_the_log_has_changed(follower, change)
     assert bool(found.size) == (change == "nothing")
 
 
-@pytest.mark.parametrize(("follower_reads", "expected"), [(True, (0, 2)), (False, (NOT_LEADER, -1))])
-async def test_a_kafka_client_without_an_epoch_is_redirected_back_too(follower, follower_reads, expected):
+@pytest.mark.parametrize(
+    ("follower_reads", "rack", "expected"),
+    [(True, "r1", (0, 2)), (False, "r1", (NOT_LEADER, -1)), (True, "r9", (NOT_LEADER, -1))],
+)
+async def test_a_kafka_client_without_an_epoch_is_redirected_back_too(follower, follower_reads, rack, expected):
     follower.context.follower_reads = follower_reads
-    request = m.KafkaFetchRequest([m.KafkaFetchPartition(*follower.partition.id, 99)], rack="r1")
+    request = m.KafkaFetchRequest([m.KafkaFetchPartition(*follower.partition.id, 99)], rack=rack)
     found = await result(follower.handler.fetch(ServiceRequest(follower.peer, request)))
     assert (found.error, found.preferred_read_replica) == expected
