@@ -22,7 +22,7 @@ from tests.support.storage.journaled_logs import PARTITIONS
 pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 
 SEEDS = 20
-MUTANT_SEEDS = 300
+MUTANT_SEEDS = 2000
 MUTANTS = {
     "S9-group-not-flushed": (JournalFile.write, "self._file.sync()", "pass"),
     "S9-entry-after-a-gap": (JournalCopy.covers, "self._entry_offset <= flushed", "True"),
