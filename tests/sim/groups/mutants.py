@@ -383,14 +383,8 @@ def o5_snapshots_lose_tombstones() -> Patches:
 @mutant
 def o5_snapshots_lose_log_offsets() -> Patches:
     """O5: a snapshot renumbers the log offsets of entries."""
-    fields = snapshot.group_fields
-
-    def renumbered(group_id: bytes, group: Any) -> list[Any]:
-        row = fields(group_id, group)
-        row[4] = [(*entry[:9], offset) for offset, entry in enumerate(row[4])]
-        return row
-
-    yield snapshot, "group_fields", renumbered
+    fields = snapshot._offset_fields
+    yield snapshot, "_offset_fields", lambda group: [(*entry[:9], offset) for offset, entry in enumerate(fields(group))]
 
 
 @mutant
