@@ -299,6 +299,7 @@ class ClusterControlPlane(ControlPlane):
     # -- while running --------------------------------------------------------------------------------------
 
     def _metadata_changed(self, before: MetadataImage, after: MetadataImage, _: object) -> None:
+        self._slow_brokers.metadata_changed()
         if (
             before.roster is not after.roster
             or before.brokers != after.brokers

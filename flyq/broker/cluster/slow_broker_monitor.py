@@ -63,6 +63,11 @@ class SlowBrokerMonitor:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
+    def metadata_changed(self) -> None:
+        """Show the detector every change. Between two timers, it could miss a demotion and its cancellation."""
+        if self.replication is not None:
+            self.detector.observe(self.replication.image, self._context.clock.monotonic())
+
     async def respond(self, peer: int, body: bytes, payload: memoryview) -> CallResponse:
         """Handle REPORT_DELAYS. Raises `InvalidRequest`."""
         try:

@@ -90,3 +90,21 @@ async def test_the_setting_turns_the_demotion_off(tmp_path):
         assert (await admin(cluster, "cluster", "health", "--strict"))["healthy"]
         health = json.loads((await node.get("/v1/cluster/health?lag=true", timeout=30))[1])
         assert health["healthy"] and [notice["code"] for notice in health["notices"]] == ["slow-broker"]
+
+
+@pytest.mark.heavy
+async def test_a_demotion_that_is_cancelled_at_once_clears_the_slow_broker(tmp_path):
+    settings = {"FLYQ_BROKER__AUTO_DEMOTE": "false"}
+    async with ProcessCluster(tmp_path, settings=settings) as cluster, Traffic(cluster, senders=1, rate=2):
+        node, client = cluster.others(await cluster.raft_leader())[0], await cluster.client()
+        others = cluster.others(node)
+        node.inject_disk_fault("slow 0.4")
+        await cluster.until(lambda: all("much slower" in other.tail() for other in others), "it is named", 120)
+        node.inject_disk_fault()
+        await client.admin.demote_broker(node.node_id)
+        await client.admin.demote_broker(node.node_id, cancel=True)
+
+        async def is_cleared():
+            return "flyq_cluster_broker_slow{" not in str([await it.get("/metrics", timeout=30) for it in others])
+
+        await cluster.until(is_cleared, "no broker is named", 30)  # otherwise that takes 50 s (B13)

@@ -10,6 +10,7 @@ import pytest
 from flyq.model.errors import InvalidConfig
 from flyq.model.ids import TopicPartition
 from tests.support.backup.backups import contents
+from tests.support.brokers.evictions import samples
 from tests.support.clusters.cluster import ProcessCluster
 
 pytestmark = pytest.mark.heavy
@@ -66,3 +67,9 @@ async def test_the_history_survives_a_replaced_leader_and_then_expires(tmp_path:
 
         await admin.delete_topics(["events"])
         await cluster.until(lambda: not objects(), "the deleted topic's objects are removed")
+
+        # The conditions of the alert FlyqRemoteStoreFailing are false.
+        for node in cluster.nodes.values():
+            found = await samples(node.address, "flyq_remote_failed_requests", "flyq_health_problems")
+            assert {it.value for it in found if it.name == "flyq_remote_failed_requests_total"} == {0}
+            assert "remote-store" not in [it.labels.get("code") for it in found]
