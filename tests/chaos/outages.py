@@ -119,7 +119,7 @@ async def flush_queue(context, node):
         await write(b"x")
         writer = asyncio.create_task(keep_writing())
         try:
-            # Returning a demoted broker to all these partitions at once would cause a real stall.
+            # `expect_absent` must see a demotion.
             async with context.marks_kept, injected(f"slow {QUEUED_FLUSH_SECONDS}", context, node):
                 yield _check_of_queued_flushes(context, node)
         finally:

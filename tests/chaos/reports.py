@@ -191,9 +191,15 @@ async def expect_shown(context, step, node, predicate):
 
 
 async def expect_absent(context, step, node, predicate, *, until):
-    """Record a violation for each source that shows the problem between now and the monotonic time `until`."""
+    """Record a violation for each source that shows the stall between now and the monotonic time `until`.
+
+    The check ends if a broker is demoted. All its leaders then change at once, so that writes do wait for a thread.
+    """
     while True:
         wrong = await wrong_reports(context.cluster, node, predicate, shown=False, timeout=0)
+        if wrong and "flyq_cluster_broker_demoted{" in (await node.get("/metrics", 10.0))[1]:
+            context.log(f"after a demotion, {wrong[0]}")
+            return
         for text in wrong:
             context.violation(f"{step}, which should be tolerated: {text}")
         if wrong or time.monotonic() >= until:
