@@ -73,7 +73,7 @@ class DirectoryBackend:
             with contextlib.suppress(FileExistsError):
                 make_directory(directory, 0o750)
         write_new(self._fs, f"{self._root}/{name}", data)
-        for directory in directories:  # whoever created one may not have synced it yet
+        for directory in directories:  # the process that created one may not have synced it yet
             self._fs.sync_dir(directory)
 
     def _get(self, name: str, position: int, length: int) -> Buffer:

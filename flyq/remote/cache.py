@@ -19,7 +19,7 @@ T = TypeVar("T")
 HOLD_SECONDS = 2.0
 """How long an unread result cannot be evicted."""
 IDLE_SECONDS = 30.0
-"""Anything that nobody has requested for this long is dropped."""
+"""An entry that is not requested for this long is dropped."""
 RETRY_SECONDS = 1.0
 """The pause before a failed download is repeated, and how long a queued one keeps its place without a reader."""
 WAIT_SECONDS = 3.0
