@@ -240,7 +240,7 @@ async def test_a_store_that_ignores_removals_is_reported(rig, monkeypatch):
 
 async def test_a_store_that_hangs_is_reported_before_the_deadline_of_requests(rig, monkeypatch):
     await rig.create()
-    monkeypatch.setattr(checked_store, "_CHECK_SECONDS", 0.01, raising=False)
+    monkeypatch.setattr(checked_store, "_CHECK_SECONDS", 0.01)
     monkeypatch.setattr(manager_of(rig.broker).context.remote.store, "get", lambda *_: asyncio.Event().wait())
     await until(lambda: "no response" in str(rig.tiered.problems()), "the report", seconds=10)
 
