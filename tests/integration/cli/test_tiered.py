@@ -120,13 +120,14 @@ def test_an_outage_fails_health_but_not_readiness(flyq, address, store, cold):
         problem(flyq, "the remote store is unavailable")
         assert (get(address, "/healthz")[0], get(address, "/readyz")[0]) == (503, 200)
         assert b"remote-store" in flyq("doctor").out
+        assert metric(address, "flyq_health_problems", code="remote-store")[0] > 0
         assert sum(metric(address, "flyq_remote_failed_requests_total")) > before
         assert metric(address, "flyq_partition_upload_backlog_bytes", topic=name)[0] >= 50 * 8000
     finally:
         hidden.rename(store)
     recovery(flyq)
     wait_for(lambda: metric(address, "flyq_partition_upload_backlog_bytes", topic=name)[0] < 65536)
-    assert metric(address, "flyq_remote_objects")[0] > 0
+    wait_for(lambda: metric(address, "flyq_remote_objects")[0] > 0)  # counted every few seconds
 
 
 def test_a_missing_object_is_reported_until_it_is_back(flyq, cold, tmp_path):

@@ -57,8 +57,8 @@ ONLY_WITH_APPLICATIONS = ("flyq_consumer_group_usage", "flyq-schedules-")
 """`test_application_alerts.py` checks these series."""
 ONLY_WITH_A_SLOW_BROKER = "flyq_cluster_broker_slow"
 """`tests/integration/cluster/test_slow_broker.py` checks the series."""
-ONLY_WITH_A_STORE = "flyq_remote_failed_requests_total"
-"""`tests/integration/cli/test_tiered.py` checks the series."""
+ONLY_WITH_A_STORE = ("flyq_remote_failed_requests_total", 'flyq_health_problems{code="remote-store"}')
+"""`tests/integration/cli/test_tiered.py` checks these series."""
 AT_WORK = ("RequestErrors", "PartitionErrors", "GroupWithoutMembers", "DeadLetters")
 """Alerts whose condition `work` and `prepare` make true."""
 WITH_BROKERS = {
@@ -284,7 +284,7 @@ async def check_series(server: Prometheus, cluster: ProcessCluster, exporter_por
             ONLY_AFTER_A_BACKUP,
             ONLY_WITH_OAUTH,
             ONLY_WITH_A_SLOW_BROKER,
-            ONLY_WITH_A_STORE,
+            *ONLY_WITH_A_STORE,
             *ONLY_WITH_APPLICATIONS,
         ]
         await server.until(cluster, [*wanted, *split(QUERIES, absent)[1]])
@@ -336,7 +336,8 @@ async def check_outage(server: Prometheus, cluster: ProcessCluster) -> None:
         wanted = [CONDITIONS[name] for name in WITH_BROKERS[left]]
         wanted += [f"{live} == {left}", f"{missing} == {3 - left}"]
         if left:
-            wanted += split(QUERIES, [ONLY_IN_TROUBLE[left - 1]])[0]
+            in_trouble = split(QUERIES, [ONLY_IN_TROUBLE[left - 1]])[0]
+            wanted += split(in_trouble, ONLY_WITH_A_STORE)[1]
         await server.until(cluster, wanted)
 
 
