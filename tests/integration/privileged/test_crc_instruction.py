@@ -14,7 +14,7 @@ from fastcrc.crc32 import iscsi as crc32c
 from tests.support.commands import ROOT
 from tests.support.programs.debian import install
 
-pytestmark = [pytest.mark.privileged, pytest.mark.heavy]
+pytestmark = [pytest.mark.privileged, pytest.mark.heavy, pytest.mark.interpreted]
 
 ARM_GCC = "aarch64-linux-gnu-gcc"
 PACKAGES = {ARM_GCC: ["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"], "qemu-aarch64": ["qemu-user"]}
