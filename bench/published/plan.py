@@ -206,18 +206,21 @@ def _rows(prefix: str, action: str) -> tuple[Row, ...]:
 NEW_JVM_WARM_UP = {1: 35, 3: 300}
 """The minimum warm-up of the first workload on new JVMs, by cluster size."""
 
+_HEADLINE_SECONDS = 8
+"""The README's rates get longer runs, because a run of three seconds can differ from the next by half."""
+
 STAGES = (
     (
         # Workloads with many requests come first, because they warm up the code that all requests share.
-        Group(_rows("1n-os", "produce-100"), 90, warm_up=35),
+        Group(_rows("1n-os", "produce-100"), 135, warm_up=35, seconds=_HEADLINE_SECONDS),
         Group(_rows("1n-fsync", "produce-100"), 50, warm_up=6),
-        Group(_rows("1n", "commit-50"), 60, warm_up=15),
+        Group(_rows("1n", "commit-50"), 105, warm_up=15, seconds=_HEADLINE_SECONDS),
         Group(_rows("1n", "follow-20-500"), 40, warm_up=15, seconds=2),
         Group(_rows("1n", "replay-4"), 40, warm_up=8, seconds=2),
         Group(_rows("1n", "paced-end-to-end"), 40, warm_up=8),
-        Group(_rows("1n-os", "produce"), 100, warm_up=20),
-        Group(_rows("1n-fsync", "produce"), 50, warm_up=8),
-        Group(_rows("1n", "consume"), 95, warm_up=8),
+        # Readers compare the rows with and without fsync, so these alternate too.
+        Group(_rows("1n", "produce"), 240, warm_up=15, seconds=_HEADLINE_SECONDS),
+        Group(_rows("1n", "consume"), 175, warm_up=8, seconds=_HEADLINE_SECONDS),
         Group(_rows("1n", kafka_tools.PRODUCE), 150, warm_up=15),
         Group(_rows("1n", kafka_tools.CONSUME), 110, warm_up=8),
         Group(_rows("1n", "pipeline"), 100, warm_up=20),
@@ -234,7 +237,7 @@ STAGES = (
     (Group(_rows("3n", "start"), 20), Group(_rows("3n", "paced"), 20)),
     (
         # After one minute of small requests, three JVMs on two cores have only half of their final rate.
-        Group(_rows("3n-default-12p", "produce-100"), 400, warm_up=300, idle_polling=False),
+        Group(_rows("3n-default-12p", "produce-100"), 445, warm_up=300, seconds=_HEADLINE_SECONDS, idle_polling=False),
         Group(_rows("3n-default-120p", "produce-100"), 150, warm_up=60, idle_polling=False),
         Group(_rows("3n-os", "produce"), 230, warm_up=150),
         Group(_rows("3n-fsync", "produce"), 65, warm_up=12),
