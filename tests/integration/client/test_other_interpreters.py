@@ -2,6 +2,8 @@
 
 import subprocess
 import sys
+import sysconfig
+from pathlib import Path
 
 import pytest
 
@@ -10,6 +12,7 @@ from tests.support.deployment.distributions import UNOPTIMIZED
 from tests.support.programs import conda
 
 OPTIONAL_PACKAGES = ("gevent", "gunicorn", "obstore", "opentelemetry", "pydantic", "setuptools", "sqlalchemy")
+INSTALLED = {"PYTHONPATH": "", "FLYQ_NO_EXTENSIONS": ""}
 APPLICATION = """
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -54,14 +57,32 @@ def run(directory, *command, **variables):
     return done.stdout.strip()
 
 
+def install(directory, program, *packages):
+    """Return the Python of a new environment, which has FlyQ and the packages. Run it with `INSTALLED`."""
+    run(directory, conda.program(program), "-m", "venv", "venv", **INSTALLED)
+    python = directory / "venv/bin/python"
+    pip = [python, "-m", "pip", "install", "--no-compile"]
+    run(directory, *pip, CHECKOUT, *packages, CFLAGS=UNOPTIMIZED, **INSTALLED)
+    return python
+
+
+def has_shared_library():
+    """PyInstaller needs it, but conda-forge and Debian package it separately."""
+    name = f"libpython{sysconfig.get_config_var('LDVERSION')}.*"
+    return any(path.suffix != ".a" for path in Path(sysconfig.get_config_var("LIBDIR")).glob(name))
+
+
 @pytest.mark.heavy
 def test_a_plain_pyinstaller_build(flyq_broker, tmp_path):
+    python, variables = sys.executable, {"FLYQ_BOOTSTRAP_SERVERS": flyq_broker.bootstrap_servers}
+    if not has_shared_library():
+        python = install(tmp_path, "python@shared-library", "pyinstaller")
+        variables |= INSTALLED
     (tmp_path / "app.py").write_text(APPLICATION)
     # FlyQ imports these only if the application has them, and their analysis takes minutes.
     absent = [f"--exclude-module={name}" for name in OPTIONAL_PACKAGES]
-    run(tmp_path, sys.executable, "-m", "PyInstaller", *absent, "app.py", PYINSTALLER_CONFIG_DIR=str(tmp_path))
-    variables = {"FLYQ_BOOTSTRAP_SERVERS": flyq_broker.bootstrap_servers}
-    expected = run(tmp_path, sys.executable, "app.py", "source", **variables)
+    run(tmp_path, python, "-m", "PyInstaller", *absent, "app.py", PYINSTALLER_CONFIG_DIR=str(tmp_path), **variables)
+    expected = run(tmp_path, python, "app.py", "source", **variables)
     assert run(tmp_path, tmp_path / "dist/app/app", "frozen", **variables) == expected
 
 
@@ -73,10 +94,8 @@ def test_no_extension_is_imported_without_the_gil(tmp_path):
 @pytest.mark.heavy
 @pytest.mark.privileged
 def test_free_threaded_python(flyq_broker, tmp_path):
-    variables = {"PYTHONPATH": "", "FLYQ_NO_EXTENSIONS": "", "FLYQ_BOOTSTRAP_SERVERS": flyq_broker.bootstrap_servers}
-    run(tmp_path, conda.program("python@free-threaded"), "-m", "venv", "venv", **variables)
-    python = tmp_path / "venv/bin/python"
-    run(tmp_path, python, "-m", "pip", "install", "--no-compile", CHECKOUT, CFLAGS=UNOPTIMIZED, **variables)
+    python = install(tmp_path, "python@free-threaded")
+    variables = INSTALLED | {"FLYQ_BOOTSTRAP_SERVERS": flyq_broker.bootstrap_servers}
     for setting, has_gil in (("", False), ("0", False), ("1", True)):
         output = run(tmp_path, python, "-c", APPLICATION, f"topic{setting}", PYTHON_GIL=setting, **variables)
         assert output == f"GIL: {has_gil}, accelerator: {has_gil}"

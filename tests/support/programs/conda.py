@@ -25,9 +25,10 @@ PACKAGES = {
     "postgres": "postgresql=18.6",
     "python": "python=3.15.1",
     "python@free-threaded": "python-freethreading=3.14.3",
+    "python@shared-library": "python=3.14.8 libpython=3.14.8",
     "weed": "seaweedfs=4.18",
 }
-"""The pinned package that provides each program. `@` marks another version of a program."""
+"""The pinned packages that provide each program. `@` marks another version of a program."""
 CACHE = Path(os.environ.get("FLYQ_TEST_PROGRAMS") or Path(sys.prefix, "conda-programs"))
 """By default inside the virtual environment, so that `make clean` removes it."""
 _PAUSES = (0, 5, 20)
@@ -45,7 +46,7 @@ def program(name: str) -> Path:
     if os.environ.get("FLYQ_TEST_PRIVILEGED") != "1":
         pytest.skip(f"installs {name} from conda-forge: set FLYQ_TEST_PRIVILEGED=1 to allow that")
     package = PACKAGES[name]
-    prefix = CACHE / package.replace("=", "-")
+    prefix = CACHE / package.replace("=", "-").replace(" ", "-")
     complete = prefix / "complete"
     CACHE.mkdir(parents=True, exist_ok=True)
     with (CACHE / f"{prefix.name}.lock").open("w") as lock:
@@ -77,7 +78,7 @@ def _attempt(package: str, prefix: Path) -> str:
     command = ["micromamba", "create", "--yes", "--quiet", "--prefix", prefix, "--override-channels"]
     try:
         subprocess.run(
-            [*command, "--channel", "conda-forge", package],
+            [*command, "--channel", "conda-forge", *package.split()],
             env={**os.environ, "CONDA_PKGS_DIRS": str(downloads)},
             stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=True, timeout=_ATTEMPT_SECONDS,
         )  # fmt: skip
