@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient")]
 
 @pytest.fixture(scope="module", autouse=True)
 def topics(address: str) -> None:
-    """Each topic has six records of two days ago and four new ones. The group `billing` has read two."""
+    """Each topic has six records of two days ago and four new ones. The group `billing` has read two, or all."""
 
     async def fill() -> None:
         configs = {"paid": {}, "own": {"retention.ms": "7d"}, "script": {}, "young": {}}
@@ -30,7 +30,8 @@ def topics(address: str) -> None:
                 for days in [2] * 6 + [0] * 4:
                     at_ms = int(time.time() - days * 86_400) * 1000
                     await producer.send_and_wait(name, b"x", key=b"k", timestamp=at_ms)
-                await client.admin.reset_group_offsets("billing", {(name, 0): 2})
+                # Retention may delete the records of `script`, and the broker would warn of unread ones.
+                await client.admin.reset_group_offsets("billing", {(name, 0): 10 if name == "script" else 2})
                 await client.admin.reset_group_offsets("current", {(name, 0): 10})
 
     asyncio.run(fill())
