@@ -22,10 +22,9 @@ class FollowerView(PartitionView):
         """Always true. False would tell the client that the leader has failed, so a follower refuses instead."""
         return True
 
-    @property
-    def log_identity(self) -> Hashable:
+    def data_identity(self, offset: int) -> Hashable:
         """Only a follower's log can be reset within a leader epoch."""
-        return self.partition.log_identity, self._generation
+        return self.partition.data_identity(offset), self._generation
 
     def check_unchanged(self) -> None:
         """Raise `NotLeader` if what was read through this view may no longer be in the log."""

@@ -60,9 +60,8 @@ class LocalPartition:
         """For the code that writes and maintains the log. Services use the other members."""
         return self._holder.log
 
-    @property
-    def log_identity(self) -> Hashable:
-        return self._holder.log
+    def data_identity(self, offset: int) -> Hashable:
+        return self._holder.log.segment_identity(offset)
 
     @property
     def config(self) -> TopicConfig:

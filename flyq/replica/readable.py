@@ -83,9 +83,11 @@ class ReadablePartition(Protocol):
     def has_transactions(self) -> bool:
         """Whether any batch may be transactional, so that offsets may hold no visible record."""
 
-    @property
-    def log_identity(self) -> Hashable:
-        """Changes when the log is replaced or reset. Until then, equal reads in a leader epoch may share a result."""
+    def data_identity(self, offset: int) -> Hashable:
+        """Return a value that changes when the data at `offset` is replaced, by compaction or with the whole log.
+
+        Until then, equal reads in a leader epoch may share a result.
+        """
 
     def check_read(self, offset: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> int:
         """Raise the error with which `read` would refuse this position. Return the offset at which reading ends."""
@@ -137,9 +139,8 @@ class PartitionView:
     def has_transactions(self) -> bool:
         return self._viewed.has_transactions
 
-    @property
-    def log_identity(self) -> Hashable:
-        return self._viewed.log_identity
+    def data_identity(self, offset: int) -> Hashable:
+        return self._viewed.data_identity(offset)
 
     def check_read(self, offset: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> int:
         return self._viewed.check_read(offset, leader_epoch, last_epoch, committed)

@@ -22,7 +22,7 @@ from __future__ import annotations
 import contextlib
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from typing import Final, cast
 
 import msgspec
@@ -867,6 +867,10 @@ class Log(ReplicaLog):
             return self._reader.large_batch_size(offset)
         except (OffsetOutOfRange, OSError):  # the read reports it
             return 0
+
+    def segment_identity(self, offset: int) -> Hashable:
+        """Return a value that changes when the segment that contains `offset` is replaced, for example by `swap`."""
+        return self._segments.nearest(offset)
 
     def stream_from_offset(self, offset: int, up_to: int | None = None, chunk_bytes: int = MIB) -> Iterator[memoryview]:
         """Read an offset range in chunks. Blocks on disk I/O.

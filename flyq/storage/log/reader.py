@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Callable, Iterator
-from operator import attrgetter
 from typing import NoReturn
 
 from flyq.host.filesystem import Buffer, File
@@ -42,7 +40,6 @@ _MAX_READ_AHEAD = 256 * KIB
 """Maximum read-ahead from an index entry to the requested offset; a longer distance takes more reads."""
 _BACKWARDS_CHUNK_BYTES = 128 * KIB
 """Backward reads parse whole chunks, so a chunk should not hold many more than `MAX_READ_BATCHES` small batches."""
-_BASE_OFFSET = attrgetter("base_offset")
 
 
 class SegmentChanged(Exception):
@@ -170,12 +167,10 @@ class LogReader:
 
     def _segment_of(self, offset: int) -> Segment:
         """Return the segment that contains `offset`, which must be below the log end offset."""
-        segments = self._segments.all
-        if offset >= segments[-1].base_offset:
-            return segments[-1]
-        if offset < segments[0].base_offset:
+        segment = self._segments.nearest(offset)
+        if offset < segment.base_offset:
             self.raise_out_of_range(offset)
-        return segments[bisect_right(segments, offset, key=_BASE_OFFSET) - 1]
+        return segment
 
     def raise_out_of_range(self, offset: int) -> NoReturn:
         raise OffsetOutOfRange(

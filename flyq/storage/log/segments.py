@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable
+from operator import attrgetter
 
 from flyq.host.filesystem import FileSystem
 from flyq.storage.compaction.swap import SWAP_SUFFIX
@@ -21,6 +23,7 @@ from flyq.storage.segment.segment import (
 )
 
 _NAME_DIGITS = 20
+_BASE_OFFSET = attrgetter("base_offset")
 
 
 class LogSegments:
@@ -38,6 +41,13 @@ class LogSegments:
         self.active = segments[-1]
         self.sealed_bytes = sum(segment.size for segment in segments[:-1])
         self.all = segments
+
+    def nearest(self, offset: int) -> Segment:
+        """Return the segment that contains `offset`, or the oldest or active one if it is outside the log."""
+        segments = self.all
+        if offset >= segments[-1].base_offset:
+            return segments[-1]
+        return segments[max(bisect_right(segments, offset, key=_BASE_OFFSET) - 1, 0)]
 
     def delete_oldest(self, count: int, now_ms: int) -> None:
         """Remove `count` segments and mark their files as deleted. The caller syncs the directory. Raises `OSError`."""

@@ -12,7 +12,9 @@ import flyq
 from flyq import TopicPartition
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, StorageSection
+from flyq.broker.services.reads import disk_reads
 from flyq.client.api import Client
+from flyq.host import cached_reads
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model import errors as e
 from flyq.storage.tools import offline, verify
@@ -89,6 +91,25 @@ async def test_deleted_keys_are_removed(broker: Broker, client: Client) -> None:
     assert [record.value for record in await read_all(client) if record.key == b"gone"] == [None]
     await compacted(broker)  # its time is over
     assert b"gone" not in {record.key for record in await read_all(client)}
+
+
+@pytest.mark.slow
+async def test_a_new_reader_does_not_get_a_slow_read_from_before_compaction(broker, client, monkeypatch):
+    monkeypatch.setattr(cached_reads, "read", None)
+    monkeypatch.setattr(disk_reads, "SLOW_SECONDS", 0)
+    monkeypatch.setattr(disk_reads, "KEEP_SECONDS", 3600)
+
+    async def values():
+        return [record.value for record in await read_all(client) if record.key == b"gone"]
+
+    async with client.producer() as producer:
+        await producer.send_and_wait("t", b"here", key=b"gone")
+        await fill(client, 50)
+        assert await values() == [b"here"]
+        await producer.send_and_wait("t", None, key=b"gone")
+    await fill(client, 50)
+    await compacted(broker, passes=2)  # the first removes the value, and the second its tombstone
+    assert await values() == []
 
 
 async def test_a_record_without_a_key_is_refused(client: Client) -> None:

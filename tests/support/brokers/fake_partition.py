@@ -28,7 +28,6 @@ class FakePartition:
         self.config = TopicConfig(**config)
         self.leader_epoch = 1
         self.damage = ""
-        self.log_identity = object()
         self.has_transactions = False
         self.is_aborted: Any = None
         self.lease_held = True
@@ -51,6 +50,9 @@ class FakePartition:
     @property
     def last_stable_offset(self) -> int:
         return self.high_watermark
+
+    def data_identity(self, offset: int) -> object:
+        return self
 
     def size_from(self, offset: int) -> float:
         return size_from(self.segments, offset)

@@ -30,7 +30,7 @@ class DiskRead:
     ) -> None:
         self.future = future
         self.leader_epoch = partition.leader_epoch
-        self.key = partition.log_identity, self.leader_epoch, reader, offset
+        self.key = partition.data_identity(offset), self.leader_epoch, reader, offset
         self.slow = False
         self.done_or_slow: asyncio.Future[None] = future.get_loop().create_future()
         self._max_bytes = max_bytes
