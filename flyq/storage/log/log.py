@@ -1290,6 +1290,8 @@ class Log(ReplicaLog):
             segments, replacement = self._segments.all, prepared.segment
             replacement.last_append_ms = max(segment.last_append_ms for segment in prepared.sources)
             replacement.last_used = max(segment.last_used for segment in prepared.sources)
+            for segment in prepared.sources:
+                segment.retired = True  # no cached position may lead to it once `segment_identity` has changed
             self._segments.replace((*segments[:index], replacement, *segments[index + len(prepared.sources) :]))
             for segment in prepared.sources:
                 segment.retire()

@@ -12,6 +12,7 @@ import flyq
 from flyq import TopicPartition
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, StorageSection
+from flyq.broker.services.queues import record_cache
 from flyq.broker.services.reads import disk_reads
 from flyq.client.api import Client
 from flyq.host import cached_reads
@@ -19,6 +20,7 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.model import errors as e
 from flyq.storage.tools import offline, verify
 from tests.support.brokers.compacted_topic import CONFIGS, TP, compacted, config, read_all
+from tests.support.timeouts import HANG_SECONDS
 
 
 @pytest.fixture
@@ -93,14 +95,33 @@ async def test_deleted_keys_are_removed(broker: Broker, client: Client) -> None:
     assert b"gone" not in {record.key for record in await read_all(client)}
 
 
+async def read_as_new_share_group(client):
+    """Return the records up to the end of the log."""
+    last_offset, found, done = (await read_all(client))[-1].offset, [], asyncio.Event()
+
+    async def handle(record):
+        found.append(record)
+        if record.offset == last_offset:
+            done.set()
+
+    async with asyncio.timeout(HANG_SECONDS), client.worker("t", group_id=f"up-to-{last_offset}") as worker:
+        running = asyncio.create_task(worker.run(handle, dead_letter_topic=None))
+        await done.wait()
+        running.cancel()
+        await asyncio.gather(running, return_exceptions=True)
+    return found
+
+
 @pytest.mark.slow
-async def test_a_new_reader_does_not_get_a_slow_read_from_before_compaction(broker, client, monkeypatch):
+@pytest.mark.parametrize("read", [read_all, read_as_new_share_group])
+async def test_a_new_reader_gets_no_kept_read_from_before_compaction(broker, client, monkeypatch, read):
     monkeypatch.setattr(cached_reads, "read", None)
     monkeypatch.setattr(disk_reads, "SLOW_SECONDS", 0)
     monkeypatch.setattr(disk_reads, "KEEP_SECONDS", 3600)
+    monkeypatch.setattr(record_cache, "KEEP_SECONDS", 3600)
 
     async def values():
-        return [record.value for record in await read_all(client) if record.key == b"gone"]
+        return [record.value for record in await read(client) if record.key == b"gone"]
 
     async with client.producer() as producer:
         await producer.send_and_wait("t", b"here", key=b"gone")

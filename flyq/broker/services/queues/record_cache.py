@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from functools import partial
 from operator import attrgetter
 from typing import Any, TypeAlias
@@ -34,8 +34,8 @@ _WINDOWS_PER_SOURCE = 16
 _INLINE_BYTES = 32 * KIB
 _END = attrgetter("end")
 
-_Source: TypeAlias = tuple[PartitionId, int, Reader]
-"""A partition, its leader epoch, and how it is read."""
+_Source: TypeAlias = tuple[PartitionId, int, Reader, Hashable]
+"""A partition, its leader epoch, how it is read, and its `data_identity` before the read."""
 
 
 class _Window(msgspec.Struct, eq=False):
@@ -71,7 +71,7 @@ class RecordCache:
         self, group: bytes, partition: ServedPartition, reader: Reader, offset: int, max_bytes: int
     ) -> LocatedBatch | None:
         """Return the first batch that ends after `offset`, or None if it is not read yet. Raises read errors."""
-        source = partition.id, partition.leader_epoch, reader
+        source = partition.id, partition.leader_epoch, reader, partition.data_identity(offset)
         window = next((w for w in reversed(self._by_source.get(source, ())) if w.first <= offset < w.end), None)
         if window is None and self._may_read(group, partition.id):
             window = self._read(group, partition, source, offset, max_bytes)

@@ -20,6 +20,7 @@ from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, P
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log.log import Log
 from flyq.storage.log.log_state import read_state
+from flyq.storage.log.segments import LogSegments
 from flyq.storage.segment.retention import segments_to_delete
 from tests.support.clock import ManualClock
 from tests.support.storage.compacted_log import CONFIG, DIRECTORY, IDENTITY, NOW, append, begin, compact, fill
@@ -65,6 +66,21 @@ def test_a_compaction_pass(log: Log) -> None:
     assert (done.report.records_before, done.report.records_after, done.report.keys) == (100, 4, 4)
     assert done.report.size_after < done.report.size_before / 10
     assert not log.compaction.view(NOW).dirty_bytes
+
+
+def test_a_read_returns_no_old_records_once_the_segment_has_a_new_identity(log, monkeypatch):
+    fill(log)
+    _, _, prepared = prepared_of(log)
+    offset = log.read(0, 1, 100).next_offset  # the position of the next read is now cached
+    old_identity, replace, found = log.segment_identity(offset), LogSegments.replace, []
+
+    def replace_and_read(segments, new):
+        replace(segments, new)
+        found.append((log.segment_identity(offset) != old_identity, list(read_records(log.read(offset, 1, 100).data))))
+
+    monkeypatch.setattr(LogSegments, "replace", replace_and_read)
+    assert log.swap(prepared)
+    assert found == [(True, [])]
 
 
 def test_an_unchanged_segment_is_not_rewritten(log: Log) -> None:
