@@ -111,12 +111,34 @@ async def more_than_the_buffer(site):
 @contextlib.asynccontextmanager
 async def quota(site):
     limit = "bytes_in_per_second" if site.direction == UP else "bytes_out_per_second"
-    await site.client.admin.alter_quota("default", {limit: site.size // site.seconds})
-    yield
+    rate, progress = site.size // site.seconds, asyncio.Event()
+
+    async def was_throttled():
+        _, metrics = await site.cluster.nodes[1].get("/metrics", timeout=30)
+        throttled = re.findall(r"^flyq_quota_throttle_seconds_total(\S*) (\S+)", metrics, re.MULTILINE)
+        return sum(float(seconds) for labels, seconds in throttled if "memory" not in labels) > 1
+
+    async def on_data(port, direction, data):
+        progress.set()
+
+    async def lower_until_throttled(rate):
+        """On a busy machine, the program may be slower than the quota."""
+        for share in (0.4, 0.7):
+            while site.link.carried[site.direction] < share * site.size:
+                await progress.wait()
+                progress.clear()
+            if not await was_throttled():
+                rate //= 3
+                await site.client.admin.alter_quota("default", {limit: rate})
+
+    site.link.on_data = on_data
+    await site.client.admin.alter_quota("default", {limit: rate})
+    async with asyncio.TaskGroup() as tasks:
+        lowering = tasks.create_task(lower_until_throttled(rate))
+        yield
+        lowering.cancel()
     await site.client.admin.alter_quota("default", remove=[limit])
-    _, metrics = await site.cluster.nodes[1].get("/metrics", timeout=30)
-    throttled = re.findall(r"^flyq_quota_throttle_seconds_total(\S*) (\S+)", metrics, re.MULTILINE)
-    assert sum(float(seconds) for labels, seconds in throttled if "memory" not in labels) > 1
+    assert await was_throttled()
 
 
 @contextlib.asynccontextmanager
