@@ -145,7 +145,7 @@ async def measure_under_attack(victim: Victim, attack: Attack) -> tuple[int, flo
     """Return the broker's memory growth in bytes and another client's worst latency in seconds."""
     before = victim.memory("VmRSS")
     writers = await attack(victim)
-    served = await ClientConnection.open("127.0.0.1", victim.port)
+    served = await ClientConnection.open("127.0.0.1", victim.port, timeout=HANG_SECONDS)
     loop = asyncio.get_running_loop()
     until = loop.time() + 2.0
     small = build_batch([Message(b"y")], now_ms=1)

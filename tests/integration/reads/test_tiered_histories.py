@@ -11,6 +11,7 @@ import aiohttp
 import pytest
 
 import flyq
+from flyq.kafka.apis import API_VERSIONS
 from flyq.kafka.tables import list_offsets as kafka
 from flyq.model.messages import backup as b
 from flyq.model.messages import core as m
@@ -50,6 +51,7 @@ class World:
         self.broker = await enter(tiered_broker(self.directory))
         self.client = await enter(flyq.connect(self.broker.address))
         self.kafka = await enter(raw_client(self.broker.kafka_address))
+        await self.kafka.call(API_VERSIONS.request())  # the broker closes a connection that sends nothing for 10 s
         connection = await enter(contextlib.aclosing(await ClientConnection.open("127.0.0.1", self.broker.port)))
         if not self.writers:
             await self.client.admin.create_topics({name: {"num_partitions": 1} for name in TOPICS})
