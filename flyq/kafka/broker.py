@@ -85,12 +85,14 @@ class KafkaBroker:
     def controller_id(self, listed: Iterable[int]) -> int:
         """Return the broker, among `listed`, to which clients should send admin requests.
 
-        Every broker accepts them, so it is this one, unless it may be unable to reach the real controller.
+        Every broker accepts them, so it is this one, unless it is demoted or may be unable to reach the real
+        controller.
         """
-        fenced = self.image.fenced
-        if self._core.leader is not None and self.broker_id not in fenced:
+        fenced, demoted = self.image.fenced, self.image.demoted
+        if self._core.leader is not None and self.broker_id not in fenced and self.broker_id not in demoted:
             return self.broker_id
-        others = [broker_id for broker_id in listed if broker_id != self.broker_id and broker_id not in fenced]
+        live = [broker_id for broker_id in listed if broker_id != self.broker_id and broker_id not in fenced]
+        others = [broker_id for broker_id in live if broker_id not in demoted] or live
         # The metadata may be stale, so a fixed choice could always name a broker that is down.
         return random.choice(others) if others else self.broker_id
 

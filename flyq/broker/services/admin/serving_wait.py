@@ -33,6 +33,8 @@ VERSION = 1
 PAUSE_SECONDS = 0.1
 UNREACHABLE_SECONDS = 2.0
 """A broker without a connection is waited for this long. If it is still unfenced then, only the link has failed."""
+DEMOTED_SECONDS = 2.0
+"""A demoted broker that writes do not need is waited for this long, so that it usually knows the topic too."""
 MAX_TIMEOUT_MS = 600_000
 MAX_CONCURRENT_WAITS = 16
 """The limit on concurrent local waits, each of which is rechecked at every partition change.
@@ -90,6 +92,8 @@ class ServingWait:
     async def wait(self, topic_id: int, count: int, deadline: float) -> None:
         """Wait until every live, reachable broker serves its replicas of partitions 0 to `count` - 1.
 
+        A demoted broker (M21) can be far behind, so the wait for it ends early once it is in none of their ISRs.
+
         At `deadline` (event loop time) it raises `RequestTimedOut`: the topic exists, but is not yet served
         everywhere. If a partition is offline on its leader, it raises the error that took it offline.
         """
@@ -113,13 +117,18 @@ class ServingWait:
     async def _wait_remote(self, broker: int, topic_id: int, count: int, deadline: float) -> None:
         loop = asyncio.get_running_loop()
         assert self._calls is not None
-        connected_at = loop.time()
-        while broker in self._image().brokers and broker not in self._image().fenced:
+        started_at = connected_at = loop.time()
+
+        def is_needed() -> bool:
+            return _is_needed(self._image(), broker, topic_id, count, loop.time() - started_at)
+
+        while is_needed():
             remaining_seconds = deadline - loop.time()
             body = cbor.encode([VERSION, max(1, min(round(remaining_seconds * 1000), MAX_TIMEOUT_MS)), topic_id, count])
             try:
-                await self._unless_fenced(
-                    broker, self._calls.call(broker, Method.WAIT_SERVING, body, timeout=max(0.001, remaining_seconds))
+                await _wait_while(
+                    is_needed,
+                    self._calls.call(broker, Method.WAIT_SERVING, body, timeout=max(0.001, remaining_seconds)),
                 )
             except PartitionOffline:
                 if self._leads(broker, topic_id, count):
@@ -138,17 +147,6 @@ class ServingWait:
                 await asyncio.sleep(PAUSE_SECONDS)
             else:
                 return
-
-    async def _unless_fenced(self, broker: int, call: Coroutine[Any, Any, object]) -> None:
-        """Wait for `call`. A broker that hangs never responds, so stop when it is fenced."""
-        task = asyncio.create_task(call)
-        try:
-            while broker not in self._image().fenced:
-                if (await asyncio.wait((task,), timeout=PAUSE_SECONDS))[0]:
-                    task.result()
-                    return
-        finally:
-            task.cancel()
 
     def _leads(self, broker: int, topic_id: int, count: int) -> bool:
         topic = self._image().topic_by_id(topic_id)
@@ -179,6 +177,28 @@ class _FirstErrorTaskGroup(asyncio.TaskGroup):
             await super().__aexit__(kind, error, trace)
         except BaseExceptionGroup as group:
             raise group.exceptions[0] from None
+
+
+def _is_needed(image: MetadataImage, broker: int, topic_id: int, count: int, waited_seconds: float) -> bool:
+    """Return whether to keep waiting for a broker's replicas."""
+    if broker not in image.brokers or broker in image.fenced:
+        return False
+    if broker not in image.demoted or waited_seconds < DEMOTED_SECONDS:
+        return True
+    topic = image.topic_by_id(topic_id)
+    return topic is not None and any(broker in state.isr for state in topic.partitions[:count])
+
+
+async def _wait_while(is_needed: Callable[[], bool], call: Coroutine[Any, Any, object]) -> None:
+    """Wait for `call`, or until its response is no longer needed. A broker that hangs never responds."""
+    task = asyncio.create_task(call)
+    try:
+        while is_needed():
+            if (await asyncio.wait((task,), timeout=PAUSE_SECONDS))[0]:
+                task.result()
+                return
+    finally:
+        task.cancel()
 
 
 def _partitions(topic_id: int, count: int) -> list[PartitionId]:

@@ -14,7 +14,9 @@ from flyq.metadata.commands.commands import (
     BrokerEndpoint,
     Command,
     CreateTopic,
+    DemoteBroker,
     FenceBroker,
+    MarkSlow,
     RegisterBroker,
     UnfenceBroker,
     encode_command,
@@ -22,8 +24,10 @@ from flyq.metadata.commands.commands import (
 from flyq.metadata.machine import MetadataMachine
 from flyq.model import cbor
 from flyq.model.errors import BrokerUnreachable, FlyqError, NotReady, PartitionOffline, RequestTimedOut
+from flyq.model.feature_levels import DEMOTION_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.replica.peers.calls import Method
+from tests.support.metadata.cluster import MetadataCluster
 
 
 class Waits:
@@ -127,6 +131,69 @@ async def test_a_live_broker_behind_a_failed_link_is_not_waited_for(monkeypatch:
     world.script[3] = [BrokerUnreachable()] * 10_000
     await world.wait(30)
     assert world.waits[2].requests and not world.waits[3].requests
+
+
+class FarBehind:
+    """Broker 3 accepts calls, but never learns of the new topic."""
+
+    def __init__(self, command=None):
+        self.cluster = MetadataCluster.at_level(DEMOTION_LEVEL)
+        if command:
+            self.cluster.do(command)
+        self.topic = self.cluster.create(partitions=2)
+        local = Waits()
+        local.served.set()
+        self._serving = ServingWait(1, local, lambda: self.cluster.image, self)
+
+    async def call(self, peer, method, body, *, timeout):
+        if peer == 3:
+            await asyncio.Event().wait()
+
+    def remove_from_isr(self, *partitions):
+        for partition in partitions:
+            self.cluster.set_isr([1, 2], partition=partition)
+
+    def start(self):
+        deadline = asyncio.get_running_loop().time() + 60
+        return asyncio.ensure_future(self._serving.wait(self.topic.topic_id, 2, deadline))
+
+
+async def is_waiting(task):
+    return not (await asyncio.wait([task], timeout=0.05))[0]
+
+
+@pytest.fixture
+def no_grace(monkeypatch):
+    monkeypatch.setattr(serving_wait, "PAUSE_SECONDS", 0.001)
+    monkeypatch.setattr(serving_wait, "DEMOTED_SECONDS", 0.0)
+
+
+@pytest.mark.parametrize("demotion", [DemoteBroker(3, True), MarkSlow(3, 1, "cpu")])
+async def test_a_demoted_broker_is_waited_for_only_while_writes_need_it(no_grace, demotion):
+    world = FarBehind(demotion)
+    task = world.start()
+    world.remove_from_isr(0)
+    assert await is_waiting(task)
+    world.remove_from_isr(1)
+    await asyncio.wait_for(task, 10)
+
+
+async def test_a_demoted_broker_gets_time_to_learn_of_the_topic(no_grace, monkeypatch):
+    monkeypatch.setattr(serving_wait, "DEMOTED_SECONDS", 60.0)
+    world = FarBehind(DemoteBroker(3, True))
+    world.remove_from_isr(0, 1)
+    task = world.start()
+    assert await is_waiting(task)
+    task.cancel()
+
+
+async def test_a_broker_that_is_not_demoted_is_waited_for_outside_the_isr(no_grace):
+    world = FarBehind()
+    world.remove_from_isr(0, 1)
+    task = world.start()
+    assert await is_waiting(task)
+    world.cluster.do(DemoteBroker(3, True))
+    await asyncio.wait_for(task, 10)
 
 
 async def test_an_offline_leader_is_reported_but_not_an_offline_follower() -> None:
