@@ -1,7 +1,8 @@
 """Waits until a topic is online on every live broker that has one of its replicas.
 
 Other brokers are asked with a WAIT_SERVING call, whose body is `[VERSION, timeout ms, topic id, partition count]`. The
-called broker returns an empty body once it has opened its replicas and can write to those that it leads.
+called broker returns an empty body once it has opened its replicas and can write to those that it leads. An
+impaired or demoted follower responds as soon as it knows the topic.
 """
 
 from __future__ import annotations
