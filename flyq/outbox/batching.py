@@ -11,13 +11,21 @@ MAX_ROWS = 400
 """Deleting a batch takes two SQL parameters per row, and some SQLite builds allow only 999."""
 MAX_BYTES = 4 * MIB
 """The database driver and the producer each hold copies of a batch. A larger row is published alone."""
-_TARGET_SECONDS = 2.0
-"""Batches grow only while they take less, so that a quota or a slow link cannot make a transaction time out."""
+_MAX_ADDED_SECONDS = 4.0
+"""Batches grow while they take at most this much longer than a single row, and shrink otherwise.
+
+A quota or a slow link then cannot make a transaction time out. Smaller batches do not help with a slow broker, which
+delays a single row as much as a batch.
+"""
+_MAX_LATENCY_SECONDS = 10.0
+"""A longer delay is attributed to the size of the rows."""
 
 
 class Batching:
     def __init__(self) -> None:
         self.limit = 1
+        self._latency = 0.0
+        """The duration of the last transaction with one row, or of a faster one since."""
 
     def take(self, rows: Iterable[RowInfo]) -> list[RowInfo]:
         """Return the first rows, as many as fit in a batch."""
@@ -31,14 +39,15 @@ class Batching:
         return batch
 
     def committed(self, count: int, seconds: float) -> None:
-        if seconds > 2 * _TARGET_SECONDS:
+        self._latency = min(seconds, _MAX_LATENCY_SECONDS if count == 1 else self._latency)
+        if seconds - self._latency > _MAX_ADDED_SECONDS:
             self.limit = max(1, count // 2)
-        elif seconds < _TARGET_SECONDS:
+        else:
             self.limit = min(MAX_ROWS, max(self.limit, 2 * count))
 
     def gave_up(self, count: int, seconds: float) -> None:
         """Grow, to find further unavailable partitions together, unless the batch may have been too slow to send."""
-        self.limit = 1 if seconds > 5 * _TARGET_SECONDS else min(MAX_ROWS, max(self.limit, 2 * count))
+        self.limit = 1 if seconds > _MAX_LATENCY_SECONDS else min(MAX_ROWS, max(self.limit, 2 * count))
 
     def aborted(self) -> None:
         """Continue with single rows, to find the one that failed."""

@@ -2,6 +2,8 @@
 
 from random import Random
 
+import pytest
+
 from flyq.client.partitioner import KeyHash
 from flyq.outbox import blocking as limits
 from flyq.outbox.batching import MAX_ROWS, Batching
@@ -20,6 +22,39 @@ def test_batches_grow_while_they_are_fast():
         batching.committed(batching.limit, 0.1)
     assert batching.limit == MAX_ROWS
     batching.committed(MAX_ROWS, 30)
+    assert batching.limit == MAX_ROWS // 2
+
+
+def commit_full_batches(batching, *, latency, seconds_per_row):
+    """Return the duration of each of 30 transactions."""
+    durations = []
+    for _ in range(30):
+        durations.append(latency + batching.limit * seconds_per_row)
+        batching.committed(batching.limit, durations[-1])
+    return durations
+
+
+@pytest.mark.parametrize("latency", [2.5, 5, 12])
+@pytest.mark.parametrize("earlier_rows", [0, 1, 4, MAX_ROWS])
+def test_batches_grow_although_a_slow_broker_delays_every_transaction(latency, earlier_rows):
+    batching = Batching()
+    if earlier_rows:
+        batching.committed(earlier_rows, 0.01)
+    commit_full_batches(batching, latency=latency, seconds_per_row=0.001)
+    assert batching.limit == MAX_ROWS
+
+
+@pytest.mark.parametrize("latency", [0.01, 3, 12])
+@pytest.mark.parametrize("seconds_per_row", [0.02, 0.5, 3, 13, 17])
+def test_a_quota_keeps_transactions_within_half_of_their_timeout(latency, seconds_per_row):
+    assert max(commit_full_batches(Batching(), latency=latency, seconds_per_row=seconds_per_row)) < 30
+
+
+def test_the_latency_of_a_slow_broker_is_forgotten_after_its_recovery():
+    batching = Batching()
+    commit_full_batches(batching, latency=9, seconds_per_row=0)
+    batching.committed(MAX_ROWS, 0.1)
+    batching.committed(MAX_ROWS, 9)
     assert batching.limit == MAX_ROWS // 2
 
 
