@@ -14,8 +14,8 @@ MAX_BYTES = 4 * MIB
 _MAX_ADDED_SECONDS = 4.0
 """Batches grow while they take at most this much longer than a single row, and shrink otherwise.
 
-A quota or a slow link then cannot make a transaction time out. Smaller batches do not help with a slow broker, which
-delays a single row as much as a batch.
+That keeps transactions far from their timeout under a quota or on a slow link. Smaller batches do not help with a slow
+broker, which delays a single row as much as a batch.
 """
 _MAX_LATENCY_SECONDS = 10.0
 """A longer delay is attributed to the size of the rows."""
@@ -42,6 +42,8 @@ class Batching:
         self._latency = min(seconds, _MAX_LATENCY_SECONDS if count == 1 else self._latency)
         if seconds - self._latency > _MAX_ADDED_SECONDS:
             self.limit = max(1, count // 2)
+        elif seconds > _MAX_ADDED_SECONDS:  # the rows may have become larger, so the earlier limit is not safe
+            self.limit = min(MAX_ROWS, 2 * count)
         else:
             self.limit = min(MAX_ROWS, max(self.limit, 2 * count))
 

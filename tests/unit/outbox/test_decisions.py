@@ -50,6 +50,13 @@ def test_a_quota_keeps_transactions_within_half_of_their_timeout(latency, second
     assert max(commit_full_batches(Batching(), latency=latency, seconds_per_row=seconds_per_row)) < 30
 
 
+def test_a_slow_row_ends_the_large_batches_of_small_rows():
+    batching = Batching()
+    batching.committed(MAX_ROWS, 0.1)
+    batching.committed(1, 5)
+    assert batching.limit <= 2
+
+
 def test_the_latency_of_a_slow_broker_is_forgotten_after_its_recovery():
     batching = Batching()
     commit_full_batches(batching, latency=9, seconds_per_row=0)
