@@ -173,10 +173,11 @@ async def _running_workload(context: FaultContext, plan: Plan) -> AsyncIterator[
 
 async def _under_load(context: FaultContext, plan: Plan) -> Outcome:
     async with _running_workload(context, plan) as workload:
+        context.reduced_load = workload.reduced
         begin = time.monotonic()
         async with slowed_down(context, plan.tuning):
             faults = await _inject_faults(context, workload, plan)
-        offered = workload.rate * (time.monotonic() - begin)
+        offered = workload.rate * (time.monotonic() - begin) - workload.withheld
         context.log("no faults from now on")
         workload.stop_worker_faults()
         try:

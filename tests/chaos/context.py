@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import sys
 import time
 from collections.abc import Awaitable, Callable, Collection
@@ -47,6 +48,8 @@ class FaultContext:
         self.has_sole_replicas = False
         self.marks_kept = asyncio.Lock()
         """Held by a fault during which a slow broker must stay demoted."""
+        self.reduced_load: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext
+        """Returns a context in which the workload's producers are slower."""
         self._begin = time.monotonic()
 
     @property

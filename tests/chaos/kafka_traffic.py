@@ -9,7 +9,7 @@ import json
 import logging
 import threading
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaError, Producer
@@ -85,7 +85,9 @@ def close_members(members: Collection[Member], directory: Path, timeout: float =
 class KafkaClients(threading.Thread):
     """Idempotent confluent-kafka producers, and two members of each group."""
 
-    def __init__(self, bootstrap: str, topic: str, history: History, directory: Path) -> None:
+    def __init__(
+        self, bootstrap: str, topic: str, history: History, directory: Path, pace: Callable[[], float]
+    ) -> None:
         super().__init__(name="kafka-clients", daemon=True)
         self.producing = self.running = True
         self.flushed = False
@@ -94,6 +96,7 @@ class KafkaClients(threading.Thread):
         self.consumed: dict[str, set[tuple[int, int]]] = {group: set() for group in GROUPS}
         self._settings = {"bootstrap.servers": bootstrap, "reconnect.backoff.max.ms": 1000, "logger": _log}
         self._topic, self._history, self._directory = topic, history, directory
+        self._pace = pace
 
     def run(self) -> None:
         members = {(group, f"{group}.{n}"): self._member(group, f"{group}.{n}") for group in GROUPS for n in (1, 2)}
@@ -101,7 +104,7 @@ class KafkaClients(threading.Thread):
             for _ in self._produce():
                 for (group, name), member in members.items():
                     self._poll(group, name, member)
-                time.sleep(_TICK)
+                time.sleep(_TICK / self._pace())
         except Exception as error:
             self.problems.append(f"the Kafka clients stopped: {error!r}")
             self.flushed = True
@@ -167,7 +170,9 @@ class MixedTraffic(Traffic):
         await super().__aenter__()
         for tp in self.tps:  # enough data for throttled moves to take seconds
             await self.fill(150, 10_000, tp.partition)
-        self.kafka = KafkaClients(self.cluster.kafka_bootstrap, self.topic, self.history, self.cluster.directory)
+        self.kafka = KafkaClients(
+            self.cluster.kafka_bootstrap, self.topic, self.history, self.cluster.directory, lambda: self.pace
+        )
         self.kafka.start()  # a new thread inherits this one's network namespace
         return self
 

@@ -13,6 +13,7 @@ from functools import partial
 
 import flyq
 from flyq.model.errors import FlyqError
+from flyq.replica.liveness.delay_comparison import LATE_SECONDS
 from tests.chaos import shaping
 from tests.chaos.context import RECOVERY_SECONDS, NoEffect
 from tests.chaos.outages import choose_broker, injected
@@ -71,6 +72,24 @@ async def _demotions(context):
     return {broker.broker_id: broker.demoted for broker in described.brokers if broker.demoted}
 
 
+@contextlib.asynccontextmanager
+async def _usual_p90(context, writes):
+    """Yield the p90 of writes without the fault, under a load that the machine can carry.
+
+    If every broker is late, none is slower than the others (B13), and the p90 varies by more than `MAX_ADDED_SECONDS`.
+    """
+
+    async def measure():
+        return min(await writes.p90(), await writes.p90())  # The first writes are slower.
+
+    if (p90 := await measure()) < LATE_SECONDS:
+        yield p90
+        return
+    context.log(f"reducing the load, because the p90 of writes is {p90:.2f} s without a fault")
+    with context.reduced_load():
+        yield await measure()
+
+
 async def _expect_recovery(context, step, node, writes, probe, *, normal, seconds):
     """Wait for two windows of fast writes in a row, and a round of service. Returns whether the fault had an effect."""
     begin, limit, p90s = time.monotonic(), normal + MAX_ADDED_SECONDS, [await writes.p90()]
@@ -117,8 +136,8 @@ async def lasting(impair, context, step, *, seconds=HEALING_SECONDS, record_byte
     async with (
         open_probe(context.cluster, RECOVERY_SECONDS) as probe,
         open_timed_writes(context, step, tps, record_bytes) as writes,
+        _usual_p90(context, writes) as normal,
     ):
-        normal = min(await writes.p90(), await writes.p90())  # The first writes to a partition are slower.
         node = await choose_broker(context, step, probe)
         async with context.marks_kept, impair(context, node):
             took_effect = await _expect_recovery(context, step, node, writes, probe, normal=normal, seconds=seconds)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
 from typing import NamedTuple
 
@@ -33,6 +34,7 @@ from tests.support.groups.workload import GroupWorkload
 
 _ADMIN_SECONDS = 0.5
 _MAX_TOPICS = 5
+_REDUCED_PACE = 0.1
 _WAITS_PER_STEP = 10
 """A step of the final check has hung if it takes as long as this many timeouts."""
 
@@ -148,6 +150,8 @@ class Workload:
         self.queues: QueueWorkload | None = None
         self.outbox: OutboxWorkload | None = None
         self.is_tiered = False
+        self.withheld = 0.0
+        """The number of records by which `reduced` has lowered the load."""
         self._admin_task: asyncio.Task[None] | None = None
 
     @property
@@ -159,8 +163,24 @@ class Workload:
     @property
     def rate(self) -> float:
         """The records per second that would be acknowledged without faults."""
-        total = sum(profile.senders * profile.rate * len(traffic.tps) for profile, traffic in self.traffics)
-        return total + (_GROUP_RATE if self.group is not None else 0)
+        return self._producer_rate + (_GROUP_RATE if self.group is not None else 0)
+
+    @property
+    def _producer_rate(self) -> float:
+        return sum(profile.senders * profile.rate * len(traffic.tps) for profile, traffic in self.traffics)
+
+    @contextlib.contextmanager
+    def reduced(self) -> Iterator[None]:
+        """Slow down the producers of `PROFILES`, which cause most of the load."""
+        begin = time.monotonic()
+        for _, traffic in self.traffics:
+            traffic.pace = _REDUCED_PACE
+        try:
+            yield
+        finally:
+            for _, traffic in self.traffics:
+                traffic.pace = 1.0
+            self.withheld += (1 - _REDUCED_PACE) * self._producer_rate * (time.monotonic() - begin)
 
     def start_administrator(self) -> None:
         """Start creating and deleting topics."""

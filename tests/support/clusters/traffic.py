@@ -61,6 +61,8 @@ class Traffic:
         """Number of records received by each reader."""
         self.errors: list[FlyqError] = []
         """Errors of the sends that were not acknowledged."""
+        self.pace = 1.0
+        """The share of their rate at which the producers send."""
         self.history = History(Path(cluster.directory) / f"history-{next(_NAMES)}.jsonl")
         self._senders, self._rate = senders, rate
         self._configs, self._settings = configs or {}, settings
@@ -121,7 +123,7 @@ class Traffic:
                 self._settle(op, error)
             else:
                 delivery.add_done_callback(functools.partial(self._done, op))
-            due += 1 / self._rate
+            due += 1 / (self._rate * self.pace)
             if (now := time.monotonic()) > due + 1:
                 due = now  # Do not catch up in a burst after a stall.
             await asyncio.sleep(max(due - now, 0))
