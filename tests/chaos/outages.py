@@ -178,12 +178,13 @@ async def frozen(context, node):
         raise NoEffect("a write did not block")
 
 
-async def choose_broker(context, step, probe):
+async def choose_broker(context, step, probe, *, excluded_hosts=()):
     """The controller in half of the steps. Otherwise another voter, if possible one that coordinates a probe group."""
     rng, controller = step.random(), await context.cluster.raft_leader()
-    others = context.cluster.others(controller)
+    others = [node for node in context.cluster.others(controller) if node.host not in excluded_hosts]
     coordinators = [node for node in others if node.node_id in probe.groups]
-    node = controller if rng.random() < 0.5 else rng.choice(coordinators or others)
+    takes_controller = (rng.random() < 0.5 and controller.host not in excluded_hosts) or not others
+    node = controller if takes_controller else rng.choice(coordinators or others)
     roles = ["controller"] * (node is controller) + ["coordinator"] * (node.node_id in probe.groups)
     context.log(f"impairing {node!r}: {', '.join(roles) or 'replica'}")
     return node

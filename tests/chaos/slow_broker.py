@@ -138,7 +138,9 @@ async def lasting(impair, context, step, *, seconds=HEALING_SECONDS, record_byte
         open_timed_writes(context, step, tps, record_bytes) as writes,
         _usual_p90(context, writes) as normal,
     ):
-        node = await choose_broker(context, step, probe)
+        # A link fault would also slow an observer on the same host, and B13 names none of several slow brokers.
+        shared_hosts = {each.host for each in context.cluster.observers.values() if impair in (lossy_link, narrow_link)}
+        node = await choose_broker(context, step, probe, excluded_hosts=shared_hosts)
         async with context.marks_kept, impair(context, node):
             took_effect = await _expect_recovery(context, step, node, writes, probe, normal=normal, seconds=seconds)
             await _kill_second_broker(context, step, node, writes, must_resume=must_resume)
