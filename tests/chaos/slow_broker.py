@@ -132,14 +132,16 @@ async def lasting(impair, context, step, *, seconds=HEALING_SECONDS, record_byte
 
     With `must_resume`, the broker is fast enough to carry the workload when a second one fails.
     """
+    # A link fault would also slow an observer on the same host, and B13 names none of several slow brokers.
+    shared_hosts = {each.host for each in context.cluster.observers.values() if impair in (lossy_link, narrow_link)}
+    if shared_hosts.issuperset(node.host for node in context.nodes):
+        raise NoEffect("every host has two brokers")
     tps = await create_topic(context, step, 3)
     async with (
         open_probe(context.cluster, RECOVERY_SECONDS) as probe,
         open_timed_writes(context, step, tps, record_bytes) as writes,
         _usual_p90(context, writes) as normal,
     ):
-        # A link fault would also slow an observer on the same host, and B13 names none of several slow brokers.
-        shared_hosts = {each.host for each in context.cluster.observers.values() if impair in (lossy_link, narrow_link)}
         node = await choose_broker(context, step, probe, excluded_hosts=shared_hosts)
         async with context.marks_kept, impair(context, node):
             took_effect = await _expect_recovery(context, step, node, writes, probe, normal=normal, seconds=seconds)
