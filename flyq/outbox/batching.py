@@ -11,21 +11,23 @@ MAX_ROWS = 400
 """Deleting a batch takes two SQL parameters per row, and some SQLite builds allow only 999."""
 MAX_BYTES = 4 * MIB
 """The database driver and the producer each hold copies of a batch. A larger row is published alone."""
-_MAX_ADDED_SECONDS = 4.0
-"""Batches grow while they take at most this much longer than a single row, and shrink otherwise.
-
-That keeps transactions far from their timeout under a quota or on a slow link. Smaller batches do not help with a slow
-broker, which delays a single row as much as a batch.
-"""
+_TARGET_SECONDS = 2.0
+"""Batches grow only while they take less, so that a quota or a slow link cannot make a transaction time out."""
+_SMALL_ROW_BYTES = 4096
+"""If one such row misses the target, the cause is a slow broker, and smaller batches do not help."""
 _MAX_LATENCY_SECONDS = 10.0
 """A longer delay is attributed to the size of the rows."""
+_FEW_ROWS = 32
+_MAX_STALLED_BATCHES = 5
+"""After this many full batches of few, small rows without growth, a single row shows whether a broker is slow."""
 
 
 class Batching:
     def __init__(self) -> None:
         self.limit = 1
         self._latency = 0.0
-        """The duration of the last transaction with one row, or of a faster one since."""
+        """The duration of the last transaction with one small row, or of a faster one since."""
+        self._stalled_batches = 0
 
     def take(self, rows: Iterable[RowInfo]) -> list[RowInfo]:
         """Return the first rows, as many as fit in a batch."""
@@ -38,14 +40,24 @@ class Batching:
             batch.append(row)
         return batch
 
-    def committed(self, count: int, seconds: float) -> None:
-        self._latency = min(seconds, _MAX_LATENCY_SECONDS if count == 1 else self._latency)
-        if seconds - self._latency > _MAX_ADDED_SECONDS:
-            self.limit = max(1, count // 2)
-        elif seconds > _MAX_ADDED_SECONDS:  # the rows may have become larger, so the earlier limit is not safe
-            self.limit = min(MAX_ROWS, 2 * count)
-        else:
-            self.limit = min(MAX_ROWS, max(self.limit, 2 * count))
+    def committed(self, count: int, seconds: float, largest_row: int = 0) -> None:
+        """Adjust the limit to the duration of a transaction. `largest_row` is in bytes."""
+        small = largest_row <= _SMALL_ROW_BYTES
+        self._latency = min(seconds, _MAX_LATENCY_SECONDS if small and count == 1 else self._latency)
+        limit = min(MAX_ROWS, self._next_limit(count, seconds))
+        stalled = small and count < _FEW_ROWS and count == self.limit == limit
+        self._stalled_batches = self._stalled_batches + 1 if stalled else 0
+        self.limit = 1 if self._stalled_batches >= _MAX_STALLED_BATCHES else limit
+
+    def _next_limit(self, count: int, seconds: float) -> int:
+        broker_delay = self._latency if self._latency >= _TARGET_SECONDS else 0
+        if seconds - broker_delay > 2 * _TARGET_SECONDS:
+            return max(1, count // 2)
+        if seconds > 2 * _TARGET_SECONDS:  # the rows may have become larger, so the earlier limit is not safe
+            return 2 * count
+        if broker_delay or seconds < _TARGET_SECONDS:
+            return max(self.limit, 2 * count)
+        return self.limit
 
     def gave_up(self, count: int, seconds: float) -> None:
         """Grow, to find further unavailable partitions together, unless the batch may have been too slow to send."""

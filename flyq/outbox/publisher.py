@@ -117,7 +117,7 @@ class Publisher:
                 await self._commit([])  # raises if the checkpoint failed, not the row
                 self._reject(rows[0], error)
         else:
-            self._batching.committed(len(rows), _clock.monotonic() - started)
+            self._batching.committed(len(rows), _clock.monotonic() - started, max(info.size for info in batch))
             await self._delete_published(self._checkpoint)
             return len(rows)
         self.blocking.add_failure_time(_clock.monotonic() - started)

@@ -50,6 +50,30 @@ def test_a_quota_keeps_transactions_within_half_of_their_timeout(latency, second
     assert max(commit_full_batches(Batching(), latency=latency, seconds_per_row=seconds_per_row)) < 30
 
 
+def publish_under_quota(sizes, bytes_per_second):
+    """Return each transaction's rows and duration. A quota allows a burst of one second, and delays the next write."""
+    batching, transactions, delay = Batching(), [], -1
+    while sizes:
+        batch, sizes = sizes[: batching.limit], sizes[batching.limit :]
+        transactions.append((len(batch), max(delay, 0)))
+        batching.committed(*transactions[-1], max(batch))
+        delay = min(delay, 0) + sum(batch) / bytes_per_second
+    return transactions
+
+
+@pytest.mark.parametrize("earlier_rows", range(55, 1000, 200))
+def test_rows_that_become_larger_under_a_quota_do_not_time_out(earlier_rows):
+    transactions = publish_under_quota([820] * earlier_rows + [4500] * 500, 15_000)
+    assert max(count for count, _ in transactions) <= 128
+    assert max(seconds for _, seconds in transactions) < 60
+
+
+@pytest.mark.parametrize("seconds_per_row", [3.5, 5, 13])
+def test_large_rows_under_a_quota_are_not_taken_for_a_slow_broker(seconds_per_row):
+    transactions = publish_under_quota([500_000] * 30, 500_000 / seconds_per_row)
+    assert {count for count, _ in transactions[3:]} == {1}
+
+
 def test_a_slow_row_ends_the_large_batches_of_small_rows():
     batching = Batching()
     batching.committed(MAX_ROWS, 0.1)
