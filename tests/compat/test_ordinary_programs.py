@@ -42,13 +42,15 @@ class Installation(Version):
         return variables | {name: f"{self.site}{os.pathsep}{variables[name]}" for name in ("PATH", "PYTHONPATH")}
 
     @contextlib.asynccontextmanager
-    async def start(self, command: list[str], **settings: str) -> AsyncIterator[asyncio.subprocess.Process]:
+    async def start(
+        self, command: list[str], seconds: float = TIMEOUT, **settings: str
+    ) -> AsyncIterator[asyncio.subprocess.Process]:
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         process = await asyncio.create_subprocess_exec(
             *command, cwd=self.site, env=self.environment(**settings), start_new_session=True, **pipes
         )
         try:
-            async with asyncio.timeout(TIMEOUT):
+            async with asyncio.timeout(seconds):
                 yield process
         finally:
             if process.returncode is None:
@@ -174,6 +176,16 @@ async def test_a_script_that_continues_a_load(shop: Shop) -> None:
     async with shop.installation.start(command, FLYQ_BOOTSTRAP_SERVERS=shop.cluster.bootstrap) as script:
         assert await outcome(script) == (0, "")
     assert await shop.results() == lines
+
+
+@pytest.mark.heavy
+@SINCE_0_8
+async def test_an_outbox_backlog_under_a_quota_has_no_transaction_timeout(shop: Shop) -> None:
+    await shop.client.admin.alter_quota("client:relay", {"bytes_in_per_second": 15_000})
+    command = shop.installation.command("outbox_backlog")
+    async with shop.installation.start(command, seconds=400, FLYQ_BOOTSTRAP_SERVERS=shop.cluster.bootstrap) as relay:
+        assert await outcome(relay) == (0, "")
+    assert [int(value[-3:]) for value in await shop.results()] == list(range(515))
 
 
 async def test_an_operators_cron_script(installation: Installation, tmp_path: Path) -> None:
