@@ -25,6 +25,7 @@ class Comparison(NamedTuple):
 
 def compare(results: Results, line: Line) -> Comparison | None:
     """Return None unless both systems have a figure."""
+    results = results.source(line)
     own = results.figure(line.row, line.metric)
     other = results.figure(line.reference, line.metric) if line.reference else None
     if not own or not other:

@@ -39,8 +39,8 @@ def _figure(results: Results, row: Row, metric: str, spread: bool) -> str:
 
 
 def _cells(results: Results, line: Line, spread: bool) -> list[str]:
-    attempted = results.runs | (results.supplement.runs if results.supplement else {})
-    if attempted.keys().isdisjoint(map(str, line.rows)):
+    results = results.source(line)
+    if results.runs.keys().isdisjoint(map(str, line.rows)):
         return ["not measured", "not measured", ""] if line.reference else ["not measured"]
     cells = [_figure(results, row, line.metric, spread) for row in reversed(line.rows)]
     if comparison := compare(results, line):
@@ -52,8 +52,8 @@ def _cells(results: Results, line: Line, spread: bool) -> list[str]:
 def table(section: Section, results: Results) -> str:
     header = ["Workload", "FlyQ", *((section.other, "FlyQ compared") if section.other else ())]
     text = markdown_table(header, [[line.label, *_cells(results, line, True)] for line in section.lines], {1, 2})
-    if results.supplement and str(section.lines[0].row) in results.supplement.runs:
-        return f"{text}\n\nMeasured separately: {environment(results.supplement)}"
+    if (source := results.source(section.lines[0])) is not results:
+        return f"{text}\n\nMeasured separately: {environment(source)}"
     return text
 
 

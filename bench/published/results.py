@@ -11,6 +11,7 @@ import msgspec
 
 from bench.headline.meter import Sample
 from bench.headline.plan import Row
+from bench.published.plan import SECTIONS, Line
 
 RUNS = 3
 MAX_OTHER_CORES = 0.15
@@ -93,10 +94,14 @@ class Results(msgspec.Struct, omit_defaults=True):
     def missing_rounds(self, rows: Iterable[Row]) -> int:
         return RUNS - min(len(self.samples(row)) for row in rows)
 
+    def source(self, line: Line) -> Results:
+        """Return the results to show for a line. Sections share rows, but each shows only runs that alternated."""
+        lines = next((section.lines for section in SECTIONS if line in section.lines), (line,))
+        names = {str(row) for other in lines for row in other.rows}
+        return self.supplement if self.supplement and names <= self.supplement.runs.keys() else self
+
     def figure(self, row: Row, metric: str) -> Figure | None:
         """Return None if too few runs count."""
-        if self.supplement and str(row) in self.supplement.runs:
-            return self.supplement.figure(row, metric)
         values = [sample[metric] for sample in self.samples(row)]
         return Figure(statistics.median(values), min(values), max(values)) if len(values) >= RUNS else None
 

@@ -98,7 +98,7 @@ def test_a_supplement_adds_a_section_and_names_its_commit(tmp_path: Path, monkey
     monkeypatch.setattr(command, "ROOT", tmp_path)
     monkeypatch.setattr("subprocess.run", lambda *_, **__: SimpleNamespace(returncode=0))
     [section] = (section for section in SECTIONS if section.title == "Isolated handlers")
-    full, rows = page.load(), section.lines[0].rows
+    full, rows = msgspec.structs.replace(page.load(), supplement=None), section.lines[0].rows
     full.runs = {str(row): [make_run(commit=full.versions["commit"])] * 3 for row in ROWS if row not in rows}
     save_json(full, path)
     added = Results(full.machine, full.versions | {"commit": "abc"})
@@ -107,6 +107,16 @@ def test_a_supplement_adds_a_section_and_names_its_commit(tmp_path: Path, monkey
     assert command.publish(added, partial=False, supplement=True) == 0
     assert re.search(r"777/s.*at commit `abc`", page.table(section, page.load(path)), re.DOTALL)
     assert page.table(SECTIONS[0], page.load(path)) == page.table(SECTIONS[0], full)
+
+
+@pytest.mark.parametrize("again", SECTIONS, ids=lambda section: section.title)
+def test_a_supplement_does_not_change_sections_that_share_rows_with_it(again) -> None:
+    published = page.load()
+    full = Results(published.machine, published.versions, {str(row): [make_run(5)] * 3 for row in ROWS})
+    runs = {str(row): [make_run(777)] * 3 for line in again.lines for row in line.rows}
+    both = msgspec.structs.replace(full, supplement=Results(full.machine, full.versions, runs))
+    assert [section for section in SECTIONS if page.table(section, both) != page.table(section, full)] == [again]
+    assert {compare(both, line).ratio for line in LINES if line.reference} == {1}
 
 
 def test_a_section_can_be_measured_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
