@@ -7,7 +7,17 @@ import pytest
 from tests.compat.versions import RELEASES
 from tests.support.commands import ROOT
 
-ENTRIES = {"0.1.0": 0, "0.2.0": 65, "0.3.0": 94, "0.4.0": 81, "0.5.0": 59, "0.6.0": 57, "0.7.0": 45, "0.8.0": 64}
+ENTRIES = {
+    "0.1.0": 0,
+    "0.2.0": 65,
+    "0.3.0": 94,
+    "0.4.0": 81,
+    "0.5.0": 59,
+    "0.6.0": 57,
+    "0.7.0": 45,
+    "0.8.0": 64,
+    "0.9.0": 57,
+}
 """The list items of each released section. Add a release's count when it is made, and never raise it."""
 SECTIONS = dict(
     section.split("\n", 1) for section in re.split(r"^## ", (ROOT / "CHANGELOG.md").read_text(), flags=re.MULTILINE)[1:]

@@ -32,6 +32,7 @@ RELEASES = {
     "0.6.0": "36a556d8ec52a26e9d9ca058bceb4b61892e40bc",
     "0.7.0": "01497f3fbdc419cbde38273659c337f2f88d3fbf",
     "0.8.0": "13c36c28350c732c70bb9f89335c874b921cdea8",
+    "0.9.0": "8d80ce182f221215ae84a445e5b61c9157ce7060",
 }
 KAFKA_RELEASES = list(RELEASES)[1:]
 """The releases with the Kafka listener, reassignments, `cluster grow` and backups."""
@@ -45,6 +46,8 @@ OAUTH_RELEASES = list(RELEASES)[6:]
 """The releases with OAuth, the record of deleted users, the FNV-1a partitioners and merged backup files."""
 STANDBY_RELEASES = list(RELEASES)[7:]
 """The releases with standby clusters, reads from followers and coordinators that move."""
+TIERED_RELEASES = list(RELEASES)[8:]
+"""The releases with tiered storage and the demotion of slow brokers."""
 HERE = Path(__file__).parent
 TIMEOUT = 180
 

@@ -1,0 +1,64 @@
+"""A release's remote objects, its record of a demotion and its `auto-demote` file open in the working tree."""
+
+import asyncio
+
+import pytest
+
+from flyq.model.feature_levels import DEMOTION_LEVEL
+from tests.compat.deployment import deploy, start
+from tests.compat.versions import CURRENT, TIERED_RELEASES, on_releases
+from tests.support.backup.backups import contents, produce
+from tests.support.clusters.demotion import described, until_out_of_path
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.slow, on_releases(*TIERED_RELEASES)]
+
+TIERED = {"segment.bytes": 4096, "retention.ms": -1, "remote.storage.enable": True, "local.retention.bytes": 0}
+
+
+async def until_evicted(client, offset):
+    async def is_evicted():
+        return (await client.admin.describe_logs(["orders"]))[0].log.local_start_offset >= offset
+
+    await until(is_evicted, f"the eviction up to offset {offset}")
+
+
+async def test_remote_records_are_read_and_continued(release, tmp_path):
+    (store := tmp_path / "store").mkdir()
+    async with deploy(release, tmp_path / "broker", "standalone") as cluster:
+        node, client = cluster.nodes[1], await cluster.client()
+        with (node.directory / "flyq.toml").open("a") as config:
+            config.write(f'[storage]\nremote_url = "{store}"\n')
+        assert await node.stop() == 0
+        await start(release, node)
+        await client.admin.create_topics({"orders": {"num_partitions": 1, "configs": TIERED}})
+        await produce(client, range(12))
+        await until_evicted(client, 10)
+        expected = await contents(client)
+
+        await node.kill()
+        await start(CURRENT, node)
+        assert await contents(client) == expected
+        await produce(client, range(12, 24))
+        await until_evicted(client, 22)
+        command = "consume", "orders", "-o", "start", "-n", 24, "-f", r"%k\n", "-b", cluster.bootstrap
+        assert (await release.run("flyq", *command)).split() == [str(key) for key in range(24)]
+
+
+async def test_a_demotion_outlasts_the_upgrade(release, tmp_path):
+    async with deploy(release, tmp_path, "cluster") as cluster:
+        client, nodes = await cluster.client(), cluster.nodes.values()
+        await client.admin.create_topics({"orders": {"num_partitions": 1}})
+        await produce(client, range(3))
+        await client.admin.demote_broker(1)
+        await until_out_of_path(cluster, cluster.nodes[1])
+        demoted, expected = (await described(cluster, cluster.nodes[1])).demoted, await contents(client)
+
+        await asyncio.gather(*(node.kill() for node in nodes))
+        await start(CURRENT, *nodes)
+        assert (await client.admin.describe_cluster()).feature_level == DEMOTION_LEVEL
+        assert (await described(cluster, cluster.nodes[1])).demoted == demoted
+        assert len(list(tmp_path.glob("*/data/auto-demote"))) == 3
+        assert await client.admin.demote_broker(1, cancel=True)
+        await cluster.in_sync()
+        assert await contents(client) == expected
