@@ -29,6 +29,7 @@ from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import BrokerEndpoint
+from flyq.metadata.controller.roster import removal_error
 from flyq.model.errors import FlyqError
 from flyq.model.listeners import CLIENT, KAFKA, endpoint_name
 from flyq.model.messages.broker import CertificateInfo
@@ -131,11 +132,9 @@ class Broker:
                 "flyq-certificate", reload_certificates, self._peer_check, self._tls_by_files.values()
             )
         on_bound = partial(self._binding.report_bound, PEER)
-        cluster = None if setup is None else create_cluster_parts(config, setup, on_bound)
+        cluster = None if setup is None else create_cluster_parts(config, setup, on_bound, self._on_removed)
         core = self._core = BrokerCore(self._fs, self._clock, self._settings(setup), cluster)
         try:
-            core.registry.budget.limit = config.limits.connection_byte_budget
-            core.registry.hello_timeout = config.limits.hello_timeout_ms / 1000
             directory = await core.lock()
             self._gateway = self._make_gateway(core)
             await self._gateway.listen(config.listen.host, config.listen.port)
@@ -194,6 +193,9 @@ class Broker:
 
     # -- parts --------------------------------------------------------------------------------------------
 
+    def _on_removed(self) -> None:
+        self.core.fail(removal_error(self._config.broker.id))
+
     def _settings(self, setup: PeerSetup | None) -> BrokerSettings:
         config = self._config
         advertised = self._advertised
@@ -207,6 +209,8 @@ class Broker:
             rack=config.broker.rack or None,
             follower_reads=config.broker.follower_reads,
             auto_demote=config.broker.auto_demote,
+            connection_byte_budget=config.limits.connection_byte_budget,
+            hello_timeout_ms=config.limits.hello_timeout_ms,
             advertised=advertised,
             topic_defaults=config.topic_defaults(),
             explicit_topic_defaults=config.explicit_log_keys,

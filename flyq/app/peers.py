@@ -155,8 +155,10 @@ def read_tls_files(fs: FileSystem, paths: Iterable[str]) -> tuple[bytes, ...]:
     return tuple(found)
 
 
-def create_cluster_parts(config: BrokerConfig, setup: PeerSetup, on_bound: Callable[[list[str]], None]) -> ClusterParts:
-    """Create the transports for the peer port and the Raft port. `on_bound` receives the Raft port's IP addresses.
+def create_cluster_parts(
+    config: BrokerConfig, setup: PeerSetup, on_bound: Callable[[list[str]], None], on_removed: Callable[[], None]
+) -> ClusterParts:
+    """Create the transports for the peer port and the Raft port. The callbacks are those of the Raft port.
 
     `announce=True` makes this broker also connect to the peers that would normally connect to it, because they may not
     know its current address.
@@ -174,8 +176,9 @@ def create_cluster_parts(config: BrokerConfig, setup: PeerSetup, on_bound: Calla
         announce=True,
         voters=voters,
         accept_unknown=True,
+        on_bound=on_bound,
+        on_removed=on_removed,
     )
-    raft.on_bound = on_bound
     return ClusterParts(
         voters=setup.voters,
         raft=raft,

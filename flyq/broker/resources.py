@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager
 
 from flyq.broker.cluster.cluster_clock import ClusterClock
 from flyq.broker.monitoring.group_usage import RetiredGroupsFile
@@ -21,6 +22,7 @@ from flyq.model.security import SecurityView
 from flyq.model.topic_config import TopicConfig, parse_topic_config
 from flyq.net.registry import ConnectionRegistry, NamedApi
 from flyq.protocol.request import Handler, Stages
+from flyq.security.quotas import Quotas
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.telemetry.metrics import Metrics
 
@@ -34,7 +36,7 @@ class BrokerResources:
     """What the listeners need from the moment that they open, and what every later stage shares.
 
     `handle` receives the requests of native and REST connections, and `image` returns the newest applied metadata.
-    See `SecurityServices` for `view` and `starting`.
+    See `Scheduler` for `combining`, and `SecurityServices` for `view` and `starting`.
     """
 
     def __init__(
@@ -43,6 +45,7 @@ class BrokerResources:
         clock: Clock,
         settings: BrokerSettings,
         handle: Handler,
+        combining: Callable[[], AbstractContextManager[object]],
         image: Callable[[], MetadataImage],
         view: Callable[[], SecurityView],
         starting: Callable[[], bool],
@@ -56,8 +59,12 @@ class BrokerResources:
             observe=self._on_request_finished,
             session_policy=self.security.logins,
             applied_index=lambda: image().index,
+            readdress=lambda listener, response: readdress(image(), listener, response),
+            combining=combining,
+            byte_budget=settings.connection_byte_budget,
+            hello_timeout=settings.hello_timeout_ms / 1000,
         )
-        self.registry.readdress = lambda listener, response: readdress(image(), listener, response)
+        self.quotas = Quotas(self.registry.record_throttle_time)
         self.workers = ThreadPoolExecutor(_WORKERS, thread_name_prefix="flyq-work")
         self.monitor_threads = ThreadPoolExecutor(_MONITOR_THREADS, thread_name_prefix="flyq-monitor")
         self.retired_groups = RetiredGroupsFile(fs, settings.data_dir, self.monitor_threads)

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
+from collections.abc import Iterator
 from functools import partial
 from operator import attrgetter
 
@@ -12,9 +11,10 @@ from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.directory_lock import LockedDirectory
 from flyq.broker.groups.manager import Groups
 from flyq.broker.monitoring.describe_broker import BrokerDescriber
+from flyq.broker.monitoring.expired_offsets import ExpiredOffsets
 from flyq.broker.monitoring.health import FactsSource, failures
 from flyq.broker.monitoring.history import History
-from flyq.broker.monitoring.monitoring import start_monitoring
+from flyq.broker.monitoring.monitoring import before_retention, start_monitoring
 from flyq.broker.monitoring.plugins import PluginMonitor
 from flyq.broker.monitoring.recent_events import ADMIN, DELETIONS, TRANSACTIONS
 from flyq.broker.native.dead_letters import DeadLetterProducer
@@ -29,6 +29,8 @@ from flyq.broker.services.served_partitions import AllPartitions
 from flyq.broker.tiered_monitoring import tiered_snapshots
 from flyq.broker.tiered_storage import TieredStorage
 from flyq.broker.transactions.manager import TransactionManager
+from flyq.model.ids import PartitionId
+from flyq.model.request import Peer
 from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
@@ -62,6 +64,8 @@ class RunningBroker:
         stops.push_async_callback(OffsetRewinder(cluster, logs.partitions).stop)
         self.pipeline = Pipeline(self.services, cluster, logs.response_size_limit, resources.security.logins)
         self._connect_services(cluster)
+        self._assign_circular_dependencies(cluster, logs)
+        self._check_assigned()
         self.plugins = PluginMonitor(
             partitions,
             groups.driver.coordinator,
@@ -114,13 +118,18 @@ class RunningBroker:
             lease_held=partitions.lease_held,
             follower_reads=settings.follower_reads,
             reaches_cluster=partitions.reaches_cluster,
+            offset_listed=self._offset_listed,
+            on_queue_event=lambda text, topic: resources.events.add(DELETIONS, text, topic=topic),
         )
         return cluster, logs
+
+    def _offset_listed(self, partition: PartitionId, peer: Peer, target: int, offset: int) -> None:
+        self._lag.starts.offset_listed(partition, peer, target, offset)
 
     def _start_monitoring(self, logs: LogContext, cluster_id: str, stops: contextlib.AsyncExitStack) -> BrokerDescriber:
         resources, settings, metrics = self._resources, self._resources.settings, logs.metrics.metrics
         registry, threads = resources.registry, resources.monitor_threads
-        self.process_monitor, lag, self._group_metrics, dead_letters = start_monitoring(
+        self.process_monitor, self._lag, self._group_metrics, self._dead_letters = start_monitoring(
             logs,
             self.groups.driver,
             registry,
@@ -138,7 +147,9 @@ class RunningBroker:
         reader = self.partitions.context.remote
         metrics.source(lambda: tiered_snapshots(self.tiered, reader, logs.image(), by_topic=settings.metrics_by_topic))
         log_starts = self.partitions.directory.leader_log_starts
-        self.history = History(logs.broker_id, metrics, resources.events, lag, logs.wall_ms, log_starts, dead_letters)
+        self.history = History(
+            logs.broker_id, metrics, resources.events, self._lag, logs.wall_ms, log_starts, self._dead_letters
+        )
         self.history.start()
         stops.callback(self.history.stop)
         return BrokerDescriber(
@@ -147,32 +158,39 @@ class RunningBroker:
 
     def _start_services(self, cluster: ClusterContext, logs: LogContext, describer: BrokerDescriber) -> BrokerServices:
         security, events = self._resources.security, self._resources.events
-        auditor = Auditor(cluster.image, security.audit, lambda text, who: events.add(ADMIN, text, who=who))
-        auditor.topic_defaults = cluster.topic_defaults
+        auditor = Auditor(
+            cluster.image, security.audit, lambda text, who: events.add(ADMIN, text, who=who), cluster.topic_defaults
+        )
         self._transactions.start(cluster.broker_id, lambda text: events.add(TRANSACTIONS, text))
         return BrokerServices(
-            cluster, logs, security.quotas, auditor, self.groups.driver, describer.describe, self.history.describe,
-            transactions=self._transactions.transactions,
+            cluster, logs, self._resources.quotas, auditor, self.groups.driver, describer.describe,
+            self.history.describe, transactions=self._transactions.transactions,
         )  # fmt: skip
 
     def _connect_services(self, cluster: ClusterContext) -> None:
-        resources, control_plane, queues = self._resources, self.control_plane, self.services.queues
+        control_plane, queues = self.control_plane, self.services.queues
         cluster.metrics.metrics.source(partial(self._group_metrics.outcome_snapshots, queues.counts))
         control_plane.add_listener(queues.changed)
-        queues.upkeep.report = lambda text, topic: resources.events.add(DELETIONS, text, topic=topic)
-        queues.write_dead_letters = DeadLetterProducer(cluster, self.pipeline).write
-        appends, reads = self.partitions.driver.combining, self.services.sharing_reads
-        resources.registry.scheduler.combining = partial(_combining, appends, reads)
         serving_wait = ServingWait(cluster.broker_id, self.partitions, cluster.image)
         control_plane.serve(Method.WAIT_SERVING, serving_wait.handle_call)
         if self.pipeline.forwarding is not None:
             control_plane.serve(Method.FORWARD, self.pipeline.forwarding.receive)
 
+    def _assign_circular_dependencies(self, cluster: ClusterContext, logs: LogContext) -> None:
+        """Give earlier stages the parts that are built from those stages. All others are constructor arguments."""
+        context, groups = self.partitions.context, self.groups.driver
+        context.tiering = self.tiered.tiering
+        context.before_retention = partial(before_retention, self._dead_letters, self._lag.missed)
+        groups.report_deletion = ExpiredOffsets(logs, groups.offsets_retention_ms).report
+        self.services.queues.write_dead_letters = DeadLetterProducer(cluster, self.pipeline).write
 
-@contextlib.contextmanager
-def _combining(
-    appends: Callable[[], AbstractContextManager[None]], reads: Callable[[], AbstractContextManager[None]]
-) -> Iterator[None]:
-    """Return the context in which requests that are served together share their appends and reads."""
-    with appends(), reads():
-        yield
+    def _check_assigned(self) -> None:
+        """The owners of these reports cannot check them, because they also run while the broker starts."""
+        if self.partitions.context.before_retention is None or self.groups.driver.report_deletion is None:
+            raise RuntimeError("before_retention or report_deletion has not been assigned")
+
+    @contextlib.contextmanager
+    def combining(self) -> Iterator[None]:
+        """Return the context in which requests that are served together share their appends and reads."""
+        with self.partitions.driver.combining(), self.services.sharing_reads():
+            yield

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING
 
 from flyq.broker.cluster.control_plane import ControlPlane
@@ -79,13 +80,11 @@ class SecurityServices:
             hide_metrics_while_starting=settings.reachable or bool(settings.first_user),
         )
         self.isolation = Isolation(settings.validation)
-        self.quotas = Quotas()
         self._view = view
         self._fs = fs
         self._clock = clock
         self._settings = settings
         self._metrics = metrics
-        self._registry: ConnectionRegistry | None = None
         self._audit: AuditLog | None = None
         self._health_facts: Callable[[], HealthFacts] = HealthFacts
         self._audited_damage: set[str] = set()
@@ -97,17 +96,19 @@ class SecurityServices:
         metrics.metrics.source(self._snapshots)
 
     def start(
-        self, registry: ConnectionRegistry, control_plane: ControlPlane, health_facts: Callable[[], HealthFacts]
+        self,
+        registry: ConnectionRegistry,
+        quotas: Quotas,
+        control_plane: ControlPlane,
+        health_facts: Callable[[], HealthFacts],
     ) -> None:
         """Open the audit log and follow the metadata. `health_facts` is polled for damaged and offline partitions."""
-        self._registry = registry
         self._health_facts = health_facts
-        self.quotas.observer = registry.record_throttle_time
         settings = self._settings
         self._audit = AuditLog(self._fs, settings.data_dir, self._clock.wall_ms, self._metrics.audit_lost)
         self._audit.start(f"broker {settings.broker_id}, FlyQ {__version__}")
-        self._apply_quotas(control_plane.machine.image)
-        control_plane.add_listener(self._changed)
+        _apply_quotas(registry, quotas, control_plane.machine.image)
+        control_plane.add_listener(partial(self._changed, registry, quotas))
         self._audit_damage()
         resets = PasswordResets(self._fs, self._clock, settings, control_plane, self.audit)
         self._resets = start_loop("flyq-password-reset", resets.run)
@@ -183,18 +184,19 @@ class SecurityServices:
         if self._audit is not None:
             self._audit.note(event)
 
-    def _changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
+    def _changed(
+        self,
+        registry: ConnectionRegistry,
+        quotas: Quotas,
+        before: MetadataImage,
+        after: MetadataImage,
+        records: tuple[Record, ...] | None,
+    ) -> None:
         if after.security is not before.security:
-            self._apply_quotas(after)
+            _apply_quotas(registry, quotas, after)
             if self._settings.oauth and self._exposed is not None and self._review is None:
                 loop = asyncio.get_running_loop()
                 self._review = loop.call_later(_REVIEW_DELAY_SECONDS, self.warn_of_oauth_administrators)
-
-    def _apply_quotas(self, image: MetadataImage) -> None:
-        """Apply the quotas. Connections enforce them through the registry's `meter`; it is None if there are none."""
-        assert self._registry is not None
-        self.quotas.use(image.security.quotas)
-        self._registry.meter = self.quotas if self.quotas.any_configured else None
 
     def _audit_damage(self) -> None:
         """Audit each damaged or offline partition once. This polls, because many components can find damage."""
@@ -208,6 +210,12 @@ class SecurityServices:
                 self.audit(Event(DAMAGE, about=text))
             self._audited_damage = found
         self._timer = asyncio.get_running_loop().call_later(_DAMAGE_POLL_SECONDS, self._audit_damage)
+
+
+def _apply_quotas(registry: ConnectionRegistry, quotas: Quotas, image: MetadataImage) -> None:
+    """Apply the quotas. Connections enforce them through the registry's `meter`; it is None if there are none."""
+    quotas.use(image.security.quotas)
+    registry.meter = quotas if quotas.any_configured else None
 
 
 def _oauth_verifier(

@@ -6,7 +6,14 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from flyq.model.limits import MAX_OPEN_SEGMENT_FILES, MAX_TRANSACTION_TIMEOUT_MS, MIB, OFFSETS_RETENTION_MS
+from flyq.model.limits import (
+    CONNECTION_BYTE_BUDGET,
+    HELLO_TIMEOUT_MS,
+    MAX_OPEN_SEGMENT_FILES,
+    MAX_TRANSACTION_TIMEOUT_MS,
+    MIB,
+    OFFSETS_RETENTION_MS,
+)
 from flyq.model.messages.broker import CertificateInfo
 from flyq.model.messages.core import NewTopic
 from flyq.replica.core.state import Limits
@@ -83,3 +90,5 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     address_warnings: Sequence[str] = ()
     remote_url: str = ""
     """The store of tiered topics, or an empty string."""
+    connection_byte_budget: int = CONNECTION_BYTE_BUDGET
+    hello_timeout_ms: int = HELLO_TIMEOUT_MS

@@ -71,7 +71,7 @@ class TieredStorage:
         self.remover = Remover(
             self.store, self._image, self._propose, control_plane.consensus.is_leader, self._removal_obstacle
         )
-        self.tiering = self._context.tiering = Tiering(
+        self.tiering = Tiering(
             self._context,
             partitions.driver,
             partitions.directory,

@@ -28,8 +28,8 @@ their next requests while the broker serves the others."""
 class Scheduler:
     """Decides when the connections of one broker serve their requests and write their responses."""
 
-    def __init__(self) -> None:
-        self.combining: Callable[[], AbstractContextManager[object]] = nullcontext
+    def __init__(self, combining: Callable[[], AbstractContextManager[object]]) -> None:
+        self.combining = combining
         """Returns the context in which several connections are served. Work that is deferred within the context must be
         done when it ends."""
         self.is_serving_group = False

@@ -39,14 +39,19 @@ class Applier:
     """Applies entries to one state machine and notifies its subscribers. Stops permanently after a failure (RF2)."""
 
     def __init__(
-        self, machine: StateMachine, clock: Clock, on_result: ResultCallback, on_failure: FailureCallback
+        self,
+        machine: StateMachine,
+        clock: Clock,
+        on_result: ResultCallback,
+        on_failure: FailureCallback,
+        on_progress: Callable[[int], None],
     ) -> None:
+        """`on_progress` is called with the applied index after each time slice."""
         self.index = 0
         """The index of the last applied entry, including no-ops."""
         self.last_command = 0
         """The index of the last applied command (not counting no-ops), or of a snapshot that was restored after it."""
-        self.on_progress: Callable[[int], None] = lambda index: None
-        """Called with the applied index after each time slice."""
+        self._on_progress = on_progress
         self._machine = machine
         self._clock = clock
         self._on_result = on_result
@@ -150,7 +155,7 @@ class Applier:
             if not entries or not self._apply(entries, deadline):
                 break
         if not self._stopped:
-            self.on_progress(self.index)
+            self._on_progress(self.index)
         if self._stopped or self.index >= self._commit:
             self._notify_drained()
         self._schedule()

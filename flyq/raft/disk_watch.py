@@ -26,18 +26,24 @@ WARNING_INTERVAL_SECONDS = 10.0
 class DiskWatch:
     """Monitors the disk that holds one node's Raft directory.
 
-    `on_sync` receives the duration of each durable write, in seconds. `election_ms` is None for a sole voter, which
-    cannot lose an election.
+    `on_sync` receives the duration of each durable write, in seconds. `on_full` is called when a write finds the disk
+    full. `election_ms` is None for a sole voter, which cannot lose an election.
     """
 
-    def __init__(self, fs: FileSystem, directory: str, clock: Clock, election_ms: int | None) -> None:
+    def __init__(
+        self,
+        fs: FileSystem,
+        directory: str,
+        clock: Clock,
+        election_ms: int | None,
+        on_sync: Callable[[float], None],
+        on_full: Callable[[], object],
+    ) -> None:
         self._fs, self._directory, self._clock = fs, directory, clock
         self.election_ms = election_ms
         self._available_bytes: int | None = None
         self._last_warning_at = float("-inf")
-        self.on_sync: Callable[[float], None] = lambda seconds: None
-        self.on_full: Callable[[], object] = lambda: None
-        """Called when a Raft write finds the disk full."""
+        self._on_sync, self.on_full = on_sync, on_full
 
     def reserve_space(self, size: int, unwritten: int) -> None:
         """Reserve `size` bytes for a proposal, in addition to `unwritten` queued bytes, or raise `StorageFull`.
@@ -107,7 +113,7 @@ class DiskWatch:
 
     def record_sync(self, seconds: float) -> None:
         """Report the duration of a durable write, and warn if it is long enough to disrupt elections."""
-        self.on_sync(seconds)
+        self._on_sync(seconds)
         if self.election_ms is None:
             return
         now = self._clock.monotonic()

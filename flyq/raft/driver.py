@@ -71,6 +71,7 @@ class Driver:
         hello: Hello,
         clock: Clock,
         fail: FailureCallback,
+        on_voters_changed: Callable[[], None],
     ) -> None:
         self.engine = engine
         self.stalls = 0
@@ -94,7 +95,7 @@ class Driver:
         self._unwritten: list[tuple[int, int]] = []
         self._watchers: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
         self._scheduled = self._stopped = False
-        self.on_voters_changed: Callable[[], None] = lambda: None
+        self._on_voters_changed = on_voters_changed
         self._voters = engine.machine.voters
         self._start_timer()
         if self._alone:
@@ -232,7 +233,7 @@ class Driver:
         if self._voters != self.engine.machine.voters:
             self._voters = self.engine.machine.voters
             _log.info("the Raft voters are %s", list(self._voters), extra={"fields": {"event": "raft_voters"}})
-            self.on_voters_changed()
+            self._on_voters_changed()
 
     def _send(self, outgoing: Sequence[tuple[int, messages.Message]]) -> None:
         previous, body = None, b""

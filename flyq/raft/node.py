@@ -63,6 +63,7 @@ class ClusterNode:
             peer that has seen an earlier run with the same or a higher number makes this node rejoin (RF19).
         proposal_seconds: How long a proposal may wait to commit before it fails with `OutcomeUnknown`.
         raise_format: See `MemberStore`. Called in the writer thread.
+        on_sync, on_full: See `DiskWatch`.
     """
 
     _writer_class = ClusterWriter
@@ -85,6 +86,8 @@ class ClusterNode:
         snapshot_bytes: int = JOURNAL_SNAPSHOT_BYTES,
         proposal_seconds: float = 30.0,
         raise_format: Callable[[], None] = lambda: None,
+        on_sync: Callable[[float], None] = lambda seconds: None,
+        on_full: Callable[[], object] = lambda: None,
     ) -> None:
         self.node_id = config.node_id
         self._raise_format = raise_format
@@ -98,8 +101,7 @@ class ClusterNode:
         self._random = (rng or random.Random()).random
         self._random_bytes = random_bytes
         self._tickets = TicketTable(config.max_pending_bytes)
-        self._applier = Applier(machine, self._clock, self._tickets.applied, self._fail)
-        self._applier.on_progress = self._on_applied
+        self._applier = Applier(machine, self._clock, self._tickets.applied, self._fail, self._on_applied)
         self._proposal_timeout_us = int(proposal_seconds * 1_000_000)
         self._snapshot_bytes = self._snapshot_due_bytes = snapshot_bytes
         self._serializing = asyncio.Lock()  # keeps snapshots in the order of their indexes
@@ -110,7 +112,8 @@ class ClusterNode:
         self._started = self._accepts_proposals = False
         self._stopped: asyncio.Future[None] | None = None
         self._closing: asyncio.Task[None] | None = None
-        self.disk = DiskWatch(fs, directory, self._clock, config.election_min_ms if len(config.voters) > 1 else None)
+        election_ms = config.election_min_ms if len(config.voters) > 1 else None
+        self.disk = DiskWatch(fs, directory, self._clock, election_ms, on_sync, on_full)
 
     # -- lifecycle ------------------------------------------------------------------------------------------
 
@@ -209,10 +212,9 @@ class ClusterNode:
         assert self._writer is not None
         engine = Engine(self._config, loaded, self._clock, self._random)
         parts = self._writer, self._transport, self._applier, self._tickets, self._hello, self._clock, self._fail
-        self._driver = Driver(engine, *parts)
+        self._driver = Driver(engine, *parts, self._update_disk_watch)
         # Count the existing journal towards the next snapshot, or a broker that restarts often would never take one.
         self._driver.appended_bytes = self._store.journal.size
-        self._driver.on_voters_changed = self._update_disk_watch
         self._update_disk_watch()
         if self._roster is not None:
             self._driver.handle(self._roster)

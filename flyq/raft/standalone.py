@@ -6,7 +6,7 @@ vote or a copy of the log. Neither term nor vote is therefore stored, so the ele
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
@@ -65,6 +65,8 @@ class StandaloneNode(ClusterNode):
         clock: Clock | None = None,
         snapshot_bytes: int = JOURNAL_SNAPSHOT_BYTES,
         max_pending_bytes: int = MAX_PENDING_PROPOSAL_BYTES,
+        on_sync: Callable[[float], None] = lambda seconds: None,
+        on_full: Callable[[], object] = lambda: None,
     ) -> None:
         super().__init__(
             fs,
@@ -79,6 +81,8 @@ class StandaloneNode(ClusterNode):
             clock=clock,
             snapshot_bytes=snapshot_bytes,
             proposal_seconds=_NO_TIMEOUT_SECONDS,
+            on_sync=on_sync,
+            on_full=on_full,
         )
         self._create = create
         self._restart_index: int | None = None

@@ -41,7 +41,8 @@ class ReplicaContext:
     """Worker threads, flusher, clock, disk reserve and fatal error handling.
 
     The disk reserve is space that is kept back so that metadata writes and deletions still work on a full disk.
-    `catch_up_flusher` is for the replicas outside the ISR (L17). A standalone broker has none.
+    `catch_up_flusher` is for the replicas outside the ISR (L17). A standalone broker has none. `remote` is None
+    without `storage.remote_url`.
     """
 
     def __init__(
@@ -52,7 +53,8 @@ class ReplicaContext:
         on_fatal: Callable[[FlyqError], None],
         journal_bytes: int = 0,
         *,
-        disk_reserve: DiskReserve | None = None,
+        disk_reserve: DiskReserve | None,
+        remote: RemoteReader | None,
         workers: int = 4,
         catch_up_flusher: Flusher | None = None,
     ) -> None:
@@ -69,12 +71,12 @@ class ReplicaContext:
         self.disk_reserve = disk_reserve
         self.maintenance_requested = asyncio.Event()
         """Set to start the next housekeeping round immediately."""
+        self.remote = remote
+        # `RunningBroker` assigns these two, because both are built from the partitions, which need this context.
         self.before_retention: Callable[[PartitionId, int], Awaitable[Callable[[], None]]] | None = None
         """Awaited with the new log start offset before retention deletes records. Its result is called if it does."""
-        self.remote: RemoteReader | None = None
-        """None without `storage.remote_url`."""
         self.tiering: TieredWrites | None = None
-        """Set before the broker serves requests."""
+        """None only while the broker starts. Requests must use `require_tiering`."""
         self._on_fatal = on_fatal
         self.failed = False
         """Whether a fatal error has occurred. If so, nothing more is acknowledged or sent (S3)."""
@@ -92,6 +94,12 @@ class ReplicaContext:
             self.flush_router = FlushRouter(
                 flusher, logs.journal, journal_bytes, clock, self._loop.call_soon, lambda *call: self.call_soon(*call)
             )
+
+    def require_tiering(self) -> TieredWrites:
+        """Return `tiering`. Raises `RuntimeError` if it has not been assigned."""
+        if self.tiering is None:
+            raise RuntimeError("ReplicaContext.tiering has not been assigned")
+        return self.tiering
 
     async def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Apply a metadata change to the disk in a worker. Reads for clients must use `reads`."""
@@ -183,10 +191,11 @@ def create_context(
     clock: Clock,
     on_fatal: Callable[[FlyqError], None],
     *,
+    disk_reserve: DiskReserve | None,
+    remote: RemoteReader | None,
     flush_threads: int = 2,
     journal_bytes: int = 0,
     on_sync: Callable[[float], None] | None = None,
-    disk_reserve: DiskReserve | None = None,
     has_peers: bool = False,
 ) -> ReplicaContext:
     """Return a context with new flushers. `on_sync` is called on the event loop with the seconds of each flush."""
@@ -203,6 +212,13 @@ def create_context(
 
     flusher, catch_up = make_flusher(), make_flusher() if has_peers else None
     context = ReplicaContext(
-        logs, flusher, clock, on_fatal, journal_bytes, disk_reserve=disk_reserve, catch_up_flusher=catch_up
+        logs,
+        flusher,
+        clock,
+        on_fatal,
+        journal_bytes,
+        disk_reserve=disk_reserve,
+        remote=remote,
+        catch_up_flusher=catch_up,
     )
     return context

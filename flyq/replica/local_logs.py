@@ -22,7 +22,7 @@ from flyq.replica.disk_failure import flush_all, mark_all_untrusted, mark_untrus
 from flyq.replica.log_directories import DirectoryChangeQueue, LogDirectories
 from flyq.replica.opening import log_open_report, offline_errors
 from flyq.replica.reconcile import reconcile
-from flyq.replica.removed_replicas import RemovedReplicas
+from flyq.replica.removed_replicas import PeerCall, RemovedReplicas
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.log.log import Log
 from flyq.storage.manager import AssignedPartitions, OpenReport
@@ -34,16 +34,21 @@ class LocalLogs:
     """The logs of one broker, without the replicas that use them.
 
     Call `open`, and then `apply` for every delta. Once the broker has registered, a `PartitionManager` takes over. If
-    startup fails before that, call `stop`.
+    startup fails before that, call `stop`. `call` calls another broker, and is None on a single broker.
     """
 
     def __init__(
-        self, context: ReplicaContext, broker_id: int, cluster_id: str, topic_defaults: Mapping[str, str]
+        self,
+        context: ReplicaContext,
+        broker_id: int,
+        cluster_id: str,
+        topic_defaults: Mapping[str, str],
+        call: PeerCall | None,
     ) -> None:
         self.context, self.broker_id = context, broker_id
         self.directory = PartitionDirectory(broker_id, MetadataImage(cluster_id))
         self.log_dirs = LogDirectories(context)
-        self.removed_replicas = RemovedReplicas(broker_id, context, self.directory, self.log_dirs)
+        self.removed_replicas = RemovedReplicas(broker_id, context, self.directory, self.log_dirs, call)
         self.peer_restarts = PeerRestarts(broker_id)
         self.changes = DirectoryChangeQueue(self.directory.notify, context.on_fatal)
         self.internal_logs: dict[PartitionId, Log] = {}

@@ -106,10 +106,16 @@ class PartitionManager:
         """Partitions whose log is queued for deletion after a reassignment (A7)."""
         self._tasks: list[asyncio.Task[None]] = []
         incarnation = self._logs.incarnation_tracker.incarnation
-        shared = ReplicationState(self._broker_id, incarnation, image, limits=settings.limits)
-        shared.admit = self.context.admit
-        shared.peer_restarts = local_logs.peer_restarts
-        shared.lease = lease or EndlessLease(incarnation)
+        shared = ReplicationState(
+            self._broker_id,
+            incarnation,
+            image,
+            lease=lease or EndlessLease(incarnation),
+            peer_restarts=local_logs.peer_restarts,
+            admit=self.context.admit,
+            write_refused=self.context.write_refused,
+            limits=settings.limits,
+        )
         self.driver = ReplicationDriver(
             self.context,
             shared,

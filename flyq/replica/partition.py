@@ -259,10 +259,10 @@ class Partition(TieredPartition):
         the high watermark.
         """
         self._check_open()
-        tiering, start = self._context.tiering, None
-        if tiering is not None and self._retention().is_tiered:
+        start = None
+        if self._retention().is_tiered:
             self._check_offsets_are_new()
-            start = await tiering.raise_start(self.id, before_offset)
+            start = await self._context.require_tiering().raise_start(self.id, before_offset)
             # Replicas must not keep the records either, or they would be back if tiering were turned off.
             self._check_open()
             before_offset = min(start, self.high_watermark)
@@ -275,8 +275,8 @@ class Partition(TieredPartition):
 
     async def wait_for_uploads(self) -> None:
         """See `Tiering.wait_for_uploads`."""
-        if self._context.tiering is not None and self.config.tiered:
-            await self._context.tiering.wait_for_uploads(self.id)
+        if self.config.tiered:
+            await self._context.require_tiering().wait_for_uploads(self.id)
 
     async def housekeeping(self) -> bool:
         """Apply retention (on the leader, L10), roll by age, checkpoint, unlink deleted segments and reindex.

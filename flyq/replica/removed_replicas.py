@@ -32,6 +32,7 @@ from flyq.storage.log.log import Log
 _log = logging.getLogger("flyq.replica")
 _CALL_SECONDS = 2.0
 _Epochs = Sequence[tuple[int, int]]
+PeerCall = Callable[..., Awaitable[Response]]
 
 
 class _Comparison(NamedTuple):
@@ -61,10 +62,14 @@ class RemovedReplicas:
     """Delays the deletion of removed replicas that are in doubt, until each is compared with its leader's log."""
 
     def __init__(
-        self, broker_id: int, context: ReplicaContext, directory: PartitionDirectory, log_dirs: LogDirectories
+        self,
+        broker_id: int,
+        context: ReplicaContext,
+        directory: PartitionDirectory,
+        log_dirs: LogDirectories,
+        call: PeerCall | None,
     ) -> None:
-        self.call: Callable[..., Awaitable[Response]] | None = None
-        """Calls another broker. None on a single broker."""
+        self._call = call
         self._me, self._context, self._directory, self._log_dirs = broker_id, context, directory, log_dirs
         self._trusted: dict[PartitionId, tuple[Mapping[int, BrokerState], frozenset[int]]] = {}
         """The registered and the decommissioned brokers when each replica was last known not to be in doubt."""
@@ -92,7 +97,7 @@ class RemovedReplicas:
     def _is_in_doubt(self, partition: PartitionId) -> bool:
         image, log = self._directory.image, self._context.logs.logs.get(partition)
         state = image.partition(partition)
-        if self.call is None or state is None or (log is not None and log.log_start_offset >= log.log_end_offset):
+        if self._call is None or state is None or (log is not None and log.log_start_offset >= log.log_end_offset):
             return False
         last_epoch = -1 if log is None else log.leader_epochs.epoch_at(log.log_end_offset - 1)
         if state.recovery_epoch > last_epoch or partition not in self._trusted:
@@ -141,14 +146,14 @@ class RemovedReplicas:
 
     async def _first_missing(self, log: Log, state: PartitionState) -> int:
         """Return the offset from which the leader may lack this log's records."""
-        assert self.call is not None and state.leader is not None
+        assert self._call is not None and state.leader is not None
         if state.leader == self._me or self._directory.image.brokers[state.leader].level < LOG_COMPARISON_LEVEL:
             if self._me in state.replicas:
                 return log.log_start_offset  # waiting would block the new replica
             raise NotReady("its leader must be upgraded first")
         request = cbor.encode([*state.id, log.log_end_offset, [list(entry) for entry in log.leader_epochs.entries]])
         try:
-            body, _ = await self.call(state.leader, Method.COMPARE_LOG, request, timeout=_CALL_SECONDS)
+            body, _ = await self._call(state.leader, Method.COMPARE_LOG, request, timeout=_CALL_SECONDS)
             leader = msgspec.convert(cbor.decode(body), _Comparison)
         except (CorruptLog, StorageFailed, msgspec.ValidationError) as error:  # not a fault of the local disk
             raise NotReady(f"its leader failed: {error}") from None

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple, Protocol
 
@@ -34,7 +34,7 @@ from flyq.broker.cluster.slow_broker_monitor import SlowBrokerMonitor
 from flyq.broker.cluster.voter_check import VoterCheck
 from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import BrokerEndpoint, FenceBroker, encode_command
-from flyq.metadata.controller.roster import check_not_removed, removal_error
+from flyq.metadata.controller.roster import check_not_removed
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import CorruptState, FlyqError, NotAvailable
 from flyq.model.feature_levels import VOTERS_LEVEL
@@ -44,6 +44,7 @@ from flyq.raft.journal_format import RESTORE_ADVICE
 from flyq.raft.machine_types import RaftConfig
 from flyq.raft.node import ClusterNode
 from flyq.replica.core.lease import Lease
+from flyq.replica.core.state import ReplicationState
 from flyq.replica.driver import FrameSender
 from flyq.replica.liveness.connectivity import Connectivity
 from flyq.replica.manager import PartitionManager
@@ -69,8 +70,6 @@ _AUTHENTICATION_FAILURES = (Refusal.TLS, Refusal.IDENTITY, Refusal.CLUSTER, Refu
 
 class RaftTransport(Transport, PeerTable, Protocol):
     """The transport of Raft messages."""
-
-    on_removed: Callable[[], None]
 
 
 class Network(Calls, FrameSender, PeerTable, Protocol):
@@ -118,10 +117,10 @@ class ClusterControlPlane(ControlPlane):
             incarnation=context.logs.incarnation_tracker.incarnation,
             clock=context.clock,
             raise_format=partial(raise_directory_format, context.fs, context.data_dir),
+            on_sync=self._journal_flushed,
+            on_full=lambda: asyncio.get_running_loop().run_in_executor(None, self._release_reserve),
         )
         self._node.set_roster(())
-        self._node.disk.on_sync = self._journal_flushed
-        self._node.disk.on_full = lambda: asyncio.get_running_loop().run_in_executor(None, self._release_reserve)
         self._controller_calls = ControllerCalls(parts.network, parts.control)
         self._consensus = ClusterConsensus(self._node, self._controller_calls, self._image, context.make_room)
         self.consensus = self._consensus
@@ -149,9 +148,10 @@ class ClusterControlPlane(ControlPlane):
             check_links=self._links.check,
             more_routes=lambda leader: [parts.control] if self.connectivity().peer_port_delivers(leader) else [],
         )
-        self._disk_monitor = DiskMonitor(self._node, context.clock, self._image, self._proposals)
-        self._slow_brokers = SlowBrokerMonitor(context, self._node, parts.control, self.connectivity, self._proposals)
-        self._partitions: PartitionManager | None = None
+        self._disk_monitor = DiskMonitor(self._node, context.clock, self._image, self._disk_waits, self._proposals)
+        self._slow_brokers = SlowBrokerMonitor(
+            context, self._node, parts.control, self.connectivity, self._replication, self._proposals
+        )
         self._dispatcher = PeerDispatcher(self._peer_refused)
         self._describe_quorum = raft.handle_describe_quorum
         self._rejoin_task: asyncio.Task[None] | None = None
@@ -191,7 +191,6 @@ class ClusterControlPlane(ControlPlane):
         await asyncio.to_thread(self._voter_check.check_directory)
         control = PeerDispatcher(self._peer_refused)
         await self._parts.control.start(control)
-        self._parts.raft.on_removed = lambda: context.on_failure(removal_error(self._broker_id))
         await super().start()
         self._started = True
         if self._lacks_data():
@@ -254,8 +253,10 @@ class ClusterControlPlane(ControlPlane):
 
     def attach(self, partitions: PartitionManager) -> None:
         super().attach(partitions)
-        self._slow_brokers.replication = partitions.driver.shared
-        self._dispatcher.partitions = self._partitions = partitions
+        self._dispatcher.partitions = partitions
+
+    def _replication(self) -> ReplicationState | None:
+        return None if self._partitions is None else self._partitions.driver.shared
 
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
         """Register the broker. Heartbeats start first, so that the controller does not fence the new incarnation."""

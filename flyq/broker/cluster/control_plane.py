@@ -25,6 +25,7 @@ from flyq.raft.store.store import mark_standalone
 from flyq.replica.core.lease import Lease
 from flyq.replica.driver import FrameSender
 from flyq.replica.liveness.connectivity import Connectivity
+from flyq.replica.liveness.disk_state import DiskWaits
 from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.directory import translate_os_errors
@@ -54,13 +55,13 @@ class ControlPlaneContext(NamedTuple):
     on_failure: Callable[[FlyqError], None]
     make_room: Callable[[], bool]
     disk_full: Callable[[], bool]
-    on_journal_sync: Callable[[float], None] = lambda seconds: None
+    on_journal_sync: Callable[[float], None]
     """Called with the seconds that each write to the metadata journal took."""
-    write_refused: Callable[[str], None] = lambda reason: None
+    write_refused: Callable[[str], None]
     """Marks the disk as full, without releasing the reserved space."""
-    client_bytes: Callable[[], tuple[float, float]] = lambda: (0, 0)
+    client_bytes: Callable[[], tuple[float, float]]
     """Returns the running totals of the bytes that clients have produced and fetched."""
-    auto_demote: bool | None = None
+    auto_demote: bool | None
 
 
 class ConnectionCounts(NamedTuple):
@@ -91,6 +92,8 @@ class ControlPlane(ABC):
         self._context = context
         self._raft_dir = f"{context.data_dir}/raft"
         self.machine = MetadataMachine(context.cluster_id)
+        self._partitions: PartitionManager | None = None
+        """None until `attach`, because the partitions are built from the metadata that this object loads."""
 
     async def start(self) -> None:
         """Load the metadata and start Raft (B1). Raises `ConfigError` and the errors of `Consensus.start`."""
@@ -104,7 +107,10 @@ class ControlPlane(ABC):
     def attach(self, partitions: PartitionManager) -> None:
         """Pass the changes to `partitions` instead, with the frames from other brokers, which were dropped so far."""
         self._watch.follow(partitions)
-        self._disk_monitor.disk_waits = partitions.disk_waits
+        self._partitions = partitions
+
+    def _disk_waits(self) -> DiskWaits:
+        return DiskWaits() if self._partitions is None else self._partitions.disk_waits()
 
     def add_listener(self, listener: MetadataListener) -> None:
         """Call `listener` after every metadata change."""
@@ -195,10 +201,10 @@ class StandaloneControlPlane(ControlPlane):
             # If this broker has partitions, an empty raft/ directory means that the metadata was lost (RF18).
             create=not context.logs.owned,
             clock=context.clock,
+            on_sync=self._journal_flushed,
+            on_full=lambda: context.write_refused("the metadata journal cannot be written"),
         )
-        node.disk.on_sync = self._journal_flushed
-        node.disk.on_full = lambda: context.write_refused("the metadata journal cannot be written")
-        self._disk_monitor = DiskMonitor(node, context.clock, lambda: self.machine.image, None)
+        self._disk_monitor = DiskMonitor(node, context.clock, lambda: self.machine.image, self._disk_waits, None)
         self.raft = StandaloneRaftView(node)
         self._watch = MetadataWatch(node, self.machine, context.broker_id, context.on_failure)
         self._proposals = Proposals(node.propose)

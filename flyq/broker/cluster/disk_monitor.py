@@ -30,13 +30,16 @@ class DiskMonitor:
         node: ClusterNode,
         clock: Clock,
         image: Callable[[], MetadataImage],
+        disk_waits: Callable[[], DiskWaits],
         propose: Callable[[Command], None] | None,
     ) -> None:
-        """`propose` is None for a standalone broker, which has no roles to hand over."""
+        """`disk_waits` returns how long the replicas' unfinished disk operations have taken.
+
+        `propose` is None for a standalone broker, which has no roles to hand over.
+        """
         self.reads = SlowReadDetector()
         self.detector = StallDetector()
-        self.disk_waits: Callable[[], DiskWaits] = DiskWaits
-        """Returns how long the replicas' unfinished disk operations have taken. Replace it when they start."""
+        self._disk_waits = disk_waits
         self._node, self._clock, self._image, self._propose = node, clock, image, propose
         self._reporter = DiskReporter(node.node_id)
         # Probes (small test writes) get their own thread, because a hung disk also blocks the shared worker threads.
@@ -66,7 +69,7 @@ class DiskMonitor:
             self.detector.timer_fired(now - before - TICK_SECONDS)
             # Skip the check if the sleep ended late: after a process pause, completed writes still look pending.
             if now - before < TICK_SECONDS + SUSPECT_SECONDS:
-                waits = self.disk_waits()
+                waits = self._disk_waits()
                 self._check_writes(waits, now)
                 self._check_reads(waits, now)
             self._report(is_full(), incarnation, now)

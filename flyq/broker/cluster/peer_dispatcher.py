@@ -32,6 +32,7 @@ class PeerDispatcher:
 
     def __init__(self, on_refused: Callable[[int], None]) -> None:
         self.partitions: FrameReceiver | None = None
+        """Assigned later, because the partitions can start only after this broker has registered through calls."""
         self._on_refused = on_refused
         self._handlers: dict[int, CallHandler] = {}
 

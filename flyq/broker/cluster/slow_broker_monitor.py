@@ -34,7 +34,10 @@ _log = logging.getLogger("flyq.broker")
 
 
 class SlowBrokerMonitor:
-    """Runs from the broker's registration until `stop`. `calls` must not wait behind records (B10)."""
+    """Runs from the broker's registration until `stop`. `calls` must not wait behind records (B10).
+
+    `replication` returns None until the replicas start.
+    """
 
     def __init__(
         self,
@@ -42,13 +45,12 @@ class SlowBrokerMonitor:
         node: ClusterNode,
         calls: Calls,
         connectivity: Callable[[], Connectivity],
+        replication: Callable[[], ReplicationState | None],
         propose: Callable[[Command], None],
     ) -> None:
         self.reporter, self.detector = DelayReporter(), SlowBrokerDetector()
-        self.replication: ReplicationState | None = None
-        """None until the replicas start."""
         self._context, self._node, self._calls = context, node, calls
-        self._connectivity, self._propose = connectivity, propose
+        self._connectivity, self._replication, self._propose = connectivity, replication, propose
         self._demoter = Demoter(context.broker_id)
         self._is_on_by_default = False
         self._tasks: set[asyncio.Task[None]] = set()
@@ -65,8 +67,8 @@ class SlowBrokerMonitor:
 
     def metadata_changed(self) -> None:
         """Show the detector every change. Between two timers, it could miss a demotion and its cancellation."""
-        if self.replication is not None:
-            self.detector.observe(self.replication.image, self._context.clock.monotonic())
+        if (shared := self._replication()) is not None:
+            self.detector.observe(shared.image, self._context.clock.monotonic())
 
     async def respond(self, peer: int, body: bytes, payload: memoryview) -> CallResponse:
         """Handle REPORT_DELAYS. Raises `InvalidRequest`."""
@@ -90,7 +92,7 @@ class SlowBrokerMonitor:
             await asyncio.sleep(seconds)
             now = clock.monotonic()
             self.reporter.loop_lags.add(max(0.0, now - due))
-            if (shared := self.replication) is None:
+            if (shared := self._replication()) is None:
                 continue
             self.detector.observe(shared.image, now)
             if now >= report_at:

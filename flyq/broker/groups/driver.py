@@ -86,6 +86,7 @@ class GroupDriver:
         self.handover = Handover(self.coordinator, self.classic)
         self.patterns = TopicPatterns()
         self.departures = DepartureHistory(clock.monotonic())
+        # `RunningBroker` assigns this, because it reads partitions, which include the offsets logs of `Groups`.
         self.report_deletion: Callable[[OffsetsPartition, GroupsChanged], Awaitable[None]] | None = None
         """Called on every broker with a change that deletes offsets, and the state before it."""
         self.commit_numbers = count()

@@ -10,7 +10,6 @@ from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.monitoring.collectors import BrokerCollector
 from flyq.broker.monitoring.dead_letters import DeadLetterMonitor
-from flyq.broker.monitoring.expired_offsets import ExpiredOffsets
 from flyq.broker.monitoring.group_metrics import GroupMetrics
 from flyq.broker.monitoring.group_usage import RetiredGroupsFile
 from flyq.broker.monitoring.health import HealthFacts
@@ -51,15 +50,12 @@ def start_monitoring(
     control_plane.add_listener(partial(_forget_deleted_topics, context.metrics))
     monitor = ProcessMonitor(context.metrics, threads, registry, disk_reserve)
     monitor.start()
-    groups.report_deletion = ExpiredOffsets(context, groups.offsets_retention_ms).report
     logs = PartitionCollector(partitions, context.secondary, context.wall_ms, by_topic=by_topic)
     lag = GroupLag(context, retired_groups)
     group_metrics = GroupMetrics(context, lag, groups, by_topic=by_topic)
     dead_letters = DeadLetterMonitor(context, by_topic=by_topic)
-    partitions.context.before_retention = partial(_before_retention, dead_letters, lag.missed)
     control_plane.add_listener(lag.starts.changed)
     control_plane.add_listener(lag.usage.changed)
-    context.offset_listed = lag.starts.offset_listed
     for prepare in (monitor.prepare, logs.prepare, lag.refresh, dead_letters.refresh):
         metrics.before_scrape(prepare)
     collector = BrokerCollector(context, registry, partitions, control_plane, health_facts, certificates)
@@ -73,9 +69,10 @@ def start_monitoring(
     return monitor, lag, group_metrics, dead_letters
 
 
-async def _before_retention(
+async def before_retention(
     dead_letters: DeadLetterMonitor, missed: MissedRecords, partition: PartitionId, end: int
 ) -> Callable[[], None]:
+    """Prepare the reports of what retention is about to delete; see `ReplicaContext.before_retention`."""
     reports = [await monitor.before_retention(partition, end) for monitor in (dead_letters, missed)]
 
     def report_all() -> None:

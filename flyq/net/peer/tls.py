@@ -86,6 +86,9 @@ class TlsTransport:
 
     With `accept_unknown`, every node of the cluster that was not removed may connect (V10). A peer may then not know
     this node at all, so `announce` applies whenever there is no link.
+
+    `on_bound` is called with the IP addresses of the port once it is bound, and `on_removed` when a peer that this node
+    has dialed reports that this node was removed.
     """
 
     def __init__(
@@ -102,6 +105,8 @@ class TlsTransport:
         announce: bool = False,
         voters: tuple[int, ...] = (),
         accept_unknown: bool = False,
+        on_bound: Callable[[list[str]], None] = lambda addresses: None,
+        on_removed: Callable[[], None] = lambda: None,
     ) -> None:
         self.identity = identity
         self.control = ControlChannel()
@@ -111,10 +116,7 @@ class TlsTransport:
         self._removed: set[int] = set()
         self._sent_history: set[int] = set()
         """The removed peers whose last connection was refused with this node's hello."""
-        self.on_removed: Callable[[], None] = lambda: None
-        """Called when a peer that this node has dialed reports that this node was removed."""
-        self.on_bound: Callable[[list[str]], None] = lambda addresses: None
-        """Called with the IP addresses of the port once it is bound."""
+        self._on_bound, self._on_removed = on_bound, on_removed
         self._settings = settings
         self._refusals = Refusals(settings.name)
         self._insecure = insecure
@@ -172,7 +174,7 @@ class TlsTransport:
             )
         except OSError as error:
             raise ConfigError(f"the {name} address {self._listen} cannot be bound: {error}") from error
-        self.on_bound(bound_addresses(self._server.sockets))
+        self._on_bound(bound_addresses(self._server.sockets))
 
     def set_peer(self, node_id: int, address: Address | None) -> None:
         """Add or update a peer. Both `address` and the configured address are tried: either may be outdated."""
@@ -379,7 +381,7 @@ class TlsTransport:
             # A peer whose voters have changed may have sent its hello only to refuse this node.
             return not hello.voters_changed or self._local_hello().voters_changed
         except RemovedError:
-            self.on_removed()
+            self._on_removed()
             raise
         except RefusedError:
             # Try the peer's other address first next time: this one may be outdated and now used by another process.

@@ -237,7 +237,7 @@ async def log_in(raw: RawClient, password: str = PASSWORD) -> None:
 @pytest.fixture
 async def secured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Secured]:
     audit: list[Event] = []
-    monkeypatch.setattr("flyq.broker.running.Auditor", lambda image, _, show: Auditor(image, audit.append, show))
+    monkeypatch.setattr("flyq.broker.running.Auditor", lambda image, _, *rest: Auditor(image, audit.append, *rest))
     async with kafka_broker(tmp_path) as broker:
         async with flyq.connect(broker.address) as client:
             await client.admin.create_topics({NAME: {"num_partitions": 1}})

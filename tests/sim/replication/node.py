@@ -23,6 +23,7 @@ from flyq.model.topic_config import TopicConfig, parse_topic_config
 from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.lease import Lease
 from flyq.replica.core.outputs import Now
+from flyq.replica.core.peer_restarts import PeerRestarts
 from flyq.replica.core.state import Limits, ReplicationState
 from flyq.replica.core.steps import Step, Sync
 from flyq.replica.disk_failure import mark_untrusted_replicas
@@ -168,13 +169,21 @@ class Node:
         manager.mark_registered()
         manager.clear_lossy()
         self.registration = None
-        shared = ReplicationState(self.id, manager.incarnation_tracker.incarnation, image, limits=LIMITS)
         assert self.lease is not None
-        shared.lease = self.lease
-        shared.peer_restarts.digests.update(self.peer_digests)
+        restarts = PeerRestarts(self.id)
+        restarts.digests.update(self.peer_digests)
         if world.reports_disks:
             self.disk = Disk(self, DATA)
-            shared.admit = self.disk.reserve.admit
+        shared = ReplicationState(
+            self.id,
+            manager.incarnation_tracker.incarnation,
+            image,
+            lease=self.lease,
+            peer_restarts=restarts,
+            admit=self.disk.reserve.admit if world.reports_disks else lambda size: True,
+            write_refused=lambda error: None,
+            limits=LIMITS,
+        )
         self.engine = self.engine_class(shared, self.now())
         self.state = UP
         assigned = self._assigned_partitions(image)

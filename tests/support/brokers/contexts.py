@@ -64,6 +64,8 @@ class Contexts:
             "lease_held": lambda: True,
             "follower_reads": False,
             "reaches_cluster": lambda: True,
+            "offset_listed": lambda partition, peer, target, offset: None,
+            "on_queue_event": lambda text, topic: None,
         }
         return LogContext(*self._common, partitions=partitions, workers=workers, **defaults | fields)
 

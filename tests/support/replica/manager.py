@@ -24,6 +24,7 @@ from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.local_logs import LocalLogs
 from flyq.replica.manager import ManagerSettings, PartitionManager
 from flyq.replica.partition import Partition
+from flyq.replica.removed_replicas import PeerCall
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager
 from tests.support.clock import ManualClock
@@ -39,10 +40,12 @@ def lock_logs(
     clock: ManualClock,
     on_fatal: Callable[[FlyqError], None],
     topic_defaults: Mapping[str, str],
+    call: PeerCall | None = None,
 ) -> LocalLogs:
     logs = LogManager(fs, str(directory), CLUSTER, clock, FileCache())
     logs.lock()
-    return LocalLogs(create_context(fs, logs, clock, on_fatal), BROKER, CLUSTER, topic_defaults)
+    context = create_context(fs, logs, clock, on_fatal, disk_reserve=None, remote=None)
+    return LocalLogs(context, BROKER, CLUSTER, topic_defaults, call)
 
 
 def create_manager(local_logs: LocalLogs, image: MetadataImage, **settings: Any) -> PartitionManager:
@@ -69,6 +72,7 @@ class Cluster:
         self.deleted: dict[int, TopicState] = {}
         self.manager: PartitionManager | None = None
         self.fatal: list[FlyqError] = []
+        self.peer_call: PeerCall | None = None
         self.topic_defaults: dict[str, str] = {}
         self.apply(RegisterBroker(BROKER, 1, b"n" * 16, {"client": BrokerEndpoint("127.0.0.1", 1)}))
 
@@ -93,7 +97,9 @@ class Cluster:
     @asynccontextmanager
     async def running(self, clean: bool = True, known: MetadataImage | None = None) -> AsyncIterator[PartitionManager]:
         """`known`: the metadata that the broker starts with, before it has caught up."""
-        local_logs = lock_logs(OsFileSystem(), self.directory, ManualClock(), self.fatal.append, self.topic_defaults)
+        local_logs = lock_logs(
+            OsFileSystem(), self.directory, ManualClock(), self.fatal.append, self.topic_defaults, self.peer_call
+        )
         await local_logs.open(self.image if known is None else known)
         self.manager = create_manager(local_logs, self.image)
         await self.manager.start(self.deleted)

@@ -21,7 +21,6 @@ from flyq.records.message import Message
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.lease import EndlessLease
 from flyq.replica.core.outputs import WriteOutcome
-from flyq.replica.core.state import ReplicationState
 from flyq.replica.driver import ReplicationDriver
 from flyq.replica.manager import stop_driver
 from flyq.replica.partition import Partition
@@ -30,6 +29,7 @@ from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.flusher import Flusher
 from flyq.storage.manager import LogManager
 from tests.support.clock import ManualClock
+from tests.support.replica.state import replication_state
 
 CLUSTER = "test-cluster"
 ALL = -1
@@ -71,10 +71,9 @@ class Bench:
         self.flusher = HeldFlusher()
         self.fatal: list[FlyqError] = []
         flusher: Flusher = self.flusher  # type: ignore[assignment]
-        self.context = ReplicaContext(self.logs, flusher, self.clock, self.fatal.append)
+        self.context = ReplicaContext(self.logs, flusher, self.clock, self.fatal.append, disk_reserve=None, remote=None)
         self.image = MetadataImage(CLUSTER)
-        shared = ReplicationState(1, 1, self.image)
-        shared.lease = EndlessLease(1)
+        shared = replication_state(1, self.image, lease=EndlessLease(1), write_refused=self.context.write_refused)
         self.partitions: dict[PartitionId, Partition] = {}
         self.driver = ReplicationDriver(
             self.context,
@@ -83,6 +82,8 @@ class Bench:
             lambda _: None,
             lambda p: self.partitions[p].on_watermark_advanced(),
             lambda: None,
+            lambda text, topic: None,
+            lambda partition: None,
         )
         self._next = 1
 

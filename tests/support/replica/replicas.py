@@ -16,7 +16,7 @@ from flyq.records.header import parse_header
 from flyq.replica.core.messages import OK, PartitionAck, PartitionPush
 from flyq.replica.core.outputs import Now, Outbox
 from flyq.replica.core.replica import Replica
-from flyq.replica.core.state import Limits, ReplicationState
+from flyq.replica.core.state import Limits
 from flyq.replica.core.steps import Step
 from flyq.replica.steps import perform
 from flyq.storage.files.file_cache import FileCache
@@ -24,6 +24,7 @@ from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager
 from tests.support.clock import ManualClock
+from tests.support.replica.state import replication_state
 from tests.support.storage.sim_filesystem import SimFileSystem
 
 TP = PartitionId(4, 0)
@@ -51,7 +52,7 @@ class Bench:
         identity = PartitionIdentity("c", TP.topic_id, "t", TP.partition)
         log = self.manager.create(identity, TopicConfig(flush_policy=policy, segment_bytes=4096))
         limits = Limits(push_bytes=4096, catch_up_bytes_per_second=catch_up)
-        self.shared = ReplicationState(me, 1, self.machine.image, limits=limits)
+        self.shared = replication_state(me, self.machine.image, limits=limits)
         self.now = Now(100.0, self.clock.wall_ms())
         self.replica = Replica(self.shared, log, self.state, min_insync, self.now)
         self.settle()

@@ -12,14 +12,14 @@ from flyq.broker.groups import driver
 from flyq.metadata.commands.group_commands import DeleteGroup, OffsetReset, ResetOffsets
 from flyq.replica.core.engine import MAX_REPLICAS_PER_TICK, SWEEP_REPLICAS_PER_TICK, SWEEP_SECONDS, ReplicationEngine
 from flyq.replica.core.outputs import Now
-from flyq.replica.core.state import ReplicationState
 from tests.support.clock import ManualClock
 from tests.support.metadata.groups import TOPIC, Cluster
+from tests.support.replica.state import replication_state
 
 
 @pytest.mark.interpreted
 def test_the_sweep_of_replicas():
-    engine, checked = ReplicationEngine(ReplicationState(1, 1, Cluster().image), Now(0, 0)), []
+    engine, checked = ReplicationEngine(replication_state(1, Cluster().image), Now(0, 0)), []
     for number in range(3 * SWEEP_REPLICAS_PER_TICK):
         next_due = partial(lambda number: checked.append(number) or math.inf, number)
         engine.replicas[number] = SimpleNamespace(next_due=next_due, refresh=lambda now: None, role=None)
@@ -51,7 +51,7 @@ async def test_the_expiry_of_offsets(monkeypatch):
 
 @pytest.mark.interpreted
 def test_replicas_that_stay_due_take_turns():
-    engine, ticked = ReplicationEngine(ReplicationState(1, 1, Cluster().image), Now(0, 0)), []
+    engine, ticked = ReplicationEngine(replication_state(1, Cluster().image), Now(0, 0)), []
     for number in range(2 * MAX_REPLICAS_PER_TICK):
         engine.replicas[number] = SimpleNamespace(next_due=lambda: 0, tick=lambda _, n=number: ticked.append(n))
         engine.require_replica(number)

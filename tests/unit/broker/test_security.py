@@ -26,6 +26,7 @@ from flyq.net.registry import ConnectionRegistry
 from flyq.protocol.request import Peer, Reply
 from flyq.security.audit.files import contents
 from flyq.security.audit.log import read_line
+from flyq.security.quotas import Quotas
 from flyq.telemetry.metrics import Metrics
 from tests.support.clock import ManualClock
 
@@ -38,13 +39,15 @@ class Rig:
     def __init__(self, directory: Path) -> None:
         self.directory = str(directory)
         self.registry = ConnectionRegistry(lambda _: None)
+        self.quotas = Quotas()
         self.damaged: list[str] = []
         self.image = MetadataImage("c")
         self.listener: Any = None
         clock = ManualClock()
         settings, metrics = BrokerSettings(self.directory), BrokerMetrics(Metrics())
         self.guards = SecurityServices(OsFileSystem(), clock, settings, metrics, lambda: self.image.security)
-        self.guards.start(self.registry, SimpleNamespace(machine=self, add_listener=self._add_listener), self.facts)  # type: ignore[arg-type]
+        control_plane = SimpleNamespace(machine=self, add_listener=self._add_listener)
+        self.guards.start(self.registry, self.quotas, control_plane, self.facts)  # type: ignore[arg-type]
 
     def _add_listener(self, listener: Any) -> None:
         self.listener = listener
@@ -74,7 +77,7 @@ async def rig(tmp_path: Path) -> Rig:
 async def test_connections_look_for_quotas_only_while_there_are_some(rig: Rig) -> None:
     assert rig.registry.meter is None
     rig.set_quotas(requests_per_second=1)
-    assert rig.registry.meter is rig.guards.quotas
+    assert rig.registry.meter is rig.quotas
     rig.set_quotas()
     assert rig.registry.meter is None
     await rig.guards.stop()
@@ -94,7 +97,7 @@ async def test_corruption_is_recorded_once(rig: Rig) -> None:
 
 async def test_refusals_and_an_unclean_recovery(rig: Rig) -> None:
     recover = c.RecoverPartitionRequest(7, 0, broker_id=2, reason="the disk of 1 is gone")
-    auditor = Auditor(lambda: rig.image, rig.guards.audit, lambda text, who: events.add(ADMIN, text, who=who))
+    auditor = Auditor(lambda: rig.image, rig.guards.audit, lambda text, who: events.add(ADMIN, text, who=who), {})
     auditor.denied(PEER, "recover_partition", UnknownTopicId("no refusal"))
     auditor.denied(PEER, "recover_partition", NotAuthorized("User:ann may not cluster_action cluster"))
     events = RecentEvents(ManualClock().wall_ms)

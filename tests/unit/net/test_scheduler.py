@@ -14,8 +14,7 @@ from flyq.net.scheduler import Outbox, Scheduler
 class Rig:
     def __init__(self):
         self.events = []
-        self.scheduler = Scheduler()
-        self.scheduler.combining = self.combining
+        self.scheduler = Scheduler(self.combining)
 
     @contextmanager
     def combining(self):

@@ -69,7 +69,11 @@ class Bench:
         self.results: list[tuple[int, Any]] = []
         self.failures: list[FlyqError] = []
         self.applier = Applier(
-            self.machine, self.clock, lambda *result: self.results.append(result), self.failures.append
+            self.machine,
+            self.clock,
+            lambda *result: self.results.append(result),
+            self.failures.append,
+            lambda index: None,
         )
 
 

@@ -403,7 +403,7 @@ def test_a_disk_that_fills_while_it_is_measured_keeps_no_node_from_starting() ->
     for kind in ("create", "append", "sync"):
         fs = SimFileSystem()
         fs.make_dirs("/raft")
-        disk = DiskWatch(fs, "/raft", ManualClock(), 1000)
+        disk = DiskWatch(fs, "/raft", ManualClock(), 1000, lambda seconds: None, lambda: None)
         fs.fail(kind, error=errno.ENOSPC)
         assert disk.measure_sync() == 0
         assert fs.list_dir("/raft") == []

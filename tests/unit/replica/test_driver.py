@@ -10,13 +10,13 @@ from msgspec.structs import replace
 from flyq.model.errors import FlyqError, FrameTooLarge, LogClosed
 from flyq.model.limits import MIB
 from flyq.replica.core.messages import PeerFrame
-from flyq.replica.core.state import ReplicationState
 from flyq.replica.driver import ReplicationDriver
 from flyq.replica.manager import stop_driver
 from flyq.storage.journal.router import FlushRouter
 from flyq.storage.log.journal_copy import MAX_JOURNAL_ENTRY_BYTES
 from tests.support.replica.partitions import Bench, HeldFlusher, outcome, produce
 from tests.support.replica.replicas import Bench as Three
+from tests.support.replica.state import replication_state
 
 
 @pytest.mark.interpreted
@@ -66,8 +66,8 @@ class Sender:
 
 async def test_a_frame_that_cannot_be_sent_holds_up_no_other(bench: Bench) -> None:
     sender = Sender()
-    shared = ReplicationState(1, 1, Three(1).machine.image)
-    driver = ReplicationDriver(bench.context, shared, sender, lambda _: None, lambda _: None, lambda: None)
+    shared = replication_state(1, Three(1).machine.image)
+    driver = ReplicationDriver(bench.context, shared, sender, *[lambda *_: None] * 5)
     async with asyncio.timeout(10):
         await sender.sent.wait()
     await stop_driver(driver, LogClosed("the test is over"))

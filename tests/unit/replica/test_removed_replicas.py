@@ -10,7 +10,6 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.commands import commands as c
 from flyq.model.errors import RequestTimedOut, StorageFailed, StorageFull
 from flyq.replica.core.peer_restarts import PeerRestarts
-from flyq.replica.local_logs import LocalLogs
 from flyq.replica.removed_replicas import shared_end
 from flyq.storage.datadir.peer_digests import write_peer_digests
 from flyq.storage.datadir.set_aside import find_tails
@@ -40,7 +39,7 @@ class Removed(Moving):
 
 @pytest.fixture
 async def cluster(tmp_path, monkeypatch):
-    made, other, open_logs = Removed(tmp_path / "removed"), Moving(tmp_path / "leader"), LocalLogs.open
+    made, other = Removed(tmp_path / "removed"), Moving(tmp_path / "leader")
     async with made.running() as manager:
         await append(manager.get(made.id), b"first")
         shutil.copytree(made.directory, other.directory)
@@ -49,14 +48,10 @@ async def cluster(tmp_path, monkeypatch):
     restarts.accept(made.image, made.image.partition(made.id), 1)
     write_peer_digests(OsFileSystem(), str(made.directory), restarts.digests)
 
-    def open_in_cluster(logs, image):
-        logs.removed_replicas.call = made.call
-        return open_logs(logs, image)
-
     async def no_housekeeping(*arguments):
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(LocalLogs, "open", open_in_cluster)
+    made.peer_call = other.peer_call = made.call
     monkeypatch.setattr("flyq.replica.manager.run_housekeeping", no_housekeeping)
     async with other.running() as made.leader:
         yield made

@@ -49,7 +49,7 @@ async def test_the_age_of_a_write_excludes_its_time_in_a_queue():
     for step in (Roll(), Sync(0)):
         clock, logs, done = ManualClock(), [HeldLog(), HeldLog()], asyncio.Queue()
         flusher = Flusher(None, "/d", 1, print, clock=clock)
-        context = ReplicaContext(None, flusher, clock, print, workers=1)
+        context = ReplicaContext(None, flusher, clock, print, workers=1, disk_reserve=None, remote=None)
         runner = StepRunner(context, lambda p, logs=logs: logs[p.partition], lambda *a, done=done: done.put_nowait(a))
         for number in (0, 1):
             runner.start(PartitionId(1, number), step)
@@ -74,7 +74,9 @@ async def test_the_age_of_a_paced_write_is_that_of_its_slice():
         log.sync()
 
     log.roll = write_slices
-    context = ReplicaContext(None, Flusher(None, "/d", 1, print), clock, print, workers=1)
+    context = ReplicaContext(
+        None, Flusher(None, "/d", 1, print), clock, print, workers=1, disk_reserve=None, remote=None
+    )
     runner = StepRunner(context, lambda _: log, lambda *result: done.put_nowait(result))
     runner.start(PartitionId(1, 0), Roll())
     assert await asyncio.to_thread(log.entered.wait, 30)
@@ -91,7 +93,7 @@ async def test_a_marker_that_found_the_disk_full_releases_the_reserve(tmp_path):
     reserve, done = DiskReserve(OsFileSystem(), str(tmp_path), 4096), asyncio.Queue()
     reserve.refresh()
     assert (tmp_path / RESERVE_FILE).exists()
-    context = ReplicaContext(None, None, ManualClock(), print, disk_reserve=reserve, workers=1)
+    context = ReplicaContext(None, None, ManualClock(), print, disk_reserve=reserve, workers=1, remote=None)
     runner = StepRunner(context, lambda _: HeldLog(), lambda *result: done.put_nowait(result))
     runner.start(PartitionId(1, 0), ReleaseReserve())
     await done.get()
@@ -101,7 +103,7 @@ async def test_a_marker_that_found_the_disk_full_releases_the_reserve(tmp_path):
 
 async def test_a_roll_does_not_wait_for_the_reads_of_other_partitions():
     logs, done = {number: HeldLog() for number in range(10)}, asyncio.Queue()
-    context = ReplicaContext(None, None, ManualClock(), print)
+    context = ReplicaContext(None, None, ManualClock(), print, disk_reserve=None, remote=None)
     runner = StepRunner(context, lambda p: logs.get(p.partition), lambda p, step, _: done.put_nowait((p, step)))
     removed = range(100, 2000)
     for number in (*range(9), *removed, 9):
@@ -122,7 +124,9 @@ async def test_an_in_sync_replica_does_not_wait_for_those_that_are_catching_up(s
     monkeypatch.setattr("flyq.replica.step_runner.MAX_UNFINISHED_WRITES", 2)
     clock, logs, done = ManualClock(), [HeldLog() for _ in range(5)], asyncio.Queue()
     flusher, catch_up = (Flusher(None, "/d", 1, print, clock=clock) for _ in range(2))
-    context = ReplicaContext(None, flusher, clock, print, workers=1, catch_up_flusher=catch_up)
+    context = ReplicaContext(
+        None, flusher, clock, print, workers=1, catch_up_flusher=catch_up, disk_reserve=None, remote=None
+    )
     runner = StepRunner(
         context, lambda p: logs[p.partition], lambda p, *_: done.put_nowait(p.partition), lambda p: p.partition < 4
     )
@@ -145,7 +149,7 @@ async def test_an_in_sync_replica_does_not_wait_for_those_that_are_catching_up(s
 
 async def test_the_hung_reads_of_one_partition_take_one_thread():
     logs, done = [HeldLog(), HeldLog()], asyncio.Queue()
-    context = ReplicaContext(None, None, ManualClock(), print)
+    context = ReplicaContext(None, None, ManualClock(), print, disk_reserve=None, remote=None)
     runner = StepRunner(context, lambda p: logs[p.partition], lambda p, step, _: done.put_nowait(step))
     hung = [ReadAhead(peer, round_, 0, 100) for round_ in range(3) for peer in (2, 3)]
     for step in hung:
@@ -177,7 +181,7 @@ async def test_workers_stay_close_to_the_event_loop(monkeypatch):
         ahead.append((len(performed) - len(handled), runner.write_queue_age()))
         handled.append(partition.partition)
 
-    context = ReplicaContext(None, SimpleNamespace(queued_since=list), clock, print)
+    context = ReplicaContext(None, SimpleNamespace(queued_since=list), clock, print, disk_reserve=None, remote=None)
     context.step_threads.submit = run_at_once
     runner = StepRunner(context, lambda p: logs.get(p.partition), done)
     for number in (0, *range(2000)):
@@ -199,7 +203,9 @@ async def test_results_that_arrive_together_are_handled_in_slices(step):
         seen.put_nowait(partition.partition)
         loop.call_soon(seen.put_nowait, "later")
 
-    context = ReplicaContext(None, SimpleNamespace(submit=lambda log, flushed: flushed(0)), clock, print)
+    context = ReplicaContext(
+        None, SimpleNamespace(submit=lambda log, flushed: flushed(0)), clock, print, disk_reserve=None, remote=None
+    )
     context.step_threads.submit = run_at_once
     runner = StepRunner(context, lambda _: HeldLog(), done)
     for number in range(5):
@@ -217,7 +223,7 @@ async def test_stopping_finishes_the_steps_beyond_the_limit(monkeypatch):
         clock.advance(2 * SLICE_SECONDS)  # defers the next result
         handled.append(partition.partition)
 
-    context = ReplicaContext(None, SimpleNamespace(queued_since=list), clock, print)
+    context = ReplicaContext(None, SimpleNamespace(queued_since=list), clock, print, disk_reserve=None, remote=None)
     context.step_threads.submit = run_at_once
     runner = StepRunner(context, lambda _: HeldLog(), done)
     for number in (0, 1, 2) * 2:

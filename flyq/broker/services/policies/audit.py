@@ -94,16 +94,22 @@ RECOVERY = AuditPolicy(
 
 
 class Auditor:
-    """Records events in the audit log with `write`. Changes also go to the dashboard, with `publish(text, client)`."""
+    """Records events in the audit log with `write`. Changes also go to the dashboard, with `publish(text, client)`.
+
+    `topic_defaults` are the broker's own defaults, which a topic may have inherited before a change.
+    """
 
     def __init__(
-        self, image: Callable[[], MetadataImage], write: Callable[[Event], None], publish: Callable[[str, str], None]
+        self,
+        image: Callable[[], MetadataImage],
+        write: Callable[[Event], None],
+        publish: Callable[[str, str], None],
+        topic_defaults: Mapping[str, str],
     ) -> None:
         self._image = image
         self._write = write
         self._publish = publish
-        self.topic_defaults: Mapping[str, str] = {}
-        """The broker's own defaults, which a topic may have inherited before a change."""
+        self._topic_defaults = topic_defaults
 
     def denied(self, peer: Peer, operation: str, error: FlyqError) -> None:
         """Record the denial of a request, or of one of its items, if `error` is `NotAuthorized`."""
@@ -121,7 +127,7 @@ class Auditor:
             if getattr(message, "validate_only", False) or getattr(message, "dry_run", False):
                 return handler(request)
             image = self._image()
-            previous = previous_values(message, image, self.topic_defaults)
+            previous = previous_values(message, image, self._topic_defaults)
             record = partial(self._record_change, request.peer, operation, [*subjects(message, image)], previous)
             try:
                 result = handler(request)

@@ -33,6 +33,10 @@ _TICKS_PER_FULL_TICK = 10
 _HAND_OVER_SECONDS = 1.0
 
 
+async def _unassigned_writer(*arguments: object) -> int:
+    raise RuntimeError("Queues.write_dead_letters has not been assigned")
+
+
 class Queues:
     """The share groups in the partitions that this broker leads. Stop with `hand_over`, `stop_requests` and `stop`.
 
@@ -53,7 +57,8 @@ class Queues:
         self._stopped = False
         self.upkeep = Upkeep(logs, self._driver)
         self.counts = self._driver.leader.counts
-        self.write_dead_letters: DeadLetterWriter | None = None
+        # `RunningBroker` assigns this, because dead letters are written through the services, which include this one.
+        self.write_dead_letters: DeadLetterWriter = _unassigned_writer
         self._scan(cluster.image())
 
     def changed(self, before: MetadataImage, after: MetadataImage, records: Iterable[object] | None) -> None:

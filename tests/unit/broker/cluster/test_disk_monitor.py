@@ -24,8 +24,7 @@ async def test_a_hung_probe_does_not_block_the_shutdown() -> None:
         responds.wait()
 
     node = Mock(node_id=1, disk=Mock(measure_sync=measure_sync), driver=Mock(waiting_for_space=False))
-    monitor = DiskMonitor(node, ManualClock(), lambda: MetadataImage("cluster"), Mock())
-    monitor.disk_waits = lambda: DiskWaits(write=1.0)
+    monitor = DiskMonitor(node, ManualClock(), lambda: MetadataImage("cluster"), lambda: DiskWaits(write=1.0), Mock())
     monitor.start(lambda: False, 1)
     try:
         async with asyncio.timeout(10):
@@ -39,7 +38,7 @@ async def test_a_hung_probe_does_not_block_the_shutdown() -> None:
 def test_a_controller_that_was_elected_during_a_stall_waits_for_its_report(event: str) -> None:
     cluster = MetadataCluster.at_level(6, 3)
     node = Mock(node_id=1, driver=Mock(waiting_for_space=False), successors=lambda: [2, 3])
-    monitor = DiskMonitor(node, ManualClock(), lambda: cluster.image, Mock())
+    monitor = DiskMonitor(node, ManualClock(), lambda: cluster.image, DiskWaits, Mock())
     monitor.detector.stalled = True
     for now, leads in enumerate((False, True, True)):
         node.is_leader.return_value = leads

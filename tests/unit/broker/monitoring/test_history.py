@@ -30,7 +30,7 @@ from tests.support.clock import ManualClock
 
 
 def audited(api: apis.Api, handler: ServiceHandler, events: RecentEvents) -> ServiceHandler:
-    auditor = Auditor(lambda: image({}), lambda event: None, lambda text, who: events.add(ADMIN, text, who=who))
+    auditor = Auditor(lambda: image({}), lambda event: None, lambda text, who: events.add(ADMIN, text, who=who), {})
     return auditor.audited(api.name, OPERATIONS[api.request].audit, handler)
 
 

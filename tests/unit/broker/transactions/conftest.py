@@ -39,7 +39,7 @@ class Rig:
         self.audited: list[Event] = []
         self.peer = Peer()
         self.context = Contexts(lambda: metadata.image, world.cluster.metrics, now_ms=5_000).cluster(self)
-        auditor = Auditor(self.context.image, self.audited.append, lambda text, who: None)
+        auditor = Auditor(self.context.image, self.audited.append, lambda text, who: None, {})
         transactions = Transactions(self.proposer, self.changes, TransactionActivity(lambda: 0.0, lambda: True))
         self._services = BrokerServices(self.context, world.logs, self.quotas, auditor, transactions=transactions)
 

@@ -3,12 +3,12 @@
 from flyq.metadata.commands.commands import RegisterBroker, encode_command
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.feature_levels import EVICTION_LEVEL
-from flyq.replica.core.state import ReplicationState
+from tests.support.replica.state import replication_state
 
 
 def test_one_older_broker_prevents_producer_eviction() -> None:
     machine = MetadataMachine("c")
-    shared = ReplicationState(1, 1, machine.image)
+    shared = replication_state(1, machine.image)
     allowed = []
     for broker, level in ((1, EVICTION_LEVEL), (2, EVICTION_LEVEL - 1)):
         register = RegisterBroker(broker, 1, bytes(8), {}, tried=[(1, bytes(8))], level=level)
