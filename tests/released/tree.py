@@ -22,6 +22,7 @@ _TIME_LIMIT = "tests/support/plugins/time_limit.py"
 _CONTEXTS = "tests/support/brokers/contexts.py"
 _SET_UP = {
     '"flyq.broker.lifecycle.Auditor"': '"flyq.broker.running.Auditor"',
+    '"data" / AUTO_DEMOTE_FILE)': '"data" / "auto-demote")',
     "_, show: Auditor(image, audit.append, show)": "_, *rest: Auditor(image, audit.append, *rest)",
     "lambda event: None, lambda text, who: None)": "lambda event: None, lambda text, who: None, {})",
     "lambda event: None, lambda text, principal: None)": "lambda event: None, lambda text, principal: None, {})",

@@ -28,7 +28,7 @@ from flyq.replica.liveness.connectivity import Connectivity
 from flyq.replica.liveness.delay_report import REPORT_SECONDS, DelayReport, DelayReporter, Usage, timer_seconds
 from flyq.replica.liveness.slow_broker import Demoter, SlowBrokerDetector
 from flyq.replica.peers.calls import Method
-from flyq.storage.datadir.auto_demote import has_auto_demote, write_auto_demote
+from flyq.storage.datadir.created_since_0_9 import is_created_since_0_9, mark_created_since_0_9
 
 _log = logging.getLogger("flyq.broker")
 
@@ -52,12 +52,12 @@ class SlowBrokerMonitor:
         self._context, self._node, self._calls = context, node, calls
         self._connectivity, self._replication, self._propose = connectivity, replication, propose
         self._demoter = Demoter(context.broker_id)
-        self._is_on_by_default = False
+        self._created_since_0_9 = False
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def start(self) -> None:
-        if await asyncio.to_thread(has_auto_demote, self._context.fs, self._context.data_dir):
-            self._is_on_by_default = True
+        if await asyncio.to_thread(is_created_since_0_9, self._context.fs, self._context.data_dir):
+            self._created_since_0_9 = True
         self._tasks.add(start_loop("flyq-slow-broker-monitor", self._run))
 
     async def stop(self) -> None:
@@ -77,10 +77,10 @@ class SlowBrokerMonitor:
         except (msgspec.DecodeError, RecursionError) as error:
             raise InvalidRequest(f"invalid delay report: {error}") from None
         self.detector.record(peer, report, self._context.clock.monotonic())
-        if report.auto_demote and not self._is_on_by_default:  # this broker was added, or has a new disk
-            self._is_on_by_default = True
+        if report.created_since_0_9 and not self._created_since_0_9:  # this broker was added, or has a new disk
+            self._created_since_0_9 = True
             with contextlib.suppress(OSError, FlyqError):  # the other brokers report it again after a restart
-                await asyncio.to_thread(write_auto_demote, self._context.fs, self._context.data_dir)
+                await asyncio.to_thread(mark_created_since_0_9, self._context.fs, self._context.data_dir)
         return b"", ()
 
     async def _run(self) -> None:
@@ -107,7 +107,7 @@ class SlowBrokerMonitor:
         usage = Usage(process_time(), *self._context.client_bytes())
         report = self.reporter.report(shared, self._connectivity(), usage, now)
         self.detector.record(shared.me, report, now)
-        body = msgspec.json.encode(msgspec.structs.replace(report, auto_demote=self._is_on_by_default))
+        body = msgspec.json.encode(msgspec.structs.replace(report, created_since_0_9=self._created_since_0_9))
         for peer, broker in shared.image.brokers.items():
             if peer != shared.me and broker.level >= DEMOTION_LEVEL:
                 task = asyncio.create_task(self._send(peer, body), name="flyq-delay-report")
@@ -129,7 +129,7 @@ class SlowBrokerMonitor:
             _log.info("broker %d is no longer slow", before.broker_id)
 
     def _act(self, image: MetadataImage, now: float) -> None:
-        is_on = self._is_on_by_default if self._context.auto_demote is None else self._context.auto_demote
+        is_on = self._created_since_0_9 if self._context.auto_demote is None else self._context.auto_demote
         if (command := self._demoter.command(image, self.detector.slow if is_on else None, now)) is not None:
             self._propose(command)
         if (successor := self._demoter.successor(image, self._node.successors(), now)) is not None:

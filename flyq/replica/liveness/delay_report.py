@@ -32,7 +32,7 @@ class DelayReport(msgspec.Struct, frozen=True):
         cpu: The CPU seconds that the process used per second.
         produced, fetched: The bytes per second from and to clients.
         pushed: The bytes per second that each follower confirmed.
-        auto_demote: Whether the cluster was created with `broker.auto_demote` on by default.
+        created_since_0_9: Whether the sender knows that 0.9 or later created the cluster (B14).
     """
 
     delays: dict[int, _Amount] = {}
@@ -43,7 +43,7 @@ class DelayReport(msgspec.Struct, frozen=True):
     produced: _Amount = 0.0
     fetched: _Amount = 0.0
     pushed: dict[int, _Amount] = {}
-    auto_demote: bool = False
+    created_since_0_9: bool = msgspec.field(default=False, name="auto_demote")
 
 
 class Usage(NamedTuple):

@@ -11,7 +11,7 @@ from flyq.model.messages import offset as o
 from flyq.model.messages.producer import InitProducerIdRequest
 from flyq.model.restored_epochs import FIRST_OPENING_EPOCH, PRODUCER_IDS_WARNING, reuse_warning
 from flyq.protocol import apis
-from flyq.storage.datadir.auto_demote import AUTO_DEMOTE_FILE
+from flyq.storage.datadir.created_since_0_9 import CREATED_SINCE_0_9_FILE
 from tests.support.backup.backups import broker, produce
 from tests.support.backup.failover import end_of_epoch, new_producer_id
 from tests.support.kafka.listener import kafka_broker, raw_client
@@ -97,7 +97,7 @@ async def test_a_restarted_cluster_is_protected_or_warns_in_the_preview(
     monkeypatch.setattr(Reporter, "approve", lambda _, plan: previewed.extend(plan.warnings) or True)
     async with kafka_broker(tmp_path):
         if is_recent:
-            (tmp_path / "data" / AUTO_DEMOTE_FILE).touch()
+            (tmp_path / "data" / CREATED_SINCE_0_9_FILE).touch()
     async with kafka_broker(tmp_path) as running, flyq.connect(running.address) as target:
         if topics:
             await target.admin.create_topics(topics)

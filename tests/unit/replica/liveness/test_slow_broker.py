@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -180,3 +181,8 @@ def test_a_cpu_quota_of_any_period_is_not_taken_for_a_slow_disk(period):
     starved = reports(ALL, flush=2 * period, loop_lag=lags.end_period())
 
     assert Comparison(3, starved, None).cause() == "cpu"
+
+
+def test_a_report_keeps_its_released_field_name():
+    assert msgspec.json.decode(b'{"auto_demote": true}', type=DelayReport).created_since_0_9
+    assert msgspec.to_builtins(DelayReport(created_since_0_9=True))["auto_demote"] is True
