@@ -10,7 +10,6 @@ from __future__ import annotations
 import argparse
 import contextlib
 import fcntl
-import hashlib
 import importlib.metadata
 import importlib.util
 import json
@@ -22,11 +21,13 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
+import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import build_accelerator
+from build_cache import BuildCache, default_directory, digest, toolchain
 
 ROOT = Path(__file__).resolve().parents[1]
 GROUP = "flyq_core"
@@ -42,10 +43,6 @@ MYPY_OPTIONS = [
     "--follow-imports=silent",
     "--check-untyped-defs",
 ]
-
-
-def digest(*parts: object) -> str:
-    return hashlib.sha256(repr(parts).encode()).hexdigest()
 
 
 def copy_source(work: Path) -> None:
@@ -81,13 +78,19 @@ def translate(*, check: bool = False) -> list[dict[str, Any]]:
     ]
 
 
-def translate_if_changed() -> list[dict[str, Any]]:
-    inputs = sorted([*Path("flyq").rglob("*.py*"), *Path("types").rglob("*.py*"), Path(__file__)])
-    key = digest(importlib.metadata.version("mypy"), [(path, path.read_bytes()) for path in inputs])
-    record = Path("c", f"{key}.json")
-    if not record.exists():
-        shutil.rmtree("c", ignore_errors=True)
+def translate_or_restore(cache: BuildCache) -> list[dict[str, Any]]:
+    inputs = sorted([*Path("flyq").rglob("*.py*"), *Path("types").rglob("*.py*")])
+    tools = sys.version, sys.platform, importlib.metadata.version("mypy"), Path(__file__).read_bytes()
+    key, archive = digest(tools, [(path, path.read_bytes()) for path in inputs]), Path("c.zip")
+    record = Path("c/extensions.json")
+    if cache.restore(key, archive):
+        shutil.unpack_archive(archive)
+    else:
         record.write_text(json.dumps(translate()))
+        with zipfile.ZipFile(archive, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as files:
+            for path in (record, *Path("c").rglob("*.[ch]")):
+                files.write(path)
+        cache.store(key, archive)
     return json.loads(record.read_text())
 
 
@@ -113,19 +116,19 @@ def c_compiler() -> list[str]:
     return command
 
 
-def compile_extensions(extensions: list[dict[str, Any]], compiler: list[str], level: str) -> None:
-    """Compile and link the extensions into the copy of the package, reusing the objects of the previous build."""
-    objects = Path(f"objects-O{level}")
-    objects.mkdir(exist_ok=True)
-    headers = digest(importlib.metadata.version("mypy"), [path.read_bytes() for path in sorted(Path("c").rglob("*.h"))])
+def compile_extensions(extensions: list[dict[str, Any]], compiler: list[str], level: str, cache: BuildCache) -> None:
+    """Compile and link the extensions into the copy of the package."""
+    tools = digest(toolchain(), importlib.metadata.version("mypy"), Path(__file__).read_bytes())
+    headers = digest([path.read_bytes() for path in sorted(Path("c").rglob("*.h"))])
 
     def compile_file(source: str, extension: dict[str, Any]) -> Path:
-        command = [*compiler, *extension["flags"], f"-O{level}", "-c", source]
+        arguments = [*extension["flags"], f"-O{level}", "-c", source]
         included = headers if extension is extensions[0] else None
-        target = objects / f"{digest(sys.version, command, included, Path(source).read_bytes())}.o"
-        if not target.exists():
-            subprocess.run([*command, "-o", f"{target}.new"], check=True)
-            os.replace(f"{target}.new", target)
+        key = digest(tools, arguments, included, Path(source).read_bytes())
+        target = Path("objects", f"{key}.o")
+        if not cache.restore(key, target):
+            subprocess.run([*compiler, *arguments, "-o", target], check=True)
+            cache.store(key, target)
         return target
 
     def link(extension: dict[str, Any]) -> None:
@@ -142,18 +145,17 @@ def compile_extensions(extensions: list[dict[str, Any]], compiler: list[str], le
             zip(largest_first, pool.map(compile_file, largest_first, map(owners.get, largest_first)), strict=True)
         )
         list(pool.map(link, extensions))
-    for outdated in set(objects.iterdir()) - set(built.values()):
-        outdated.unlink()
 
 
-def build(output: Path, cache: Path, level: str) -> None:
+def build(output: Path, cache: BuildCache, level: str) -> None:
+    """Build in the current directory, which must be empty."""
     package = output / "flyq"
     if package.exists() and not any(output.glob(f"{GROUP}__mypyc.*")):
         sys.exit(f"{package} exists and is not the output of an earlier build")
     compiler = c_compiler()
-    compile_extensions(translate_if_changed(), compiler, level)
-    with contextlib.chdir(ROOT):
-        accelerator = build_accelerator.compile_modules(cache / "accelerator")
+    copy_source(Path())
+    compile_extensions(translate_or_restore(cache), compiler, level, cache)
+    accelerator = build_accelerator.compile_modules(Path("accelerator").absolute(), cache)
     build_accelerator.install(accelerator, Path())
     output.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=output) as staging:  # processes may be running the previous build
@@ -165,25 +167,31 @@ def build(output: Path, cache: Path, level: str) -> None:
             os.replace(Path(staging, name), output / name)
 
 
+def check() -> None:
+    """Translate in a directory of the checkout, where mypy keeps its cache."""
+    work = ROOT / "build/core-check" / sys.implementation.cache_tag
+    work.mkdir(parents=True, exist_ok=True)
+    with contextlib.chdir(work), open("lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        copy_source(work)
+        translate(check=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     action = parser.add_mutually_exclusive_group(required=True)
     action.add_argument("--output", type=lambda text: Path(text).resolve(), metavar="DIR")
     action.add_argument("--check", action="store_true", help="only check that the modules translate to C")
     parser.add_argument("--opt", choices=list("0123"), default="2", help="the C compiler's optimization level")
-    parser.add_argument("--cache", type=Path, default=ROOT / "build", metavar="DIR", help="default: build")
+    parser.add_argument("--cache", default=default_directory(), metavar="DIR", help="default: %(default)s")
     options = parser.parse_args()
-    cache = options.cache.resolve()
-    work = cache / "core" / f"{sys.implementation.cache_tag}{'-check' if options.check else ''}"
-    work.mkdir(parents=True, exist_ok=True)
-    os.chdir(work)  # relative paths keep the build directory out of the modules
-    with open("lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        copy_source(work)
-        if options.check:
-            translate(check=True)
-        else:
-            build(options.output, cache, options.opt)
+    if options.check:
+        check()
+        return
+    cache = BuildCache(options.cache and os.path.abspath(options.cache))
+    # Relative paths keep the build directory out of the modules.
+    with tempfile.TemporaryDirectory(prefix="flyq-build-") as work, contextlib.chdir(work):
+        build(options.output, cache, options.opt)
 
 
 if __name__ == "__main__":

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import fcntl
-import hashlib
 import os
 import shlex
 import shutil
@@ -18,13 +17,15 @@ import sysconfig
 import tomllib
 from pathlib import Path
 
+import build_cache
+
 ROOT = Path(__file__).resolve().parents[1]
 WORK = ROOT / "build/compiled-wheel"
 PIP = sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"
 
 
 def digest(*parts: object) -> str:
-    return hashlib.sha256(repr(parts).encode()).hexdigest()[:16]
+    return build_cache.digest(*parts)[:16]
 
 
 def run(*command: str | Path, **variables: str) -> None:
@@ -42,9 +43,9 @@ def current_wheel() -> Path:
     flags = [os.environ.get(name) for name in ("CC", "CFLAGS", "LDFLAGS")]
     directory = WORK / "dist" / digest(sys.version, flags, [(path, path.read_bytes()) for path in inputs])
     if not any(directory.glob("*.whl")):
-        print("building the compiled wheel, which takes minutes", file=sys.stderr, flush=True)
+        print("building the compiled wheel, which can take minutes", file=sys.stderr, flush=True)
         shutil.rmtree(directory.parent, ignore_errors=True)
-        mode = {"FLYQ_COMPILE": "1", "FLYQ_NO_EXTENSIONS": "", "FLYQ_BUILD_CACHE": str(ROOT / "build")}
+        mode = {"FLYQ_COMPILE": "1", "FLYQ_NO_EXTENSIONS": "", build_cache.VARIABLE: build_cache.default_directory()}
         run(*PIP, "wheel", "--no-deps", "--wheel-dir", directory, ROOT, **mode)
     return next(directory.glob("*.whl"))
 

@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.commands import CHECKOUT, environment
 from tests.support.plugins.once import BuildOnce
+from tools.build_cache import default_directory
 
 SITE_PACKAGES = Path(pytest.__file__).parents[1]
 """The packages that tests use. The compiled wheel's own environment has only FlyQ."""
@@ -22,5 +23,5 @@ def distributions(build_once: BuildOnce) -> Path:
 
 def _build(directory: Path) -> None:
     command = [sys.executable, "-m", "build", "--no-isolation", "--outdir", directory, CHECKOUT]
-    env = environment(PYTHONPATH="", FLYQ_NO_EXTENSIONS="", CFLAGS=UNOPTIMIZED)
+    env = environment(PYTHONPATH="", FLYQ_NO_EXTENSIONS="", CFLAGS=UNOPTIMIZED, FLYQ_BUILD_CACHE=default_directory())
     subprocess.run(command, cwd="/", env=env, check=True, timeout=600)
