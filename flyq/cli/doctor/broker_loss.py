@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from flyq.cli.common.output import number_list
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import INFO, OK, WARNING, Finding
+from flyq.cli.doctor.missing_replicas import steps_to_rejoin
 from flyq.cli.doctor.survival import layout_of
 from flyq.cli.state.hosts import hosts_as_racks, registered_hosts
 from flyq.cli.state.voters import RAISE_REPLICATION
@@ -79,10 +80,7 @@ def _steps(cluster: DescribeClusterResponse, layout: Layout, impact: Impact) -> 
     if impact.loses_quorum:
         missing |= layout.voters - layout.voting
     three, new = _choose_three(cluster, layout) if needs_voters or needs_replicas else ([], [])
-    if stopped := (missing | set(three)) - running - set(new):
-        yield f"start broker {number_list(sorted(stopped))}"
-    if behind := missing & running:
-        yield f"wait until broker {number_list(sorted(behind))} has caught up"
+    yield from steps_to_rejoin(cluster, missing | (set(three) - running - set(new)))
     if len(cluster.brokers) == 1 and "peer" not in cluster.brokers[0].endpoints:  # a standalone broker
         addresses = ",".join(f"{broker}@HOST{broker}" for broker in three)
         yield f"stop the broker, run flyq admin cluster grow CONFIG --dir DIR --brokers {addresses}; start all three"

@@ -17,7 +17,7 @@ from flyq.model import reasons as codes
 from flyq.model.disk_health import disk_reasons
 from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.listeners import KAFKA, listener_protocols
-from flyq.model.messages.broker import DescribeBrokerResponse
+from flyq.model.messages.broker import DescribeBrokerResponse, LatencyInfo
 from flyq.model.report_limits import abbreviate
 from flyq.model.slow_broker import slow_broker_notices
 from flyq.model.units import format_size
@@ -250,15 +250,24 @@ def _disk(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse
         yield Finding(WARNING, codes.FILESYSTEM, subject, observation, "use a local disk with ext4 or xfs")
 
 
+def _is_still_slow(since_start: LatencyInfo, recent: LatencyInfo | None, limit_us: int) -> bool:
+    """Return whether the p99 exceeds the limit, both since the broker's start and recently.
+
+    The recent samples alone are too few for a p99, but show when the cause has ended. An older broker has none.
+    """
+    return since_start.count >= MIN_SAMPLES and min(since_start.p99_us, (recent or since_start).p99_us) > limit_us
+
+
 def _fsync(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
     advice, recent = "acks=all waits for fsync: use a faster disk or reduce other I/O", diagnostics.recent_fsync
-    if diagnostics.fsync.count >= MIN_SAMPLES and diagnostics.fsync.p99_us > SLOW_FSYNC_US:
-        observation = f"fsync p99 exceeds {SLOW_FSYNC_US // 1000} ms (p50 {diagnostics.fsync.p50_us / 1000:g} ms)"
+    if _is_still_slow(diagnostics.fsync, recent, SLOW_FSYNC_US):
+        median_ms = (recent or diagnostics.fsync).p50_us / 1000
+        observation = f"fsync p99 exceeds {SLOW_FSYNC_US // 1000} ms (p50 {median_ms:g} ms)"
         yield Finding(WARNING, codes.SLOW_FSYNC, subject, observation, advice)
     elif recent is not None and recent.count >= MIN_RECENT_FLUSHES and recent.p50_us > SLOW_FSYNC_US:
         observation = f"most recent flushes exceed {SLOW_FSYNC_US // 1000} ms (mean {recent.mean_us // 1000} ms)"
         yield Finding(INFO, codes.SLOW_FSYNC, subject, observation, advice)
-    if diagnostics.loop_lag.count >= MIN_SAMPLES and diagnostics.loop_lag.p99_us > SLOW_LOOP_US:
+    if _is_still_slow(diagnostics.loop_lag, diagnostics.recent_loop_lag, SLOW_LOOP_US):
         observation = f"event loop lag p99 exceeds {SLOW_LOOP_US // 1000} ms: the broker is short of CPU"
         advice = "reduce other load, or use more brokers or a faster machine"
         yield Finding(WARNING, codes.LOOP_LAG, subject, observation, advice)

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, unknown
+from flyq.cli.doctor.missing_replicas import steps_to_rejoin
 from flyq.cli.state.hidden_topics import hidden_problem
 from flyq.cli.state.reachability import is_alive
 from flyq.cli.state.voters import current_voters, even_voters_warning
@@ -35,9 +36,7 @@ _SEVERITY: Mapping[str, str] = {
 _ADVICE: Mapping[str, str] = {
     codes.OFFLINE: "check the broker's log for corruption or a full disk",
     codes.LEADERLESS: "start the brokers with an eligible replica; flyq admin partitions describe lists them",
-    codes.UNDER_MIN_ISR: "start the brokers that are missing: acks=all is refused until then",
     codes.DATA_LOSS: "resend the missing records if you can, then run flyq admin partitions acknowledge-loss",
-    codes.UNDER_REPLICATED: "start the brokers that are missing, or wait until they have caught up",
     codes.FOLLOWER_LAG: "check the follower's disk and network: the follower is about to leave the ISR",
     codes.REASSIGNMENT_STUCK: "start the broker, or run flyq admin partitions reassign with --throttle or --cancel",
     codes.IMPORTING: "finish the import, or delete the topics to abandon it",
@@ -107,24 +106,36 @@ def _name_voters(brokers: Sequence[int], voters: Sequence[int]) -> str:
 def partitions(facts: Facts) -> Iterator[Finding]:
     found: dict[str, list[str]] = {}
     reasons: dict[str, str] = {}
+    missing: dict[str, set[int]] = {}
     for state in facts.partitions:
         for problem in state.problems:
             found.setdefault(problem.kind, []).append(f"{state.topic}-{state.partition}")
             reasons.setdefault(problem.kind, problem.reason)
+            missing.setdefault(problem.kind, set()).update(set(state.replicas).difference(state.isr, state.adding))
     for kind, names in found.items():
         code = kind if kind in codes.CODES else codes.DIAGNOSTICS_UNAVAILABLE
         observation = f"{abbreviate(names)}: {reasons[kind]}"
         subject = f"{len(names)} partition{'' if len(names) == 1 else 's'}"
-        yield Finding(_SEVERITY.get(kind, ERROR), code, subject, observation, _ADVICE.get(kind, "see the runbook"))
+        yield Finding(_SEVERITY.get(kind, ERROR), code, subject, observation, _advice(facts, kind, missing[kind]))
     cluster = facts.cluster
     if cluster is None or "partitions" in facts.failed_checks:
         return
     if facts.hidden_topics and (hidden := hidden_problem(cluster, facts.partitions)):
         code, observation = hidden
-        yield Finding(_SEVERITY.get(code, ERROR), code, "partitions", observation, _ADVICE[code])
+        behind = {broker.broker_id for broker in cluster.brokers if broker.in_sync < broker.replicas}
+        yield Finding(_SEVERITY.get(code, ERROR), code, "partitions", observation, _advice(facts, code, behind))
     elif not found and cluster.controller is not None:  # without a controller, partition state may be stale
         observation = f"{cluster.partitions} have a leader and all replicas in sync"
         yield Finding(OK, codes.UNDER_REPLICATED, "partitions", observation)
+
+
+def _advice(facts: Facts, kind: str, missing: set[int]) -> str:
+    """Return the advice for a kind of partition problem. `missing` are the brokers that are not in sync there."""
+    if kind not in (codes.UNDER_REPLICATED, codes.UNDER_MIN_ISR) or facts.cluster is None or not missing:
+        return _ADVICE.get(kind, "see the runbook")
+    is_refusing = kind == codes.UNDER_MIN_ISR
+    steps = "; ".join(steps_to_rejoin(facts.cluster, missing, needed=is_refusing))
+    return f"{steps}: acks=all is refused until enough replicas are in sync" if is_refusing else steps
 
 
 def undone_deletions(facts: Facts) -> Iterator[Finding]:

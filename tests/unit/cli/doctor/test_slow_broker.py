@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from flyq.broker.monitoring.describe_broker import latency
 from flyq.broker.monitoring.recent_metrics import RecentHistogram
 from flyq.cli.doctor.brokers import brokers
+from flyq.cli.doctor.cluster import partitions
 from flyq.cli.doctor.facts import BrokerFacts, Facts
+from flyq.model.messages.broker import LatencyInfo
+from flyq.model.messages.cluster import PartitionDescription, Problem
 from flyq.telemetry.cells import HistogramCell
 from tests.support.cli.doctor import about, at, cluster
 
@@ -32,3 +37,31 @@ def test_a_broker_that_only_the_others_find_slow_is_named_with_the_command_and_t
     advice, _ = findings(at(1, slow="cpu"), about())
     assert (advice.severity, advice.code, advice.what) == ("info", "slow-broker", "broker 1")
     assert all(text in advice.seen for text in ("its CPU", "flyq admin brokers demote 1", "broker.auto_demote"))
+
+
+@pytest.mark.parametrize(("field", "code"), [("fsync", "slow-fsync"), ("loop_lag", "event-loop-lag")])
+def test_a_warning_ends_with_its_cause(field, code):
+    def warnings(since_start, recent):
+        response = about(**{field: since_start, f"recent_{field}": recent})
+        return [finding.code for finding in findings(at(1), response) if finding.is_problem]
+
+    slow, fast = LatencyInfo(200, 1000, 1000, 500_000), LatencyInfo(200, 1000, 1000, 1000)
+    assert warnings(slow, slow) == warnings(slow, None) == [code]
+    assert warnings(slow, fast) == warnings(slow, LatencyInfo()) == warnings(fast, slow) == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "state", "expected"),
+    [
+        ("under-replicated", {"fenced": True}, "start broker 3"),
+        ("under-replicated", {"fenced": True, "demoted": "operator"}, "start broker 3"),
+        ("under-replicated", {}, "wait until broker 3 has caught up"),
+        ("under-replicated", {"demoted": "operator"}, "once the demoted broker 3 is repaired, run flyq admin"),
+        ("under-replicated", {"demoted": "automatic"}, "repair the slow broker 3, whose demotion then ends"),
+        ("under-min-isr", {"demoted": "operator"}, "wait until broker 3 has caught up: acks=all is refused"),
+    ],
+)
+def test_the_advice_for_a_missing_replica_follows_its_cause(kind, state, expected):
+    described = PartitionDescription("t", 1, 0, 1, 1, 1, [1, 2, 3], [1, 2], problems=[Problem(kind, "")])
+    (finding,) = partitions(Facts(0, "", cluster=cluster(at(1), at(2), at(3, **state)), partitions=[described]))
+    assert finding.advice.startswith(expected) and ";" not in finding.advice
