@@ -276,6 +276,10 @@ class ClusterNode:
         """See `Consensus.applied_index`."""
         return self._applier.last_command
 
+    def is_behind(self) -> bool:
+        """Return whether this node knows of committed entries that it has not applied."""
+        return not self._is_running() or self._applier.index < self._require_driver().engine.machine.known_commit
+
     def subscribe(self, applied: AppliedCallback, restored: RestoredCallback | None = None) -> None:
         """See `Consensus.subscribe`."""
         self._applier.subscribe(applied, restored)

@@ -349,6 +349,12 @@ class ClusterControlPlane(ControlPlane):
             return broker.slow
         return slow.cause if slow is not None and slow.broker_id == broker_id else ""
 
+    def metadata_may_be_behind(self) -> bool:
+        # A slow broker does not see its backlog in Raft's indexes, because the messages wait in its sockets.
+        me, image = self._broker_id, self.machine.image
+        has_lease = self._lease is not None and self._lease.held(self._context.clock.monotonic())
+        return self._node.is_behind() or not has_lease or me in image.avoided or bool(self.slow_cause(me))
+
     def link_problems(self) -> Sequence[tuple[str, str]]:
         return [(problem.code, text) for problem, text in self._links.report.problems.items()]
 

@@ -150,6 +150,10 @@ class ControlPlane(ABC):
         """The likely reason why a broker is slow, or an empty string if it is not (B13)."""
         return ""
 
+    def metadata_may_be_behind(self) -> bool:
+        """Whether this broker has a reason to doubt that its metadata is current (M22)."""
+        return False
+
     def has_successors(self) -> bool:
         """Whether another broker can take over the partitions that this one leads."""
         return False

@@ -64,6 +64,8 @@ class ClusterContext(BrokerContext):
     clients: ClientTable
     slow_cause: Callable[[int], str]
     """See `ControlPlane.slow_cause`."""
+    metadata_may_be_behind: Callable[[], bool]
+    """See `ControlPlane.metadata_may_be_behind`."""
     created_since_0_9: bool
     """Whether the cluster is known never to have run an earlier release, so that it needs no rollback to one."""
     agree_on_store: Callable[[bool], Awaitable[str]] | None

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from enum import Enum, auto
 from functools import partial
+from operator import attrgetter
 from typing import Any, Generic, NamedTuple, TypeVar, TypeVarTuple
 
 from flyq.broker.services.admin import cluster, compaction, export, indexes, logs, managed, partitions, restore, topics
@@ -31,6 +32,7 @@ from flyq.broker.services.coordination.transactions import TransactionHandlers
 from flyq.broker.services.fetch.handler import FetchHandler
 from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.metadata import describe_metadata, describe_topics
+from flyq.broker.services.missing_topics import MissingTopicCheck
 from flyq.broker.services.policies import audit, quotas
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.services.proposer import Proposer
@@ -123,6 +125,9 @@ class ServiceOperation(NamedTuple, Generic[Q, R]):
     routing: Routing = Routing.LOCAL
 
 
+_TOPICS = attrgetter("topics")
+
+
 def _bind(handler: Callable[[*Ts, ServiceRequest[Q]], ServiceResult[R]], *dependencies: *Ts) -> ServiceHandler[Q, R]:
     """Like `partial`, but the result keeps its request type, so that mypy can check it against the operation."""
     return partial(handler, *dependencies)  # type: ignore[call-arg]  # mypy cannot bind variadic parameters
@@ -209,12 +214,13 @@ _DECLARED = (
     ),
     # Topics
     ServiceOperation(
-        "metadata", m.MetadataRequest, m.MetadataResponse, lambda d: _bind(describe_metadata, d.cluster),
+        "metadata", m.MetadataRequest, m.MetadataResponse,
+        lambda d: MissingTopicCheck(d.cluster, _bind(describe_metadata, d.cluster), _TOPICS),
         acl.topic_listing(m.TopicInfo), quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "describe_topics", m.DescribeTopicsRequest, m.DescribeTopicsResponse,
-        lambda d: _bind(describe_topics, d.cluster),
+        lambda d: MissingTopicCheck(d.cluster, _bind(describe_topics, d.cluster), _TOPICS),
         acl.topic_listing(m.TopicDescription), quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
@@ -234,7 +240,8 @@ _DECLARED = (
     ),
     # Logs
     ServiceOperation(
-        "describe_logs", m.DescribeLogsRequest, m.DescribeLogsResponse, lambda d: _bind(logs.describe_logs, d.logs),
+        "describe_logs", m.DescribeLogsRequest, m.DescribeLogsResponse,
+        lambda d: MissingTopicCheck(d.cluster, _bind(logs.describe_logs, d.logs), _TOPICS),
         # The response field that `operator_field` names is emptied unless the client may describe the cluster.
         acl.PARTITION_LISTING._replace(operator_field="health"), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
@@ -245,7 +252,7 @@ _DECLARED = (
     ),
     ServiceOperation(
         "describe_compaction", k.DescribeCompactionRequest, k.DescribeCompactionResponse,
-        lambda d: _bind(compaction.describe_compaction, d.logs),
+        lambda d: MissingTopicCheck(d.cluster, _bind(compaction.describe_compaction, d.logs), _TOPICS),
         acl.PARTITION_LISTING, quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
     ),
     ServiceOperation(
@@ -276,7 +283,7 @@ _DECLARED = (
     ),
     ServiceOperation(
         "describe_partitions", c.DescribePartitionsRequest, c.DescribePartitionsResponse,
-        lambda d: _bind(partitions.describe_partitions, d.logs),
+        lambda d: MissingTopicCheck(d.cluster, _bind(partitions.describe_partitions, d.logs), _TOPICS),
         acl.PARTITION_LISTING, quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
     ),
     ServiceOperation(
@@ -354,7 +361,9 @@ _DECLARED = (
     ),
     ServiceOperation(
         "list_clients", cl.ListClientsRequest, cl.ListClientsResponse,
-        lambda d: _bind(list_clients, d.cluster, d.authorizer),
+        lambda d: MissingTopicCheck(
+            d.cluster, _bind(list_clients, d.cluster, d.authorizer), lambda it: [it.topic] if it.topic else None
+        ),
         acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
     ),
     ServiceOperation(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Container, Sequence
 
+from flyq.broker.services.missing_topics import METADATA_BEHIND
 from flyq.host.pacing import Paced
 from flyq.kafka.api import api
 from flyq.kafka.codec import NO_UUID
@@ -12,7 +13,7 @@ from flyq.kafka.errors import Code, kafka_code
 from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import metadata as t
-from flyq.model.errors import FlyqError, InvalidName, UnknownTopic
+from flyq.model.errors import FlyqError, InvalidName, NotReady, UnknownTopic
 from flyq.model.limits import MAX_TOPIC_NAME, MAX_TOPICS_PER_REQUEST
 from flyq.model.messages import core as m
 from flyq.model.names import is_internal
@@ -63,15 +64,34 @@ async def describe_topics(call: Call, names: Sequence[str] | None) -> list[t.Met
     found = [t.MetadataTopic(kafka_code(InvalidName.code), name) for name in unique.keys() - set(valid)]
     chunks = [valid[index : index + MAX_TOPICS_PER_REQUEST] for index in range(0, len(valid), MAX_TOPICS_PER_REQUEST)]
     for chunk in [None] if names is None else chunks:
-        after: str | None = ""
-        while after is not None:
-            if found:
-                await asyncio.sleep(0)  # serve other connections between pages
-            page = await run_service(call, m.MetadataRequest(chunk, after), m.MetadataResponse)
-            nodes = call.nodes()
-            found += [_topic(call, topic, nodes) for topic in page.topics]
-            after = page.next_page or None
+        if found:
+            await asyncio.sleep(0)  # serve other connections between chunks
+        try:
+            found += await _describe_pages(call, chunk)
+        except NotReady as error:
+            if chunk is None or METADATA_BEHIND not in error.details:
+                raise
+            # The response has no error of its own, so the topics that this broker knows must be described (M22).
+            found += [_maybe_new(call, name) for name in chunk if call.broker.topic_id(name) is None]
+            found += await _describe_pages(call, [name for name in chunk if call.broker.topic_id(name) is not None])
     return found
+
+
+async def _describe_pages(call: Call, names: list[str] | None) -> list[t.MetadataTopic]:
+    found, after = [], ""
+    while True:
+        page = await run_service(call, m.MetadataRequest(names, after), m.MetadataResponse)
+        nodes = call.nodes()
+        found += [_topic(call, topic, nodes) for topic in page.topics]
+        if not (after := page.next_page):
+            return found
+        await asyncio.sleep(0)  # serve other connections between pages
+
+
+def _maybe_new(call: Call, name: str) -> t.MetadataTopic:
+    """Describe a topic that may be newer than this broker's metadata, as Kafka does one that is being created."""
+    code = call.missing_topic_error(name)
+    return t.MetadataTopic(Code.LEADER_NOT_AVAILABLE if code == Code.UNKNOWN_TOPIC_OR_PARTITION else code, name)
 
 
 async def _describe_ids(call: Call, uuids: list[bytes]) -> list[t.MetadataTopic]:
@@ -79,7 +99,9 @@ async def _describe_ids(call: Call, uuids: list[bytes]) -> list[t.MetadataTopic]
     for uuid in dict.fromkeys(uuids):
         topic_id = call.broker.id_of_uuid(uuid)
         if topic_id is None or (name := call.broker.topic_name(topic_id)) is None:
-            found.append(t.MetadataTopic(Code.UNKNOWN_TOPIC_ID, None, uuid))
+            # A topic's id is the Raft index of its creation, so a higher id shows that this broker is behind (M22).
+            is_new = topic_id is not None and topic_id > call.broker.image.index
+            found.append(t.MetadataTopic(Code.LEADER_NOT_AVAILABLE if is_new else Code.UNKNOWN_TOPIC_ID, None, uuid))
         else:
             by_name[name] = uuid
     # An error must not reveal the topic's name, because the client may not be authorized to see it.

@@ -24,6 +24,8 @@ class Follower:
         self._state, self._peers, self._library = state, peers, library
         self._snapshot_id: tuple[int, int, int, int] | None = None
         self._snapshot_bytes = bytearray()
+        self.leader_commit = 0
+        """The highest commit index that a leader has announced. The local log may end before it."""
         self.start_term()
 
     def start_term(self) -> None:
@@ -51,6 +53,7 @@ class Follower:
             self._reject(peer, request, 0, 0)
             return
         self._sent_at = max(self._sent_at, request.sent_at)
+        self.leader_commit = max(self.leader_commit, request.commit)
         if state.undurable_bytes > state.config.max_undurable_bytes:
             request = msgspec.structs.replace(request, entries=())  # the disk is behind; the leader will resend
         matched = self._library.append(peer, request)
