@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import os
 from collections.abc import AsyncIterator, Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import obstore
 from obstore.exceptions import BaseError
@@ -19,6 +20,13 @@ if TYPE_CHECKING:
     from obstore.store import ObjectStore
 
 _PAGE_NAMES = 1000
+_VARIABLE_PREFIXES = {"s3": "AWS_", "gs": "GOOGLE_", "az": "AZURE_"}
+_CLIENT_OPTIONS = (
+    "allow_http", "allow_invalid_certificates", "connect_timeout", "default_content_type", "http1_only",
+    "http2_keep_alive_interval", "http2_keep_alive_timeout", "http2_keep_alive_while_idle", "http2_max_frame_size",
+    "http2_only", "pool_idle_timeout", "pool_max_idle_per_host", "proxy_ca_certificate", "proxy_excludes", "proxy_url",
+    "randomize_addresses", "read_timeout", "timeout", "user_agent",
+)  # fmt: skip
 
 
 class BucketBackend:
@@ -34,7 +42,7 @@ class BucketBackend:
         if self._store is None:
             async with self._connecting:
                 if self._store is None:  # in a thread, because it reads the system's certificates
-                    self._store = await asyncio.to_thread(from_url, self._url, retry_config={"max_retries": 2})
+                    self._store = await asyncio.to_thread(_connect, self._url)
         return self._store
 
     async def put(self, name: str, data: Buffer) -> None:
@@ -49,7 +57,7 @@ class BucketBackend:
                 return memoryview(await obstore.get_range_async(store, name, start=position, length=length))
             except BaseError as error:
                 # Stores refuse a range that starts at or after the end, with various errors.
-                if is_transient(error) or (await obstore.head_async(store, name))["size"] > position:
+                if is_transient(error) or not await _ends_by(store, name, position):
                     raise
                 return b""
 
@@ -65,6 +73,27 @@ class BucketBackend:
 
     def close(self) -> None:
         self._store = None
+
+
+def _connect(url: str) -> ObjectStore:
+    """Lift obstore's time limit of 30 s, because the caller's deadlines follow the link's rate (U13).
+
+    With any client option, obstore ignores those in the environment, and Google's default for `allow_http`.
+    """
+    scheme = url.partition(":")[0]
+    options: Any = {"timeout": "1h", "allow_http": scheme == "gs"}
+    for key in _CLIENT_OPTIONS:
+        if (value := os.environ.get(_VARIABLE_PREFIXES[scheme] + key.upper())) is not None:
+            options[key] = value
+    return from_url(url, client_options=options, retry_config={"max_retries": 2})
+
+
+async def _ends_by(store: ObjectStore, name: str, position: int) -> bool:
+    """Return false if the store refuses, because a response to HEAD has no body that could give the reason."""
+    try:
+        return (await obstore.head_async(store, name))["size"] <= position
+    except BaseError:
+        return False
 
 
 @contextlib.contextmanager

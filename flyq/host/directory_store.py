@@ -72,7 +72,12 @@ class DirectoryBackend:
         for directory in directories[1:]:
             with contextlib.suppress(FileExistsError):
                 make_directory(directory, 0o750)
-        write_new(self._fs, f"{self._root}/{name}", data)
+        try:
+            write_new(self._fs, f"{self._root}/{name}", data)
+        except OSError:
+            with contextlib.suppress(OSError):  # otherwise the attempts would take all the space that is freed
+                self._fs.unlink(f"{self._root}/{name}")
+            raise
         for directory in directories:  # the process that created one may not have synced it yet
             self._fs.sync_dir(directory)
 

@@ -9,16 +9,19 @@ import asyncio
 import os
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from typing import Protocol, TypeVar
 
 from flyq.host.directory_store import DirectoryBackend
 from flyq.host.filesystem import Buffer
+from flyq.host.transfer_window import SMALL_BYTES, TransferWindow
 from flyq.model.errors import UsageError
 from flyq.model.inputs.bucket_url import bucket_url
 
 T = TypeVar("T")
 
 DEADLINE_SECONDS = 30.0
+"""A large transfer gets longer on a slow link (U13)."""
 _SETTING = "storage.remote_url"
 
 
@@ -40,6 +43,35 @@ class Backend(Protocol):
     def close(self) -> None: ...
 
 
+class _Direction:
+    """The uploads or the downloads. They enter their window in order."""
+
+    def __init__(self, deadline_seconds: float) -> None:
+        self._window = TransferWindow(deadline_seconds)
+        self._queue = asyncio.Lock()
+        self._ended = asyncio.Event()
+
+    async def transfer(self, size: int, request: Callable[[float], Awaitable[T]]) -> T:
+        """Wait for room, and then call `request` with its time limit."""
+        window, now = self._window, asyncio.get_running_loop().time
+        async with self._queue:
+            while not window.has_room(size):
+                self._ended.clear()
+                await self._ended.wait()
+        transfer = window.start(size, now())
+        try:
+            result = await request(transfer.seconds)
+        except StoreUnavailable:
+            window.failed(transfer, now())
+            raise
+        else:
+            window.succeeded(transfer, now())
+            return result
+        finally:
+            window.end(transfer)
+            self._ended.set()
+
+
 class ObjectStore:
     """Requests raise `StoreUnavailable`, and callers decide when to repeat them.
 
@@ -52,19 +84,20 @@ class ObjectStore:
         self.url = url
         self._backend = backend
         self._deadline_seconds = deadline_seconds
+        self._directions = {"put": _Direction(deadline_seconds), "get": _Direction(deadline_seconds)}
         self.failed_requests: Counter[str] = Counter()
         self.problems: dict[str, str] = {}
 
     async def put(self, name: str, data: Buffer) -> None:
         """Store an object durably. A failure can leave a part of it, so each attempt needs a new name."""
-        await self._request("put", name, lambda: self._backend.put(name, data))
+        await self._request("put", name, lambda: self._backend.put(name, data), len(data))
 
     async def get(self, name: str, position: int, length: int) -> Buffer:
         """Read `length` bytes, or fewer if the object ends earlier.
 
         Raises `FileNotFoundError` if the object is missing, but also if the whole store is (U1).
         """
-        return await self._request("get", name, lambda: self._backend.get(name, position, length))
+        return await self._request("get", name, lambda: self._backend.get(name, position, length), length)
 
     async def remove(self, name: str) -> None:
         """Remove an object, if it exists."""
@@ -86,14 +119,19 @@ class ObjectStore:
         self.problems[kind] = reason
         return StoreUnavailable(reason)
 
-    async def _request(self, kind: str, name: str, send: Callable[[], Awaitable[T]]) -> T:
+    async def _request(self, kind: str, name: str, send: Callable[[], Awaitable[T]], size: int = 0) -> T:
+        if size < SMALL_BYTES:
+            return await self._send(kind, name, send, self._deadline_seconds)
+        return await self._directions[kind].transfer(size, partial(self._send, kind, name, send))
+
+    async def _send(self, kind: str, name: str, send: Callable[[], Awaitable[T]], seconds: float) -> T:
         try:
-            async with asyncio.timeout(self._deadline_seconds):
+            async with asyncio.timeout(seconds):
                 result = await send()
         except OSError as error:
             if kind == "get" and isinstance(error, FileNotFoundError):
                 raise
-            reason = error.strerror or str(error) or f"no response in {self._deadline_seconds:g} s"
+            reason = error.strerror or str(error) or f"no response in {seconds:.4g} s"
             raise self.failure(kind, f"cannot {kind} {self.url}/{name}: {reason}") from None
         self.problems.pop(kind, None)
         return result

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import errno
 import os
 import secrets
 import threading
@@ -9,12 +10,15 @@ import threading
 import pytest
 from aiohttp import web
 
+from flyq.host.bulk_writes import BulkWriter
 from flyq.host.directory_store import DirectoryBackend
-from flyq.host.object_store import StoreUnavailable, open_store
+from flyq.host.object_store import ObjectStore, StoreUnavailable, open_store
 from flyq.model.errors import UsageError
 from flyq.remote.marker import check_marker, write_marker
 from tests.support.backup.object_stores import BUCKET, READ_ONLY, cloud_environment, http_server, seaweedfs
 from tests.support.programs import conda
+from tests.support.storage.remote_objects import MemoryBackend
+from tests.support.waiting import until
 
 
 @pytest.fixture(scope="module")
@@ -112,3 +116,60 @@ def test_invalid_locations_are_refused(url):
     with pytest.raises(UsageError, match=r"storage\.remote_url") as caught:
         open_store(url)
     assert "secret" not in str(caught.value)
+
+
+async def test_a_failed_upload_leaves_no_file(tmp_path, monkeypatch):
+    def fail(self, data):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(BulkWriter, "write", fail)
+    with contextlib.closing(open_store(str(tmp_path))) as store:
+        with pytest.raises(StoreUnavailable, match="No space"):
+            await store.put("a/1", b"x")
+        assert await names(store, "a") == []
+
+
+async def test_a_slow_upload_gets_longer_and_keeps_no_marker_waiting():
+    backend, started = MemoryBackend(), []
+    store, put = ObjectStore("memory", backend, 0.02), backend.put
+
+    async def slow(name, data):
+        started.append(name)
+        await asyncio.sleep(0.05 * (name != "marker"))
+        await put(name, data)
+
+    backend.put = slow
+    uploads = asyncio.gather(*(store.put(name, bytes(5 << 20)) for name in "abcd"), return_exceptions=True)
+    await until(lambda: started, pause=0)
+    await store.put("marker", b"x")
+    assert started[:2] == ["a", "marker"]
+    results = await uploads
+    assert isinstance(results[0], StoreUnavailable) and results[-1] is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("status", "code"), [(400, "ExpiredToken"), (403, "AccessDenied")])
+async def test_a_refused_read_keeps_the_reason(tmp_path, status, code):
+    async def respond(request):
+        return web.Response(status=status, text=f"<Error><Code>{code}</Code></Error>")
+
+    async with http_server(respond) as port:
+        with cloud_environment(port, tmp_path), pytest.raises(StoreUnavailable, match=code):
+            await open_store(f"s3://{BUCKET}/flyq").get("a/1", 0, 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scheme", ["s3", "gs", "az"])
+async def test_the_client_has_no_short_time_limit_and_keeps_the_options_of_the_environment(tmp_path, scheme):
+    agents = []
+
+    async def respond(request):
+        agents.append(request.headers["User-Agent"])
+        return web.Response(headers={"ETag": "1"})
+
+    async with http_server(respond) as port:
+        with cloud_environment(port, tmp_path):
+            os.environ.update({f"{provider}_USER_AGENT": "agent" for provider in ("AWS", "GOOGLE", "AZURE")})
+            store = open_store(f"{scheme}://{BUCKET}/flyq")
+            await store.put("a/1", b"x")
+    assert agents == ["agent"] and store._backend._store.client_options["timeout"] == "1h"
