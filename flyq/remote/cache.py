@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from flyq.host.tasks import report_failure
 from flyq.model.errors import FlyqError, NotAvailable
@@ -19,7 +19,9 @@ T = TypeVar("T")
 HOLD_SECONDS = 2.0
 """How long an unread result cannot be evicted."""
 IDLE_SECONDS = 30.0
-"""An entry that is not requested for this long is dropped."""
+"""An entry that is not requested for this long is dropped, unless it is unread."""
+UNREAD_IDLE_FACTOR = 20
+"""An unread result stays this many times as long if nothing needs its room, because its reader may be slow."""
 RETRY_SECONDS = 1.0
 """The pause before a failed download is repeated, and how long a queued one keeps its place without a reader."""
 WAIT_SECONDS = 3.0
@@ -35,10 +37,14 @@ class Download(Generic[T]):
         value: The result, once it has arrived.
         error: The latest failure. A retriable one remains while the download is repeated.
         pending: Whether it is queued or running.
-        waiters: Called and removed when `pending` ends. The callbacks must not use the cache.
+        awaited_until: While `is_awaited`, the time at which that ends.
+        waiters: Called and removed when `pending` or `is_awaited` ends. The callbacks must not use the cache.
     """
 
-    __slots__ = ("_cache", "asked_at", "ended_at", "error", "key", "load", "pending", "size", "value", "waiters")
+    __slots__ = (
+        "_cache", "asked_at", "awaited_until", "ended_at", "error", "key", "load", "pending", "size", "value",
+        "waiters",
+    )  # fmt: skip
 
     def __init__(self, cache: DownloadCache[T], key: Hashable, size: int, load: Callable[[], Awaitable[T]]) -> None:
         self._cache, self.key, self.size, self.load = cache, key, size, load
@@ -46,7 +52,25 @@ class Download(Generic[T]):
         self.error: FlyqError | None = None
         self.pending = False
         self.waiters: dict[Hashable, Callable[[], object]] = {}
-        self.asked_at = self.ended_at = 0.0
+        self.asked_at = self.ended_at = self.awaited_until = 0.0
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether a fetch waits for it although it has other records (U10)."""
+        return self.pending and self.error is None and self.awaited_until > 0
+
+    def follow(self, earlier: Download[Any]) -> None:
+        """Become awaited if a reader that lacked `earlier` at the same offset has returned too late to use it."""
+        if earlier is self or earlier.pending or earlier.error is not None or self.error is not None:
+            return
+        is_late = earlier.awaited_until > 0 or self.asked_at >= earlier.ended_at + HOLD_SECONDS
+        if is_late and not self.awaited_until and self._cache.stalled_seconds() < WAIT_SECONDS:
+            self.awaited_until = self.asked_at + WAIT_SECONDS
+
+    def wake(self) -> None:
+        waiters, self.waiters = self.waiters, {}
+        for wake in waiters.values():
+            wake()
 
     async def wait(self) -> None:
         """Return when the caller should read again. Raises the download's error, or `NotAvailable` if it is slow."""
@@ -74,9 +98,10 @@ class DownloadCache(Generic[T]):
         self._all: dict[Hashable, Download[T]] = {}
         self._queued: OrderedDict[Download[T], None] = OrderedDict()
         self._running: dict[Download[T], asyncio.Task[None]] = {}
-        # A cached result is in one of these three, each oldest first.
+        # A cached result is in one of these four, each oldest first.
         self._held: dict[Download[T], None] = {}
         self._unread: dict[Download[T], None] = {}
+        self._idle: dict[Download[T], None] = {}
         self._read: dict[Download[T], None] = {}
         self._ahead: set[Download[T]] = set()
         """What was read ahead, and is not requested yet."""
@@ -105,7 +130,9 @@ class DownloadCache(Generic[T]):
             return None
         # Unread results are not evicted for this: their readers would download them again.
         reserved = self._ahead.union(self._running, self._held)
-        if sum(it.size for it in reserved) + size > self.limit // 2 or not self._make_room(size, self._read):
+        if sum(it.size for it in reserved) + size > self.limit // 2:
+            return None
+        if not self._make_room(size, self._read, self._idle):
             return None
         self._ahead.add(download := self._find(key, size, load))
         self._start(download)
@@ -145,7 +172,7 @@ class DownloadCache(Generic[T]):
         while self._queued and len(self._running) < MAX_RUNNING:
             download = next(iter(self._queued))
             if download.waiters or asyncio.get_running_loop().time() < download.asked_at + RETRY_SECONDS:
-                if not self._make_room(download.size, self._read, self._unread):
+                if not self._make_room(download.size, self._read, self._idle, self._unread):
                     return
                 self._start(download)
             else:
@@ -180,14 +207,12 @@ class DownloadCache(Generic[T]):
         del self._running[download]
         download.pending = False
         download.ended_at = self._progress_at = asyncio.get_running_loop().time()
-        waiters, download.waiters = download.waiters, {}
-        for wake in waiters.values():
-            wake()
+        download.wake()
         self._start_queued()
 
     def _unlist(self, download: Download[T]) -> None:
         self._ahead.discard(download)
-        for results in (self._held, self._unread, self._read):
+        for results in (self._held, self._unread, self._idle, self._read):
             results.pop(download, None)
 
     def _drop(self, download: Download[T]) -> None:
@@ -203,7 +228,19 @@ class DownloadCache(Generic[T]):
         for download in [it for it in self._held if now >= it.ended_at + HOLD_SECONDS]:
             self._unread[download] = self._held.pop(download)
         for download in list(self._all.values()):
-            if not download.pending and now >= max(download.asked_at, download.ended_at) + IDLE_SECONDS:
-                self._drop(download)
+            if not download.pending:
+                self._expire(download, now - max(download.asked_at, download.ended_at))
+            elif download.is_awaited and now >= download.awaited_until:
+                download.awaited_until = 0.0
+                download.wake()
         self._start_queued()
         self._timer = loop.call_later(_TICK_SECONDS, self._tick) if self._all else None
+
+    def _expire(self, download: Download[T], idle_seconds: float) -> None:
+        if idle_seconds < IDLE_SECONDS:
+            return
+        if download.value is None or download in self._read or idle_seconds >= IDLE_SECONDS * UNREAD_IDLE_FACTOR:
+            self._drop(download)
+        elif download not in self._idle:
+            self._unlist(download)
+            self._idle[download] = None

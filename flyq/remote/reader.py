@@ -85,6 +85,8 @@ class RemoteReader:
         self._indexes: DownloadCache[list[BlockEntry]] = DownloadCache(INDEX_CACHE_BYTES)
         self._cursors: OrderedDict[tuple[str, int], _Cursor] = OrderedDict()
         """By prefix, and the offset that the reader will request next."""
+        self._lacked: OrderedDict[tuple[str, int], Download[Any]] = OrderedDict()
+        """By prefix and offset, what the latest read there lacked."""
         self._damage: dict[tuple[_Object, int], tuple[Damage, BlockEntry | None]] = {}
         """By object and position."""
 
@@ -101,7 +103,7 @@ class RemoteReader:
         was_cached = cursor is not None and cursor.at_end and self.blocks.release(cursor.key)
         found = self._entry_at(source, offset)
         if isinstance(found, Download):
-            return found
+            return self._lack(prefix, offset, found)
         download = self.blocks.get(*self._block_request(*found))
         block = download.value
         if cursor is not None and cursor.at_end:
@@ -112,7 +114,8 @@ class RemoteReader:
                 if self.blocks.read_ahead(*self._block_request(*ahead)) is None:
                     break
         if block is None:
-            return _unless_damaged(download)
+            return self._lack(prefix, offset, _unless_damaged(download))
+        self._lacked.pop((prefix, offset), None)
         position = cursor.position if cursor is not None and cursor.key == download.key else block.position_of(offset)
         data, next_offset = block.read(position, max_bytes, end)
         if not len(data):
@@ -124,6 +127,14 @@ class RemoteReader:
         if len(self._cursors) > _MAX_CURSORS:
             self._cursors.popitem(last=False)
         return block, data, next_offset
+
+    def _lack(self, prefix: str, offset: int, download: Download[Any]) -> Download[Any]:
+        if (earlier := self._lacked.pop((prefix, offset), None)) is not None:
+            download.follow(earlier)
+        self._lacked[prefix, offset] = download
+        if len(self._lacked) > _MAX_CURSORS:
+            self._lacked.popitem(last=False)
+        return download
 
     def continued_locally(self, log: RemoteLog, offset: int) -> None:
         """Release the last block of a reader that has reached the local log."""

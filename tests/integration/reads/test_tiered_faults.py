@@ -263,3 +263,24 @@ async def test_only_topics_of_dead_letters_are_downloaded_to_count_them(rig):
     assert {prefix for prefix, _ in rig.reader._indexes._all} == {
         partitions_of(rig.broker, "letters")[0].remote_log.prefix
     }
+
+
+@pytest.mark.parametrize("in_session", [False, True])
+@pytest.mark.parametrize("is_stalled", [False, True])
+async def test_a_fetch_waits_briefly_for_a_partition_that_its_slow_reader_has_missed(
+    rig, monkeypatch, is_stalled, in_session
+):
+    monkeypatch.setattr(cache, "HOLD_SECONDS", 0)
+    monkeypatch.setattr(cache, "IDLE_SECONDS", 0)
+    monkeypatch.setattr(cache, "WAIT_SECONDS", 0.2 if is_stalled else 60)
+    options = {"session_epoch": m.NEW_SESSION} if in_session else {}
+    assert (await rig.fetch((rig.cold, 0), (rig.warm, 0), wait_ms=LONG_MS, **options))[1] == [b"warm"]
+    await until(lambda: not rig.reader._indexes._all, "the end of the unused download")
+    monkeypatch.setattr(cache, "IDLE_SECONDS", 60)
+    if is_stalled:
+        rig.stall(monkeypatch)
+    _, values = await rig.fetch((rig.cold, 0), (rig.warm, 0), wait_ms=LONG_MS, **options)
+    assert values == ([b"warm"] if is_stalled else [b"0", b"1", b"warm"])
+    if is_stalled:
+        monkeypatch.setattr(cache, "WAIT_SECONDS", 600)
+        assert (await rig.fetch((rig.cold, 0), (rig.warm, 0), wait_ms=LONG_MS, **options))[1] == [b"warm"]

@@ -178,3 +178,16 @@ async def test_unused_blocks_are_freed(world, monkeypatch):
     assert world.reader.blocks.size
     monkeypatch.setattr(cache, "IDLE_SECONDS", 0)
     await until(lambda: not world.reader.blocks.size)
+
+
+async def test_a_slow_reader_finds_its_block_unless_the_room_was_needed(world, monkeypatch):
+    monkeypatch.setattr(cache, "IDLE_SECONDS", 0.001)
+    monkeypatch.setattr(cache, "UNREAD_IDLE_FACTOR", 10**6)
+    slow, other, blocks = world.add(), world.add(), world.reader.blocks
+    blocks.limit = CHARGE
+    await world.attempt(slow, 0).wait()
+    await (download := world.attempt(slow, 0)).wait()
+    download.ended_at = download.asked_at = download.ended_at - 1
+    blocks._tick()
+    assert download.value is not None
+    assert await world.read(other, 0) == 2 and download.value is None

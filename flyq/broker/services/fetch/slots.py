@@ -154,6 +154,7 @@ class Slot:
         self.download = download
         if download is not None:
             download.waiters[self] = self._on_download
+            self.owner.has_downloads = True
 
     def _on_download(self) -> None:
         if self.owner.fetch is not None:
@@ -185,12 +186,14 @@ class Slot:
 class SlotSet:
     """The slots of a fetch without a session. `FetchSession` extends it."""
 
-    __slots__ = ("changed", "fetch", "incremental", "location", "reader")
+    __slots__ = ("changed", "fetch", "has_downloads", "incremental", "location", "reader")
 
     def __init__(self, reader: Reader, partitions: Iterable[FetchPartition] = ()) -> None:
         self.reader = reader
         self.location: Location | None = None
         self.fetch: RunningFetch | None = None
+        self.has_downloads = False
+        """Whether a slot of the current fetch has lacked a download."""
         self.incremental = False
         """Whether the latest request is an incremental fetch of a session."""
         self.changed: dict[Slot, None] = {}
@@ -228,6 +231,10 @@ class SlotSet:
             for slot in self.changed
         )
 
+    def awaits_download(self) -> bool:
+        """Return whether a slot lacks a download that the response should wait for (U10)."""
+        return any(slot.download is not None and slot.download.is_awaited for slot in self.changed)
+
     def drop_data(self) -> None:
         """See `Slot.drop_data`."""
         for slot in self.changed:
@@ -250,7 +257,7 @@ class SlotSet:
 
     def end_fetch(self) -> None:
         """Release what the fetch held, whether or not it has responded."""
-        self.fetch = None
+        self.fetch, self.has_downloads = None, False
         for slot in self.changed:
             if slot.partition is not None:
                 slot.partition.watchers.pop(slot, None)
