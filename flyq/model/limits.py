@@ -243,6 +243,8 @@ MAX_JOURNAL_GROUP_BYTES = 4 * MIB
 """Approximate limit of the command bytes in a journal group: the entries that share one fdatasync."""
 JOURNAL_SNAPSHOT_BYTES = 8 * MIB
 """A snapshot is taken, and the journal rewritten, when the journal has grown by this many bytes."""
+MAX_JOURNAL_SNAPSHOT_BYTES = 256 * MIB
+"""After a large snapshot, the journal may instead grow by half of the snapshot's size, up to this."""
 MAX_JOURNAL_BYTES = GIB
 """A larger journal is refused at start: it would be read into memory."""
 MAX_SNAPSHOT_BYTES = GIB

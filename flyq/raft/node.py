@@ -19,7 +19,7 @@ from flyq.host.clock import Clock, SystemClock
 from flyq.host.filesystem import FileSystem
 from flyq.host.tasks import start_loop
 from flyq.model.errors import BrokerShuttingDown, FlyqError, InvalidRequest, NotReady, OutcomeUnknown, StorageFull
-from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_COMMAND_BYTES, MAX_NODE_ID, MIB
+from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_COMMAND_BYTES, MAX_JOURNAL_SNAPSHOT_BYTES, MAX_NODE_ID, MIB
 from flyq.net.peer.transport import PROCESS_ID_SIZE, Hello, Transport
 from flyq.raft.applier import Applier, state_machine_failure
 from flyq.raft.core.raft_log import ENTRY_COST
@@ -103,7 +103,7 @@ class ClusterNode:
         self._tickets = TicketTable(config.max_pending_bytes)
         self._applier = Applier(machine, self._clock, self._tickets.applied, self._fail, self._on_applied)
         self._proposal_timeout_us = int(proposal_seconds * 1_000_000)
-        self._snapshot_bytes = self._snapshot_due_bytes = snapshot_bytes
+        self._least_interval = self._snapshot_bytes = self._snapshot_due_bytes = snapshot_bytes
         self._serializing = asyncio.Lock()  # keeps snapshots in the order of their indexes
         self._snapshot_task: asyncio.Task[None] | None = None
         self._driver: Driver | None = None
@@ -199,6 +199,7 @@ class ClusterNode:
 
     def _restore(self, loaded: LoadedState) -> None:
         if loaded.snapshot is not None:
+            self._set_snapshot_interval(len(loaded.snapshot.body))
             try:
                 self._applier.restore(loaded.snapshot)
             except FlyqError:
@@ -436,6 +437,7 @@ class ClusterNode:
             index, body = await self._applier.capture()
             self._check_open()  # if a full disk has replaced `driver` meanwhile, it refuses with `StorageFull`
             self.disk.check_snapshot(len(body) + self._store.journal.size, driver.unwritten_bytes)
+            self._set_snapshot_interval(len(body))
             log = driver.engine.machine.log
             if len(body) <= STAGED_SNAPSHOT_BYTES or (term := log.term_at(index)) is None:
                 return driver.save_snapshot(index, body)
@@ -459,6 +461,11 @@ class ClusterNode:
             discarded = loop.run_in_executor(thread, self._store.discard_staged)
             thread.shutdown(wait=False)
             await discarded
+
+    def _set_snapshot_interval(self, snapshot_size: int) -> None:
+        """A longer interval writes fewer snapshots, but a restart replays more of the journal."""
+        interval = max(self._least_interval, min(snapshot_size // 2, MAX_JOURNAL_SNAPSHOT_BYTES))
+        self._snapshot_bytes = self._snapshot_due_bytes = interval
 
     def _on_applied(self, index: int) -> None:
         """Start a snapshot if one is due."""

@@ -268,3 +268,20 @@ async def test_an_idle_node_does_not_report_a_stalled_writer(fs: SimFileSystem) 
         clock.advance(60)
         node._require_driver().engine.tick()  # the driver would treat the jump as a pause and reset the stall timer
         assert not node.status().writer_stalled
+
+
+async def test_the_journal_grows_by_half_of_a_large_snapshot_before_the_next(fs: SimFileSystem) -> None:
+    async def snapshots_after(node: StandaloneNode, commands: int) -> int:
+        taken = set()
+        for _ in range(commands):
+            await node.propose(b"x" * 1000)
+            await node.barrier()
+            taken.add(node._snapshot_task)
+        return len(taken - {None})
+
+    async with running(fs) as node:
+        await node.propose(b"x" * 40_000)
+        await node.take_snapshot()
+    async with running(fs, snapshot_bytes=2000) as node:
+        assert await snapshots_after(node, 10) == 0
+        assert await snapshots_after(node, 25) == 1
