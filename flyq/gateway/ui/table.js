@@ -155,3 +155,6 @@ export function arrange(parent, elements) {
   for (const child of [...parent.children]) if (!keep.has(child)) child.remove();
   elements.forEach((child, index) => { if (parent.children[index] !== child) parent.insertBefore(child, parent.children[index] ?? null); });
 }
+
+/** Draw a value, and that for the other tier if the topic is tiered. */
+export const withTier = (format, label) => ([value, other]) => [format(value), other !== undefined && h("span", { class: "quiet" }, ` (${label} ${format(other)})`)];

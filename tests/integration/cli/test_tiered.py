@@ -177,3 +177,13 @@ def test_enabling_warns_of_old_backup_commands(flyq, topic, tmp_path):
     assert OLD_BACKUPS_WARNING in flyq("admin", "apply", file, "--dry-run").err
     assert OLD_BACKUPS_WARNING in flyq("admin", "topics", "alter", topic, "-c", "remote.storage.enable=true").err
     assert OLD_BACKUPS_WARNING not in flyq("admin", "apply", file, "--dry-run").err
+
+
+def test_the_topic_list_has_the_remote_size(flyq, cold):
+    name, _ = cold
+    flyq("admin", "topics", "create", "ordinary")
+    listed = json.loads(flyq("admin", "topics", "list", name, "ordinary", "--wide", "--format", "json").out)["topics"]
+    sizes = {topic["name"]: topic.get("remote_size_bytes") for topic in listed}
+    assert sizes[name] > 80 * 8000 and sizes["ordinary"] is None
+    assert b"REMOTE SIZE" in flyq("admin", "topics", "list", name, "ordinary", "--wide").out
+    assert b"REMOTE SIZE" not in flyq("admin", "topics", "list", "ordinary", "--wide").out

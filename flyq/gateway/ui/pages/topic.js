@@ -5,7 +5,7 @@ import { GROUP_COLUMNS } from "../lag.js";
 import { get } from "../live.js";
 import { replicas } from "../replicas.js";
 import { definitionList, notice, errorNotice, state, problemSummary } from "../status.js";
-import { Table } from "../table.js";
+import { Table, withTier } from "../table.js";
 
 /** An index that lags by less than this is still catching up, so its single gap is not reported. */
 const INDEX_GRACE_MS = 10_000;
@@ -90,9 +90,6 @@ function groupsOf(page, path) {
 /** Show the last stable offset too, while a transaction holds back consumers. */
 const highWatermark = ([high, stable], row) => [count(high), stable >= 0 && stable < high && [" ", h("a", { href: pageUrl(["transactions"], { search: `${row.topic}-${row.partition}` }), title: "Consumers wait here for a transaction" }, `(stable to ${count(stable)})`)]];
 
-/** Add the value for the other tier, if the partition is tiered. */
-const withTier = (format, label) => ([value, other]) => [format(value), other !== undefined && h("span", { class: "quiet" }, ` (${label} ${format(other)})`)];
-
 export default async function topic(page) {
   const name = page.path[1];
   page.head(name, { back: ["#/topics", "Topics"], actions: [h("a", { class: "button", href: pageUrl(["clients"], { topic: name }) }, "Clients"), h("a", { class: "button main", href: pageUrl(["messages", name]) }, "Messages")] });
@@ -147,7 +144,8 @@ export default async function topic(page) {
       [`${path}/partitions?${after}`]: (response) => {
         for (const log of response.partitions) if (log.error) logs.delete(log.partition); else logs.set(log.partition, log);
         table.draw();
-        setChildren(page.sub, [plural(rows.length, "partition"), ...(logs.size >= rows.length ? [plural(sum((log) => Math.max(0, log.watermarks.high - log.watermarks.low)), "offset"), bytes(sum((log) => log.size))] : [])].join(" · "));
+        setChildren(page.sub, [plural(rows.length, "partition"), ...(logs.size >= rows.length ? [plural(sum((log) => Math.max(0, log.watermarks.high - log.watermarks.low)), "offset"), bytes(sum((log) => log.size))] : []),
+          ...(logs.size >= rows.length && sum((log) => log.remote_size ?? 0) ? [`${bytes(sum((log) => log.remote_size ?? 0))} remote`] : [])].join(" · "));
       },
     });
   }

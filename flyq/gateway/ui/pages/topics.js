@@ -3,7 +3,7 @@ import { h, setChildren, pageUrl } from "../dom.js";
 import { bytes, bytesPerSecond, count, plural } from "../format.js";
 import { getAll } from "../live.js";
 import { state } from "../status.js";
-import { Table } from "../table.js";
+import { Table, withTier } from "../table.js";
 
 export const MAX_TOPICS_PER_REQUEST = 60;
 /** The number of partitions that always fits into one response. */
@@ -54,17 +54,19 @@ class Sizes {
     const now = performance.now();
     const sums = new Map();
     for (const entry of partitions) {
-      const sum = sums.get(entry.topic) ?? { records: 0, size: 0, end: 0, at: now };
+      const sum = sums.get(entry.topic) ?? { records: 0, size: 0, localRecords: 0, end: 0, at: now };
       sum.records += Math.max(0, entry.watermarks.high - entry.watermarks.low);
       sum.end += Math.max(0, entry.watermarks.log_end);
       sum.size += entry.size;
+      sum.localRecords += Math.max(0, entry.watermarks.high - (entry.local_start_offset ?? entry.watermarks.low));
+      if (entry.remote_size !== undefined) sum.remote = (sum.remote ?? 0) + entry.remote_size;
       sums.set(entry.topic, sum);
     }
     for (const { topic } of partitions.filter((entry) => entry.error)) { sums.delete(topic); this.known.delete(topic); }
     for (const [topic, sum] of sums) {
       const before = this.known.get(topic);
       const written = before ? Math.max(0, sum.end - before.end) / (now - before.at) * 1000 : null;
-      const speed = written === null ? null : written * (sum.records ? sum.size / sum.records : 0);
+      const speed = written === null ? null : written * (sum.localRecords ? sum.size / sum.localRecords : 0);
       this.known.set(topic, { ...sum, speed: before?.speed != null && speed !== null ? before.speed * 0.6 + speed * 0.4 : speed });
     }
   }
@@ -84,7 +86,7 @@ export default async function topics(page) {
       { title: "Replicas", numeric: true, hideIfNarrow: true, of: (row) => row.replicas, by: (row) => row.replicas },
       { title: "State", of: (row) => [row.leaderless, row.under_replicated], draw: summary, by: (row) => row.leaderless * 1e6 + row.under_replicated },
       { title: "Offsets", numeric: true, hideIfNarrow: true, of: (row) => count(sizeField("records")(row)) },
-      { title: "Size", numeric: true, of: (row) => bytes(sizeField("size")(row)) },
+      { title: "Size", numeric: true, of: (row) => [sizeField("size")(row), sizes.known.get(row.name)?.remote], draw: withTier(bytes, "remote") },
       { title: "Bytes in", numeric: true, of: (row) => bytesPerSecond(sizeField("speed")(row)) },
     ],
     onVisibleRows: (rows) => { clearTimeout(debounceTimer); debounceTimer = setTimeout(() => follow(rows), debounceTimer ? 120 : 0); },
