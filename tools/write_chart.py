@@ -167,6 +167,7 @@ def values_schema() -> str:
         EXTRAS | {
             "initialVoters": choice(0, 1, 3, 5),
             "rackNodeLabel": pattern("[-A-Za-z0-9_./]*"),
+            "serviceAccountAnnotations": mapping(TEXT),
             "dnsCacheSeconds": integer(0, 3600),
             "networkPolicy": record(enabled=BOOLEAN, clients=PEERS, externalClients=PEERS),
         },

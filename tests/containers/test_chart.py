@@ -247,6 +247,12 @@ def extras(name: str) -> dict[str, Any]:
     }
 
 
+def test_the_service_account_can_be_annotated() -> None:
+    annotations = {"eks.amazonaws.com/role-arn": "arn:aws:iam::111122223333:role/flyq-tier"}
+    objects = render({"serviceAccountAnnotations": annotations})
+    assert objects["ServiceAccount/flyq"]["metadata"]["annotations"] == annotations
+
+
 def test_each_pod_gets_the_shared_extras_and_its_own() -> None:
     metadata = {"labels": {"team": "a"}, "annotations": {"owner": "b"}}
     sections = {name: EVERYTHING[name] | extras(f"x-{name}") | metadata for name in ("apply", "backup")}

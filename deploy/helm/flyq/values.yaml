@@ -139,6 +139,9 @@ affinity: {}
 topologySpreadConstraints: []
 priorityClassName: ""
 
+# For the brokers' service account, such as the role with which they reach the bucket of tiered topics.
+serviceAccountAnnotations: {}
+
 # These apply to the brokers and the Jobs. The same keys under `backup` or `apply` add to them for those Jobs only, and
 # `labels` and `annotations` there apply to the Job and CronJob objects.
 podLabels: {}

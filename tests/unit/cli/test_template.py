@@ -38,6 +38,7 @@ def test_an_unknown_name_is_refused_with_the_known_ones(name: str, capsys) -> No
     ("command", "files", "error"),
     [
         ("install-flyq.sh", ["flyq-1.whl"], "usage:"),
+        ("install-flyq.sh --cloud", ["flyq-1.whl"], "usage:"),
         ("install-flyq.sh host", [], "exactly one flyq-*.whl"),
         ("install-flyq.sh host", ["flyq-1.whl", "flyq-2.whl"], "exactly one flyq-*.whl"),
         ("start-broker.sh host", [], "usage:"),
@@ -56,6 +57,14 @@ def test_a_script_names_a_mistake_before_it_connects(command: str, files: list[s
     without_ssh = {"PATH": str(tmp_path)}
     done = subprocess.run(script, cwd=tmp_path, env=without_ssh, capture_output=True, text=True, check=False)
     assert done.returncode == USAGE and error in done.stderr
+
+
+@pytest.mark.parametrize(("options", "extras"), [([], "[fast]"), (["--cloud"], "[fast,cloud]")])
+def test_the_install_script_selects_the_extras(options: list[str], extras: str, tmp_path) -> None:
+    (tmp_path / "flyq-1.whl").touch()
+    script = "scp() { :; }; ssh() { echo $1; cat; }\n" + read_template("install-flyq.sh")
+    sent = subprocess.check_output(["/bin/sh", "-c", script, "install", *options, "host"], cwd=tmp_path, text=True)
+    assert sent.startswith("root@host\n") and f'"./flyq-1.whl{extras}"' in sent
 
 
 def test_the_units_differ_only_in_their_names_and_directories() -> None:
