@@ -28,7 +28,7 @@ from flyq.metadata.commands.remote_commands import HoldRemoteRemovals
 from flyq.metadata.controller.remote_logs import uses_store
 from flyq.metadata.image.image import MetadataImage
 from flyq.model import cbor
-from flyq.model.errors import FlyqError, InvalidConfig, InvalidRequest, RequestTimedOut
+from flyq.model.errors import FlyqError, InvalidConfig, InvalidRequest, NotReady, RequestTimedOut
 from flyq.model.messages.backup import Lineage
 from flyq.model.tiered_config import REMOTE_STORAGE
 from flyq.remote.checked_store import NO_STORE, CheckedStore
@@ -46,6 +46,7 @@ _MARKER_INTERVAL_SECONDS = 5.0
 _DISK_INTERVAL_SECONDS = 1.0
 _ENABLE_SECONDS = 8.0
 """Limits each request to the store while a topic is enabled, so that the client gets the reason, and no timeout."""
+_ASK_AGAIN_SECONDS = 0.2
 _PROPOSE_SECONDS = 30.0
 _MarkerId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,32}\Z")]
 
@@ -131,7 +132,7 @@ class TieredStorage:
     # -- enabling a topic ---------------------------------------------------------------------------------
 
     async def agree_on_store(self, dry_run: bool) -> str:
-        """Return the id of a marker that every live broker has just read. Raises `InvalidConfig`.
+        """Return the id of a marker that every live broker has just read. Raises `InvalidConfig` or `NotReady`.
 
         While no topic uses the recorded store, a new marker can replace its own. A dry run writes none.
         """
@@ -166,10 +167,18 @@ class TieredStorage:
     async def _problem_of(self, broker: int, store_id: str) -> str:
         if broker == self._broker_id:
             return await self._marker_problem(store_id)
-        try:
-            return (await self._ask(broker, store_id, _ENABLE_SECONDS + 1))[0]
-        except FlyqError as error:
-            return error.message
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + _ENABLE_SECONDS
+        while broker not in self._image().fenced:
+            try:
+                return (await self._ask(broker, store_id, _ENABLE_SECONDS + 1))[0]
+            except FlyqError as error:
+                if not error.retriable:
+                    return error.message
+                if loop.time() >= deadline:
+                    raise NotReady(f"broker {broker} cannot check the remote store yet: {error.message}") from None
+            await asyncio.sleep(_ASK_AGAIN_SECONDS)
+        return ""
 
     async def _ask(self, broker: int, store_id: str | None, timeout: float) -> tuple[str, bool]:
         calls = self._control_plane.calls

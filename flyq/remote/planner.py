@@ -7,9 +7,10 @@ the remote log. Only an upload may be planned for the expected result of a comma
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import islice
+from itertools import islice, takewhile
 from typing import NamedTuple, Protocol
 
+from flyq.model.disk_space import MIN_RECLAIM_BYTES, MIN_RECLAIM_BYTES_WHEN_FULL
 from flyq.model.limits import MIB
 from flyq.model.remote_log import RemoteLog
 from flyq.model.topic_config import FOREVER, TopicConfig
@@ -20,6 +21,9 @@ from flyq.storage.segment.retention import EXPIRED_ROLL_MS, MIN_REMAINDER_BYTES,
 OBJECT_BYTES = 16 * MIB
 _MAX_DELETED_PER_STEP = 4096
 """Bounds the time of one decision."""
+_SMALL_UPLOAD_INTERVAL_MS = 60_000
+"""Bounds the number of small objects while a disk stays low."""
+_MAX_EXPIRY_DELAY_MS = 60_000
 
 
 class LocalLog(Protocol):
@@ -95,7 +99,7 @@ def _deletable_parts(tiers: Tiers) -> Iterator[tuple[int, int, int]]:
     A segment that is partly uploaded has no size here, so that no byte counts twice.
     """
     # Like an active segment, an object keeps a backfill of expired records for a while.
-    backfill_ms = max(0, (tiers.config.expiry_ms or 0) - EXPIRED_ROLL_MS)
+    backfill_ms = max(0, (tiers.config.expiry_ms or 0) - min(EXPIRED_ROLL_MS, tiers.config.segment_ms))
     latest_ms = tiers.now_ms + tiers.config.timestamp_tolerance_ms
     for row in tiers.remote.objects():
         yield row.end, row.size, max(row.newest_ms(latest_ms), row.uploaded_ms - backfill_ms)
@@ -125,10 +129,26 @@ def local_start(tiers: Tiers, *, is_uploading: bool) -> int:
     return max(target, tiers.remote.start)
 
 
+def _smallest_remainder(tiers: Tiers) -> int:
+    """U4: return how many bytes are worth an object once they are due for eviction."""
+    if not tiers.disk_low:
+        return MIN_REMAINDER_BYTES
+    last = tiers.remote.object_at(tiers.remote.end - 1)
+    is_recent = last is not None and 0 <= tiers.now_ms - last.uploaded_ms < _SMALL_UPLOAD_INTERVAL_MS
+    return min(MIN_REMAINDER_BYTES, MIN_RECLAIM_BYTES if is_recent else MIN_RECLAIM_BYTES_WHEN_FULL)
+
+
+def _expiring_together(segments: list[SegmentInfo], config: TopicConfig) -> list[SegmentInfo]:
+    """U4: return the first segments that may share an object, which expires only with its newest record."""
+    delay_ms = min(_MAX_EXPIRY_DELAY_MS, config.segment_ms // 100, (config.expiry_ms or config.segment_ms) // 100)
+    latest_ms = segments[0].max_timestamp + delay_ms
+    return list(takewhile(lambda segment: not segment.size or segment.max_timestamp <= latest_ms, segments))
+
+
 class Upload(NamedTuple):
     """Read from `remote.end` until there are `max_bytes`. Upload what is below `stable`, if that has `min_bytes`.
 
-    `segments` are the unsent segments when this was planned, whose last offset limits the read.
+    `segments` are the unsent segments that the object may include, whose last offset limits the read.
     """
 
     remote: RemoteLog
@@ -152,12 +172,15 @@ class UploadPlanner:
     def next_upload(self, tiers: Tiers) -> Upload | None:
         max_bytes = min_bytes = min(OBJECT_BYTES, segment_limit(tiers.config))
         if eviction_due(tiers) > tiers.remote.end:
-            min_bytes = min(min_bytes, MIN_REMAINDER_BYTES)
+            min_bytes = min(min_bytes, _smallest_remainder(tiers))
         unsent, is_measured = tiers.unsent, self._is_measured(tiers)
         size = sum(segment.size for segment in unsent) - (self._uploaded_bytes if is_measured else 0)
         awaited = max(tiers.remote.end + 1, self._awaited_offset if is_measured else 0)
         if size < min_bytes or tiers.last_stable_offset < awaited:
             return None
+        together = _expiring_together(unsent, tiers.config)
+        if len(together) < len(unsent) and (end := together[-1].next_offset) <= tiers.last_stable_offset:
+            return Upload(tiers.remote, end, 1, max_bytes, together)
         return Upload(tiers.remote, tiers.last_stable_offset, min_bytes, max_bytes, unsent)
 
     def found_too_little(self, upload: Upload, size: int, next_offset: int) -> None:

@@ -6,9 +6,12 @@ import asyncio
 import os
 import shutil
 import sys
+import time
 from asyncio.subprocess import PIPE, STDOUT
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
+from itertools import chain, repeat
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
@@ -20,7 +23,7 @@ from flyq.host.object_store import StoreUnavailable
 from flyq.kafka.errors import Code
 from flyq.kafka.tables import configs as kafka
 from flyq.metadata.commands.remote_commands import AddRemoteObject
-from flyq.model.errors import CorruptLog, InvalidConfig, OutcomeUnknown
+from flyq.model.errors import CorruptLog, InvalidConfig, NotReady, OutcomeUnknown
 from flyq.model.ids import TopicPartition
 from flyq.remote import checked_store
 from flyq.replica.context import ReplicaContext
@@ -378,3 +381,29 @@ async def test_apply_sets_and_exports_the_settings_and_does_not_end_tiering_by_o
     file.write_text(header)
     output, code = await admin("apply", str(file), "--yes")
     assert code and "remote.log.delete.on.disable=true" in output and rig.partition.config.tiered, output
+
+
+async def test_records_expire_with_their_segment(rig):
+    day, now = 86_400_000, time.time_ns() // 10**6
+    await rig.create(remote_storage_enable=False, segment_bytes="64KiB", local_retention_bytes=-2)
+    for days in range(6, 0, -1):
+        await rig.write(20, timestamp=now - days * day)
+        await until(lambda: rig.partition.replica.store.busy is None)
+        rig.partition.replica.roll()
+        rig.partition._driver.execute_outputs()
+        await until(lambda: not rig.partition.log.segments[-1].size)
+    await rig.admin.alter_configs("orders", {"remote.storage.enable": True, "segment.ms": 1000})
+    await until(lambda: rig.remote and rig.remote.end >= 60, "the uploads")
+    await rig.admin.alter_configs("orders", {"retention.ms": 5 * day + day // 2})
+    await until(lambda: rig.remote.start, "the expiry", seconds=10)
+    assert rig.remote.start == 20
+
+
+@pytest.mark.parametrize("refusals", [2, 10**6])
+async def test_enabling_waits_for_a_broker_that_is_starting(rig, monkeypatch, refusals):
+    monkeypatch.setattr(tiered_storage, "_ASK_AGAIN_SECONDS", 0.001)
+    monkeypatch.setattr(tiered_storage, "_ENABLE_SECONDS", 60 if refusals == 2 else 0.01)
+    ask = mock.AsyncMock(side_effect=chain(repeat(NotReady("the broker is starting"), refusals), [("", False)]))
+    monkeypatch.setattr(rig.tiered, "_ask", ask)
+    with nullcontext() if refusals == 2 else pytest.raises(NotReady, match=r"broker 7 .* is starting"):
+        assert await rig.tiered._problem_of(7, "") == ""

@@ -59,11 +59,11 @@ def test_a_due_segment_is_evicted_in_part_only_once_its_uploads_have_ended():
     assert planner.local_start(tiers([16, 32], [0, 50], disk_low=True), is_uploading=True) == 32
 
 
-@pytest.mark.parametrize(
-    ("end", "disk_low", "uploads"), [(16, False, True), (15, False, False), (4, True, True), (3, True, False)]
-)
-def test_a_remainder_needs_four_mebibytes_and_a_due_eviction(end, disk_low, uploads):
-    assert (UploadPlanner().next_upload(tiers([], [0, end], disk_low=disk_low)) is not None) == uploads
+@pytest.mark.parametrize(("end", "local_ms", "uploads"), [(16, -1, True), (15, -1, False), (4, 1, True), (3, 1, False)])
+def test_a_remainder_needs_four_mebibytes_and_a_due_eviction(end, local_ms, uploads):
+    old = tiers([], [0, end, end + 1], timestamp=1, retention_ms=-1, local_retention_ms=local_ms)
+    old = old._replace(segments=old.segments[:1])
+    assert (UploadPlanner().next_upload(old) is not None) == uploads
 
 
 def test_a_short_read_is_repeated_only_when_it_will_succeed():
@@ -93,3 +93,26 @@ def test_a_log_must_continue_the_uploaded_epochs(start, end, epochs, reuses, sta
         reuses,
         stale_end,
     )
+
+
+@pytest.mark.parametrize(
+    ("kib", "age_ms", "uploads"), [(63, HOUR, False), (64, HOUR, True), (1023, 1, False), (1024, 1, True)]
+)
+def test_a_low_disk_uploads_small_remainders_but_not_often(kib, age_ms, uploads):
+    low = tiers([16], [16, 17], uploaded_ms=NOW - age_ms, disk_low=True)
+    low = low._replace(segments=[SegmentInfo(16, 17, kib * 1024, NOW, False)])
+    assert (UploadPlanner().next_upload(low) is not None) == uploads
+
+
+@pytest.mark.parametrize(("step_ms", "stable", "end"), [(24 * HOUR, 18, 3), (24 * HOUR, 2, 18), (1000, 18, 18)])
+def test_an_object_ends_with_its_segment_unless_the_next_expires_with_it(step_ms, stable, end):
+    segments = [SegmentInfo(3 * n, 3 * n + 3, 3 * MIB, NOW + n * step_ms, n < 5) for n in range(6)]
+    planned = tiers([], [0, 18], segment_ms=24 * HOUR)._replace(segments=segments, last_stable_offset=stable)
+    upload = UploadPlanner().next_upload(planned)
+    assert (upload.segments[-1].next_offset, upload.stable) == (end, min(stable, end))
+    assert upload.min_bytes == (1 if end == 3 else 16 * MIB)
+
+
+def test_a_backfill_waits_no_longer_than_a_segment_would():
+    uploaded = {"timestamp": 1, "uploaded_ms": NOW - 2000, "retention_ms": HOUR}
+    assert [planner.retention_start(tiers([16], [0, 20], segment_ms=ms, **uploaded)) for ms in (1000, 3000)] == [16, 0]

@@ -19,7 +19,7 @@ _log = logging.getLogger("flyq.remote")
 
 
 class TieredTopics:
-    """Methods raise `InvalidConfig`."""
+    """Methods raise `InvalidConfig`, or `NotReady` while a broker is starting."""
 
     def __init__(self, context: ClusterContext, proposer: Proposer) -> None:
         self._context = context

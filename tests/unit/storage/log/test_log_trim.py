@@ -9,7 +9,7 @@ import pytest
 from flyq.model import disk_space
 from flyq.model.errors import StorageFull
 from flyq.model.limits import KIB, MIB
-from flyq.model.topic_config import RestoringConfig, TopicConfig
+from flyq.model.topic_config import RestoringConfig, TopicConfig, parse_topic_config
 from flyq.records.builder import encode_batch
 from flyq.records.message import StoredRecord
 from flyq.storage.files.log_types import RecoveryPoint
@@ -324,3 +324,14 @@ def test_on_a_full_disk_the_active_segment_is_rolled_if_that_frees_space(start, 
     log.advance_log_start(start)
     assert not log.roll_due(NOW + elapsed_ms, disk_low=True)
     assert log.roll_due(NOW + elapsed_ms, disk_low=True, disk_full=True) == rolls
+
+
+@pytest.mark.parametrize("disk_low", [False, True])
+def test_a_low_disk_rolls_a_small_segment_that_is_evicted(disk_low):
+    fs = SimFileSystem(1)
+    fs.make_dirs("/data")
+    log = Log.create(fs, DIRECTORY, IDENTITY, parse_topic_config({"remote.storage.enable": "true"}), ManualClock(NOW))
+    log.begin_epoch(1)
+    put(log, *(make_batch(number, 8 * KIB, timestamp=NOW) for number in range(10)))
+    log.advance_log_start(log.log_end_offset)
+    assert log.roll_due(NOW, disk_low=disk_low) == disk_low
