@@ -30,7 +30,7 @@ def _against_base(section: str, label: str, row: Row, metric: str) -> Target:
     if section == FAR:
         row = row._replace(setup=row.setup._replace(shape=DISTANT))
     tolerance = 0 if section == FAR else -0.1 if metric == "rate" else 0.1
-    return Target(section, label, row, (row._replace(system="base"),), 1 + tolerance, metric)
+    return Target(section, label, row, row._replace(system="base"), 1 + tolerance, metric)
 
 
 TARGETS = [
@@ -38,7 +38,7 @@ TARGETS = [
         Target(COSTS, name, _PRODUCERS, limit, 1, name)
         for name, limit in (("flushes", 0.2), ("pushes", 0.6), ("acks", 0.6))
     ),
-    Target(PAUSES, "20,000 groups / 2,000", _GROUPS, (_GROUPS._replace(client="2000"),), 1.5, "seconds"),
+    Target(PAUSES, "20,000 groups / 2,000", _GROUPS, _GROUPS._replace(client="2000"), 1.5, "seconds"),
     *(_against_base(section, *line) for section in (NEAR, FAR) for line in _WRITES),
     _against_base(NEAR, "failover", Row(_SETUP._replace(partitions=100), "failover", "flyq"), "seconds"),
     _against_base(NEAR, "idle memory", Row(_SETUP._replace(partitions=1), "start", "flyq"), "memory"),

@@ -32,14 +32,14 @@ LOAD = "While a compacted topic is written"
 SECTIONS = (COST, LOAD)
 
 
-def _on_kafka(row: Row) -> tuple[Row]:
-    return (row._replace(system="kafka"),)
+def _on_kafka(row: Row) -> Row:
+    return row._replace(system="kafka")
 
 
 TARGETS = [
     Target(COST, "100 records per batch", COMPACT, _on_kafka(COMPACT), 0.9, "broker_cpu"),
     Target(COST, "one record per batch", COMPACT_SINGLE, _on_kafka(COMPACT_SINGLE), 2, "broker_cpu"),
     Target(COST, "zstd", COMPACT_ZSTD, _on_kafka(COMPACT_ZSTD), None, "broker_cpu"),
-    Target(LOAD, "sustained / peak write rate", SUSTAINED, (PEAK,), 0.4),
+    Target(LOAD, "sustained / peak write rate", SUSTAINED, PEAK, 0.4),
     Target(LOAD, "another topic's delivery time / Kafka", DELIVERY, _on_kafka(DELIVERY), 1.5, "p99"),
 ]

@@ -50,13 +50,13 @@ def _against_kafka(section: str, setup: Setup, action: str, bound: float | None 
     label, metric = _WORKLOADS[workload]
     kafka = Row(setup, action, "kafka", FRANZ_GO)
     row = Row(setup, action, "flyq", NATIVE if section == NATIVE_CLIENTS else FRANZ_GO)
-    return Target(section, label.format(*counts), row, (kafka,), bound, metric)
+    return Target(section, label.format(*counts), row, kafka, bound, metric)
 
 
 def _native(setup: Setup, action: str) -> Iterator[Target]:
     yield (target := _against_kafka(NATIVE_CLIENTS, setup, action))
     bound = 1 if action in _NO_DEARER_THAN_KAFKA_CLIENTS else None
-    yield Target(NATIVE_COST, target.label, target.row, (target.row._replace(client=FRANZ_GO),), bound, "broker_cpu")
+    yield Target(NATIVE_COST, target.label, target.row, target.row._replace(client=FRANZ_GO), bound, "broker_cpu")
 
 
 def _idle() -> Iterator[Target]:

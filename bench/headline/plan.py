@@ -53,7 +53,7 @@ class Row(NamedTuple):
 
 
 class Target(NamedTuple):
-    """A bound on the ratio of a row's metric to a constant, or to the best of other rows.
+    """A bound on the ratio of a row's metric to a constant, or to another row.
 
     If `bound` is None, the ratio is only reported.
     """
@@ -61,13 +61,13 @@ class Target(NamedTuple):
     section: str
     label: str
     row: Row
-    reference: tuple[Row, ...] | float
+    reference: Row | float
     bound: float | None
     metric: str = "rate"
 
     @property
     def rows(self) -> tuple[Row, ...]:
-        return (self.row, *self.reference) if isinstance(self.reference, tuple) else (self.row,)
+        return (self.row, self.reference) if isinstance(self.reference, Row) else (self.row,)
 
 
 NATIVE = "FlyQ's client against Kafka with confluent-kafka"
@@ -104,33 +104,33 @@ def _throughput(setup: Setup, full: bool) -> Iterator[Target]:
             continue
         row, kafka = Row(setup, action, "flyq", client), Row(setup, action, "kafka", "confluent")
         if full or setup.partitions < 1000:  # Kafka needs up to a minute for such a topic
-            yield Target(NATIVE, label, row, (kafka,), bound if is_standard else None)
+            yield Target(NATIVE, label, row, kafka, bound if is_standard else None)
         if client not in _BASIC_CALLS:
             continue
         if client == "send" and setup == Setup(3):  # with the default linger, tiny batches overload three JVMs
             tuned = kafka._replace(client="linger-confluent")
-            yield Target(NATIVE, f"{label}, against `linger.ms=100`", row, (tuned,), None)
+            yield Target(NATIVE, f"{label}, against `linger.ms=100`", row, tuned, None)
         if is_standard or (full and (setup, action) != (_ZSTD, "produce")):
-            yield Target(LISTENER, action, kafka._replace(system="flyq"), (kafka,), 1 if is_standard else None)
+            yield Target(LISTENER, action, kafka._replace(system="flyq"), kafka, 1 if is_standard else None)
         if setup == Setup() or (is_standard and full):
-            yield Target(PURE, label, row._replace(system="pure"), (kafka._replace(client="aiokafka"),), 1)
+            yield Target(PURE, label, row._replace(system="pure"), kafka._replace(client="aiokafka"), 1)
         if min_ratio := {120: 0.8, 1000: 0.5}.get(setup.partitions):
-            yield Target(PARTITIONS, label, row, (row._replace(setup=setup._replace(partitions=12)),), min_ratio)
+            yield Target(PARTITIONS, label, row, row._replace(setup=setup._replace(partitions=12)), min_ratio)
 
 
 def _validation() -> Iterator[Target]:
     """Both brokers check every produced record, and must decompress a zstd batch for that."""
     plain, zstd = (Row(setup, "produce", "kafka", "confluent") for setup in (Setup(), _ZSTD))
-    yield Target(LISTENER, "produce", zstd._replace(system="flyq"), (zstd,), 1)
+    yield Target(LISTENER, "produce", zstd._replace(system="flyq"), zstd, 1)
     for kafka in (plain, zstd):
-        yield Target(PURE_LISTENER, "produce", kafka._replace(system="pure"), (kafka,), None)
+        yield Target(PURE_LISTENER, "produce", kafka._replace(system="pure"), kafka, None)
 
 
 def _formats() -> Iterator[Target]:
     for client, label in (("async-for", "`async for`"), ("confluent", "confluent-kafka")):
         cross, same = Row(Setup(), "cross", "flyq", client), Row(Setup(), "consume", "flyq", client)
-        yield Target(FORMATS, label, cross, (same,), 0.5)
-        yield Target(FORMATS, f"{label}: another client's p99", cross, (same,), 2, "p99")
+        yield Target(FORMATS, label, cross, same, 0.5)
+        yield Target(FORMATS, f"{label}: another client's p99", cross, same, 2, "p99")
 
 
 def _latency(setup: Setup, full: bool) -> Iterator[Target]:
@@ -138,15 +138,15 @@ def _latency(setup: Setup, full: bool) -> Iterator[Target]:
         if not full and setup.nodes > 1 and action == "paced-end-to-end":
             continue
         row = Row(setup, action, "flyq")
-        peers = (row._replace(system="kafka"), row._replace(system="nats"))
-        yield Target(LATENCY, f"{label}, p50 / best peer", row, peers, 1.25 if setup.nodes == 1 else 1.5, "p50")
-        yield Target(LATENCY, f"{label}, p99 / FlyQ 0.1.0", row, (row._replace(system="release"),), 1, "p99")
+        kafka = row._replace(system="kafka")
+        yield Target(LATENCY, f"{label}, p50 / Kafka", row, kafka, 1.25 if setup.nodes == 1 else 1.5, "p50")
+        yield Target(LATENCY, f"{label}, p99 / FlyQ 0.1.0", row, row._replace(system="release"), 1, "p99")
 
 
 def _resources() -> Iterator[Target]:
     broker_only = Row(Setup(partitions=1), "broker-16KiB", "flyq")
     baseline = broker_only._replace(system="baseline")
-    yield Target(RESOURCES, "broker alone, 16 KiB / baseline", broker_only, (baseline,), 0.5)
+    yield Target(RESOURCES, "broker alone, 16 KiB / baseline", broker_only, baseline, 0.5)
     producer, consumer = inspect.signature(Client.producer).parameters, inspect.signature(Client.consumer).parameters
     buffers = {
         "produce": producer["buffer_memory"].default,
@@ -159,8 +159,8 @@ def _resources() -> Iterator[Target]:
     for nodes in (1, 3):
         row = Row(Setup(nodes, partitions=1), "start", "flyq")
         yield Target(RESOURCES, "idle broker memory / limit", row, 70, 1, "memory")
-        yield Target(RESOURCES, "idle broker memory / Kafka", row, (row._replace(system="kafka"),), None, "memory")
-        yield Target(RESOURCES, "startup / Kafka", row, (row._replace(system="kafka"),), None, "seconds")
+        yield Target(RESOURCES, "idle broker memory / Kafka", row, row._replace(system="kafka"), None, "memory")
+        yield Target(RESOURCES, "startup / Kafka", row, row._replace(system="kafka"), None, "seconds")
 
 
 def make_targets(full: bool) -> list[Target]:

@@ -96,9 +96,11 @@ def cell(value: float | None, unit: str = "") -> str:
 def target_line(results: Results, target: Target) -> list[str]:
     """Return a target's label, setup, values, run counts, ratio, bound and verdict."""
     higher_is_better, unit = target.metric == "rate", UNITS[target.metric]
-    flyq_value, *others = (results.median(row, target.metric) for row in target.rows)
-    references = [other for other in others if other] if isinstance(target.reference, tuple) else [target.reference]
-    reference = (max if higher_is_better else min)(references, default=None)
+    flyq_value = results.median(target.row, target.metric)
+    if isinstance(target.reference, Row):
+        reference = results.median(target.reference, target.metric) or None  # 0 gives no ratio
+    else:
+        reference = target.reference
     bound = "" if target.bound is None else f"{'≥' if higher_is_better else '≤'} {target.bound:g}"
     measured = [results.rows[str(row)] for row in target.rows if str(row) in results.rows]
     run_counts = " / ".join(str(len(row.samples)) for row in measured)
@@ -112,7 +114,7 @@ def target_line(results: Results, target: Target) -> list[str]:
         notes.append("separate sessions")
     if any((row.median("compiling") or 0) > WARM_COMPILING for row in measured):
         notes.append("JVM not warm")
-    if None in others or any(row.errors for row in measured):
+    if any(row.errors for row in measured):
         notes.append("incomplete")
     return [*cells, f"{ratio:.2f}", bound, ", ".join(notes)]
 

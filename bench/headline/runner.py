@@ -7,9 +7,8 @@ import functools
 import os
 import time
 import traceback
-from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, asynccontextmanager, suppress
 from typing import TypeVar
 
 from bench.flyq_cluster import FlyqCluster, produce_first_record, running_cluster
@@ -17,7 +16,6 @@ from bench.headline import broker_only, latency
 from bench.headline.brokers import Brokers, Topic, run_client, temporary_topic, time_limit
 from bench.headline.meter import Sample
 from bench.headline.plan import Row, Setup
-from bench.headline.pool import BrokerPool
 from bench.headline.records import SHAPES
 from bench.headline.release import release_latency
 from bench.options import Options
@@ -41,7 +39,7 @@ class Runner:
     def __init__(self, options: Options, report: Callable[[Row, Sample | str], None]) -> None:
         self._options = options
         self._report = report
-        self._pools: defaultdict[str, BrokerPool] = defaultdict(BrokerPool)
+        self._running: dict[str, tuple[Brokers, AsyncExitStack]] = {}
         self._pids: dict[str, list[int]] = {}
         self._startup: dict[str, Sample] = {}
         self._warmed_up: set[str] = set()
@@ -51,11 +49,11 @@ class Runner:
     def sharing_brokers(self, runner_type: type[RunnerT], seconds: float) -> RunnerT:
         """Return a runner for other workloads on this one's brokers. Only this one needs to be closed."""
         other = runner_type(self._options._replace(seconds=seconds), self._report)
-        other._pools, other._pids = self._pools, self._pids
+        other._running, other._pids = self._running, self._pids
         return other
 
     async def aclose(self) -> None:
-        await asyncio.gather(*map(self.stop, list(self._pools)))
+        await asyncio.gather(*map(self.stop, list(self._running)))
 
     async def run(self, group: Sequence[Row]) -> None:
         """Measure each row once and report its sample or its error."""
@@ -144,7 +142,7 @@ class Runner:
             return await broker_only.measure_broker(brokers.address, topic, self._options)
 
     async def _measure_latency(self, row: Row, records: int) -> Sample:
-        brokers, end_to_end = await self._brokers(row.system, row.setup.durability), row.action == "paced-end-to-end"
+        brokers, end_to_end = await self._brokers(row.system), row.action == "paced-end-to-end"
         if isinstance(brokers, System):
             async with brokers.temporary_topic(1, row.setup.durability) as other_topic:
                 await self._wait_until_idle()
@@ -172,21 +170,24 @@ class Runner:
         await asyncio.sleep(0 if self._options.smoke else _IDLE_SECONDS)
         return {"seconds": seconds, "memory": max(map(memory_mib, brokers.pids))}
 
-    async def _brokers(self, system: str, durability: str = "os") -> Brokers:
+    async def _brokers(self, system: str) -> Brokers:
         """Return a system's running brokers, starting them if necessary."""
         begin = time.monotonic()
-        brokers: Brokers
-        if system in SYSTEMS:
-            setting = durability if SYSTEMS[system].durability_per_cluster else "os"
-            brokers = await self._pools[system].get(setting, lambda: self._running_system(system, setting))
-        else:
-            options = self._options._replace(accelerator=system != "pure")
-            if system == "plain":
-                options = options._replace(source=str(ROOT))
-            brokers = await self._pools[system].get("", lambda: self._start_flyq(options))
+        if system not in self._running:
+            stack = AsyncExitStack()
+            self._running[system] = await stack.enter_async_context(self._start(system)), stack
+        brokers, _ = self._running[system]
         self._pids[system] = brokers.pids
         self.setup_seconds += time.monotonic() - begin
         return brokers
+
+    def _start(self, system: str) -> AbstractAsyncContextManager[Brokers]:
+        if system in SYSTEMS:
+            return self._running_system(system)
+        options = self._options._replace(accelerator=system != "pure")
+        if system == "plain":
+            options = options._replace(source=str(ROOT))
+        return self._start_flyq(options)
 
     def _start_flyq(self, options: Options) -> AbstractAsyncContextManager[FlyqCluster]:
         return running_cluster(options)
@@ -195,15 +196,14 @@ class Runner:
         return SYSTEMS[system]
 
     @asynccontextmanager
-    async def _running_system(self, system: str, durability: str) -> AsyncIterator[System]:
-        async with prepared(self._system_type(system), self._options, durability) as brokers:
+    async def _running_system(self, system: str) -> AsyncIterator[System]:
+        async with prepared(self._system_type(system), self._options) as brokers:
             await self._wait_until_idle()
             begin = time.perf_counter()
             await brokers.start()
             await brokers.produce_first_record()
-            if system == "kafka":
-                self._startup[system] = await self._startup_sample(brokers, begin)
-                await self._warm_up(brokers)
+            self._startup[system] = await self._startup_sample(brokers, begin)
+            await self._warm_up(brokers)
             yield brokers
 
     async def _warm_up(self, kafka: System) -> None:
@@ -228,8 +228,11 @@ class Runner:
 
     async def stop(self, system: str) -> None:
         self._pids.pop(system, None)
+        if system not in self._running:
+            return
+        _, stack = self._running.pop(system)
         try:
-            await self._pools[system].aclose()
+            await stack.aclose()
         except Exception:
             traceback.print_exc()
 

@@ -25,16 +25,16 @@ TARGETS = [
             CELERY,
             f"{client}, concurrency {CONCURRENCY[action]} / {pool}",
             Row(_SETUP, action, "flyq", client),
-            (Row(Setup(partitions=1), action, "valkey", "celery"),),
+            Row(Setup(partitions=1), action, "valkey", "celery"),
             bound,
         )
         for action, pool, bound in (("concurrent", "threads", 10), ("solo", "solo with `acks_late`", 2))
         for client in ("async", "sync")
     ),
-    Target(POOLS, "jobs per second", ISOLATE, (PREFORK,), 4),
-    Target(POOLS, "memory of all processes", ISOLATE, (PREFORK,), 1, "memory"),
-    Target(POOLS, "Django tasks per second", DJANGO_TASKS, (DJANGO_PREFORK,), 3),
-    Target(KAFKA, "backlog", Row(_SETUP, "backlog", "flyq", "confluent"), (KAFKA_BACKLOG,), 0.5),
+    Target(POOLS, "jobs per second", ISOLATE, PREFORK, 4),
+    Target(POOLS, "memory of all processes", ISOLATE, PREFORK, 1, "memory"),
+    Target(POOLS, "Django tasks per second", DJANGO_TASKS, DJANGO_PREFORK, 3),
+    Target(KAFKA, "backlog", Row(_SETUP, "backlog", "flyq", "confluent"), KAFKA_BACKLOG, 0.5),
     Target(LIMITS, "median start at 100 jobs/s / limit", Row(Setup(3, "fsync", 3), "paced", "flyq"), 10, 1, "p50"),
     *(
         Target(LIMITS, "idle broker / limit", Row(Setup(nodes, partitions=1), "start", "flyq"), 70, 1, "memory")

@@ -50,7 +50,7 @@ async def flyq_subject(directory: Path, network: Network, *, controller: bool) -
 
 class _NetnsKafka(Kafka):
     def __init__(self, directory: Path, network: Network) -> None:
-        super().__init__(directory, len(network.hosts), "os")
+        super().__init__(directory, len(network.hosts))
         self._network = network
 
     def configure(self, node: int, properties: dict[str, object]) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from bench.systems.kafka import Kafka
-from bench.systems.nats import Nats
 from bench.systems.system import System
 
-SYSTEMS: dict[str, type[System]] = {system.name: system for system in (Kafka, Nats)}
+SYSTEMS: dict[str, type[System]] = {Kafka.name: Kafka}

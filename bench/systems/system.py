@@ -53,13 +53,10 @@ class System(ABC):
     """A cluster of brokers, numbered from 0, with its data in one directory."""
 
     name: ClassVar[str]
-    durability_per_cluster: ClassVar[bool] = False
-    """Whether durability is a broker setting rather than a topic setting, so that each value needs its own cluster."""
 
-    def __init__(self, directory: Path, nodes: int, durability: str) -> None:
+    def __init__(self, directory: Path, nodes: int) -> None:
         self.directory = directory
         self.nodes = nodes
-        self.durability = durability
         self.addresses: tuple[str, ...] = ()
         self._children: list[Child] = []
         self._topic_count = 0
@@ -118,14 +115,14 @@ class System(ABC):
                 raise RuntimeError(f"{self.name} is not listening on {address}: {child.log_tail()}")
             await asyncio.sleep(RETRY_SECONDS)
 
-    async def make_topic(self, partitions: int, durability: str = "") -> Topic:
+    async def make_topic(self, partitions: int, durability: str = "os") -> Topic:
         """Create a topic with a new name, retrying until the brokers are ready."""
         self._topic_count += 1
         topic = Topic(f"bench-{self._topic_count}", partitions, self.addresses)
         deadline = time.perf_counter() + START_TIMEOUT_SECONDS
         while True:
             try:
-                await self.create_topic(topic, durability or self.durability)
+                await self.create_topic(topic, durability)
             except Exception:
                 if time.perf_counter() > deadline or any(child.exited for child in self._children):
                     raise
@@ -158,13 +155,13 @@ class System(ABC):
 
 
 @asynccontextmanager
-async def prepared(system_type: type[System], options: Options, durability: str = "os") -> AsyncIterator[System]:
+async def prepared(system_type: type[System], options: Options) -> AsyncIterator[System]:
     """Configure a cluster in a temporary directory without starting it. Raises `Unavailable`."""
     system_type.install()
     with tempfile.TemporaryDirectory(
         prefix=f"{system_type.name}-", dir=options.directory, ignore_cleanup_errors=True
     ) as directory:
-        system = system_type(Path(directory), options.nodes, durability)
+        system = system_type(Path(directory), options.nodes)
         try:
             await system.prepare()
             yield system

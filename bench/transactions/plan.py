@@ -36,21 +36,21 @@ _EXACTLY_ONCE = Row(Setup(), "pipeline", "flyq", "exactly-once")
 
 TARGETS = [
     *(
-        Target(SINGLE, label, Row(Setup(3, durability, 1), "single", "flyq", client), (KAFKA_SINGLE,), 1)
+        Target(SINGLE, label, Row(Setup(3, durability, 1), "single", "flyq", client), KAFKA_SINGLE, 1)
         for durability in ("os", "fsync")
         for client, label in (("native", "FlyQ's client"), ("confluent", "confluent-kafka"))
     ),
     Target(LOAD, "transactions / scheduled", WORKERS_ROW, WORKERS / COMMIT_SECONDS, 0.95),
-    Target(LOAD, "failover / no workers", LOADED_FAILOVER, (LOADED_FAILOVER._replace(client="idle"),), 1.25, "seconds"),
+    Target(LOAD, "failover / no workers", LOADED_FAILOVER, LOADED_FAILOVER._replace(client="idle"), 1.25, "seconds"),
     Target(LOAD, "failover / limit", LOADED_FAILOVER, 4, 1, "seconds"),
-    Target(PIPELINE, "against at least once", _EXACTLY_ONCE, (_EXACTLY_ONCE._replace(client="at-least-once"),), 0.8),
-    Target(PIPELINE, "against unconfirmed sends", _EXACTLY_ONCE, (_EXACTLY_ONCE._replace(client="unconfirmed"),), None),
-    Target(PIPELINE, "against confluent-kafka on Kafka", _EXACTLY_ONCE, (KAFKA_PIPELINE,), 1),
-    Target(AT_LEAST_ONCE, "`run(producer=...)`", TRACKED_COPY, (KAFKA_COPY,), 1),
-    Target(AT_LEAST_ONCE, f"`run(producer=...)`, {FEW_KEYS} keys", TRACKED_FEW_KEYS, (KAFKA_FEW_KEYS,), None),
-    Target(AT_LEAST_ONCE, '`confirm="commit"`', CONFIRM_AT_COMMIT, (KAFKA_COPY,), 1),
-    Target(AT_LEAST_ONCE, f'`confirm="commit"`, {FEW_KEYS} keys', CONFIRM_AT_COMMIT_FEW_KEYS, (KAFKA_FEW_KEYS,), 1),
-    Target(AT_LEAST_ONCE, "a plain loop", LOOP_COPY, (KAFKA_COPY,), 1.5),
+    Target(PIPELINE, "against at least once", _EXACTLY_ONCE, _EXACTLY_ONCE._replace(client="at-least-once"), 0.8),
+    Target(PIPELINE, "against unconfirmed sends", _EXACTLY_ONCE, _EXACTLY_ONCE._replace(client="unconfirmed"), None),
+    Target(PIPELINE, "against confluent-kafka on Kafka", _EXACTLY_ONCE, KAFKA_PIPELINE, 1),
+    Target(AT_LEAST_ONCE, "`run(producer=...)`", TRACKED_COPY, KAFKA_COPY, 1),
+    Target(AT_LEAST_ONCE, f"`run(producer=...)`, {FEW_KEYS} keys", TRACKED_FEW_KEYS, KAFKA_FEW_KEYS, None),
+    Target(AT_LEAST_ONCE, '`confirm="commit"`', CONFIRM_AT_COMMIT, KAFKA_COPY, 1),
+    Target(AT_LEAST_ONCE, f'`confirm="commit"`, {FEW_KEYS} keys', CONFIRM_AT_COMMIT_FEW_KEYS, KAFKA_FEW_KEYS, 1),
+    Target(AT_LEAST_ONCE, "a plain loop", LOOP_COPY, KAFKA_COPY, 1.5),
     *(
         Target(MEMORY, "idle broker / limit", Row(Setup(nodes, partitions=1), "start", "flyq"), 70, 1, "memory")
         for nodes in (1, 3)

@@ -81,19 +81,20 @@ def test_every_row_runs_once_before_any_is_repeated() -> None:
     [
         ("rate", 600, ["3.00", "≥ 3", "met"]),
         ("rate", 598, ["2.99", "≥ 3", "**missed**"]),
-        ("p50", 300, ["3.00", "≤ 3", "met"]),
-        ("p50", 301, ["3.01", "≤ 3", "**missed**"]),
+        ("p50", 600, ["3.00", "≤ 3", "met"]),
+        ("p50", 602, ["3.01", "≤ 3", "**missed**"]),
     ],
 )
-def test_a_target_uses_the_median_and_the_best_reference(metric: str, own: float, expected: list[str]) -> None:
-    results, nats = Results(), KAFKA._replace(system="nats")
-    target = Target(NATIVE, "send", OWN, (KAFKA, nats), 3, metric)
+def test_a_target_uses_the_medians(metric: str, own: float, expected: list[str]) -> None:
+    results = Results()
+    target = Target(NATIVE, "send", OWN, KAFKA, 3, metric)
     assert target_line(results, target)[-1] == "not measured"
-    for row, value in ((OWN, 1), (OWN, own), (OWN, 9999), (KAFKA, 100), (nats, 200)):
+    for row, value in ((OWN, 1), (OWN, own), (OWN, 9999), (KAFKA, 200)):
         results.add(row, {metric: value})
     assert target_line(results, target)[-3:] == expected
     results.sessions.append(Session("rerun", {}, {}))
-    results.add(nats, "it failed")
+    results.add(KAFKA, {metric: 200})
+    results.add(KAFKA, "it failed")
     assert target_line(results, target)[-1].endswith("separate sessions, incomplete")
 
 

@@ -11,7 +11,6 @@ import pytest
 from bench.headline.latency import measure_latency
 from bench.stats import latency_ms, percentile
 from bench.systems.kafka import Kafka, server_properties
-from bench.systems.nats import configuration
 from bench.systems.programs import Unavailable, cached, need_program, run
 from bench.systems.system import DeliveryCallback, Send
 
@@ -93,15 +92,3 @@ def test_kafka_brokers_vote_with_each_other(tmp_path: Path) -> None:
     assert properties["controller.quorum.voters"] == "1@127.0.0.1:1002,2@127.0.0.1:2002,3@127.0.0.1:3002"
     assert properties["node.id"] == 2
     assert properties["listeners"] == "PLAINTEXT://127.0.0.1:2001,CONTROLLER://127.0.0.1:2002"
-
-
-@pytest.mark.parametrize(("nodes", "routes"), [(1, 0), (3, 3)])
-def test_nats_servers_of_a_cluster_know_each_other(tmp_path: Path, nodes: int, routes: int) -> None:
-    clients, peers = (
-        [f"127.0.0.1:{port}" for port in range(nodes)],
-        [f"127.0.0.1:{port}" for port in range(7, 7 + nodes)],
-    )
-    text = configuration(nodes - 1, clients, peers, tmp_path, "fsync")
-    assert f"listen: {clients[-1]}\n" in text
-    assert "sync_interval: always" in text
-    assert text.count('"nats://') == routes
