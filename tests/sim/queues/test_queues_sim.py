@@ -16,6 +16,7 @@ QUICK = [
     "q5_late_accepts_are_refused",
     "q6_a_return_uses_an_attempt",
     "q10_recoveries_are_ignored",
+    "q11_new_records_precede_retries",
     "q15_the_cursor_is_not_stored",
 ]
 """Mutants that a few seeds detect; `tests.sim.queues.mutants` runs them all."""
@@ -30,6 +31,11 @@ def test_no_rule_is_violated(seed: int) -> None:
 @pytest.mark.slow
 def test_no_dead_letter_is_written_for_an_offset_that_was_reused_and_removed() -> None:
     assert run_seed(921150224).steps >= STEPS
+
+
+def test_a_released_job_that_a_late_accept_has_finished_is_not_a_due_retry() -> None:
+    world = run_seed(20270111, 160, planned=False, faults=("stall_leader", "pause_client"), parks=False)
+    assert world.counts["retry ended by a late accept"]
 
 
 @pytest.mark.slow
