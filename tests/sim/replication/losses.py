@@ -33,8 +33,24 @@ class Losses(Commits):
     def after_frame(self, node: Node, stale: list[tuple[PartitionId, int]]) -> None:
         for partition, end in stale:
             log = node.log(partition)
-            if log is not None and node.engine is not None:
-                assert log.log_end_offset == end, f"I10: {node.id} appended records from an old leader of {partition}"
+            if log is not None and node.engine is not None and log.log_end_offset != end:
+                is_own = self._appended_as_leader(node, partition, end)
+                assert is_own, f"I10: {node.id} appended records from an old leader of {partition}"
+
+    def _appended_as_leader(self, node: Node, partition: PartitionId, since: int) -> bool:
+        """Return whether the node leads, and its log has grown from `since` only by batches of its own leader epoch.
+
+        Any frame can end the delay of the leader's own writes (L15).
+        """
+        state, log = node.image.partition(partition), node.log(partition)
+        if state.leader != node.id or log.log_end_offset < since:
+            return False
+        if (node.id, partition) in self.world.damaged:  # its batches may be unreadable
+            return log.leader_epochs.epoch_at(since) == state.leader_epoch
+        self.check_node(node)  # reads the new batches
+        batches = [batch for batch in self.view(node.id, partition).by_base.values() if batch.base >= since]
+        own_records = sum(batch.end - batch.base for batch in batches if batch.epoch == state.leader_epoch)
+        return own_records == log.log_end_offset - since
 
     def step_begins(self, node: Node, partition: PartitionId, step: Step) -> None:
         view = self.view(node.id, partition)
