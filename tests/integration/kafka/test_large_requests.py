@@ -92,9 +92,9 @@ async def test_valid_batches_beyond_the_limit_are_all_written_and_a_quota_delays
 async def test_a_client_that_leaves_between_parts_holds_no_memory(broker: Broker, raw: RawClient) -> None:
     registry, large = broker.core.registry, batch(bytes(17 * MIB))
     raw.writer.write(request_bytes(to_partitions(large, large), 12)[: 18 * MIB])
-    await until(lambda: registry.unsent)
+    await until(lambda: registry.unsent, "the broker holds the response to the first part")
     raw.writer.transport.abort()
-    await until(lambda: not (registry.budget.used or registry.unsent))
+    await until(lambda: not (registry.budget.used or registry.unsent), "the broker releases the memory")
 
 
 async def test_a_group_request_beyond_a_limit_gets_an_error(raw: RawClient) -> None:

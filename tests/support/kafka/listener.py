@@ -12,13 +12,14 @@ from ssl import SSLContext
 from typing import Any
 
 from flyq.app.broker import Broker
-from flyq.app.config import BrokerConfig, BrokerSection, KafkaSection, ListenSection, StorageSection
+from flyq.app.config import BrokerConfig, BrokerSection, KafkaSection, LimitsSection, ListenSection, StorageSection
 from flyq.host.ports import free_ports
 from flyq.kafka.api import Api
 from flyq.kafka.apis import API_VERSIONS, APIS
 from flyq.kafka.codec import Message, decode, encode
 from flyq.kafka.wire import pack_string
 from tests.support.clusters.cluster import TIMEOUT, Node, ProcessCluster
+from tests.support.timeouts import LONG_MS
 
 _BY_REQUEST = {api.request: api for api in APIS.values()}
 
@@ -30,6 +31,8 @@ def kafka_broker(directory: Path, **sections: Any) -> Broker:
         "listen": ListenSection(port=0),
         "kafka": KafkaSection(enabled=True, port=0),
         "storage": StorageSection(reserve_bytes=0),
+        # A test may connect and then build a large request, which blocks the broker's event loop meanwhile.
+        "limits": LimitsSection(hello_timeout_ms=LONG_MS),
     }
     return Broker(BrokerConfig(**(defaults | sections)))
 
