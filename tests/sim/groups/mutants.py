@@ -7,11 +7,10 @@ Prints the seed that caught each mutant and the violation. Exits with 1 if a mut
 
 from __future__ import annotations
 
-import argparse
 import sys
-import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
@@ -37,9 +36,8 @@ from flyq.model.errors import OK_CODE
 from tests.sim.groups import logs
 from tests.sim.groups.broker import Broker
 from tests.sim.groups.run import STEPS, run_seed
-from tests.support.mutation import check_detection
+from tests.sim.mutant_runner import Detection, Patches, patched, run_mutants, search
 
-Patches = Iterator[tuple[Any, str, Any]]
 MUTANTS: dict[str, Callable[[], Patches]] = {}
 
 
@@ -506,47 +504,19 @@ def o11_an_empty_group_keeps_its_protocol() -> Patches:
     yield GroupCoordinator, "_must_wait", lambda self, request: self._stored(request.group).classic is not None
 
 
-@contextmanager
-def applied(name: str) -> Iterator[None]:
+def applied(name: str) -> AbstractContextManager[None]:
     """Apply the named mutant within the block."""
-    with ExitStack() as stack:
-        for target, attribute, value in MUTANTS[name]():
-            stack.enter_context(patch.object(target, attribute, value))
-        yield
+    return patched(MUTANTS[name]())
 
 
-def hunt(name: str, first: int, seeds: int, steps_each: int = STEPS) -> tuple[int, str] | None:
-    """Return the number of seeds needed to detect the mutant and the violation, or None if it survives."""
-    with applied(name):
-        for number in range(seeds):
-            try:
-                run_seed(first + number, steps_each, kafka=name.startswith(("o6", "o7", "o8", "o9", "o11")))
-            except AssertionError as error:
-                check_detection(error)
-                return number + 1, str(error).partition("\n")[0]
-    return None
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description="Mutation tests of the consumer group simulation")
-    parser.add_argument("--seeds", type=int, default=300, help="maximum number of seeds per mutant")
-    parser.add_argument("--first", type=int, default=100_000, help="first seed")
-    parser.add_argument("--steps", type=int, default=STEPS, help="steps per run")
-    parser.add_argument("--only", default="", help="run only mutants whose names contain this text")
-    options = parser.parse_args()
-    survivors = []
-    names = [name for name in MUTANTS if options.only in name]
-    for name in names:
-        began = time.monotonic()
-        found = hunt(name, options.first, options.seeds, options.steps)
-        took = time.monotonic() - began
-        if found is None:
-            survivors.append(name)
-        outcome = "NOT CAUGHT" if found is None else f"after {found[0]} seeds: {found[1][:150]}"
-        print(f"{name} ({took:.0f} s): {outcome}", flush=True)
-    print(f"{len(names) - len(survivors)} of {len(names)} caught; missed: {', '.join(survivors) or 'none'}")
-    return 1 if survivors else 0
+def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> Detection | None:
+    run = partial(run_seed, steps=steps, kafka=name.startswith(("o6", "o7", "o8", "o9", "o11")))
+    return search(partial(applied, name), run, first, seeds)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(
+        run_mutants(
+            "Mutation tests of the consumer group simulation", MUTANTS, hunt, first=100_000, seeds=300, steps=STEPS
+        )
+    )

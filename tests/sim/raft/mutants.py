@@ -7,10 +7,10 @@ Prints the seed that caught each mutant and the violation. Exits with 1 if a mut
 
 from __future__ import annotations
 
-import argparse
 import sys
-import time
+from collections.abc import Callable
 from contextlib import nullcontext
+from functools import partial
 
 from pysyncobj import SyncObj
 
@@ -29,9 +29,10 @@ from flyq.raft.machine_types import LoadedState, RaftBroken, Step, StoreTerm, Tr
 from flyq.raft.store import store as store_module
 from flyq.raft.store.journal import HeaderCheck, Journal
 from flyq.raft.store.member_store import MemberStore
+from tests.sim.mutant_runner import Detection, run_mutants, search
 from tests.sim.raft.run import STEPS, run_seed
 from tests.sim.raft.voter_mutants import SCHEDULED
-from tests.support.mutation import Edit, check_detection
+from tests.support.mutation import Edit
 
 
 class VoteNotStored(MemberStore):
@@ -177,46 +178,22 @@ STORES = {
 MUTANTS = (*EDITS, *STORES, *SCHEDULED)
 
 
-def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> tuple[int, str] | None:
-    """Return the first seed that detects the mutant and the violation, or None if it survives."""
+def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> Detection | None:
     if name in SCHEDULED:
         schedule, edit = SCHEDULED[name]
-        try:
-            with edit.applied():
-                schedule()
-        except (AssertionError, RaftBroken) as error:
-            return first, f"{schedule.__name__}: {error}"
-        return None
-    for seed in range(first, first + seeds):
-        try:
-            with EDITS[name].applied() if name in EDITS else nullcontext():
-                run_seed(seed, steps, make_store=STORES.get(name, MemberStore))
-        except AssertionError as error:
-            check_detection(error)
-            return seed, str(error).partition("\n")[0]
-    return None
+        return search(edit.applied, lambda seed: _run_schedule(schedule), first, 1)
+    run = partial(run_seed, steps=steps, make_store=STORES.get(name, MemberStore))
+    return search(EDITS[name].applied if name in EDITS else nullcontext, run, first, seeds)
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description="Mutation tests of the Raft simulation")
-    parser.add_argument("--seeds", type=int, default=2000, help="maximum number of seeds per mutant")
-    parser.add_argument("--first", type=int, default=100_000)
-    parser.add_argument("--steps", type=int, default=STEPS)
-    parser.add_argument("--only", help="run only this mutant")
-    options = parser.parse_args()
-    missed = 0
-    for name in [options.only] if options.only else MUTANTS:
-        began = time.monotonic()
-        found = hunt(name, options.first, options.seeds, options.steps)
-        took = time.monotonic() - began
-        if found is None:
-            missed += 1
-            print(f"{name}: NOT caught by {options.seeds} seeds ({took:.0f} s)", flush=True)
-        else:
-            print(f"{name}: caught after {found[0] - options.first + 1} seeds ({took:.0f} s): {found[1]}", flush=True)
-    print(f"{len(MUTANTS)} rules, {missed} not caught")
-    return 1 if missed else 0
+def _run_schedule(schedule: Callable[[], object]) -> None:
+    try:
+        schedule()
+    except (AssertionError, RaftBroken) as error:
+        raise AssertionError(f"{schedule.__name__}: {error}") from error
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(
+        run_mutants("Mutation tests of the Raft simulation", MUTANTS, hunt, first=100_000, seeds=2000, steps=STEPS)
+    )

@@ -11,7 +11,8 @@ from flyq.replica.core import push
 from flyq.replica.core.push import Pusher
 from flyq.replica.liveness.disk_state import DiskReporter
 from flyq.replica.liveness.sessions import Sessions
-from tests.sim.replication.mutant_registry import Patches, mutant
+from tests.sim.mutant_runner import Patches
+from tests.sim.replication.mutant_registry import mutant
 
 
 def _rewritten(module: Any, function: Any, old: str, new: str) -> Any:

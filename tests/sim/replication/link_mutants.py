@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import sys
+from functools import partial
 from typing import NamedTuple
 
 from flyq.net.peer.round_trips import RoundTrips
@@ -18,8 +19,9 @@ from flyq.replica.liveness.connectivity import Connectivity, LinkReport
 from flyq.replica.liveness.controller_links import ControllerSuspicion, SlowBrokerRelief
 from flyq.replica.liveness.link_survey import LinkSurvey
 from flyq.replica.liveness.sessions import Sessions
+from tests.sim.mutant_runner import Detection, run_mutants, search
 from tests.sim.replication.link_faults import run_fault
-from tests.support.mutation import FunctionEdit, check_detection
+from tests.support.mutation import FunctionEdit
 
 
 class Mutant(NamedTuple):
@@ -94,24 +96,11 @@ MUTANTS = {
 }
 
 
-def hunt(name: str, seed: int = 0) -> str | None:
-    """Return the violation that the mutant causes, or None."""
-    with MUTANTS[name].edit.applied():
-        try:
-            run_fault(MUTANTS[name].fault, seed, writes=False)
-        except AssertionError as error:
-            check_detection(error)
-            return str(error).partition("\n")[0]
-    return None
-
-
-def main() -> int:
-    logging.disable(logging.WARNING)
-    found = {name: hunt(name) for name in MUTANTS}
-    for name, violation in found.items():
-        print(f"{name}: {(violation or 'NOT CAUGHT')[:150]}")
-    return 0 if all(found.values()) else 1
+def hunt(name: str, seed: int = 0) -> Detection | None:
+    mutant = MUTANTS[name]
+    return search(mutant.edit.applied, partial(run_fault, mutant.fault, writes=False), seed, 1)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    logging.disable(logging.WARNING)
+    sys.exit(run_mutants("Mutation tests of the rules for partial network faults", MUTANTS, hunt))

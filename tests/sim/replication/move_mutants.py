@@ -12,7 +12,8 @@ from flyq.replica import reconcile
 from flyq.replica.core import leader
 from flyq.replica.core.progress import Progress
 from flyq.replica.core.push import Pusher
-from tests.sim.replication.mutant_registry import Patches, mutant
+from tests.sim.mutant_runner import Patches
+from tests.sim.replication.mutant_registry import mutant
 
 
 def _changing_result(change: Any) -> tuple[Any, str, Any]:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Callable
 
-Patches = Iterator[tuple[Any, str, Any]]
+from tests.sim.mutant_runner import Patches
+
 MUTANTS: dict[str, Callable[[], Patches]] = {}
 
 

@@ -7,12 +7,9 @@ Prints the seed that caught each mutant and the violation. Exits with 1 if a mut
 
 from __future__ import annotations
 
-import argparse
 import logging
 import sys
-import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
@@ -34,10 +31,10 @@ from flyq.replica.core.store import Store
 from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.storage.datadir.markers import LOSSY_FILE, Marker
 from flyq.storage.manager import LogManager
+from tests.sim.mutant_runner import Detection, Patches, patched, run_mutants, search
 from tests.sim.replication import degraded_mutants, move_mutants, node, producer_mutants
-from tests.sim.replication.mutant_registry import MUTANTS, Patches, mutant
+from tests.sim.replication.mutant_registry import MUTANTS, mutant
 from tests.sim.replication.run import STEPS, run_seed
-from tests.support.mutation import check_detection
 
 assert producer_mutants.__doc__ and move_mutants.__doc__  # importing them registers their mutants
 
@@ -518,57 +515,19 @@ def b1_reboot_is_not_detected() -> Patches:
     yield IncarnationTracker, "__init__", same
 
 
-@contextmanager
-def applied(name: str) -> Iterator[None]:
-    """Apply the named mutant within the block."""
-    with ExitStack() as stack:
-        for target, attribute, value in MUTANTS[name]():
-            if isinstance(target, dict):
-                stack.enter_context(patch.dict(target, {attribute: value}))
-            else:
-                stack.enter_context(patch.object(target, attribute, value))
-        yield
-
-
 TRAPS = {"l7_timeouts_resolve_proposals": "slow_join", "m3_incarnations_are_not_compared": "late_join"}
 """Mutants that random faults alone take hundreds of seeds to detect."""
 
 
-def hunt(name: str, first: int, seeds: int, steps_each: int = STEPS) -> tuple[int, str] | None:
-    """Return the number of seeds needed to detect the mutant and the violation, or None."""
+def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> Detection | None:
     degraded = MUTANTS[name].__module__ == degraded_mutants.__name__
     modes = {"evict": "evict" in name, "moves": name.startswith("a"), "disks": degraded, "outage": degraded}
-    with applied(name):
-        for number in range(seeds):
-            try:
-                run_seed(first + number, steps_each, raft=False, trap=TRAPS.get(name), **modes)
-            except AssertionError as error:
-                check_detection(error)
-                return number + 1, str(error).partition("\n")[0]
-    return None
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description="Mutation tests of the replication rules")
-    parser.add_argument("--seeds", type=int, default=2000, help="maximum seeds per mutant")
-    parser.add_argument("--first", type=int, default=100_000, help="the first seed")
-    parser.add_argument("--steps", type=int, default=STEPS, help="steps per seed")
-    parser.add_argument("--only", default="", help="only mutants whose name contains this text")
-    options = parser.parse_args()
-    logging.disable(logging.WARNING)  # full disks are expected
-    missed = []
-    names = [name for name in MUTANTS if options.only in name]
-    for name in names:
-        began = time.monotonic()
-        found = hunt(name, options.first, options.seeds, options.steps)
-        took = time.monotonic() - began
-        if found is None:
-            missed.append(name)
-        summary = "NOT CAUGHT" if found is None else f"after {found[0]} seeds: {found[1][:150]}"
-        print(f"{name} ({took:.0f} s): {summary}", flush=True)
-    print(f"{len(names) - len(missed)} of {len(names)} caught; missed: {', '.join(missed) or 'none'}")
-    return 1 if missed else 0
+    run = partial(run_seed, steps=steps, raft=False, trap=TRAPS.get(name), **modes)
+    return search(lambda: patched(MUTANTS[name]()), run, first, seeds)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    logging.disable(logging.WARNING)  # full disks are expected
+    sys.exit(
+        run_mutants("Mutation tests of the replication rules", MUTANTS, hunt, first=100_000, seeds=2000, steps=STEPS)
+    )

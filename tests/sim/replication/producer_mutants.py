@@ -19,7 +19,8 @@ from flyq.storage.producers.evictions import EvictedProducers
 from flyq.storage.producers.sequence_check import check_sequences
 from flyq.storage.producers.state import ProducerTable
 from flyq.storage.producers.window import ENTRY_SIZE, ProducerState, SeenBatch
-from tests.sim.replication.mutant_registry import Patches, mutant
+from tests.sim.mutant_runner import Patches
+from tests.sim.replication.mutant_registry import mutant
 
 
 @mutant

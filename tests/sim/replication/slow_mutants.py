@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import sys
+from functools import partial
 from typing import NamedTuple
 
 from flyq.metadata.controller.brokers import register_broker
@@ -17,8 +18,9 @@ from flyq.replica.core.push import Pusher
 from flyq.replica.liveness.delay_comparison import Comparison
 from flyq.replica.liveness.delay_report import DelayReporter
 from flyq.replica.liveness.slow_broker import Demoter, SlowBrokerDetector
+from tests.sim.mutant_runner import Detection, run_mutants, search
 from tests.sim.replication.slow_brokers import run_scenario
-from tests.support.mutation import FunctionEdit, check_detection
+from tests.support.mutation import FunctionEdit
 
 DEMOTED, MARKED = "operator of 3, then power", "disk of 3, then kill"
 
@@ -61,26 +63,11 @@ MUTANTS = {
 }
 
 
-def hunt(name: str) -> str | None:
-    """Return the violation that the mutant causes, or None."""
-    with MUTANTS[name].edit.applied():
-        try:
-            run_scenario(MUTANTS[name].scenario, 0)
-        except AssertionError as error:
-            check_detection(error)
-            return str(error).partition("\n")[0]
-    return None
-
-
-def main() -> int:
-    logging.disable(logging.WARNING)
-    for scenario in {mutant.scenario for mutant in MUTANTS.values()}:
-        run_scenario(scenario, 0)
-    found = {name: hunt(name) for name in MUTANTS}
-    for name, violation in found.items():
-        print(f"{name}: {(violation or 'NOT CAUGHT')[:150]}")
-    return 0 if all(found.values()) else 1
+def hunt(name: str, confirm: bool = False) -> Detection | None:
+    mutant = MUTANTS[name]
+    return search(mutant.edit.applied, partial(run_scenario, mutant.scenario), 0, 1, confirm=confirm)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    logging.disable(logging.WARNING)
+    sys.exit(run_mutants("Mutation tests of the rules for slow brokers", MUTANTS, partial(hunt, confirm=True)))

@@ -29,4 +29,4 @@ def test_the_same_seed_gives_the_same_trace():
 @pytest.mark.parametrize("name", ["i19_followers_are_polled", "i20_impaired_leaders_stay"])
 def test_a_stall_is_detected(name):
     found = hunt(name, 100_000, 40)
-    assert found is not None and ("I19" in found[1] or "I20" in found[1])
+    assert found is not None and ("I19" in found.violation or "I20" in found.violation)

@@ -9,15 +9,16 @@ from __future__ import annotations
 
 import logging
 import sys
+from functools import partial
 
 from flyq.metadata.controller import remote_logs
 from flyq.remote import checked_store, planner, upload
 from flyq.replica.core.leader import Leader
 from flyq.replica.maintenance.tiered_leader import TieredLeader
+from tests.sim.mutant_runner import Detection, run_mutants, search
 from tests.sim.replication.run import STEPS
 from tests.sim.replication.tiered import run_tiered
-from tests.sim.seeds import seed_options
-from tests.support.mutation import Edit, FunctionEdit, check_detection
+from tests.support.mutation import Edit, FunctionEdit
 
 MUTANTS: dict[str, Edit | FunctionEdit] = {
     "u2_opens_at_offset_0": Edit(TieredLeader, "_opening", "random_id, start, index,", "random_id, 0, index,"),
@@ -45,31 +46,10 @@ MUTANTS: dict[str, Edit | FunctionEdit] = {
 }
 
 
-def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> tuple[int, str] | None:
-    """Return the number of seeds needed to detect the mutant and the violation, or None."""
-    with MUTANTS[name].applied():
-        for number in range(seeds):
-            try:
-                run_tiered(first + number, steps)
-            except AssertionError as error:
-                check_detection(error)
-                return number + 1, str(error).partition("\n")[0]
-    return None
-
-
-def main() -> int:
-    parser = seed_options("Mutation tests of tiered storage", STEPS)
-    parser.add_argument("--only", default="", help="only mutants whose name contains this text")
-    parser.set_defaults(seeds=1000)
-    options = parser.parse_args()
-    logging.disable(logging.WARNING)  # full disks are expected
-    missed = []
-    for name in (name for name in MUTANTS if options.only in name):
-        if (found := hunt(name, options.first, options.seeds, options.steps)) is None:
-            missed.append(name)
-        print(f"{name}: {'NOT CAUGHT' if found is None else f'after {found[0]} seeds: {found[1][:150]}'}", flush=True)
-    return 1 if missed else 0
+def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> Detection | None:
+    return search(MUTANTS[name].applied, partial(run_tiered, steps=steps), first, seeds)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    logging.disable(logging.WARNING)  # full disks are expected
+    sys.exit(run_mutants("Mutation tests of tiered storage", MUTANTS, hunt, first=0, seeds=1000, steps=STEPS))

@@ -10,11 +10,9 @@ because the production code for that part of T1 is in asyncio handlers.
 
 from __future__ import annotations
 
-import argparse
 import logging
 import re
 import sys
-import time
 import traceback
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -40,12 +38,12 @@ from flyq.storage.log.compaction import LogCompaction
 from flyq.storage.log.log import Log
 from flyq.storage.log.producer_state import ProducerStateManager
 from flyq.storage.log.transactions import TransactionLoader
+from tests.sim.mutant_runner import Detection, run_mutants, search
 from tests.sim.transactions.attempts import Violation
 from tests.sim.transactions.run import STEPS, run_seed
 from tests.sim.transactions.service import Service
 from tests.sim.transactions.workers import NATIVE, ORIGINAL, VERSION_2
 from tests.support.mutation import FunctionEdit as Edit
-from tests.support.mutation import check_detection
 
 
 class Mutant(NamedTuple):
@@ -264,46 +262,17 @@ def is_violation(error: BaseException | None) -> bool:
     return isinstance(error, Violation) or bool(is_replication_oracle)
 
 
-def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> tuple[int, str] | None:
-    """Return the number of seeds needed to detect the mutant and the violation, or None if it survives.
-
-    Raises `AssertionError` if that seed also fails without the mutant.
-    """
+def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> Detection | None:
     mutant = MUTANTS[name]
-    for number in range(seeds):
-        run = partial(
-            run_seed, first + number, steps, mutant.protocol, mutant.compact, mutant.trap, backups=mutant.backups
-        )
-        try:
-            with applied(name):
-                run()
-        except AssertionError as error:
-            check_detection(error)
-            if is_violation(error.__cause__):
-                run()
-                return number + 1, str(error).partition("\n")[0]
-    return None
 
+    def run(seed: int) -> None:
+        run_seed(seed, steps, mutant.protocol, mutant.compact, mutant.trap, backups=mutant.backups)
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description="Mutation tests of the transaction rules")
-    parser.add_argument("--seeds", type=int, default=1000, help="maximum number of seeds per mutant")
-    parser.add_argument("--first", type=int, default=100_000, help="first seed")
-    parser.add_argument("--steps", type=int, default=STEPS, help="steps per seed")
-    parser.add_argument("--only", default="", help="run only mutants whose names contain this text")
-    options = parser.parse_args()
-    logging.disable(logging.ERROR)  # full and failing disks are expected
-    names, missed = [name for name in MUTANTS if options.only in name], []
-    for name in names:
-        began = time.monotonic()
-        found = hunt(name, options.first, options.seeds, options.steps)
-        if found is None:
-            missed.append(name)
-        summary = "NOT CAUGHT" if found is None else f"after {found[0]} seeds: {found[1][:170]}"
-        print(f"{name} ({time.monotonic() - began:.0f} s): {summary}", flush=True)
-    print(f"{len(names) - len(missed)} of {len(names)} caught; missed: {', '.join(missed) or 'none'}")
-    return 1 if missed else 0
+    return search(partial(applied, name), run, first, seeds, is_violation=is_violation, confirm=True)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    logging.disable(logging.ERROR)  # full and failing disks are expected
+    sys.exit(
+        run_mutants("Mutation tests of the transaction rules", MUTANTS, hunt, first=100_000, seeds=1000, steps=STEPS)
+    )
