@@ -1,6 +1,7 @@
 # Every target sets up .venv itself and needs only Python 3.11 or newer.
 #   make demo             send the standard library through three brokers, kill leaders, compare every file
 #   make test             the fast tests                                         TIERS="slow heavy" ARGS="-k words"
+#   make test-changed     only the test files that a change can reach            TIERS="fast slow" ARGS=--list
 #   make test-all         every test and check, as before a release              PART=ci, 1, 2 or 3
 #   make lint             ruff, mypy and the import contracts
 #   make docs             build the manual in build/manual; any warning fails
@@ -23,8 +24,8 @@
 #   make soak             check for leaks and lost records under sustained load  MINUTES=60
 #   make clean            remove .venv, caches, the manual and other build output
 # PYTHON= selects an interpreter. PYTHON=newest installs one, which needs micromamba and FLYQ_TEST_PRIVILEGED=1.
-# With COMPILED=1, test, sim, fuzz, chaos, powercut, corrupt, kafka-compat, bench-transactions, bench-aged, failover
-# and soak run on the compiled wheel. It takes minutes to build, and is reused until the source changes.
+# With COMPILED=1, test, test-changed, sim, fuzz, chaos, powercut, corrupt, kafka-compat, bench-transactions, bench-aged,
+# failover and soak run on the compiled wheel. It takes minutes to build, and is reused until the source changes.
 
 SHELL := /bin/sh
 
@@ -74,7 +75,7 @@ unexport PYTHONDONTWRITEBYTECODE
 FIND_PYTHON = for p in $(or $(PYTHON),python3.11 python3.12 python3.13 python3.14 python3.15 python3 python); do \
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
-.PHONY: demo test test-all test-slow test-pure lint docs release kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions bench-aged failover soak clean
+.PHONY: demo test test-changed test-all test-slow test-pure lint docs release kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions bench-aged failover soak clean
 .PHONY: test-compiled compiled-wheel test-newest newest-wheel test-debian test-before-release test-released test-oauth kafka-environments install-optimized install-accelerator install-packages
 .DELETE_ON_ERROR:
 
@@ -84,6 +85,9 @@ demo: $(VENV)/.installed-demo
 
 test: $(VENV)/.installed-test
 	$(RUN) -m tests.run_parallel $(TIERS:%=--tier=%) $(ARGS)
+
+test-changed: $(VENV)/.installed-test
+	$(RUN) -m tests.selection $(TIERS:%=--tier=%) $(ARGS)
 
 test-all: $(VENV)/.installed-fuzz
 	@$(MAKE) --silent $(VENV)/.installed-docs

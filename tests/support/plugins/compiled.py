@@ -31,6 +31,12 @@ def _compiled_words():
     return {word for path in paths for word in re.findall(r"\w+", path.read_text("utf-8"))}
 
 
+def pytest_collection_finish():
+    """Read the source now, or `make test-changed` would count every module as used by the first test that patches."""
+    _final_names()
+    _compiled_words()
+
+
 def is_ignored(target, name):
     """Whether compiled code may ignore a patch. It binds constants, its own functions and their methods early."""
     if not inspect.ismodule(target):
