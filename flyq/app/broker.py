@@ -133,10 +133,12 @@ class Broker:
             )
         on_bound = partial(self._binding.report_bound, PEER)
         cluster = None if setup is None else create_cluster_parts(config, setup, on_bound, self._on_removed)
-        core = self._core = BrokerCore(self._fs, self._clock, self._settings(setup), cluster)
+        descriptors = descriptor_budget(config.storage.open_segment_files)
+        counts = GatewayCounts(min(config.limits.max_connections, descriptors.connections))
+        core = self._core = BrokerCore(self._fs, self._clock, self._settings(setup, counts), cluster)
         try:
             directory = await core.lock()
-            self._gateway = self._make_gateway(core)
+            self._gateway = self._make_gateway(core, counts)
             await self._gateway.listen(config.listen.host, config.listen.port)
             self._binding.report_bound(CLIENT, self._gateway.addresses[""])
             host, port = self._advertised or (default_advertised_host(config.listen.host), 0)
@@ -196,7 +198,7 @@ class Broker:
     def _on_removed(self) -> None:
         self.core.fail(removal_error(self._config.broker.id))
 
-    def _settings(self, setup: PeerSetup | None) -> BrokerSettings:
+    def _settings(self, setup: PeerSetup | None, counts: GatewayCounts) -> BrokerSettings:
         config = self._config
         advertised = self._advertised
         hosts = [config.listen.host, *(listener.host for listener in self._additional)]
@@ -210,6 +212,7 @@ class Broker:
             follower_reads=config.broker.follower_reads,
             auto_demote=config.broker.auto_demote,
             connection_byte_budget=config.limits.connection_byte_budget,
+            connection_limit=counts,
             hello_timeout_ms=config.limits.hello_timeout_ms,
             advertised=advertised,
             topic_defaults=config.topic_defaults(),
@@ -256,24 +259,23 @@ class Broker:
             offsets_retention_ms=config.limits.offsets_retention_ms,
         )
 
-    def _make_gateway(self, core: BrokerCore) -> Gateway:
+    def _make_gateway(self, core: BrokerCore, counts: GatewayCounts) -> Gateway:
         limits = self._config.limits
         names = [self._config.listen.host] if self._config.listen.host not in ANY_ADDRESS else []
         if self._advertised is not None:
             names.append(self._advertised[0])
-        connection_limit = descriptor_budget(self._config.storage.open_segment_files).connections
-        if connection_limit < limits.max_connections:
+        if counts.limit < limits.max_connections:
             _log.warning(
                 "the limit on open files allows only %d connections; raise it (ulimit -n, LimitNOFILE=) or lower "
                 "limits.max_connections",
-                connection_limit,
+                counts.limit,
             )
         return Gateway(
             core.registry,
             core.facts,
             core.metrics,
             names=[*names, *self._config.listen.names],
-            counts=GatewayCounts(min(limits.max_connections, connection_limit)),
+            counts=counts,
             request_timeout=limits.hello_timeout_ms / 1000,
             clock=self._clock,
             logins=core.logins,

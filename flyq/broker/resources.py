@@ -61,6 +61,7 @@ class BrokerResources:
             applied_index=lambda: image().index,
             readdress=lambda listener, response: readdress(image(), listener, response),
             combining=combining,
+            connection_limit=settings.connection_limit,
             byte_budget=settings.connection_byte_budget,
             hello_timeout=settings.hello_timeout_ms / 1000,
         )

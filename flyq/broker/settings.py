@@ -16,6 +16,7 @@ from flyq.model.limits import (
 )
 from flyq.model.messages.broker import CertificateInfo
 from flyq.model.messages.core import NewTopic
+from flyq.net.admission import ConnectionLimit
 from flyq.replica.core.state import Limits
 from flyq.replica.maintenance.compactor import COMPACTION_DEFAULTS, CompactionSettings
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, IndexerSettings
@@ -92,3 +93,5 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     """The store of tiered topics, or an empty string."""
     connection_byte_budget: int = CONNECTION_BYTE_BUDGET
     hello_timeout_ms: int = HELLO_TIMEOUT_MS
+    connection_limit: ConnectionLimit | None = None
+    """The limit that the client ports share, for monitoring."""

@@ -105,7 +105,7 @@ class Gateway:
         self._health_facts = facts
         self._metrics = metrics
         self._listeners = {"": _Listener("listen", allowed_names(names), tls)}
-        self.counts = registry.clients.connection_watch.limit = counts or GatewayCounts()
+        self.counts = counts or GatewayCounts()
         self._request_timeout = request_timeout
         self._logins = logins
         self._authenticator = HttpAuthenticator(logins) if logins is not None else None

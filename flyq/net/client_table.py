@@ -9,6 +9,7 @@ import math
 from collections import Counter
 
 from flyq.model.request import Peer
+from flyq.net.admission import ConnectionLimit
 from flyq.net.client_activity import KEPT_SECONDS, ClientActivity, Identity, SharedState, bounded_text
 from flyq.net.connection_watch import ConnectionWatch
 
@@ -22,11 +23,11 @@ _CHECK_INTERVAL_SECONDS = 30.0
 class ClientTable:
     """Call `tick` about twice a second. All times are the event loop's."""
 
-    def __init__(self, max_departed: int = MAX_DEPARTED) -> None:
+    def __init__(self, max_departed: int = MAX_DEPARTED, connection_limit: ConnectionLimit | None = None) -> None:
         self.shared = SharedState()
         self._max_departed = max_departed
         self._clients: dict[Identity, ClientActivity] = {}
-        self.connection_watch = ConnectionWatch(self._clients.values())
+        self.connection_watch = ConnectionWatch(self._clients.values(), connection_limit or ConnectionLimit())
         self._connected = 0
         self._unchecked: list[ClientActivity] = []
         self._check_due = 0.0

@@ -18,10 +18,10 @@ _REFUSAL_LOG_SECONDS = 60.0
 
 
 class ConnectionWatch:
-    """`clients` is a live view of the broker's clients. The owner of the client ports sets `limit`."""
+    """`clients` is a live view of the broker's clients. `limit` is that of the client ports."""
 
-    def __init__(self, clients: Collection[ClientActivity]) -> None:
-        self.limit = ConnectionLimit()
+    def __init__(self, clients: Collection[ClientActivity], limit: ConnectionLimit) -> None:
+        self.limit = limit
         self._clients = clients
         self._near_logged_at = self._refusal_logged_at = self._refused_at = -math.inf
         self._seen_refusals = self._logged_refusals = 0

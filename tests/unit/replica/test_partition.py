@@ -427,3 +427,10 @@ async def test_t7_a_marker_wakes_committed_readers_before_it_is_flushed(bench: B
     watch(partition, woken)
     show(TransactionState(b"t", 7, 0, 60_000, unmarked={key: TransactionDecision(2, True, 7, 0)}))
     assert woken == [(0, 1), (1, 1)] and partition.last_stable_offset == partition.high_watermark == 1
+
+
+async def test_a_tiered_partition_refuses_requests_if_tiering_was_not_assigned(bench: Bench) -> None:
+    partition = await bench.partition(tiered=True)
+    for request in (lambda: partition.delete_records(-1), partition.wait_for_uploads):
+        with pytest.raises(RuntimeError, match="tiering has not been assigned"):
+            await request()

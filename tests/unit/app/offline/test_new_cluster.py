@@ -13,6 +13,7 @@ from flyq.app.config import load_config, load_settings
 from flyq.app.offline.new_cluster import Plan, check_no_existing_files, make_plan, parse_broker, write_cluster
 from flyq.app.peers import peer_setup
 from flyq.broker.lifecycle import BrokerCore
+from flyq.gateway.protocol import GatewayCounts
 from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import ConfigError, FlyqError, StorageFailed, UsageError
@@ -151,7 +152,7 @@ async def test_health_pages_warn_of_unauthenticated_peers(
     directory = make_cluster(tmp_path, make_plan([f"{n}@{host}.{n}" for n in (1, 2, 3)], peer_tls=peer_tls))
     config, _ = load_config(str(directory / "1/flyq.toml"), {}, {})
     fs, clock = OsFileSystem(), SystemClock()
-    core = BrokerCore(fs, clock, Broker(config)._settings(peer_setup(config, fs, clock)))
+    core = BrokerCore(fs, clock, Broker(config)._settings(peer_setup(config, fs, clock), GatewayCounts()))
     assert sum("peer.insecure" in warning for warning in core.facts().warnings) == expected_warnings
 
 
