@@ -51,7 +51,12 @@ class Retention(msgspec.Struct, frozen=True):
         if start <= log.log_start_offset and not expired.segments:
             return False
         report = None if notify is None else await notify(self._replica.id, start)
-        if self._is_closed() or self._replica.role is not role or log.config != config or self.is_tiered:
+        if (
+            self._is_closed()
+            or self._replica.role is not role
+            or not self._replica.still_uses(config)
+            or self.is_tiered
+        ):
             return False  # the decision is out of date
         leader = self._driver.engine.leader(self._replica.id)
         if leader.serving:

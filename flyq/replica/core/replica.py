@@ -220,6 +220,10 @@ class Replica:
         """Whether the log uses the latest topic configuration."""
         return self._config == self.store.log.config and not isinstance(self.store.busy, ApplyConfig)
 
+    def still_uses(self, config: TopicConfig) -> bool:
+        """Return whether `config` is the latest configuration. A deletion decided under an earlier one is void."""
+        return self.configured and self.store.log.config == config
+
     @property
     def is_in_sync_follower(self) -> bool:
         """Whether this replica is in the ISR and another broker leads."""

@@ -261,7 +261,7 @@ class Tiering:
         async with self._commands:
             if isinstance(command, RaiseRemoteStart) and notify is not None:
                 report = await notify(led.partition.id, command.start)
-            if not led.leader.is_current or not led.partition.replica.configured or led.partition.config != config:
+            if not led.leader.is_current or not led.partition.replica.still_uses(config):
                 return  # the decision is out of date
             try:
                 await self._propose(command)
