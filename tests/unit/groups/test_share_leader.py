@@ -7,15 +7,16 @@ from msgspec.structs import replace
 
 from flyq.groups.expiry import expired
 from flyq.groups.share.lease import DeliveryLease
+from flyq.metadata.commands.commands import AddPartitions
 from flyq.metadata.commands.group_commands import OffsetReset, RemoveMember, ResetOffsets, SetGroup
 from flyq.metadata.image.group_configs import checked_group_configs
 from flyq.model import cbor, errors
 from flyq.model.group_lag import backlog
 from flyq.model.limits import MAX_SHARE_STATE_BYTES, MAX_UNFINISHED_RECORDS
 from flyq.model.messages.offset import ShareState
-from flyq.model.messages.share import REJECT, RELEASE, RENEW, RETURN, START, SessionLocks
+from flyq.model.messages.share import REJECT, RELEASE, RENEW, RETURN, START, Acknowledgement, SessionLocks
 from flyq.model.queues.share_runs import MAX_DELIVERY_COUNT, Run, RunState, decode_runs, encode_runs
-from tests.support.groups.share_leader import GROUP, KEY, Log, World, ranges
+from tests.support.groups.share_leader import GROUP, KEY, WORKER, Log, World, ranges
 
 
 @pytest.fixture
@@ -227,3 +228,58 @@ def test_entries_expire_only_with_an_explicit_retention(world):
 def test_invalid_start_positions(value):
     with pytest.raises(errors.InvalidConfig, match="earliest, latest or a duration"):
         checked_group_configs({"share.auto.offset.reset": value})
+
+
+@pytest.mark.parametrize("is_enabled", [True, False])
+def test_the_setting_for_renewals_refuses_only_a_sessions_renewals(world, is_enabled):
+    world.apply(SetGroup(1, GROUP, {"share.renew.acknowledge.enable": str(is_enabled).lower()}))
+    jobs = world.fetch(3, session := SessionLocks())
+    if is_enabled:
+        assert world.acknowledge(jobs, RENEW, session) == []
+    else:
+        with pytest.raises(errors.InvalidRecordState, match="renew"):
+            world.acknowledge(jobs, RENEW, session)
+    assert world.acknowledge(jobs, holder=session) == []
+
+
+def test_the_token_of_a_record_without_a_lock_acknowledges_nothing(world):
+    (job,) = world.fetch(1)
+    world.acknowledge([job], RELEASE)
+    without_token = Acknowledgement(job.first, job.last, REJECT, 0, 0)
+    assert world.leader.acknowledge(object(), KEY, WORKER, [without_token], world.moment) == [(0, 0, 0)]
+    world.store()
+    assert ranges(world.fetch(1)) == [(0, 0, 2)]
+
+
+def test_only_the_records_below_the_log_start_are_finished_by_retention(world):
+    world.fetch(3)
+    world.store()
+    share = world.leader.open(KEY, world.now)
+    share.trim(0)
+    assert not share.dirty
+    share.trim(2)
+    assert (share.unfinished, share.next) == (1, 3)
+    share.trim(10)
+    assert (share.unfinished, share.next) == (0, 10)
+
+
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [
+        ({"partition": 7}, errors.FencedLeaderEpoch),
+        ({"group": b"consumers"}, errors.OffsetConflict),
+        ({"partition": 1}, errors.OffsetConflict),
+    ],
+    ids=["no partition", "consumer group", "no entry"],
+)
+def test_a_checkpoint_replaces_only_an_entry_of_a_share_group(world, change, error):
+    world.apply(AddPartitions(3, 2, 1))
+    world.apply(ResetOffsets(1, b"consumers", [OffsetReset(3, 0, 0)], 9))
+    origin = world.index
+    world.fetch(3)
+    world.now += 1
+    command = world.leader.take_command(world.moment)
+    checkpoint = replace(command.checkpoints[0], origin=origin, **change)
+    before = world.machine.image
+    assert world.apply(replace(command, checkpoints=[checkpoint])) == [error.code]
+    assert world.machine.image is before

@@ -3,6 +3,7 @@
 import pytest
 
 from flyq.model.lag_rows import LagTotal
+from flyq.model.lag_rules import LATE, ON_TIME
 from flyq.model.messages.history import GroupTrend
 
 
@@ -33,3 +34,11 @@ def test_an_unknown_age_is_never_zero(ages, exact, least):
 def test_one_leader_cannot_hide_the_lag_on_another(other, late, possibly_late):
     found = total(*other, (400_000, "on-time"))
     assert (found.late, found.is_late_in("t", 400)) == (late, possibly_late)
+
+
+@pytest.mark.parametrize("statuses", [(ON_TIME, LATE), (LATE, ON_TIME)])
+def test_one_late_partition_makes_its_group_late(statuses):
+    found = LagTotal()
+    for status in statuses:
+        found.add_status("orders", status)
+    assert found.late

@@ -83,3 +83,11 @@ async def test_abandoning_fails_each_proposal_with_its_own_error(table: TicketTa
     await asyncio.wait_for(drained, 5)
     table.applied(1, None)
     assert len(table) == 0
+
+
+async def test_a_proposal_that_commits_after_it_has_failed_keeps_its_error(table: TicketTable) -> None:
+    ticket, future = table.take(b"x")
+    table.fail_uncommitted(OutcomeUnknown())
+    table.outcome(Outcome(ticket, Result.COMMITTED, 6))
+    table.applied(6, "mine")
+    assert isinstance(future.exception(), OutcomeUnknown)

@@ -116,3 +116,25 @@ def test_an_object_ends_with_its_segment_unless_the_next_expires_with_it(step_ms
 def test_a_backfill_waits_no_longer_than_a_segment_would():
     uploaded = {"timestamp": 1, "uploaded_ms": NOW - 2000, "retention_ms": HOUR}
     assert [planner.retention_start(tiers([16], [0, 20], segment_ms=ms, **uploaded)) for ms in (1000, 3000)] == [16, 0]
+
+
+def test_the_size_limit_applies_without_a_time_limit():
+    assert planner.retention_start(tiers([16, 32], [0, 32, 50], retention_ms=-1, retention_bytes=30 * MIB)) == 16
+
+
+@pytest.mark.parametrize(
+    ("limits", "due"),
+    [
+        ({"retention_ms": -1}, 0),
+        ({"local_retention_ms": 3 * HOUR}, 0),
+        ({"local_retention_ms": HOUR}, 30),
+        ({"local_retention_bytes": 25 * MIB}, 10),
+    ],
+)
+def test_only_a_local_limit_that_is_exceeded_evicts(limits, due):
+    assert planner.eviction_due(tiers([30], [0, 10, 20, 30, 40], timestamp=NOW - 2 * HOUR, **limits)) == due
+
+
+def test_the_local_start_follows_a_deletion():
+    kept = tiers([16, 32], [0, 20, 40])
+    assert planner.local_start(kept._replace(remote=kept.remote.with_start(5)), is_uploading=False) == 5

@@ -8,6 +8,7 @@ from flyq.model.errors import InvalidRequest
 from flyq.model.messages.backup import Opening
 from flyq.model.restored_epochs import opening_epoch
 from tests.support.metadata.cluster import MetadataCluster
+from tests.support.transactions.metadata import TransactionCluster
 
 NOW, HOUR = 1_800_000_000_000, 3_600_000
 CLOSED = {"restore_backup_id": "a" * 16, "restore_incomplete": "true"}
@@ -65,3 +66,29 @@ def test_the_command_never_lowers_an_epoch_or_changes_an_open_topic():
     assert (cluster.state().leader_epoch, cluster.state("open").leader_epoch) == (50, 1)
     with pytest.raises(InvalidRequest, match="level 13"):
         MetadataCluster.at_level(12).do(c.SkipEpochs(1, 50))
+
+
+@pytest.mark.parametrize("use", ["open transaction", "frozen topic"])
+def test_all_epochs_are_skipped_only_while_the_cluster_serves_nothing_else(use):
+    cluster = TransactionCluster(level=12)
+    cluster.do(c.DeleteTopic(cluster.topic_id))
+    restored, live = cluster.create("restored", **CLOSED), cluster.create("live")
+    assert choose_skip(cluster.image, restored, Opening(), NOW) is not None
+    if use == "open transaction":
+        cluster.begin(b"t", (live.topic_id, 0))
+    else:
+        cluster.do(c.FreezeTopic(live.topic_id))
+    assert choose_skip(cluster.image, restored, Opening(), NOW) is None
+
+
+def test_a_topic_that_has_opened_skips_no_epochs():
+    cluster = MetadataCluster.at_level(13)
+    topic = cluster.create()
+    assert choose_skip(cluster.image, topic, Opening(), NOW) is None
+
+
+def test_a_source_at_the_highest_epoch_gets_a_valid_command():
+    cluster = MetadataCluster.at_level(13)
+    topic = cluster.create(**CLOSED)
+    cluster.do(choose_skip(cluster.image, topic, Opening(source_epoch=c.MAX_SKIPPED_EPOCH), NOW).command)
+    assert cluster.state().leader_epoch == c.MAX_SKIPPED_EPOCH

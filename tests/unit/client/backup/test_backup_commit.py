@@ -15,9 +15,16 @@ from obstore.store import MemoryStore
 from flyq.client.backup.directory import BackupDirectory, manifest_name
 from flyq.client.backup.history import History
 from flyq.client.backup.location import storage_url
-from flyq.client.backup.manifest import DataFile, KeptBackup, Manifest, PartitionBackup, encode_manifest
+from flyq.client.backup.manifest import (
+    DataFile,
+    KeptBackup,
+    Manifest,
+    PartitionBackup,
+    StoredRetention,
+    encode_manifest,
+)
 from flyq.client.backup.object_storage import ObjectStorage
-from flyq.client.backup.retention import Retention
+from flyq.client.backup.retention import KEEP_ALL, Retention, choose_retention
 from flyq.model.errors import CorruptState, DataFolderLocked, FlyqError, StorageFailed, UsageError
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 
@@ -307,3 +314,83 @@ def test_invalid_locations(location):
     with pytest.raises(UsageError) as error:
         storage_url(location)
     assert "secret" not in str(error.value)
+
+
+def stored_manifest(retention, earlier=0):
+    history = [KeptBackup(f"{number:016x}", 0) for number in range(earlier)]
+    return Manifest("f" * 16, 30 * DAY, ClusterMetadata("cluster"), {}, history=history, retention=retention)
+
+
+@pytest.mark.parametrize(
+    ("requested", "latest", "applied", "stored"),
+    [
+        (Retention(), None, Retention(), StoredRetention()),
+        (Retention(1), None, Retention(1), StoredRetention(1)),
+        (Retention(1), stored_manifest(StoredRetention(9)), Retention(1), StoredRetention(9)),
+        (Retention(5), stored_manifest(StoredRetention(9)), Retention(5), StoredRetention(5)),
+        (Retention(), stored_manifest(StoredRetention(9)), Retention(9, keep_sole_copies=True), StoredRetention(9)),
+        (Retention(), stored_manifest(None, earlier=2), KEEP_ALL, StoredRetention()),
+        (Retention(), stored_manifest(None, earlier=3), KEEP_ALL, None),
+    ],
+)
+def test_a_run_without_options_never_keeps_less_than_the_previous_one(requested, latest, applied, stored):
+    assert choose_retention(requested, latest) == (applied, stored)
+
+
+DATA, CHECKPOINT = f"1-0-9-{'a' * 16}.batches", f"checkpoint-{'a' * 16}-{0:012d}-{'b' * 16}"
+
+
+def failed_run(directory, names, meanwhile=lambda: None):
+    """Write the files, fail before the commit, and return those that remain."""
+    with directory.opened(write=True):
+        history = History(directory)
+        for name in names:
+            file = directory.open_new(name)
+            file.append(b"x")
+            file.finish()
+        meanwhile()
+        history.remove_leftovers()
+        return [name for name in names if name in directory.storage.listing()]
+
+
+@pytest.mark.parametrize("has_backup", [False, True])
+def test_a_failed_run_removes_its_own_files_unless_another_run_may_continue_from_them(has_backup):
+    bucket = Bucket()
+    if has_backup:
+        bucket.back_up(1)
+    other = DATA.replace("a" * 16, "b" * 16)
+    assert failed_run(bucket.open(), [DATA], lambda: bucket.storage.replace(other, b"x")) == []
+    assert other in bucket.storage.listing()
+    assert failed_run(bucket.open(), [DATA, CHECKPOINT]) == [DATA, CHECKPOINT]
+
+
+def test_a_failed_run_removes_its_checkpoint_once_another_backup_has_made_it_useless():
+    bucket = Bucket()
+    newer = encode_manifest(stored_manifest(None))
+    assert failed_run(bucket.open(), [DATA, CHECKPOINT], lambda: bucket.storage.replace("manifest", newer)) == []
+
+
+def test_a_failed_run_removes_nothing_if_the_manifest_has_vanished():
+    bucket = Bucket()
+    bucket.back_up(1)
+    names = [DATA, CHECKPOINT]
+    assert failed_run(bucket.open(), names, lambda: bucket.storage.remove_all(["manifest"])) == names
+
+
+def test_a_failed_run_that_holds_the_lock_removes_every_unused_file_but_no_directory(tmp_path):
+    directory, earlier = BackupDirectory(str(tmp_path)), tmp_path / DATA.replace("a" * 16, "b" * 16)
+    subdirectory = tmp_path / DATA.replace("a" * 16, "c" * 16)
+    assert failed_run(directory, [], subdirectory.mkdir) == []
+    assert failed_run(directory, [DATA, CHECKPOINT], earlier.touch) == []
+    assert subdirectory.exists() and not earlier.exists()
+
+
+def test_pruning_frees_the_files_of_a_backup_whose_manifest_was_deleted():
+    bucket = Bucket()
+    first = bucket.back_up(2)
+    (file,) = bucket.directory.read_manifest().files()
+    bucket.back_up(2, full=True)
+    bucket.storage.remove_all([manifest_name(first)])
+    history = History(bucket.open())
+    history.prune(history.latest, bucket.storage.listing())
+    assert file.name not in bucket.storage.listing()

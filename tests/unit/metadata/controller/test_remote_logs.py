@@ -163,3 +163,22 @@ def test_a_hundred_thousand_objects_are_encoded_page_by_page():
     pieces = list(image_pieces(image))
     assert max(map(len, pieces)) < 16_000 and sum(map(len, pieces)) < 6 * 2**20
     assert decode_image(b"".join(pieces)) == image
+
+
+def test_a_delayed_deletion_does_not_lower_the_start():
+    tiered = Tiered()
+    tiered.cluster.do(tiered.addition())
+    for start in (15, 12):
+        tiered.cluster.do(RaiseRemoteStart(*tiered.id, 1, tiered.log.prefix, start))
+    assert tiered.log.start == 15
+
+
+def test_a_deletion_is_refused_once_its_remote_log_or_topic_is_gone():
+    tiered = Tiered()
+    deletion = RaiseRemoteStart(*tiered.id, 1, tiered.log.prefix, 15)
+    tiered.alter(OFF)
+    with pytest.raises(MetadataConflict, match="was deleted"):
+        tiered.cluster.do(deletion)
+    tiered.cluster.do(DeleteTopic(tiered.id.topic_id))
+    with pytest.raises(NotLeader):
+        tiered.cluster.do(deletion)

@@ -186,3 +186,45 @@ def test_a_cpu_quota_of_any_period_is_not_taken_for_a_slow_disk(period):
 def test_a_report_keeps_its_released_field_name():
     assert msgspec.json.decode(b'{"auto_demote": true}', type=DelayReport).created_since_0_9
     assert msgspec.to_builtins(DelayReport(created_since_0_9=True))["auto_demote"] is True
+
+
+def test_a_broker_that_has_gone_silent_is_no_reference():
+    controller = Controller()
+    controller.run(2, SLOW_DISK)
+    assert controller.run(60, {1: SLOW_DISK[1], 3: SLOW_DISK[3]}) == {}
+
+
+def test_a_broker_that_is_not_registered_is_no_reference():
+    controller = Controller()
+    controller.cluster = MetadataCluster(0)
+    for broker in (1, 3):
+        controller.cluster.register(broker, level=13)
+    controller.run(60, SLOW_DISK)
+    assert controller.detector.slow is None
+
+
+@pytest.mark.parametrize(("idle_seconds", "marked"), [(20, {3: "disk"}), (70, {})])
+def test_late_checks_count_across_a_short_time_without_writes(idle_seconds, marked):
+    controller = Controller()
+    controller.run(18, SLOW_DISK)
+    controller.run(idle_seconds, reports(leaders=[]))
+    assert controller.run(2, SLOW_DISK) == marked
+
+
+def test_the_controller_moves_its_own_mark_but_leaves_an_operators_demotion():
+    controller = Controller()
+    controller.run(20, SLOW_DISK)
+    assert controller.demoter.command(controller.cluster.image, SlowBroker(2, "cpu"), 100) == c.MarkSlow(3, 1, "")
+    controller = Controller()
+    controller.cluster.do(c.DemoteBroker(3, True))
+    assert controller.demoter.command(controller.cluster.image, None, 100) is None
+
+
+def test_a_demoted_controller_hands_over_to_a_healthy_voter_at_intervals():
+    controller = Controller()
+    cluster, demoter = controller.cluster, controller.demoter
+    assert demoter.successor(cluster.image, [2, 3], 0) is None
+    cluster.do(c.DemoteBroker(1, True))
+    cluster.fence(2)
+    assert demoter.successor(cluster.image, [2], 0) is None
+    assert [demoter.successor(cluster.image, [2, 3], now) for now in (0, 4, 5)] == [3, None, 3]

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from flyq.model.errors import InvalidConfig
 from flyq.model.limits import MIB
 from flyq.model.registry import WrongResult
-from flyq.model.topic_config import FOREVER, TopicConfig
+from flyq.model.topic_config import FOREVER, TopicConfig, parse_topic_config
 from flyq.storage.files.log_types import NO_TIMESTAMP, SegmentInfo
 from flyq.storage.segment.retention import (
     MAX_SEGMENTS_PER_STEP,
@@ -21,6 +21,7 @@ from flyq.storage.segment.retention import (
     RetentionLimits,
     deletable,
     limits_within_segment,
+    may_roll_early,
     roll_for_space,
     segment_count,
     segment_limit,
@@ -228,3 +229,16 @@ def test_a_choice_is_capped(chosen: object, count: int) -> None:
 def test_a_choice_must_be_a_count(chosen: object) -> None:
     with pytest.raises(WrongResult):
         segment_count(chosen, 3)
+
+
+def test_a_segment_of_the_usual_size_is_deleted_in_part_only_on_a_full_disk() -> None:
+    config = TopicConfig(retention_ms=FOREVER, retention_bytes=90 * MIB)
+    log: Any = SimpleNamespace(config=config, segments=log_of(0, 0, 0, 0, 0, size=20 * MIB), high_watermark=50)
+    assert limits_within_segment(log, NOW, disk_low=False) is None
+    assert limits_within_segment(log, NOW, disk_low=False, disk_full=True) == (0, 20 * MIB, 10 * MIB, None)
+
+
+@pytest.mark.parametrize("tiered", [False, True])
+def test_a_backfill_is_sealed_early_only_in_a_tiered_topic(tiered: bool) -> None:
+    config = parse_topic_config({"remote.storage.enable": str(tiered).lower()})
+    assert may_roll_early(1, NOW, config) == tiered
