@@ -10,6 +10,7 @@
 #   make kafka-environments  compare KAFKA_* listeners with Kafka; needs root, a JDK and Maven
 #   make sim              run the deterministic simulations                      SEEDS=200 SEED= STEPS=1500
 #   make sim-mutants      disable one rule at a time; a simulation must detect it
+#   make guard-mutants    remove one clause of a guard at a time; a fast test must detect it  ARGS=--help
 #   make planted          apply deliberate bugs; a simulation must find each     MINUTES=10 SEED=
 #   make fuzz             fuzz the parsers with Atheris                          SECONDS=60 or INPUTS=n
 #   make fuzz-asan        fuzz the compiled modules under AddressSanitizer       SECONDS=60 or INPUTS=n
@@ -75,7 +76,7 @@ unexport PYTHONDONTWRITEBYTECODE
 FIND_PYTHON = for p in $(or $(PYTHON),python3.11 python3.12 python3.13 python3.14 python3.15 python3 python); do \
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
-.PHONY: demo test test-changed test-all test-slow test-pure lint docs release kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions bench-aged failover soak clean
+.PHONY: demo test test-changed test-all test-slow test-pure lint docs release kafka-compat sim sim-mutants guard-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions bench-aged failover soak clean
 .PHONY: test-compiled compiled-wheel test-newest newest-wheel test-debian test-before-release test-released test-oauth kafka-environments install-optimized install-accelerator install-packages
 .DELETE_ON_ERROR:
 
@@ -166,6 +167,9 @@ sim-mutants: $(VENV)/.installed-test
 	$(PY) -m tests.sim.groups.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.transactions.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.queues.mutants --first $(FIRST) $(ARGS)
+
+guard-mutants: $(VENV)/.installed-test
+	$(PY) -m tests.guards $(ARGS)
 
 planted: $(VENV)/.installed-test
 	$(PY) -m tests.planted --minutes $(MINUTES) $(if $(SEED),--first $(SEED)) $(ARGS)
