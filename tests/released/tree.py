@@ -57,6 +57,8 @@ def build(checkout: Path, commit: str, tree: Path) -> list[str]:
         (shutil.copytree if (checkout / name).is_dir() else shutil.copy)(checkout / name, tree / name)
     _follow_moves(tree, {name: data.decode() for name, (data, _) in files.items() if _is_product_module(name)})
     shutil.copy(checkout / _CONTEXTS, tree / "tests/released")  # afterwards, so that it is not adapted itself
+    if _CONTEXTS in files:  # the release's copy lacks the fields that the contexts have gained since
+        shutil.copy(checkout / _CONTEXTS, tree / _CONTEXTS)
 
     options = ["-c", PYTEST_CONFIG, "-p", "tests.released.plugin"]
     if not any(name.endswith("/time_limit.py") for name in files):
