@@ -152,6 +152,7 @@ sim: $(VENV)/.installed-test
 	$(RUN) -m tests.sim.replication.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 	$(RUN) -m tests.sim.replication.link_faults --first $(FIRST) --seeds $(SEEDS) $(ARGS)
 	$(RUN) -m tests.sim.replication.slow_brokers --first $(FIRST) --seeds $$(($(SEEDS) / 7 + 1)) $(ARGS)
+	$(RUN) -m tests.sim.replication.healing --first $(FIRST) --seeds $$(($(SEEDS) / 20 + 1)) $(ARGS)
 	$(RUN) -m tests.sim.groups.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 	$(RUN) -m tests.sim.transactions.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 	$(RUN) -m tests.sim.queues.run --first $(FIRST) --seeds $(SEEDS) $(ARGS)

@@ -92,6 +92,8 @@ class RunningBroker:
             disk_full=partitions.context.recheck_disk,
             raft=control_plane.raft,
             slow_cause=control_plane.slow_cause,
+            suspension=control_plane.suspension,
+            suspend_demotion=control_plane.suspend_demotion,
             metadata_may_be_behind=control_plane.metadata_may_be_behind,
             peer_calls=control_plane.calls,
             consensus_until=control_plane.consensus_until,

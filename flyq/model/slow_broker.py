@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from flyq.model import reasons
+from flyq.model.units import short_seconds
+
+if TYPE_CHECKING:
+    from flyq.model.messages.cluster import BrokerDescription
 
 Cause: TypeAlias = Literal["", "disk", "cpu", "network"]
 """The likely reason why a broker is slow; empty if it is not."""
 OPERATOR: Final = "operator"
 AUTOMATIC: Final = "automatic"
+SUSPENSION_SECONDS: Final = 3600
+"""The usual length of a suspension of automatic demotion (B15). It allows for a rolling restart."""
+CANCELLED: Final = "cancelled"
+INEFFECTIVE: Final = "ineffective"
+"""The reasons for a suspension."""
 
 
 def needs_demoted(healthy_members: int, min_insync: int) -> bool:
@@ -17,17 +27,33 @@ def needs_demoted(healthy_members: int, min_insync: int) -> bool:
     return healthy_members < max(min_insync, 2)
 
 
-def slow_broker_notices(broker_id: int, cause: str, demoted: str) -> list[tuple[str, str]]:
-    """Return the code and text of each notice. `demoted` is `OPERATOR`, `AUTOMATIC` or empty."""
-    command, notices = f"flyq admin brokers demote {broker_id}", []
-    if cause:
-        resource = "CPU" if cause == "cpu" else cause
-        text = f"the broker is much slower than the others, probably because of its {resource}"
-        if demoted == AUTOMATIC:
-            text += "; it is demoted until it recovers"
-        elif not demoted:
-            text += f"; writes wait for it until `{command}` or the setting broker.auto_demote demotes it"
-        notices.append((reasons.SLOW_BROKER, text))
-    if demoted == OPERATOR:
+def suspension_text(broker: BrokerDescription) -> str:
+    """Describe the suspension of a broker's automatic demotion, which must have one."""
+    why = "an operator has returned it" if broker.suspension == CANCELLED else "a demotion only moved the delay"
+    return f"its automatic demotion is suspended for {short_seconds(broker.suspension_ms / 1000)}, because {why}"
+
+
+def slow_broker_notices(broker: BrokerDescription, brokers: Iterable[BrokerDescription]) -> list[tuple[str, str]]:
+    """Return the code and text of each notice about one of the cluster's `brokers`."""
+    command, notices = f"flyq admin brokers demote {broker.broker_id}", []
+    if broker.slow:
+        resource = "CPU" if broker.slow == "cpu" else broker.slow
+        parts = [f"the broker is much slower than the others, probably because of its {resource}"]
+        also_slow = [other for other in brokers if other.slow and other.broker_id != broker.broker_id]
+        parts += [f"broker {other.broker_id}{_shared_place(broker, other)} is slow too" for other in also_slow]
+        if broker.demoted == AUTOMATIC:
+            parts.append("it is demoted until it recovers")
+        elif not broker.demoted:
+            setting = "" if also_slow or broker.suspension else " or the setting broker.auto_demote"
+            parts.append(f"writes wait for it until `{command}`{setting} demotes it")
+            parts += [suspension_text(broker)] if broker.suspension else []
+        notices.append((reasons.SLOW_BROKER, "; ".join(parts)))
+    if broker.demoted == OPERATOR:
         notices.append((reasons.BROKER_DEMOTED, f"an operator has demoted the broker; `{command} --cancel` returns it"))
     return notices
+
+
+def _shared_place(broker: BrokerDescription, other: BrokerDescription) -> str:
+    own, others = broker.endpoints.get("peer"), other.endpoints.get("peer")
+    host = f" on the same host ({own.host})" if own and others and own.host == others.host else ""
+    return host + (f" in the same rack ({broker.rack})" if broker.rack and broker.rack == other.rack else "")

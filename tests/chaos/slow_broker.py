@@ -64,7 +64,7 @@ async def demoted(context, node):
             await retried(context, lambda admin: admin.demote_broker(node.node_id))
             yield
     finally:
-        await retried(context, lambda admin: admin.demote_broker(node.node_id, cancel=True))
+        await retried(context, lambda admin: admin.demote_broker(node.node_id, cancel=True, suspend_ms=0))
 
 
 async def _demotions(context):
@@ -132,7 +132,7 @@ async def lasting(impair, context, step, *, seconds=HEALING_SECONDS, record_byte
 
     With `must_resume`, the broker is fast enough to carry the workload when a second one fails.
     """
-    # A link fault would also slow an observer on the same host, and B13 names none of several slow brokers.
+    # A link fault would also slow an observer on the same host, and B14 marks neither of two slow brokers.
     shared_hosts = {each.host for each in context.cluster.observers.values() if impair in (lossy_link, narrow_link)}
     if shared_hosts.issuperset(node.host for node in context.nodes):
         raise NoEffect("every host has two brokers")
@@ -158,7 +158,8 @@ async def lasting(impair, context, step, *, seconds=HEALING_SECONDS, record_byte
 async def cancelling_marks(context):
     """Return automatically demoted brokers to service, as an operator would after a repair.
 
-    Any fault can leave a mark, which would keep replicas out of the ISR for up to 15 minutes (B13).
+    Any fault can leave a mark, which would keep replicas out of the ISR for up to 15 minutes (B13). A later fault
+    must be healed again, so no suspension (B15) is left either.
     """
 
     async def cancel_marks():
@@ -167,9 +168,9 @@ async def cancelling_marks(context):
             async with context.marks_kept:
                 with contextlib.suppress(FlyqError):
                     for broker in (await client.admin.describe_cluster()).brokers:
-                        if broker.demoted == "automatic":
-                            context.log(f"cancelling the mark of broker {broker.broker_id}")
-                            await client.admin.demote_broker(broker.broker_id, cancel=True)
+                        if broker.demoted == "automatic" or (broker.suspension and not broker.demoted):
+                            context.log(f"cancelling the mark or suspension of broker {broker.broker_id}")
+                            await client.admin.demote_broker(broker.broker_id, cancel=True, suspend_ms=0)
 
     async with flyq.connect(context.cluster.bootstrap, client_id="operator", request_timeout_ms=5_000) as client:
         task = asyncio.create_task(cancel_marks())

@@ -1,4 +1,4 @@
-"""Slow and demoted brokers across an upgrade from the last release without them, and a rollback (B14, M21)."""
+"""Slow and demoted brokers across upgrades and rollbacks (B14 to B16, M21)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from flyq.model.errors import FlyqError, InvalidRequest
 from flyq.model.feature_levels import DEMOTION_LEVEL
-from tests.compat.deployment import deploy, replace
+from tests.compat.deployment import deploy, replace, start
 from tests.compat.versions import CURRENT, on_releases
 from tests.support.clusters.cluster import ProcessCluster
 from tests.support.clusters.demotion import described, until_out_of_path
@@ -46,6 +46,28 @@ async def test_a_rolling_upgrade_and_a_rollback_before_any_demotion(release, tmp
         assert not list(cluster.directory.glob("*/data/auto-demote"))
         await traffic.acknowledged(2)
         await replace(cluster, release, first, second, last)
+        await traffic.acknowledged(2)
+        await traffic.verify()
+
+
+@on_releases("0.9.0")
+async def test_a_rolling_upgrade_while_a_broker_is_demoted(release, tmp_path):
+    async with deploy(release, tmp_path / "cluster", "cluster") as cluster, secured_traffic(cluster) as traffic:
+        admin, (first, demoted, last) = (await cluster.client()).admin, cluster.nodes.values()
+        await admin.demote_broker(demoted.node_id)
+        for node in (first, demoted, last):
+            await until_out_of_path(cluster, demoted)
+            assert await node.stop() == 0
+            await traffic.acknowledged(2)
+            await start(CURRENT, node)
+        await until_out_of_path(cluster, demoted)
+        assert await admin.demote_broker(demoted.node_id, cancel=True)
+        await cluster.in_sync()
+        assert (await described(cluster, demoted)).suspension == "cancelled"
+
+        # A suspension is not in the metadata, so a rollback is still possible.
+        assert (await admin.describe_cluster()).feature_level == DEMOTION_LEVEL
+        await replace(cluster, release, first)
         await traffic.acknowledged(2)
         await traffic.verify()
 

@@ -11,6 +11,7 @@ from flyq.model.feature_levels import RACK_VOTERS_LEVEL
 from flyq.model.racks import Racks, choose_voters
 from flyq.model.slow_broker import needs_demoted
 from flyq.model.survival import Layout
+from flyq.replica.liveness.planned_stops import partitions_needing
 
 
 def replicas_behind(image: MetadataImage, broker_id: int) -> int:
@@ -176,31 +177,38 @@ def reason_to_stay(
             )
         return f"the cluster was scaled down, and this broker has not been removed yet; it has {count} replica(s)"
     updating = pod.revision and rollout.revision not in ("", pod.revision)
-    if reason := (_update_blocker if updating else _eviction_blocker)(image, voters, broker_id):
+    if reason := (updating and _update_blocker(image, voters, broker_id)) or _stop_blocker(image, voters, broker_id):
         return reason
     if others := [other for other in stale if other != broker_id]:
         return f"clients may still have the old address of broker {others[0]}"
     return ""
 
 
-def _eviction_blocker(image: MetadataImage, voters: Collection[int], broker_id: int) -> str:
+def needs_successor(image: MetadataImage, release: Release, broker_id: int, rollout: Rollout | None) -> bool:
+    """Return whether a broker that was told to stop must have the demoted ones readmitted (B16).
+
+    A surplus broker need not, because its replicas move before it stops.
+    """
+    is_surplus = broker_id in surplus_brokers(image, release, rollout)
+    return not is_surplus and bool(partitions_needing(image, broker_id))
+
+
+def _stop_blocker(image: MetadataImage, voters: Collection[int], broker_id: int) -> str:
     """Return what a stop would interrupt. The disruption budget learns of a failure only after several probes."""
     down = [voter for voter in voters if voter != broker_id and voter in image.fenced]
     if broker_id in voters and down and len(down) >= (len(voters) - 1) // 2:
         return f"the metadata quorum needs this broker while broker {down[0]} is down"
-    count = sum(
-        broker_id in p.isr and p.under_replicated and len(p.isr) <= image.min_insync(p)
-        for topic in image.topics_by_id.values()
-        for p in topic.partitions
-    )
-    return f"{count} partition(s) need this broker until another replica is in sync" if count else ""
+    if not (needing := partitions_needing(image, broker_id)):
+        return ""
+    demoted = {other for p in needing for other in p.original if other not in p.isr} & (image.demoted - image.fenced)
+    replica = f"the demoted broker {min(demoted)}" if demoted else "another replica"
+    return f"{len(needing)} partition(s) need this broker until {replica} is in sync"
 
 
 def _update_blocker(image: MetadataImage, voters: Collection[int], broker_id: int) -> str:
     # A StatefulSet with parallel pod management starts an update even if a pod with a lower ordinal is not ready.
     if down := [voter for voter in voters if voter != broker_id and voter in image.fenced]:
         return f"the update waits for broker {down[0]}, which is down"
-    # A demoted broker rejoins the ISR only once this one has stopped, and the update may be what repairs it.
     if count := sum(bool(_awaited(image, p) - {broker_id}) for p in _partitions(image, broker_id)):
         return f"the update waits for {count} partition(s) whose other replicas are not in sync"
     return ""

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Awaitable, Mapping, Sequence, Set
 from functools import partial
 from typing import NamedTuple, Protocol
 
@@ -44,9 +44,9 @@ from flyq.raft.journal_format import RESTORE_ADVICE
 from flyq.raft.machine_types import RaftConfig
 from flyq.raft.node import ClusterNode
 from flyq.replica.core.lease import Lease
-from flyq.replica.core.state import ReplicationState
-from flyq.replica.driver import FrameSender
+from flyq.replica.driver import FrameSender, ReplicationDriver
 from flyq.replica.liveness.connectivity import Connectivity
+from flyq.replica.liveness.delay_report import Suspension
 from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.directory import have_voters_changed, raise_directory_format
@@ -255,8 +255,8 @@ class ClusterControlPlane(ControlPlane):
         super().attach(partitions)
         self._dispatcher.partitions = partitions
 
-    def _replication(self) -> ReplicationState | None:
-        return None if self._partitions is None else self._partitions.driver.shared
+    def _replication(self) -> ReplicationDriver | None:
+        return None if self._partitions is None else self._partitions.driver
 
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
         """Register the broker. Heartbeats start first, so that the controller does not fence the new incarnation."""
@@ -344,10 +344,19 @@ class ClusterControlPlane(ControlPlane):
         self._slow_brokers.reporter.flushes.add(seconds)
 
     def slow_cause(self, broker_id: int) -> str:
-        slow, broker = self._slow_brokers.detector.slow, self.machine.image.brokers.get(broker_id)
+        slow, broker = self._slow_brokers.detector.slow.get(broker_id), self.machine.image.brokers.get(broker_id)
         if broker is not None and broker.slow:
             return broker.slow
-        return slow.cause if slow is not None and slow.broker_id == broker_id else ""
+        return slow.cause if slow is not None else ""
+
+    def suspension(self, broker_id: int) -> Suspension | None:
+        return self._slow_brokers.suspension(broker_id)
+
+    async def suspend_demotion(self, broker_id: int, seconds: float) -> None:
+        await self._slow_brokers.suspend(broker_id, seconds)
+
+    def announce_stop(self) -> Set[int]:
+        return self._slow_brokers.announce_stop()
 
     def metadata_may_be_behind(self) -> bool:
         # A slow broker does not see its backlog in Raft's indexes, because the messages wait in its sockets.

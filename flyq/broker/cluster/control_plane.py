@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Set
 from typing import NamedTuple, Protocol
 
 from flyq.broker.cluster.cluster_consensus import Calls
@@ -25,6 +25,7 @@ from flyq.raft.store.store import mark_standalone
 from flyq.replica.core.lease import Lease
 from flyq.replica.driver import FrameSender
 from flyq.replica.liveness.connectivity import Connectivity
+from flyq.replica.liveness.delay_report import Suspension
 from flyq.replica.liveness.disk_state import DiskWaits
 from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
@@ -149,6 +150,17 @@ class ControlPlane(ABC):
     def slow_cause(self, broker_id: int) -> str:
         """The likely reason why a broker is slow, or an empty string if it is not (B13)."""
         return ""
+
+    def suspension(self, broker_id: int) -> Suspension | None:
+        """The suspension of a broker's automatic demotion, if it has one and that setting is on (B15)."""
+        return None
+
+    async def suspend_demotion(self, broker_id: int, seconds: float) -> None:  # noqa: B027
+        """Suspend a broker's automatic demotion for an operator, and notify the other brokers (B15)."""
+
+    def announce_stop(self) -> Set[int]:
+        """Have demoted brokers readmitted in this one's place, and return those that it must still wait for (B16)."""
+        return frozenset()
 
     def metadata_may_be_behind(self) -> bool:
         """Whether this broker has a reason to doubt that its metadata is current (M22)."""

@@ -1,5 +1,6 @@
-"""Exchange delay reports (B12), name a slow broker (B13) and, on the controller, demote it (B14).
+"""Exchange delay reports (B12), name slow brokers (B13) and, on the controller, demote one (B14).
 
+The reports also carry suspensions (B15) and planned stops (B16).
 A REPORT_DELAYS request is a `DelayReport` in JSON, and its response is empty.
 """
 
@@ -22,11 +23,23 @@ from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, InvalidRequest
 from flyq.model.feature_levels import DEMOTION_LEVEL
+from flyq.model.slow_broker import CANCELLED
 from flyq.raft.node import ClusterNode
 from flyq.replica.core.state import ReplicationState
+from flyq.replica.driver import ReplicationDriver
 from flyq.replica.liveness.connectivity import Connectivity
-from flyq.replica.liveness.delay_report import REPORT_SECONDS, DelayReport, DelayReporter, Usage, timer_seconds
-from flyq.replica.liveness.slow_broker import Demoter, SlowBrokerDetector
+from flyq.replica.liveness.delay_report import (
+    REPORT_SECONDS,
+    DelayReport,
+    DelayReporter,
+    Suspension,
+    Usage,
+    timer_seconds,
+)
+from flyq.replica.liveness.demoter import Demoter
+from flyq.replica.liveness.planned_stops import PlannedStops, awaited_brokers
+from flyq.replica.liveness.slow_broker import SlowBrokerDetector
+from flyq.replica.liveness.suspensions import Suspensions
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.created_since_0_9 import is_created_since_0_9, mark_created_since_0_9
 
@@ -45,13 +58,16 @@ class SlowBrokerMonitor:
         node: ClusterNode,
         calls: Calls,
         connectivity: Callable[[], Connectivity],
-        replication: Callable[[], ReplicationState | None],
+        replication: Callable[[], ReplicationDriver | None],
         propose: Callable[[Command], None],
     ) -> None:
         self.reporter, self.detector = DelayReporter(), SlowBrokerDetector()
         self._context, self._node, self._calls = context, node, calls
         self._connectivity, self._replication, self._propose = connectivity, replication, propose
-        self._demoter = Demoter(context.broker_id)
+        self._suspensions, self._stops = Suspensions(), PlannedStops()
+        self._demoter = Demoter(context.broker_id, self._suspensions)
+        self._measured = DelayReport()
+        self._is_stopping = False
         self._created_since_0_9 = False
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -67,8 +83,32 @@ class SlowBrokerMonitor:
 
     def metadata_changed(self) -> None:
         """Show the detector every change. Between two timers, it could miss a demotion and its cancellation."""
-        if (shared := self._replication()) is not None:
-            self.detector.observe(shared.image, self._context.clock.monotonic())
+        if (driver := self._replication()) is not None:
+            self.detector.observe(driver.shared.image, self._context.clock.monotonic())
+
+    def suspension(self, broker: int) -> Suspension | None:
+        """See `ControlPlane.suspension`."""
+        return self._suspensions.active(self._context.clock.monotonic()).get(broker) if self._is_on else None
+
+    async def suspend(self, broker: int, seconds: float) -> None:
+        """Suspend a broker's automatic demotion. Waits for the other brokers, in case this one is stopped next."""
+        if (driver := self._replication()) is not None:
+            now = self._context.clock.monotonic()
+            self._suspensions.suspend(driver.shared.image, broker, seconds, CANCELLED, now)
+            if sending := self._send_report(driver.shared, now):
+                await asyncio.wait(sending)
+
+    def announce_stop(self) -> set[int]:
+        """See `ControlPlane.announce_stop`."""
+        if (driver := self._replication()) is None:
+            return set()
+        shared, now = driver.shared, self._context.clock.monotonic()
+        if not self._is_stopping:
+            self._is_stopping = True
+            self._stops.record(shared.me, shared.incarnation)
+            self._send_report(shared, now)
+        self._readmit(driver, now)
+        return awaited_brokers(shared.image, shared.me, shared.stopping, shared.returned)
 
     async def respond(self, peer: int, body: bytes, payload: memoryview) -> CallResponse:
         """Handle REPORT_DELAYS. Raises `InvalidRequest`."""
@@ -76,7 +116,10 @@ class SlowBrokerMonitor:
             report = msgspec.json.decode(body, type=DelayReport)
         except (msgspec.DecodeError, RecursionError) as error:
             raise InvalidRequest(f"invalid delay report: {error}") from None
-        self.detector.record(peer, report, self._context.clock.monotonic())
+        now = self._context.clock.monotonic()
+        self.detector.record(peer, report, now)
+        self._suspensions.merge(report.suspensions, now)
+        self._stops.record(peer, report.stopping)
         if report.created_since_0_9 and not self._created_since_0_9:  # this broker was added, or has a new disk
             self._created_since_0_9 = True
             with contextlib.suppress(OSError, FlyqError):  # the other brokers report it again after a restart
@@ -92,9 +135,11 @@ class SlowBrokerMonitor:
             await asyncio.sleep(seconds)
             now = clock.monotonic()
             self.reporter.loop_lags.add(max(0.0, now - due))
-            if (shared := self._replication()) is None:
+            if (driver := self._replication()) is None:
                 continue
+            shared = driver.shared
             self.detector.observe(shared.image, now)
+            self._readmit(driver, now)
             if now >= report_at:
                 # Late timers must not slow the checks, and a pause must not cause a burst of them.
                 report_at = max(report_at + REPORT_SECONDS, now + REPORT_SECONDS / 2)
@@ -103,34 +148,55 @@ class SlowBrokerMonitor:
             if self._node.is_leader():
                 self._act(shared.image, now)
 
+    @property
+    def _is_on(self) -> bool:
+        return self._created_since_0_9 if self._context.auto_demote is None else self._context.auto_demote
+
+    def _readmit(self, driver: ReplicationDriver, now: float) -> None:
+        driver.readmit(self._stops.brokers(driver.shared.image), self._suspensions.returned(now))
+
     def _report(self, shared: ReplicationState, now: float) -> None:
         usage = Usage(process_time(), *self._context.client_bytes())
-        report = self.reporter.report(shared, self._connectivity(), usage, now)
-        self.detector.record(shared.me, report, now)
-        body = msgspec.json.encode(msgspec.structs.replace(report, created_since_0_9=self._created_since_0_9))
+        self._measured = self.reporter.report(shared, self._connectivity(), usage, now)
+        self.detector.record(shared.me, self._measured, now)
+        self._send_report(shared, now)
+
+    def _send_report(self, shared: ReplicationState, now: float) -> list[asyncio.Task[None]]:
+        """Send the last measurements to the other brokers. Returns the calls to those that are not fenced."""
+        report = msgspec.structs.replace(
+            self._measured,
+            created_since_0_9=self._created_since_0_9,
+            suspensions=self._suspensions.report(now),
+            stopping=shared.incarnation if self._is_stopping else None,
+        )
+        body, calls = msgspec.json.encode(report), []
         for peer, broker in shared.image.brokers.items():
             if peer != shared.me and broker.level >= DEMOTION_LEVEL:
                 task = asyncio.create_task(self._send(peer, body), name="flyq-delay-report")
                 self._tasks.add(task)
                 task.add_done_callback(self._tasks.discard)
+                if not broker.fenced:
+                    calls.append(task)
+        return calls
 
     async def _send(self, peer: int, body: bytes) -> None:
         with contextlib.suppress(FlyqError):  # the next report replaces a lost one
             await self._calls.call(peer, Method.REPORT_DELAYS, body, timeout=REPORT_SECONDS)
 
     def _check(self, now: float) -> None:
-        before = self.detector.slow
+        before = set(self.detector.slow)
         self.detector.check(now)
         after = self.detector.slow
-        if before is None and after is not None:
-            extra = {"fields": {"event": "slow_broker", "peer": after.broker_id}}
-            _log.warning("broker %d is much slower than the others; likely cause: %s", *after, extra=extra)
-        elif before is not None and after is None:
-            _log.info("broker %d is no longer slow", before.broker_id)
+        for broker in sorted(after.keys() - before):
+            cause, extra = after[broker].cause, {"fields": {"event": "slow_broker", "peer": broker}}
+            _log.warning("broker %d is much slower than the others; likely cause: %s", broker, cause, extra=extra)
+        for broker in sorted(before - after.keys()):
+            _log.info("broker %d is no longer slow", broker)
 
     def _act(self, image: MetadataImage, now: float) -> None:
-        is_on = self._created_since_0_9 if self._context.auto_demote is None else self._context.auto_demote
-        if (command := self._demoter.command(image, self.detector.slow if is_on else None, now)) is not None:
+        if (moved_to := self.detector.delay_moved_to(now)) is not None and self._demoter.back_off(image, now):
+            _log.warning("automatic demotion is suspended, because it only moved the delay to broker %d", moved_to)
+        if (command := self._demoter.command(image, self.detector.slow if self._is_on else {}, now)) is not None:
             self._propose(command)
         if (successor := self._demoter.successor(image, self._node.successors(), now)) is not None:
             _log.warning("broker %d takes over as the controller, because this broker is demoted", successor)

@@ -23,6 +23,7 @@ from flyq.model.messages.backup import Lineage
 from flyq.model.request import Peer
 from flyq.net.client_table import ClientTable
 from flyq.raft.interfaces import Consensus
+from flyq.replica.liveness.delay_report import Suspension
 from flyq.replica.maintenance.compactor import Compactor
 from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.security.validation.isolation import Isolation
@@ -64,6 +65,9 @@ class ClusterContext(BrokerContext):
     clients: ClientTable
     slow_cause: Callable[[int], str]
     """See `ControlPlane.slow_cause`."""
+    suspension: Callable[[int], Suspension | None]
+    suspend_demotion: Callable[[int, float], Awaitable[None]]
+    """See the methods of `ControlPlane`."""
     metadata_may_be_behind: Callable[[], bool]
     """See `ControlPlane.metadata_may_be_behind`."""
     created_since_0_9: bool

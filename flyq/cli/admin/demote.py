@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from flyq.cli.common.options import dry_run_option, format_option, with_admin
+from flyq.cli.common.options import dry_run_option, format_option, usage_errors, with_admin
 from flyq.cli.common.output import JSON, emit_json, note
 from flyq.model.errors import FlyqError
 from flyq.model.limits import MAX_NODE_ID
 from flyq.model.report_limits import abbreviate
-from flyq.model.slow_broker import needs_demoted
+from flyq.model.slow_broker import needs_demoted, suspension_text
+from flyq.model.units import parse_duration_ms
 from flyq.program.exit_codes import EXIT_CODES
 
 if TYPE_CHECKING:
@@ -23,17 +24,26 @@ if TYPE_CHECKING:
 @click.command(epilog=EXIT_CODES)
 @click.argument("broker_id", metavar="ID", type=click.IntRange(0, MAX_NODE_ID))
 @click.option("--cancel", is_flag=True, help="Return the broker, also after an automatic demotion.")
+@click.option(
+    "--suspend",
+    metavar="DURATION",
+    help="With --cancel, how long the broker is not demoted automatically; 0 ends that. Default: 1h if it was demoted.",
+)
 @dry_run_option
 @format_option
 @with_admin
-async def demote(client: AdminClient, broker_id: int, cancel: bool, dry_run: bool, form: str) -> None:
+async def demote(
+    client: AdminClient, broker_id: int, cancel: bool, suspend: str | None, dry_run: bool, form: str
+) -> None:
     """Take a broker out of the path of writes.
 
     The broker gives up its leaderships, and leaves each ISR in which min.insync.replicas other replicas remain, but at
     least two. It keeps replicating, and no data moves. The broker need not be reachable, and stays demoted after a
     restart.
     """
-    changed = await client.admin.demote_broker(broker_id, cancel=cancel, validate_only=dry_run)
+    with usage_errors("--suspend"):
+        suspend_ms = None if suspend is None else parse_duration_ms(suspend, default_unit="s")
+    changed = await client.admin.demote_broker(broker_id, cancel=cancel, validate_only=dry_run, suspend_ms=suspend_ms)
     if changed:
         result = ("would be " if dry_run else "") + ("returned" if cancel else "demoted")
     else:
@@ -45,8 +55,19 @@ async def demote(client: AdminClient, broker_id: int, cancel: bool, dry_run: boo
     if not cancel:
         with contextlib.suppress(FlyqError):  # the demotion has succeeded
             await _warn_where_needed(client.admin, broker_id)
-    elif changed and not dry_run:
-        note("it leads again five minutes after it is in sync, or after flyq admin partitions elect-leaders")
+    elif not dry_run:
+        if changed:
+            note("it leads again five minutes after it is in sync, or after flyq admin partitions elect-leaders")
+        if changed or suspend_ms:
+            with contextlib.suppress(FlyqError):
+                await _note_suspension(client.admin, broker_id)
+
+
+async def _note_suspension(admin: Admin, broker_id: int) -> None:
+    """Print what the cluster reports, because an older broker suspends nothing."""
+    for broker in (await admin.describe_cluster()).brokers:
+        if broker.broker_id == broker_id and broker.suspension:
+            note(suspension_text(broker))
 
 
 async def _warn_where_needed(admin: Admin, broker_id: int) -> None:

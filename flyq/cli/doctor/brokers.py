@@ -19,7 +19,7 @@ from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.listeners import KAFKA, listener_protocols
 from flyq.model.messages.broker import DescribeBrokerResponse, LatencyInfo
 from flyq.model.report_limits import abbreviate
-from flyq.model.slow_broker import slow_broker_notices
+from flyq.model.slow_broker import slow_broker_notices, suspension_text
 from flyq.model.units import format_size
 
 DISK_FREE_WARNING_FRACTION = 0.15
@@ -163,13 +163,16 @@ def brokers(facts: Facts) -> Iterator[Finding]:
         advice = "start the broker, or check its log for connection errors"
         yield Finding(ERROR, codes.BROKER_FENCED, f"broker {broker_id}", observation, advice)
     # `about` holds the diagnostics that a broker reported about itself, or None if the request failed.
-    for described in facts.cluster.brokers if facts.cluster else ():
+    registered = facts.cluster.brokers if facts.cluster else []
+    for described in registered:
         about = facts.brokers.get(described.broker_id, BrokerFacts()).about
         # Add the disk problems known from the cluster metadata, unless the broker has reported them itself.
         for code, observation in disk_reasons(described, [reason.code for reason in about.reasons] if about else ()):
             yield Finding(ERROR, code, f"broker {described.broker_id}", observation, "see the runbook")
-        for code, observation in slow_broker_notices(described.broker_id, described.slow, described.demoted):
+        for code, observation in slow_broker_notices(described, registered):
             yield Finding(INFO, code, f"broker {described.broker_id}", observation, "see the runbook")
+        if described.suspension and not (described.slow or described.demoted):
+            yield Finding(OK, codes.SLOW_BROKER, f"broker {described.broker_id}", suspension_text(described))
     for broker_id, broker in sorted(facts.brokers.items()):
         subject = f"broker {broker_id}"
         if broker.about is None:

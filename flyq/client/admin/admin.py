@@ -946,7 +946,13 @@ class Admin:
         )
 
     async def demote_broker(
-        self, broker_id: int, *, cancel: bool = False, timeout_ms: int | timedelta = 30_000, validate_only: bool = False
+        self,
+        broker_id: int,
+        *,
+        cancel: bool = False,
+        timeout_ms: int | timedelta = 30_000,
+        validate_only: bool = False,
+        suspend_ms: int | timedelta | None = None,
     ) -> bool:
         """Take a broker out of the path of writes, without moving data.
 
@@ -958,17 +964,23 @@ class Admin:
             cancel: End the demotion, even an automatic one.
             timeout_ms: How long the cluster may take, in milliseconds.
             validate_only: Validate the request without applying it.
+            suspend_ms: With `cancel`, how long the broker is not demoted automatically, up to 24 days. 0 ends such a
+                suspension. The default is an hour if the broker was demoted, and otherwise no change.
 
         Returns:
-            False if nothing changed.
+            False if the broker was already demoted or, with `cancel`, was not.
 
         Raises:
             UnknownBroker: There is no such broker.
             InvalidRequest: Every broker would be demoted, or a broker does not support feature level 13.
+            UsageError: `suspend_ms` is out of range, or is given without `cancel`.
         """
-        return await self._cluster.demote_broker(
-            c.AlterBrokerRequest(broker_id, "cancel-demotion" if cancel else "demote", to_ms(timeout_ms), validate_only)
+        request = c.AlterBrokerRequest(
+            broker_id, "cancel-demotion" if cancel else "demote", to_ms(timeout_ms), validate_only
         )
+        if suspend_ms is not None:
+            request.suspend_ms = to_ms(suspend_ms)
+        return await self._cluster.demote_broker(request)
 
     async def remove_broker(
         self, broker_id: int, *, timeout_ms: int | timedelta = 30_000, validate_only: bool = False

@@ -22,6 +22,7 @@ from flyq.model.errors import (
     UnknownApi,
     UnknownBroker,
     UnknownPartition,
+    UsageError,
     error_from_code,
 )
 from flyq.model.feature_levels import DEMOTION_LEVEL
@@ -38,6 +39,7 @@ _CONTROLLER_CHANGE_ERRORS = (
     NotLeader, NotReady, BrokerShuttingDown, BrokerUnreachable, ConnectionLost, OutcomeUnknown, RequestTimedOut,
 )  # fmt: skip
 _RETRY_SECONDS = 0.1
+_MAX_SUSPENSION_MS = 24 * 86_400_000
 
 
 class ElectionOutcome(msgspec.Struct, frozen=True):
@@ -168,6 +170,11 @@ class ClusterAdmin:
         return (await self._executor.write(apis.ALTER_BROKER, request, request.timeout_ms)).changed
 
     async def demote_broker(self, request: c.AlterBrokerRequest) -> bool:
+        if request.suspend_ms is not None:
+            if request.action == "demote":
+                raise UsageError("automatic demotion can be suspended only when a demotion is cancelled")
+            if not 0 <= request.suspend_ms <= _MAX_SUSPENSION_MS:
+                raise UsageError("automatic demotion can be suspended for 0 to 24 days; or set broker.auto_demote")
         try:
             return await self.alter_broker(request)
         except InvalidRequest:

@@ -266,7 +266,7 @@ def _slow_brokers(cluster: c.DescribeClusterResponse) -> list[dict[str, str]]:
     return [
         _reason(f"broker {broker.broker_id}", code, text)
         for broker in cluster.brokers
-        for code, text in slow_broker_notices(broker.broker_id, broker.slow, broker.demoted)
+        for code, text in slow_broker_notices(broker, cluster.brokers)
     ]
 
 

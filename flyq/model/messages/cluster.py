@@ -49,7 +49,8 @@ class BrokerDescription(Message):
     Raft. A `draining` broker gets no new replicas.
 
     If the broker is much slower than the others, `slow` is the likely cause: `disk`, `cpu` or `network`. If it is out
-    of the path of writes, `demoted` is `operator` or `automatic`. Both are otherwise empty.
+    of the path of writes, `demoted` is `operator` or `automatic`. Both are otherwise empty. While its automatic
+    demotion is suspended, `suspension` is the reason, `cancelled` or `ineffective`, and `suspension_ms` the time left.
     """
 
     broker_id: int
@@ -69,6 +70,8 @@ class BrokerDescription(Message):
     disk_stalled: bool = False
     slow: str = ""
     demoted: str = ""
+    suspension: str = ""
+    suspension_ms: int = 0
 
 
 class DescribeClusterResponse(Message):
@@ -377,13 +380,15 @@ class AlterBrokerRequest(Message):
     """Adds or removes an observer, which is a broker that does not vote in Raft (M10).
 
     The action `drain` starts draining the observer, so that it gets no new replicas, and `resume` stops draining it.
-    `demote` takes any broker out of the path of writes, and `cancel-demotion` returns it (M21).
+    `demote` takes any broker out of the path of writes, and `cancel-demotion` returns it (M21). That suspends its
+    automatic demotion (B15): for `suspend_ms`, or by default for an hour if it was demoted.
     """
 
     broker_id: Number
     action: Literal["add", "drain", "resume", "remove", "demote", "cancel-demotion"]
     timeout_ms: Millis = 30_000
     validate_only: bool = False
+    suspend_ms: Millis | None = None
 
 
 class AlterBrokerResponse(Message):

@@ -150,10 +150,18 @@ def without_impaired(isr: Collection[int], me: int, impaired: Collection[int], m
     return healthy | {me} if len(healthy) >= min_insync else set(isr)
 
 
-def without_demoted(isr: Collection[int], state: PartitionState, image: MetadataImage, min_insync: int) -> set[int]:
+def lasting_members(
+    isr: Collection[int], state: PartitionState, image: MetadataImage, stopping: Collection[int]
+) -> int:
+    """Count the members that make a demoted one unnecessary (L18). New replicas may yet be cancelled (A5)."""
+    return len(set(isr) - image.avoided - set(state.adding) - set(stopping))
+
+
+def without_demoted(
+    isr: Collection[int], state: PartitionState, image: MetadataImage, min_insync: int, stopping: Collection[int]
+) -> set[int]:
     """Return `isr` without its demoted followers, unless the partition or its reassignment needs them (L18)."""
-    # New replicas do not count, because the reassignment may be cancelled (A5).
-    if needs_demoted(len(set(isr) - image.avoided - set(state.adding)), min_insync):
+    if needs_demoted(lasting_members(isr, state, image, stopping), min_insync):
         return set(isr)
     if state.reassignment is not None and can_complete(image, replace(state, isr=tuple(isr))):
         return set(isr)

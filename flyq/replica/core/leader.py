@@ -32,6 +32,7 @@ from flyq.model.errors import (
     StorageFull,
 )
 from flyq.model.feature_levels import FOLLOWER_READS_LEVEL
+from flyq.model.slow_broker import needs_demoted
 from flyq.replica.core.admission import check_not_skipped
 from flyq.replica.core.backup_cuts import BackupCuts
 from flyq.replica.core.comparison import REVIEW_SECONDS, LogComparison
@@ -39,7 +40,9 @@ from flyq.replica.core.follower_starts import FollowerStarts
 from flyq.replica.core.isr import (
     LAG_SECONDS,
     NEARLY_CAUGHT_UP_SECONDS,
+    PROPOSAL_DELAY_SECONDS,
     IsrProposer,
+    lasting_members,
     may_join,
     min_position,
     must_leave,
@@ -355,15 +358,21 @@ class Leader:
         )
 
     def _is_nearly_in_sync(self, broker: int, now: Now) -> bool:
-        """Return whether a new replica (A10) or a needed demoted one (L18) may be proposed for the ISR early.
+        """Return whether a new replica (A10) or a demoted or returned one (L18) may be proposed for the ISR early.
 
         Under constant writes the replica might otherwise never reach the high watermark, which advances without it.
         """
-        progress = self.pusher.followers[broker]
-        is_close = progress.new_replica is not None and now.seconds - progress.caught_up_at <= NEARLY_CAUGHT_UP_SECONDS
-        is_needed = len(self.state.isr) == self.min_insync == 1 and broker in self._shared.image.demoted
+        progress, shared, isr = self.pusher.followers[broker], self._shared, self.state.isr
+        behind_seconds = now.seconds - progress.caught_up_at
+        is_close = progress.new_replica is not None and behind_seconds <= NEARLY_CAUGHT_UP_SECONDS
+        if broker in shared.image.demoted:
+            lasting = lasting_members(isr, self.state, shared.image, shared.stopping)
+            # With fewer than min.insync.replicas members, the high watermark waits anyway.
+            is_wanted = len(isr) >= self.min_insync and needs_demoted(lasting, self.min_insync)
+        else:
+            is_wanted = broker in shared.returned and behind_seconds <= PROPOSAL_DELAY_SECONDS
         return (
-            (is_close or is_needed)
+            (is_close or is_wanted)
             and now.seconds - self.isr_proposer.withdrawn_at > LAG_SECONDS
             and self._may_join(broker, 0)
         )
@@ -409,7 +418,8 @@ class Leader:
                 new_isr = without_impaired(new_isr or isr, self._shared.me, impaired, self.min_insync)
                 new_isr = None if new_isr == set(isr) else new_isr
             if self._shared.image.demoted:
-                new_isr = without_demoted(new_isr or isr, self.state, self._shared.image, self.min_insync)
+                image, stopping = self._shared.image, self._shared.stopping
+                new_isr = without_demoted(new_isr or isr, self.state, image, self.min_insync, stopping)
                 new_isr = None if new_isr == set(isr) else new_isr
             if new_isr is None and self.state.reassignment is not None and can_complete(self._shared.image, self.state):
                 # Propose the unchanged ISR, because an accepted proposal is what completes the reassignment (A4).

@@ -1,11 +1,14 @@
-"""Compare one broker with the others, in one set of delay reports (B13). Times are in seconds."""
+"""Compare one broker with the others, in one set of delay reports (B13). Times are in seconds.
+
+A slow broker shows on all its links: leaders wait for it as a follower, and as a leader it waits for all its followers
+or for its own disk. A single slow link shows at two brokers, and so blames neither.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from statistics import median_high, median_low
 
-from flyq.model.limits import MIB
 from flyq.model.slow_broker import Cause
 from flyq.replica.liveness.delay_report import DelayReport
 from flyq.replica.liveness.disk_state import CPU_DELAY_FACTOR
@@ -16,43 +19,27 @@ LATE_FACTOR = 3
 CAUSE_SECONDS = 0.03
 CAUSE_FACTOR = 3
 """Flushes or timers explain a delay if they take `CAUSE_SECONDS`, and this multiple of the other brokers' time."""
-SATURATED_CPU = 0.5
-BUSY_CPU = 0.2
-BUSY_BYTES_PER_SECOND = MIB
-"""Less load than these two never explains a delay."""
-SIMILAR_LOAD = 0.8
-"""Two loads are similar if the lower is at least this share of the higher."""
-
-
-def written(reports: Mapping[int, DelayReport], broker: int) -> float:
-    """Return the bytes per second that a broker receives and stores."""
-    return reports[broker].produced + sum(report.pushed.get(broker, 0.0) for report in reports.values())
-
-
-def traffic(reports: Mapping[int, DelayReport], broker: int) -> float:
-    """Return the bytes per second that a broker receives and sends."""
-    return written(reports, broker) + reports[broker].fetched + sum(reports[broker].pushed.values())
 
 
 class Comparison:
-    """`reports` has the report of `broker`, and those of at least two healthy brokers.
+    """`reports` has the report of `broker`, and those of at least two others.
 
     `earlier` is a recent value of `others_delay`. A slow leader can block producers, which leaves the others idle.
     """
 
     def __init__(self, broker: int, reports: Mapping[int, DelayReport], earlier: float | None) -> None:
-        self._broker, self._reports, self._own = broker, reports, reports[broker]
-        self._others = {other: report for other, report in reports.items() if other != broker}
+        self.broker, self.reports, self._own = broker, reports, reports[broker]
+        self.others = {other: report for other, report in reports.items() if other != broker}
         self.delay = self._delay()
         """The delay that the broker adds to writes, or None without samples."""
-        measured = [median_high(delays) for other in self._others if (delays := self._delays_of(other))]
+        measured = [median_high(delays) for other in self.others if (delays := self._delays_of(other))]
         self.others_delay = max(measured, default=None)
         """The delay of the slowest other broker, or None without samples."""
         self._earlier = earlier
 
     def _delay(self) -> float | None:
         """Most of a broker's links must agree. A single link counts only if its other end has another to compare."""
-        broker, own, others = self._broker, self._own.delays, self._others
+        broker, own, others = self.broker, self._own.delays, self.others
         leaders = [leader for leader, report in others.items() if broker in report.delays]
         followers = [follower for follower in own if follower in others]
         if not leaders and not followers:
@@ -67,18 +54,18 @@ class Comparison:
         return max(delays, default=None)
 
     def _has_other_follower(self, leader: int) -> bool:
-        return any(follower != leader and follower in self._others for follower in self._others[leader].delays)
+        return any(follower != leader and follower in self.others for follower in self.others[leader].delays)
 
     def _delays_of(self, broker: int) -> list[float]:
         """Return the delays that the other brokers measure for one of their followers."""
-        leaders = [report for leader, report in self._others.items() if leader != broker]
+        leaders = [report for leader, report in self.others.items() if leader != broker]
         return [report.delays[broker] for report in leaders if broker in report.delays]
 
-    def _usual_delay(self) -> float | None:
+    def usual_delay(self) -> float | None:
         """Return `others_delay` or an estimate of it, or None if it is unknown."""
         if self.others_delay is not None:
             return self.others_delay
-        local = max(report.flush + report.loop_lag for report in self._others.values())
+        local = max(report.flush + report.loop_lag for report in self.others.values())
         if self.cause() != "network":
             return local
         # If the other brokers have replicated nothing between themselves, their network may be just as slow.
@@ -88,41 +75,19 @@ class Comparison:
         """Return whether the broker delays writes much more than any other."""
         if self.delay is None or self.delay < LATE_SECONDS:
             return False
-        usual = self._usual_delay()
+        usual = self.usual_delay()
         return usual is not None and self.delay >= LATE_FACTOR * usual
 
     def has_recovered(self) -> bool:
         """Return whether the delay is below half of either limit, or nothing is written."""
-        return self.delay is None or 2 * self.delay < max(LATE_SECONDS, LATE_FACTOR * (self._usual_delay() or 0.0))
+        return self.delay is None or 2 * self.delay < max(LATE_SECONDS, LATE_FACTOR * (self.usual_delay() or 0.0))
 
     def cause(self) -> Cause:
         """Return the likely cause of a delay. It is the network if the broker's own measurements are ordinary."""
-        own, others = self._own, self._others.values()
+        own, others = self._own, self.others.values()
         usual_lag = median_low(report.loop_lag for report in others)
         usual_flush = median_low(report.flush for report in others)
         lacks_cpu = own.loop_lag >= max(CAUSE_SECONDS, CAUSE_FACTOR * usual_lag)
         if lacks_cpu and own.flush < CPU_DELAY_FACTOR * own.loop_lag:
             return "cpu"
         return "disk" if own.flush >= max(CAUSE_SECONDS, CAUSE_FACTOR * usual_flush) else "network"
-
-    def is_overloaded(self, peak_traffic: float) -> bool:
-        """Return whether load explains the delay, so that another broker would do no better.
-
-        Under saturation, the whole queue forms at whichever broker is slightly slower. `peak_traffic` is the highest
-        `traffic` that any broker has recently had.
-        """
-        is_disk = self.cause() == "disk"
-        measure = written if is_disk else traffic
-        rate = measure(self._reports, self._broker)
-        is_busy = rate >= BUSY_BYTES_PER_SECOND
-        is_busiest = all(measure(self._reports, other) < SIMILAR_LOAD * rate for other in self._others)
-        if is_busy and (is_busiest or (self._usual_delay() or 0.0) >= LATE_SECONDS):
-            return True
-        if is_disk:
-            return False
-        usual_cpu = median_low(report.cpu for report in self._others.values())
-        # With little traffic, no long backlog can wait in the sockets, so a lack of CPU would show in the timers.
-        may_lack_cpu = is_busy or self._own.loop_lag >= CAUSE_SECONDS
-        if may_lack_cpu and self._own.cpu >= min(SATURATED_CPU, max(BUSY_CPU, SIMILAR_LOAD * usual_cpu)):
-            return True
-        return is_busy and self.cause() == "network" and rate >= SIMILAR_LOAD * peak_traffic

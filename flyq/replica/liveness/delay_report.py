@@ -21,6 +21,14 @@ ROUND_TRIPS = 8
 _Amount = Annotated[float, msgspec.Meta(ge=0)]
 
 
+class Suspension(msgspec.Struct, frozen=True):
+    """A suspension of a broker's automatic demotion (B15). The highest `version` counts, and `seconds` remain."""
+
+    version: int
+    seconds: _Amount
+    reason: str
+
+
 class DelayReport(msgspec.Struct, frozen=True):
     """One broker's last `WINDOW_SECONDS`. The field names are part of the wire format.
 
@@ -33,6 +41,8 @@ class DelayReport(msgspec.Struct, frozen=True):
         produced, fetched: The bytes per second from and to clients.
         pushed: The bytes per second that each follower confirmed.
         created_since_0_9: Whether the sender knows that 0.9 or later created the cluster (B14).
+        suspensions: All that the sender knows, by broker.
+        stopping: The sender's incarnation, once it has announced its stop (B16).
     """
 
     delays: dict[int, _Amount] = {}
@@ -44,6 +54,8 @@ class DelayReport(msgspec.Struct, frozen=True):
     fetched: _Amount = 0.0
     pushed: dict[int, _Amount] = {}
     created_since_0_9: bool = msgspec.field(default=False, name="auto_demote")
+    suspensions: dict[int, Suspension] = {}
+    stopping: int | None = None
 
 
 class Usage(NamedTuple):

@@ -1,27 +1,32 @@
-"""Decide which broker is slow (B13), and what the controller does about it (B14). Times are in seconds.
+"""Decide which brokers are slow (B13). Times are in seconds.
 
-Every broker runs the detector on the same reports, so a new controller continues where its predecessor stopped. A wrong
-decision costs a change of leaders and one in-sync replica above min.insync.replicas, never safety.
+A write waits for its slowest replica, so a broker matters if it delays writes much more than the other brokers do.
+The detector asks three questions about each broker, every two seconds:
+
+1. Is it *late*, compared with the others (`delay_comparison`)? If it is not, because another broker on its host is
+   late too, is it late compared with the other hosts?
+2. Would a healthy broker be just as late in its place (`slow_exemptions`)?
+3. Has it been late, without an exemption, in most of its recent checks? Then it is *slow*, until it has recovered.
+
+Every broker runs the detector on the same reports, so a new controller continues where its predecessor stopped. The
+detector only names brokers; `demoter` acts. A wrong decision never affects safety.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Mapping, Set
 from math import inf
 from statistics import mode
 from typing import NamedTuple
 
-from flyq.metadata.commands.commands import Command, MarkSlow
-from flyq.metadata.controller.brokers import may_mark_slow
-from flyq.metadata.controller.levels import level_command
-from flyq.metadata.image.image import MetadataImage, PartitionState
-from flyq.model.feature_levels import DEMOTION_LEVEL
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.racks import Racks, count_by_rack, rack_of
 from flyq.model.slow_broker import Cause
 from flyq.replica.core.ack_timer import WINDOW_SECONDS
-from flyq.replica.liveness.delay_comparison import Comparison, traffic
-from flyq.replica.liveness.delay_report import REPORT_SECONDS, DelayReport
-from flyq.replica.liveness.sessions import RETRY_SECONDS
+from flyq.replica.liveness import slow_exemptions as exemptions
+from flyq.replica.liveness.delay_comparison import Comparison
+from flyq.replica.liveness.delay_report import DelayReport
 
 CHECKS = 14
 LATE_CHECKS = 10
@@ -33,33 +38,50 @@ HISTORY_SECONDS = 60.0
 RECOVERY_SECONDS = 60.0
 MAX_RECOVERY_SECONDS = 900.0
 """The time for recovery doubles up to this limit, if the broker is slow again within this time of its last recovery."""
-PEAK_SECONDS = 600.0
-HANDOVER_SECONDS = 5.0
-"""The minimum interval between a demoted controller's attempts to hand over its role."""
+MIN_OTHERS = 2
+"""With only one other broker or host to compare with, either end of their link could be at fault."""
 
 
 class SlowBroker(NamedTuple):
-    broker_id: int
+    """`is_alone` means that it is much slower than every other broker, and not only than those on other hosts."""
+
     cause: Cause
+    is_alone: bool = True
+
+
+class _LateCheck(NamedTuple):
+    at: float
+    cause: Cause
+    is_alone: bool
+    is_overloaded: bool
+
+
+class _History:
+    """What the detector remembers of one broker."""
+
+    def __init__(self) -> None:
+        self.checks: deque[_LateCheck | None] = deque(maxlen=CHECKS)
+        """The last checks that had samples. None means that the broker was not late."""
+        self.late_at = self.recovered_at = -inf
+        self.recovery_seconds = RECOVERY_SECONDS
+        self.others_delays: dict[bool, tuple[float, float]] = {}
+        """The time and value of the last `Comparison.others_delay`, by whether it included the broker's neighbours."""
+
+    def late_checks(self, now: float) -> list[_LateCheck]:
+        return [check for check in self.checks if check is not None and now - check.at <= HISTORY_SECONDS]
 
 
 class SlowBrokerDetector:
-    """Names at most one slow broker. Call `observe` with new metadata, and `check` after each own report."""
+    """Call `observe` with new metadata, and `check` after each own report."""
 
     def __init__(self) -> None:
-        self.slow: SlowBroker | None = None
+        self.slow: dict[int, SlowBroker] = {}
         self._image = MetadataImage("")
         self._reports: dict[int, tuple[float, DelayReport]] = {}
-        self._checks: defaultdict[int, deque[tuple[float, Cause]]] = defaultdict(lambda: deque(maxlen=CHECKS))
-        """The time and result of each broker's last checks that had samples."""
-        self._others_delays: dict[int, tuple[float, float]] = {}
-        """The time and value of the last `Comparison.others_delay` for each broker."""
-        self._traffic: deque[float] = deque(maxlen=round(PEAK_SECONDS / REPORT_SECONDS))
+        self._histories: defaultdict[int, _History] = defaultdict(_History)
+        self._peak = exemptions.PeakTraffic()
         self._starting: set[int] = set()
         """The brokers that have not caught up since they started."""
-        self._late_at = -inf
-        self._recovery_seconds = RECOVERY_SECONDS
-        self._recovered: tuple[int | None, float] = None, -inf
 
     def record(self, broker: int, report: DelayReport, now: float) -> None:
         """Record a report of this broker or another one."""
@@ -77,13 +99,14 @@ class SlowBrokerDetector:
         }
         returned = before.demoted - image.demoted
         if restarted or returned:
-            self._checks.clear()
+            for history in self._histories.values():
+                history.checks.clear()
             self._starting |= restarted
-        if self.slow is not None and self.slow.broker_id not in image.brokers.keys() - restarted - returned:
-            self._clear(now)
+        for broker in self.slow.keys() - (image.brokers.keys() - restarted - returned):
+            self._clear(broker, now)
         for broker in image.demoted - before.demoted:
             if cause := image.brokers[broker].slow:
-                self._name(SlowBroker(broker, cause), now)
+                self._name(broker, SlowBroker(cause), now)
 
     def check(self, now: float) -> None:
         """Update `slow` from the latest reports."""
@@ -93,106 +116,96 @@ class SlowBrokerDetector:
             for broker, (received_at, report) in self._reports.items()
             if broker in image.brokers and now - received_at <= WINDOW_SECONDS
         }
-        self._traffic.append(max((traffic(reports, broker) for broker in reports), default=0.0))
+        self._peak.add(reports)
         if self._starting - image.fenced - image.avoided:
-            self._starting &= _catching_up(image)
-        if self.slow is not None:
-            self._check_recovery(self._comparison(self.slow.broker_id, reports, now), now)
-            return
-        for broker in sorted(reports.keys() - image.avoided - self._starting):
-            comparison = self._comparison(broker, reports, now)
-            if comparison is None or comparison.delay is None or now - self._reports[broker][0] > FRESH_SECONDS:
-                continue
-            is_late = (
-                comparison.is_late()
-                and not comparison.is_overloaded(max(self._traffic))
-                and not _is_moving_replicas(image, broker)
-            )
-            self._checks[broker].append((now, comparison.cause() if is_late else ""))
-            causes = [cause for at, cause in self._checks[broker] if cause and now - at <= HISTORY_SECONDS]
-            if len(causes) >= LATE_CHECKS:
-                self._name(SlowBroker(broker, mode(causes)), now)
-                return
+            self._starting &= exemptions.catching_up(image)
+        judged = reports.keys() - image.avoided - self._starting
+        for broker in sorted(judged | self.slow.keys()):
+            with_all, with_other_hosts = self._comparisons(broker, reports, now)
+            if broker in self.slow:
+                self._check_recovery(broker, [it for it in (with_all, with_other_hosts) if it is not None], now)
+            if broker in judged and now - self._reports[broker][0] <= FRESH_SECONDS:
+                self._check_delay(broker, with_all, with_other_hosts, now)
 
-    def _comparison(self, broker: int, reports: dict[int, DelayReport], now: float) -> Comparison | None:
-        healthy = reports.keys() - self._image.fenced - self._image.avoided - {broker}
-        if broker not in reports or len(healthy) < 2:
+    def delay_moved_to(self, now: float) -> int | None:
+        """Return the broker that has become late in place of the marked one, even if its new load explains that."""
+        if not self._image.marked:
             return None
-        measured_at, earlier = self._others_delays.get(broker, (-inf, None))
-        compared = {each: reports[each] for each in (broker, *healthy)}
-        comparison = Comparison(broker, compared, earlier if now - measured_at <= HISTORY_SECONDS else None)
-        if comparison.others_delay is not None:
-            self._others_delays[broker] = now, comparison.others_delay
-        return comparison
-
-    def _check_recovery(self, comparison: Comparison | None, now: float) -> None:
-        # Only a mark needs the longer time, because its end moves roles back.
-        is_marked = any(state.slow for state in self._image.brokers.values())
-        seconds = self._recovery_seconds if is_marked else RECOVERY_SECONDS
-        if comparison is not None and not comparison.has_recovered():
-            self._late_at = now
-        elif now - self._late_at >= seconds - WINDOW_SECONDS:  # the first good window counts too
-            self._clear(now)
-
-    def _name(self, slow: SlowBroker, now: float) -> None:
-        if self.slow is None or self.slow.broker_id != slow.broker_id:
-            broker, recovered_at = self._recovered
-            is_repeated = broker == slow.broker_id and now - recovered_at < MAX_RECOVERY_SECONDS
-            doubled = min(2 * self._recovery_seconds, MAX_RECOVERY_SECONDS)
-            self._recovery_seconds = doubled if is_repeated else RECOVERY_SECONDS
-        self.slow, self._late_at = slow, now
-
-    def _clear(self, now: float) -> None:
-        assert self.slow is not None
-        self._recovered, self.slow = (self.slow.broker_id, now), None
-        self._checks.clear()
-
-
-def _partitions(image: MetadataImage) -> Iterator[PartitionState]:
-    return (state for topic in image.topics_by_id.values() for state in topic.partitions)
-
-
-def _catching_up(image: MetadataImage) -> set[int]:
-    incomplete = (state for state in _partitions(image) if state.isr and len(state.isr) < len(state.replicas))
-    return {broker for state in incomplete for broker in state.original if broker not in state.isr}
-
-
-def _is_moving_replicas(image: MetadataImage, broker: int) -> bool:
-    return any(state.reassignment and broker in (state.leader, *state.adding) for state in _partitions(image))
-
-
-class Demoter:
-    """The decisions of the controller, whose id is `me`."""
-
-    def __init__(self, me: int) -> None:
-        self._me = me
-        self._proposed_at = self._handed_over_at = -inf
-
-    def command(self, image: MetadataImage, slow: SlowBroker | None, now: float) -> Command | None:
-        """Return the next command that makes the mark in the metadata agree with `slow`."""
-        if now - self._proposed_at < RETRY_SECONDS:
-            return None
-        command = _mark_command(image, slow)
-        if command is not None:
-            self._proposed_at = now
-        return command
-
-    def successor(self, image: MetadataImage, voters: Iterable[int], now: float) -> int | None:
-        """Return the first of `voters` that should replace this controller, if this controller is demoted."""
-        if self._me not in image.demoted or now - self._handed_over_at < HANDOVER_SECONDS:
-            return None
-        healthy = image.brokers.keys() - image.fenced - image.avoided
-        successor = next((voter for voter in voters if voter in healthy), None)
-        if successor is not None:
-            self._handed_over_at = now
-        return successor
-
-
-def _mark_command(image: MetadataImage, slow: SlowBroker | None) -> Command | None:
-    for broker in image.demoted:
-        if image.brokers[broker].slow and (slow is None or slow.broker_id != broker):
-            return MarkSlow(broker, image.brokers[broker].incarnation, "")
-    if slow is None or not may_mark_slow(image, slow.broker_id) or not image.supports(DEMOTION_LEVEL):
+        for broker in sorted(self._histories.keys() - self._image.avoided):
+            if sum(check.is_alone for check in self._histories[broker].late_checks(now)) >= LATE_CHECKS:
+                return broker
         return None
-    incarnation = image.brokers[slow.broker_id].incarnation
-    return level_command(image, DEMOTION_LEVEL) or MarkSlow(slow.broker_id, incarnation, slow.cause)
+
+    def _comparisons(
+        self, broker: int, reports: Mapping[int, DelayReport], now: float
+    ) -> tuple[Comparison | None, Comparison | None]:
+        """Compare the broker with all the others and, if it shares its host, with those on other hosts."""
+        image = self._image
+        # The marked broker is included: another one is late in its place only if it is much slower than that one too.
+        others = reports.keys() - image.fenced - (image.avoided - image.marked) - {broker}
+        if broker not in reports or len(others) < MIN_OTHERS:
+            return None, None
+
+        def compare(compared: Set[int]) -> Comparison:
+            others_delays, has_all = self._histories[broker].others_delays, compared == others
+            measured_at, earlier = others_delays.get(has_all, (-inf, None))
+            chosen = {each: reports[each] for each in (broker, *compared)}
+            comparison = Comparison(broker, chosen, earlier if now - measured_at <= HISTORY_SECONDS else None)
+            if comparison.others_delay is not None:
+                others_delays[has_all] = now, comparison.others_delay
+            return comparison
+
+        elsewhere = _on_other_hosts(image, broker, others)
+        return compare(others), compare(elsewhere) if elsewhere else None
+
+    def _check_delay(
+        self, broker: int, with_all: Comparison | None, with_other_hosts: Comparison | None, now: float
+    ) -> None:
+        if with_all is None or with_all.delay is None:
+            return
+        history, check = self._histories[broker], None
+        late = next((it for it in (with_all, with_other_hosts) if it is not None and it.is_late()), None)
+        if late is not None and not exemptions.is_moving_replicas(self._image, broker):
+            check = _LateCheck(now, late.cause(), late is with_all, exemptions.is_overloaded(late, self._peak))
+        history.checks.append(check)
+        counted = [it for it in history.late_checks(now) if not it.is_overloaded]
+        if len(counted) >= LATE_CHECKS:
+            is_alone = sum(it.is_alone for it in counted) >= LATE_CHECKS
+            cause = self.slow[broker].cause if broker in self.slow else mode(it.cause for it in counted)
+            self._name(broker, SlowBroker(cause, is_alone), now)
+
+    def _check_recovery(self, broker: int, comparisons: list[Comparison], now: float) -> None:
+        history = self._histories[broker]
+        # Only a mark needs the longer time, because its end moves roles back.
+        seconds = history.recovery_seconds if broker in self._image.marked else RECOVERY_SECONDS
+        if not all(comparison.has_recovered() for comparison in comparisons):
+            history.late_at = now
+        elif now - history.late_at >= seconds - WINDOW_SECONDS:  # the first good window counts too
+            self._clear(broker, now)
+
+    def _name(self, broker: int, slow: SlowBroker, now: float) -> None:
+        history = self._histories[broker]
+        if broker not in self.slow:
+            is_repeated = now - history.recovered_at < MAX_RECOVERY_SECONDS
+            doubled = min(2 * history.recovery_seconds, MAX_RECOVERY_SECONDS)
+            history.recovery_seconds, history.late_at = doubled if is_repeated else RECOVERY_SECONDS, now
+        self.slow[broker] = slow
+
+    def _clear(self, broker: int, now: float) -> None:
+        del self.slow[broker]
+        self._histories[broker].recovered_at = now
+        self._histories[broker].checks.clear()
+
+
+def _on_other_hosts(image: MetadataImage, broker: int, others: Set[int]) -> set[int]:
+    """Return `others` without the broker's neighbours, or nothing if it has none or too few other hosts remain.
+
+    Neighbours share the host of their peer address, or else a rack: containers on one machine have different addresses.
+    """
+    states = [image.brokers[each] for each in (broker, *others)]
+    hosts: Racks = {it.broker_id: it.endpoints["peer"].host for it in states if "peer" in it.endpoints}
+    for places in (hosts, {it.broker_id: it.rack for it in states}):
+        elsewhere = {other for other in others if rack_of(places, other) != rack_of(places, broker)}
+        if elsewhere != others and len(count_by_rack(places, elsewhere)) >= MIN_OTHERS:
+            return elsewhere
+    return set()

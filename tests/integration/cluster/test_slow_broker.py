@@ -1,4 +1,4 @@
-"""Naming and demoting a slow broker, with real processes (B12 to B14, L18, M21)."""
+"""Naming and demoting a slow broker, with real processes (B12 to B16, L18, M21)."""
 
 from __future__ import annotations
 
@@ -43,6 +43,41 @@ async def test_a_demoted_broker_is_used_only_while_it_is_needed(tmp_path, capsys
         await until_out_of_path(cluster, node)
         assert (await admin(cluster, *demote, "--cancel"))["result"] == "returned"
         await cluster.in_sync()
+        await traffic.verify()
+
+
+async def test_a_stop_first_readmits_the_demoted_broker_and_a_cancellation_outlasts_restarts(tmp_path, capsys):
+    async with ProcessCluster(tmp_path) as cluster, Traffic(cluster, senders=1, rate=20) as traffic:
+        first, second, slow = cluster.nodes.values()
+        cancel = ("brokers", "demote", slow.node_id, "--cancel")
+
+        async def suspensions():
+            rows = [json.loads((await it.get("/v1/cluster/brokers", timeout=30))[1]) for it in cluster.nodes.values()]
+            return {tuple(row["suspension"] for row in document["brokers"]) for document in rows}
+
+        async def is_known_to_all():
+            return await suspensions() == {("", "", "cancelled")}
+
+        await admin(cluster, *cancel)
+        assert await suspensions() == {("", "", "")}
+        await admin(cluster, *cancel[:-1])
+        await until_out_of_path(cluster, slow)
+        slow.inject_disk_fault("slow 0.2")
+        assert await first.stop() == 0
+        log = first.tail(20_000)
+        assert "writes need this broker until broker 3 is in sync" in log and "stopping after" not in log
+        await first.start()
+        await until_out_of_path(cluster, slow)
+
+        await admin(cluster, *cancel)
+        assert "automatic demotion is suspended for" in capsys.readouterr().err
+        await cluster.in_sync()
+        slow.inject_disk_fault()
+        await second.restart()
+        await cluster.until(is_known_to_all, "the restarted broker has learned of the suspension")
+        assert 3_000_000 < (await admin(cluster, "brokers", "list"))["brokers"][2]["suspension_ms"] <= 3_600_000
+        await admin(cluster, *cancel, "--suspend", "0")
+        assert not (await described(cluster, slow)).suspension
         await traffic.verify()
 
 

@@ -16,7 +16,10 @@ from flyq.metadata.commands.commands import CreateTopic, DemoteBroker, SetFeatur
 from flyq.model.feature_levels import DEMOTION_LEVEL
 from flyq.raft.machine_types import TransferRequest
 from flyq.replica.liveness.delay_report import REPORT_SECONDS, DelayReporter, Usage
-from flyq.replica.liveness.slow_broker import Demoter, SlowBrokerDetector
+from flyq.replica.liveness.demoter import Demoter
+from flyq.replica.liveness.planned_stops import PlannedStops
+from flyq.replica.liveness.slow_broker import SlowBrokerDetector
+from flyq.replica.liveness.suspensions import Suspensions
 from tests.sim.replication.disks import RESERVE
 from tests.sim.replication.liveness import RECOVERY_SECONDS, Liveness
 from tests.sim.replication.network import PEER, PORTS
@@ -50,6 +53,8 @@ class MonitoredNode(Node):
     """Like the production `SlowBrokerMonitor`, with a disk whose flushes take `flush_seconds`."""
 
     flush_seconds = 0.001
+    auto_demote = True
+    is_stopping = False
     _monitored = None
 
     def flush_delay(self) -> float:
@@ -65,17 +70,24 @@ class MonitoredNode(Node):
         if self._monitored != process_number:
             self._monitored, self._report_at = process_number, now + world.rng.uniform(0, REPORT_SECONDS)
             self.reporter, self.detector = DelayReporter(), SlowBrokerDetector()
-            self.demoter = Demoter(self.id)
+            self.suspensions, self.stops, self.is_stopping = Suspensions(), PlannedStops(), False
+            self.demoter = Demoter(self.id, self.suspensions)
         self.detector.observe(self.image, now)
+        self.engine.readmit(self.stops.brokers(self.image), self.suspensions.returned(now), self.now())
         if now >= self._report_at:
             self._report_at = now + REPORT_SECONDS
             report = self.reporter.report(self.engine.shared, self.links.connectivity(), Usage(), now)
             for node in world.all_nodes:
                 if node._monitored is not None and world.network.reachable(self.id, node.id):
                     node.detector.record(self.id, report, now)
+                    node.suspensions.merge(self.suspensions.report(now), now)
+                    node.stops.record(self.id, self.engine.shared.incarnation if self.is_stopping else None)
             self.detector.check(now)
         if self.leads_raft():
-            if (command := self.demoter.command(self.image, self.detector.slow, now)) is not None:
+            if self.detector.delay_moved_to(now) is not None:
+                self.demoter.back_off(self.image, now)
+            slow = self.detector.slow if self.auto_demote else {}
+            if (command := self.demoter.command(self.image, slow, now)) is not None:
                 world.propose(self.id, command)
             if (successor := self.demoter.successor(self.image, self.successors(), now)) is not None:
                 self.raft_event(TransferRequest(successor))
@@ -160,8 +172,8 @@ class SlowBrokerRun:
             self._writes += 1
             self._liveness.produce(world.partitions()[self._writes % len(world.partitions())])
             world.run_until(world.now + WRITE_SECONDS)
-            for slow in filter(None, (node.detector.slow for node in world.all_nodes)):
-                assert slow.broker_id == allowed, f"B13: a healthy broker is named: {slow}"
+            for slow in (node.detector.slow for node in world.all_nodes):
+                assert slow.keys() <= {allowed}, f"B13: a healthy broker is named: {slow}"
         return done()
 
     def _states(self):

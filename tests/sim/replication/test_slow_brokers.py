@@ -1,12 +1,12 @@
-"""Slow and demoted brokers in the simulation (I25). `make sim` runs every scenario."""
+"""Slow and demoted brokers in the simulation (I25, I26). `make sim` runs every scenario."""
 
 from __future__ import annotations
 
 import pytest
 
 from tests.sim.replication.run import run_seed
-from tests.sim.replication.slow_brokers import SCENARIOS, run_scenario
-from tests.sim.replication.slow_mutants import DEMOTED, MARKED, MUTANTS, hunt
+from tests.sim.replication.slow_brokers import SCENARIOS
+from tests.sim.replication.slow_mutants import DEMOTED, MARKED, MUTANTS, UPDATED, hunt, run_scenario
 from tests.support.seed import FIRST
 
 pytestmark = pytest.mark.slow
@@ -20,6 +20,11 @@ def test_the_cluster_serves_when_a_second_broker_fails(name):
 @pytest.mark.parametrize("name", [name for name, scenario in SCENARIOS.items() if not scenario.second])
 def test_no_broker_is_named(name):
     assert run_scenario(name, FIRST).counts["idle"] == 1
+
+
+@pytest.mark.parametrize("name", [UPDATED, "network of 3, with a kill", "hot of 3, with a move"])
+def test_automatic_demotion_is_no_worse_than_doing_nothing(name):
+    assert run_scenario(name, FIRST).counts["acked"]
 
 
 def test_arbitrary_demotions_break_no_invariant():

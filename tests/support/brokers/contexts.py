@@ -46,6 +46,8 @@ class Contexts:
             "cluster_clock": ClusterClock(SystemClock()),
             "clients": ClientTable(),
             "slow_cause": lambda broker_id: "",
+            "suspension": lambda broker_id: None,
+            "suspend_demotion": AsyncMock(),
             "metadata_may_be_behind": lambda: False,
             "created_since_0_9": False,
             "agree_on_store": None,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from math import ceil
 from typing import NamedTuple
 
 from flyq.broker.cluster.voter_plan import check_count
@@ -69,10 +70,7 @@ def describe_cluster(
             cluster_id=context.cluster_id,
             index=image.index,
             controller=context.consensus.leader(),
-            brokers=[
-                _describe(broker, image, counts, voters, context.slow_cause(broker.broker_id))
-                for broker in sorted(addresses, key=_broker_id)
-            ],
+            brokers=[_describe(broker, image, counts, voters, context) for broker in sorted(addresses, key=_broker_id)],
             feature_level=image.feature_level,
             topics=len(image.topics_by_id),
             partitions=image.partition_count,
@@ -110,9 +108,10 @@ def _count_partitions(image: MetadataImage) -> _Counts:
 
 
 def _describe(
-    broker: BrokerInfo, image: MetadataImage, counts: _Counts, voters: tuple[int, ...], slow: str
+    broker: BrokerInfo, image: MetadataImage, counts: _Counts, voters: tuple[int, ...], context: ClusterContext
 ) -> BrokerDescription:
     state = image.brokers.get(broker.broker_id)
+    suspension = context.suspension(broker.broker_id)
     endpoints = state.endpoints if state is not None else {}
     return BrokerDescription(
         broker_id=broker.broker_id,
@@ -130,8 +129,10 @@ def _describe(
         draining=broker.broker_id in image.roster.draining,
         disk_full=state is not None and state.disk_full,
         disk_stalled=state is not None and state.disk_stalled,
-        slow=slow,
+        slow=context.slow_cause(broker.broker_id),
         demoted=state.demoted_by if state is not None else "",
+        suspension=suspension.reason if suspension is not None else "",
+        suspension_ms=ceil(suspension.seconds * 1000) if suspension is not None else 0,
     )
 
 

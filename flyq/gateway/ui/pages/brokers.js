@@ -38,6 +38,7 @@ class Broker {
       ["Address", row.port ? `${row.host}:${row.port}` : "none on this listener"],
       row.rack && ["Rack", row.rack],
       row.slow && ["Likely cause", row.slow === "cpu" ? "CPU" : row.slow],
+      row.suspension && ["Automatic demotion", `suspended for ${plural(Math.ceil(row.suspension_ms / 60000), "minute")} (${row.suspension})`],
       ["Role", row.broker_id === controller ? h("strong", {}, "controller") : row.voter ? "follower" : "observer"],
       ["Leaders", `${count(row.leads)} of ${plural(row.replicas, "replica")}`],
       ["In sync", row.in_sync === row.replicas ? "all" : state("warn", `${count(row.in_sync)} of ${count(row.replicas)}`)],

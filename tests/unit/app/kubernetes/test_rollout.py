@@ -9,6 +9,7 @@ from flyq.app.kubernetes.pod import Pod, Release
 from flyq.app.kubernetes.rollout import (
     DnsCache,
     all_behind,
+    needs_successor,
     reason_not_ready,
     reason_to_stay,
     replicas_behind,
@@ -16,7 +17,14 @@ from flyq.app.kubernetes.rollout import (
     target_voters,
     wrongly_draining,
 )
-from flyq.metadata.commands.commands import AddBroker, BrokerEndpoint, CreateTopic, DrainBroker, RegisterBroker
+from flyq.metadata.commands.commands import (
+    AddBroker,
+    BrokerEndpoint,
+    CreateTopic,
+    DemoteBroker,
+    DrainBroker,
+    RegisterBroker,
+)
 from tests.support.metadata.cluster import MetadataCluster
 
 RELEASE = Release("q", "n", 3, "q-{ordinal}.test")
@@ -223,3 +231,24 @@ def in_zones(zones: str, level: int) -> MetadataCluster:
         if zone.isupper():
             cluster.fence(ordinal + 1)
     return cluster
+
+
+@pytest.mark.parametrize("rollout", [UPDATE, Rollout(3, "old")], ids=["update", "drain"])
+def test_a_healthy_pod_stays_until_the_demoted_broker_is_in_sync_whose_own_pod_stops_freely(rollout: Rollout) -> None:
+    cluster = MetadataCluster.at_level(13)
+    cluster.create()
+    first, second, third = cluster.state().replicas
+    cluster.do(DemoteBroker(third, True))
+    cluster.set_isr([first, second])
+    assert f"until the demoted broker {third} is in sync" in stays(cluster, first, rollout)
+    assert [needs_successor(cluster.image, RELEASE, it, rollout) for it in (first, third)] == [True, False]
+    assert not stays(cluster, third, rollout)
+    cluster.set_isr([first, second, third])
+    assert not stays(cluster, first, rollout)
+
+
+def test_a_surplus_broker_readmits_no_demoted_one() -> None:
+    cluster = with_observers({4: "q-3.test"})
+    cluster.do(CreateTopic("orders", 1, 3, replicas=[[4, 1, 2]]))
+    cluster.set_isr([4, 1])
+    assert [needs_successor(cluster.image, RELEASE, 4, Rollout(pods, "old")) for pods in (4, 3)] == [True, False]

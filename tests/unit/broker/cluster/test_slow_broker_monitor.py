@@ -33,7 +33,7 @@ async def test_the_setting_overrides_the_clusters_default(tmp_path, auto_demote,
         mark_created_since_0_9(OsFileSystem(), str(tmp_path))
     proposed = []
     monitor = await monitor_of(tmp_path, auto_demote, Mock(successors=list), proposed.append)
-    monitor.detector.slow = SlowBroker(3, "disk")
+    monitor.detector.slow = {3: SlowBroker("disk")}
     monitor._act(MetadataCluster.at_level(13).image, 0)
     assert proposed == ([MarkSlow(3, 1, "disk")] if demotes else [])
 
@@ -45,3 +45,14 @@ async def test_a_controller_hands_over_its_role_only_if_it_is_demoted(tmp_path):
     cluster.do(DemoteBroker(1, True))
     monitor._act(cluster.image, 0)
     node.begin_transfer.assert_called_once_with(2)
+
+
+async def test_a_controller_ends_its_mark_once_the_delay_has_moved(tmp_path, caplog):
+    cluster = MetadataCluster.at_level(13)
+    monitor = await monitor_of(tmp_path, True, Mock(successors=list), cluster.do)
+    monitor.detector = Mock(slow={3: SlowBroker("disk")})
+    for now, (moved_to, marked) in enumerate([(None, {3}), (None, {3}), (2, set()), (2, set())]):
+        monitor.detector.delay_moved_to.return_value = moved_to
+        monitor._act(cluster.image, now)
+        assert cluster.image.marked == marked
+    assert caplog.text.count("moved the delay to broker 2") == 1

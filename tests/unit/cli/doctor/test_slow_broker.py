@@ -10,7 +10,7 @@ from flyq.cli.doctor.brokers import brokers
 from flyq.cli.doctor.cluster import partitions
 from flyq.cli.doctor.facts import BrokerFacts, Facts
 from flyq.model.messages.broker import LatencyInfo
-from flyq.model.messages.cluster import PartitionDescription, Problem
+from flyq.model.messages.cluster import EndpointInfo, PartitionDescription, Problem
 from flyq.telemetry.cells import HistogramCell
 from tests.support.cli.doctor import about, at, cluster
 
@@ -65,3 +65,18 @@ def test_the_advice_for_a_missing_replica_follows_its_cause(kind, state, expecte
     described = PartitionDescription("t", 1, 0, 1, 1, 1, [1, 2, 3], [1, 2], problems=[Problem(kind, "")])
     (finding,) = partitions(Facts(0, "", cluster=cluster(at(1), at(2), at(3, **state)), partitions=[described]))
     assert finding.advice.startswith(expected) and ";" not in finding.advice
+
+
+def test_a_suspension_is_shown_and_is_advice_only_while_the_broker_is_slow():
+    suspended = {"suspension": "cancelled", "suspension_ms": 90_000}
+    advice, _ = findings(at(1, slow="disk", **suspended), about())
+    assert "suspended for 1 m 30 s, because an operator" in advice.seen and "auto_demote" not in advice.seen
+    shown, _ = findings(at(1, **suspended), about())
+    assert "suspended for 1 m 30 s" in shown.seen and not shown.fails(strict=True)
+
+
+def test_a_slow_host_is_named():
+    pair = [at(number, slow="disk", endpoints={"peer": EndpointInfo("big", number)}) for number in (3, 6)]
+    first, second = brokers(Facts(0, "", cluster=cluster(at(1), *pair)))
+    assert "broker 6 on the same host (big) is slow too" in first.seen and "auto_demote" not in first.seen
+    assert (first.severity, second.what) == ("info", "broker 6")

@@ -90,7 +90,7 @@ def test_refusals(cluster):
             act(MetadataCluster.at_level(12), 1)
 
 
-def test_a_demotion_does_not_hold_up_a_kubernetes_update(cluster):
+def test_a_demoted_pod_is_ready_and_an_update_waits_for_it_only_where_writes_need_it(cluster):
     first, second, third = cluster.state().replicas
     cluster.set_isr([first, second])
     assert reason_not_ready(cluster.image, third, first, ()) and _update_blocker(cluster.image, (), first)

@@ -12,9 +12,10 @@ from flyq.replica.core.isr import PROPOSAL_DELAY_SECONDS, without_demoted
 from tests.support.replica.replicas import Bench
 
 
-def one_write_behind(isr, *, demoted=True):
+def one_write_behind(isr, *, demoted=True, min_insync=1, stopping=(), returned=()):
     """Follower 3 has stored the first of two committed records, and the leader then appends `third`."""
-    bench = Bench(1, "os", min_insync=1)
+    bench = Bench(1, "os", min_insync=min_insync)
+    bench.shared.stopping, bench.shared.returned = frozenset(stopping), frozenset(returned)
     bench.shared.set_image(replay(bench.shared.image, 99, DemotionChanged(3, demoted, "")))
     bench.apply_state(isr=isr, partition_epoch=9)
     for end, name in enumerate(("first", "second", "third"), 1):
@@ -49,7 +50,22 @@ def test_no_other_leader_waits(isr, demoted):
     assert one_write_behind(isr, demoted=demoted).outcomes() == {"third": (2, 3)}
 
 
+@pytest.mark.parametrize("reason", [{"stopping": [1]}, {"stopping": [2]}, {"demoted": False, "returned": [3]}])
+def test_it_rejoins_under_constant_writes_before_a_stop_or_after_a_cancellation(reason):
+    bench = one_write_behind((1, 2), min_insync=2, **reason)
+    assert not bench.outcomes()
+    bench.ack(3, 3)
+    assert [proposal.isr for proposal in bench.out.isr_proposals] == [[1, 2, 3]]
+
+
+def test_its_own_stop_does_not_readmit_it():
+    bench = one_write_behind((1, 2), min_insync=2, stopping=[3], returned=[3])
+    assert bench.outcomes() == {"third": (2, 3)}
+    bench.ack(3, 3)
+    assert not bench.out.isr_proposals
+
+
 def test_a_new_replica_does_not_replace_it_while_the_move_can_be_cancelled():
     bench = one_write_behind((1, 3))
     moving = replace(bench.state, replicas=(1, 3, 2, 4), reassignment=Reassignment((1, 3), (2, 4), 0, 0))
-    assert without_demoted({1, 2, 3}, moving, bench.shared.image, 2) == {1, 2, 3}
+    assert without_demoted({1, 2, 3}, moving, bench.shared.image, 2, ()) == {1, 2, 3}

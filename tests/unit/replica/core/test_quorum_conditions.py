@@ -40,7 +40,7 @@ def test_a_demoted_broker_stays_in_the_isr_only_to_lead_or_to_complete_a_move(le
     state = replace(cluster.state(), leader=leader)
     if target:
         state = replace(state, replicas=tuple(sorted({1, 2, 3, *target})), reassignment=Reassignment((1, 2, 3), target))
-    assert without_demoted((1, 2, 3), state, cluster.image, 2) == expected
+    assert without_demoted((1, 2, 3), state, cluster.image, 2, ()) == expected
 
 
 def leader(policy="group", records=1):

@@ -10,9 +10,12 @@ from msgspec.structs import replace
 
 from flyq.metadata.commands import commands as c
 from flyq.model.limits import MIB
+from flyq.model.slow_broker import CANCELLED, INEFFECTIVE, SUSPENSION_SECONDS
 from flyq.replica.liveness.delay_comparison import Comparison
 from flyq.replica.liveness.delay_report import REPORT_SECONDS, DelayReport, Waits, timer_seconds
-from flyq.replica.liveness.slow_broker import Demoter, SlowBroker, SlowBrokerDetector
+from flyq.replica.liveness.demoter import Demoter
+from flyq.replica.liveness.slow_broker import SlowBroker, SlowBrokerDetector
+from flyq.replica.liveness.suspensions import Suspensions
 from tests.support.metadata.cluster import MetadataCluster
 
 IDS = (1, 2, 3)
@@ -37,7 +40,8 @@ class Controller:
     def __init__(self, count=3):
         self.cluster, self.now = MetadataCluster.at_level(13, count), 0.0
         self.cluster.do(c.CreateTopic("orders", 1, 3, replicas=[[1, 2, 3]]))
-        self.detector, self.demoter = SlowBrokerDetector(), Demoter(1)
+        self.detector, self.suspensions = SlowBrokerDetector(), Suspensions()
+        self.demoter = Demoter(1, self.suspensions)
 
     def run(self, seconds, received):
         for _ in range(int(seconds / REPORT_SECONDS)):
@@ -46,6 +50,8 @@ class Controller:
             for broker, report in received.items():
                 self.detector.record(broker, report, self.now)
             self.detector.check(self.now)
+            if self.detector.delay_moved_to(self.now) is not None:
+                self.demoter.back_off(self.cluster.image, self.now)
             if command := self.demoter.command(self.cluster.image, self.detector.slow, self.now):
                 self.cluster.do(command)
             self.detector.observe(self.cluster.image, self.now)
@@ -152,7 +158,7 @@ def test_a_restarted_controller_adopts_the_mark_and_an_operator_can_cancel_it():
 def test_turning_the_setting_off_clears_the_mark():
     controller = Controller()
     controller.run(20, SLOW_DISK)
-    controller.cluster.do(Demoter(1).command(controller.cluster.image, None, 0))
+    controller.cluster.do(Demoter(1, Suspensions()).command(controller.cluster.image, {}, 0))
     assert not controller.cluster.image.demoted
 
 
@@ -165,8 +171,114 @@ def test_a_decommissioned_broker_leaves_no_mark_behind():
     assert controller.run(20, SLOW_DISK) == {3: "disk"}
 
 
+def slow_disks(*slow, count=3, leaders=None, seconds=None, **fields):
+    """The reports of `count` brokers that all replicate to each other. `seconds` gives some brokers other delays."""
+    ids = range(1, count + 1)
+    delays = {broker: 1.0 if broker in slow else 0.01 for broker in ids} | (seconds or {})
+    return {
+        broker: DelayReport(
+            delays if broker in (leaders or ids) else {}, flush=delays[broker] / 2, **(fields if broker in slow else {})
+        )
+        for broker in ids
+    }
+
+
+@pytest.mark.parametrize("load", [{}, {"produced": 90 * MIB}])
+@pytest.mark.parametrize("count", [3, 5])
+def test_a_mark_that_moves_the_delay_ends_and_no_broker_is_marked_for_an_hour(count, load):
+    controller = Controller(count)
+    assert controller.run(20, slow_disks(3, count=count)) == {3: "disk"}
+    moved = slow_disks(2, count=count, leaders={*range(1, count + 1)} - {3}, **load)
+    assert controller.run(18, moved) == {3: "disk"}
+    assert controller.run(2, moved) == {}
+    assert [it.reason for it in controller.suspensions.active(controller.now).values()] == [INEFFECTIVE] * count
+    assert controller.run(20, slow_disks(1, count=count)) == {} and 1 in controller.detector.slow
+    controller.run(60, slow_disks(1, count=count))
+    controller.now += SUSPENSION_SECONDS - 84
+    assert controller.run(2, slow_disks(1, count=count)) == {}
+    assert controller.run(2, slow_disks(1, count=count)) == {1: "disk"}
+
+
+@pytest.mark.parametrize("slow", [(3,), (2, 3), ()])
+def test_a_mark_stays_unless_another_broker_is_late_in_its_place(slow):
+    controller = Controller()
+    controller.run(20, SLOW_DISK)
+    assert controller.run(40, slow_disks(*slow, leaders=(1, 2))) == {3: "disk"}
+    assert not controller.suspensions.active(controller.now)
+
+
+def test_backing_off_keeps_a_longer_suspension():
+    controller = Controller()
+    controller.suspensions.suspend(controller.cluster.image, 1, 2 * SUSPENSION_SECONDS, CANCELLED, 0)
+    controller.suspensions.suspend(controller.cluster.image, 2, 100, CANCELLED, 0)
+    controller.run(20, SLOW_DISK)
+    assert controller.demoter.back_off(controller.cluster.image, 20)
+    assert not controller.demoter.back_off(controller.cluster.image, 21)
+    assert controller.suspensions.active(1000).keys() == {1, 2, 3}
+    assert controller.suspensions.active(20 + SUSPENSION_SECONDS).keys() == {1}
+
+
+def test_a_named_broker_keeps_its_cause():
+    controller = Controller()
+    controller.suspensions.suspend(controller.cluster.image, 3, 1000, CANCELLED, 0)
+    controller.run(20, SLOW_DISK)
+    controller.run(40, SLOW["cpu"])
+    assert controller.detector.slow == {3: SlowBroker("disk")}
+
+
+def test_a_suspended_broker_is_named_but_only_others_are_marked():
+    controller = Controller()
+    controller.suspensions.suspend(controller.cluster.image, 3, 1000, CANCELLED, 0)
+    assert controller.run(60, SLOW_DISK) == {} and controller.detector.slow == {3: SlowBroker("disk")}
+    assert controller.run(50, slow_disks(2)) == {2: "disk"}
+
+
+def placed(place, places):
+    """A controller of six brokers, whose `rack` or `host` is the broker's letter in `places`."""
+    controller = Controller()
+    for broker in (4, 5, 6):
+        controller.cluster.do(c.AddBroker(broker))
+    for broker, letter in enumerate(places, 1):
+        endpoints = {"peer": c.BrokerEndpoint(letter if place == "host" else "localhost", broker)}
+        rack = letter if place == "rack" else None
+        controller.cluster.do(c.RegisterBroker(broker, 9, bytes(8), endpoints, rack, level=13))
+    controller.cluster.do(c.DeleteTopic(controller.cluster.state().topic_id))
+    return controller
+
+
+@pytest.mark.parametrize("place", ["rack", "host"])
+def test_both_brokers_of_a_slow_host_are_named_and_neither_is_marked(place):
+    controller = placed(place, "abcabc")
+    controller.run(6, slow_disks(3, count=6))
+    assert controller.run(16, slow_disks(3, 6, count=6)) == {} and controller.detector.slow.keys() == {3}
+    assert controller.run(100, slow_disks(3, 6, count=6)) == {}
+    assert controller.detector.slow == dict.fromkeys((3, 6), SlowBroker("disk", is_alone=False))
+    assert controller.run(50, slow_disks(count=6)) == {} and not controller.detector.slow
+
+
+def test_a_slow_broker_with_a_healthy_neighbour_is_marked():
+    controller = placed("host", "abcabc")
+    controller.run(30, slow_disks(3, 6, count=6))
+    assert controller.run(50, slow_disks(3, count=6)) == {3: "disk"}
+
+
+@pytest.mark.parametrize(
+    ("places", "received"),
+    [
+        ("abcabc", slow_disks(2, 3, count=6)),
+        ("abcabc", slow_disks(3, 6, count=6, produced=90 * MIB)),
+        ("aaaaaa", slow_disks(3, 6, count=6)),
+        ("aaabbb", {a: DelayReport({b: float((a > 3) != (b > 3)) for b in range(1, 7)}) for a in range(1, 7)}),
+    ],
+    ids=["different hosts", "a busy host", "one host", "the link between two hosts"],
+)
+def test_no_host_is_named(places, received):
+    controller = placed("host", places)
+    assert controller.run(40, received) == {} and not controller.detector.slow
+
+
 def test_nothing_is_proposed_while_a_broker_is_too_old():
-    assert Demoter(1).command(MetadataCluster.at_level(12).image, SlowBroker(3, "disk"), 0) is None
+    assert Demoter(1, Suspensions()).command(MetadataCluster.at_level(12).image, {3: SlowBroker("disk")}, 0) is None
 
 
 @pytest.mark.parametrize("period", [0.1, 0.125, 0.25, 0.3, 0.4, 0.5, 1.0])
@@ -200,7 +312,7 @@ def test_a_broker_that_is_not_registered_is_no_reference():
     for broker in (1, 3):
         controller.cluster.register(broker, level=13)
     controller.run(60, SLOW_DISK)
-    assert controller.detector.slow is None
+    assert not controller.detector.slow
 
 
 @pytest.mark.parametrize(("idle_seconds", "marked"), [(20, {3: "disk"}), (70, {})])
@@ -214,10 +326,10 @@ def test_late_checks_count_across_a_short_time_without_writes(idle_seconds, mark
 def test_the_controller_moves_its_own_mark_but_leaves_an_operators_demotion():
     controller = Controller()
     controller.run(20, SLOW_DISK)
-    assert controller.demoter.command(controller.cluster.image, SlowBroker(2, "cpu"), 100) == c.MarkSlow(3, 1, "")
+    assert controller.demoter.command(controller.cluster.image, {2: SlowBroker("cpu")}, 100) == c.MarkSlow(3, 1, "")
     controller = Controller()
     controller.cluster.do(c.DemoteBroker(3, True))
-    assert controller.demoter.command(controller.cluster.image, None, 100) is None
+    assert controller.demoter.command(controller.cluster.image, {}, 100) is None
 
 
 def test_a_demoted_controller_hands_over_to_a_healthy_voter_at_intervals():
