@@ -11,7 +11,7 @@ import secrets
 import signal
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -41,6 +41,7 @@ TOPIC = "history"
 TIERING = {"remote.storage.enable": "true", "local.retention.ms": "1"}
 MIN_PARTITION_BYTES = 5 * MIB
 """A partition with less than 4 MiB stays local."""
+SLOW_LINK_BYTES_PER_SECOND = 1_250_000
 _TIMEOUT_SECONDS = 7200
 
 
@@ -60,11 +61,13 @@ SHAPES = {
 
 
 class Site(NamedTuple):
-    """`received` counts what the delayed store sends."""
+    """`sent` and `received` are the directions of the link to the store. `direct_port` bypasses that link."""
 
     directory: Path
     scale: float
     received: Bottleneck
+    sent: Bottleneck
+    direct_port: int
 
 
 class TieredCluster(FlyqCluster):
@@ -72,7 +75,7 @@ class TieredCluster(FlyqCluster):
 
     def __init__(self, options: Options, url: str) -> None:
         super().__init__(options)
-        self._url = url
+        self.url = url
         self.pauses = self.directory / "pauses"
         self.addresses = self.addresses or {1: f"127.0.0.1:{free_ports(1)[0]}"}
 
@@ -92,7 +95,7 @@ class TieredCluster(FlyqCluster):
 
     async def _launch(self, broker: int, new_session: bool, *arguments: str) -> None:
         python, environment = broker_python(self._options)
-        environment |= {"FLYQ_STORAGE__REMOTE_URL": self._url, "FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS": "250"}
+        environment |= {"FLYQ_STORAGE__REMOTE_URL": self.url, "FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS": "250"}
         if self._options.nodes == 1:
             port = self.address.rpartition(":")[2]
             environment |= {"FLYQ_BROKER__DATA_DIR": str(self.directory / "1"), "FLYQ_LISTEN__PORT": port}
@@ -150,6 +153,11 @@ async def logs(client: Client) -> list[m.LogInfo]:
     return [it.log for it in await client.admin.describe_logs([TOPIC]) if not it.log.error]
 
 
+def longest_pause(cluster: TieredCluster, began: float) -> str:
+    pause = max((it.seconds for it in read_pauses(cluster.pauses) if it.ended > began), default=0)
+    return f"longest pause {'' if pause else 'under '}{(pause or SHORTEST_SECONDS) * 1000:.0f} ms"
+
+
 @contextlib.asynccontextmanager
 async def measured(name: str, cluster: TieredCluster, size: float) -> AsyncIterator[None]:
     """Print the rate of `size` bytes, and what the block has cost the only broker."""
@@ -158,11 +166,9 @@ async def measured(name: str, cluster: TieredCluster, size: float) -> AsyncItera
     began, cpu, memory = time.monotonic(), cpu_seconds(pid), memory_mib(pid)
     yield
     seconds, cpu = time.monotonic() - began, cpu_seconds(pid) - cpu
-    pause = max((it.seconds for it in read_pauses(cluster.pauses) if it.ended > began), default=0)
     print(
         f"  {name}: {size / MIB / seconds:.1f} MiB/s, {cpu * GIB / size:.1f} s of CPU per GiB, "
-        f"{memory_mib(pid, 'VmHWM') - memory:.0f} MiB more memory, "
-        f"longest pause {'' if pause else 'under '}{(pause or SHORTEST_SECONDS) * 1000:.0f} ms",
+        f"{memory_mib(pid, 'VmHWM') - memory:.0f} MiB more memory, {longest_pause(cluster, began)}",
         flush=True,
     )
 
@@ -269,18 +275,84 @@ async def many_objects(site: Site) -> None:
                 raise SystemExit("records are missing")
 
 
+async def comparison(site: Site) -> None:
+    """Compare 100,000 objects in 100 partitions. They go to a directory first, because the delay would take an hour."""
+    count, root = max(100, math.ceil(100_000 * site.scale)), Path(tempfile.mkdtemp(dir=site.directory))
+    async with brokers(site, url=str(root)) as (cluster, client):
+        end = await fill(cluster.address, await create(client, 100), Shape(100, count * (4 * KIB + 70), 1, 4 * KIB))
+        await client.admin.alter_configs(TOPIC, TIERING | {"segment.bytes": 4 * KIB})
+
+        async def is_uploaded() -> bool:
+            return all(log.remote_end_offset >= end for log in await logs(client))
+
+        await until(is_uploaded, 0.5)
+        await cluster.stop()
+        cluster.url = f"s3://{BUCKET}/{secrets.token_hex(4)}"
+        files = [Path(directory, name) for directory, _, names in os.walk(root) for name in names]
+        with cloud_environment(site.direct_port, site.directory):
+            bucket = open_store(cluster.url)
+
+            async def copy() -> None:
+                while files:
+                    file = files.pop()
+                    await bucket.put(str(file.relative_to(root)), file.read_bytes())
+
+            await asyncio.gather(*(copy() for _ in range(16)))
+        await cluster.start()
+        states, began = await client.admin.describe_partitions([TOPIC]), time.monotonic()
+        checks = await client.admin.verify_remote_store(states)
+        seconds = time.monotonic() - began
+        if failed := [check for check in checks if check.faults or check.error]:
+            raise SystemExit(f"the comparison failed: {failed[0]}")
+        print(f"  {sum(check.objects for check in checks)} objects: {seconds:.1f} s, {longest_pause(cluster, began)}")
+
+
+async def slow_link(site: Site) -> None:
+    """Upload and then replay 64 partitions at 10 Mbit/s, for two minutes each. Only what has arrived counts."""
+    shape, seconds = Shape(64, 64 * max(int(17 * MIB * site.scale), MIN_PARTITION_BYTES)), max(120 * site.scale, 40)
+
+    @contextlib.contextmanager
+    def limited() -> Iterator[None]:
+        site.sent.bytes_per_second = site.received.bytes_per_second = SLOW_LINK_BYTES_PER_SECOND
+        yield
+        site.sent.bytes_per_second = site.received.bytes_per_second = math.inf
+
+    def report(name: str, size: float, began: float) -> None:
+        print(f"  {name}: {size / (time.monotonic() - began) / SLOW_LINK_BYTES_PER_SECOND:.2f} of the link", flush=True)
+
+    async with brokers(site) as (cluster, client):
+        topic_id = await create(client, shape.partitions)
+        end = await fill(cluster.address, topic_id, shape)
+        with limited():
+            began = time.monotonic()
+            await client.admin.alter_configs(TOPIC, TIERING)
+            await asyncio.sleep(seconds)
+            report("upload", sum(max(log.remote_size, 0) for log in await logs(client)), began)
+
+        async def is_evicted() -> bool:
+            return all(log.local_start_offset > end // 2 for log in await logs(client))
+
+        await until(is_evicted)
+        replay = Replay("native", True, cluster.address, "", TOPIC, topic_id, 64, [range(end // 2)], seconds)
+        with limited():
+            began = time.monotonic()
+            report("replay", (await read_all(replay)).records * shape.value_bytes, began)
+
+
 ROWS: dict[str, Callable[[Site], Awaitable[None]]] = {
     "store": store_limit,
     **{name: partial(transfer, shape=shape) for name, shape in SHAPES.items()},
     "replacement": replacement,
     "objects": many_objects,
+    "comparison": comparison,
+    "slow-link": slow_link,
 }
 
 
 async def run(directory: Path, port: int, options: argparse.Namespace) -> None:
-    site = Site(directory, options.scale, Bottleneck())
+    site = Site(directory, options.scale, Bottleneck(), Bottleneck(), port)
     with reserved_ports(1) as (delayed_port,), cloud_environment(delayed_port, directory):
-        async with delay_proxy(delayed_port, port, options.round_trip_ms / 2000, outbound=site.received):
+        async with delay_proxy(delayed_port, port, options.round_trip_ms / 2000, site.sent, site.received):
             for name in options.rows or ROWS:
                 print(f"{name}:", flush=True)
                 await ROWS[name](site)

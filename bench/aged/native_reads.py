@@ -43,9 +43,10 @@ WRITES = frozenset(
         "init_producer_id", "init_transactions", "offset_commit", "produce", "rebuild_indexes", "record_backup",
         "recover_partition", "remove_members", "reset_offsets", "restore_records", "restore_revocations",
         "restore_topic", "rotate_password", "run_compaction", "share_acknowledge", "share_fetch", "share_heartbeat",
-        "spread_coordinators", "transfer_raft",
+        "spread_coordinators", "transfer_raft", "give_up_remote_store", "verify_remote_log",
     }
 )  # fmt: skip
+"""`verify_remote_log` needs a store, so `bench.tiered` measures it."""
 LOGINS = frozenset({"authenticate"})
 """These are measured by opening a connection."""
 _AS_SUPERUSER = frozenset(

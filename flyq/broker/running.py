@@ -119,6 +119,7 @@ class RunningBroker:
             when_flushed=partitions.driver.flushes.add,
             isolation=resources.security.isolation,
             lease_held=partitions.lease_held,
+            verify_remote_log=self.tiered.verifier.verify,
             follower_reads=settings.follower_reads,
             reaches_cluster=partitions.reaches_cluster,
             offset_listed=self._offset_listed,

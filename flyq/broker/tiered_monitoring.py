@@ -9,6 +9,7 @@ from flyq.broker.monitoring.series import Series
 from flyq.broker.tiered_storage import MANY_OBJECTS, TieredStorage
 from flyq.metadata.controller.remote_logs import uses_store
 from flyq.metadata.image.image import MetadataImage
+from flyq.model.messages.remote import BEYOND_END
 from flyq.remote.reader import RemoteReader
 from flyq.telemetry.exposition import Snapshot
 from flyq.telemetry.metrics import metric_snapshot
@@ -26,8 +27,11 @@ def add_tiered_facts(
     if reader is not None and not tiered.store.problem:
         if failure := reader.store.problems.get("get"):
             found.append(f"a read from the remote store failed: {failure}")
-        found += [f"damaged data in the remote store: {damage.message}" for damage in reader.damage(image)]
-    facts.remote_problems = found
+        for damage in reader.damage(image):
+            known = (fault for fault in tiered.verifier.faults(damage.partition) if fault.kind != BEYOND_END)
+            if not any(fault.from_offset < damage.end <= fault.to_offset for fault in known):
+                found.append(f"damaged data in the remote store: {damage.message}")
+    facts.remote_problems, facts.remote_notices = found, tiered.verifier.notices()
     facts.excess_objects = tiered.object_count if tiered.object_count >= MANY_OBJECTS else 0
 
 

@@ -34,6 +34,7 @@ from flyq.model.tiered_config import REMOTE_STORAGE
 from flyq.remote.checked_store import NO_STORE, CheckedStore
 from flyq.remote.marker import marker_problem, write_marker
 from flyq.replica.maintenance.remote_removal import Remover
+from flyq.replica.maintenance.remote_verification import Verifier
 from flyq.replica.maintenance.tiering import Tiering
 from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
@@ -48,6 +49,7 @@ _ENABLE_SECONDS = 8.0
 """Limits each request to the store while a topic is enabled, so that the client gets the reason, and no timeout."""
 _ASK_AGAIN_SECONDS = 0.2
 _PROPOSE_SECONDS = 30.0
+_IF_LOST = "; if the store is lost for good, run `flyq admin store give-up`"
 _MarkerId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,32}\Z")]
 
 
@@ -72,6 +74,8 @@ class TieredStorage:
         self.remover = Remover(
             self.store, self._image, self._propose, control_plane.consensus.is_leader, self._removal_obstacle
         )
+        url = "" if self._store is None else self._store.url
+        self.verifier = Verifier(self.store, url, self._image, control_plane.consensus.barrier, partitions.directory)
         self.tiering = Tiering(
             self._context,
             partitions.driver,
@@ -85,7 +89,7 @@ class TieredStorage:
         """The rows of all remote logs, as of the last check of the marker."""
         control_plane.serve(Method.DESCRIBE_REMOTE_STORE, self._respond)
         self._had_objects = uses_store(self._image())
-        self._has_store_id = asyncio.Event()
+        self._store_id, self._has_store_id = "", asyncio.Event()
         self._metadata_changed()
         control_plane.add_listener(self._metadata_changed)
         self._tasks = [start_loop("flyq-remote-store", self._run)]
@@ -102,9 +106,9 @@ class TieredStorage:
         if not image.remote.store_id or not uses_store(image):
             return []
         if self.store.problem:
-            return [f"the remote store is unavailable: {self.store.problem}"]
+            return [f"the remote store is unavailable: {self.store.problem}{_IF_LOST}", *self.verifier.problems()]
         failed = self.tiering.upload_problems()
-        found = [self.remover.problem] if self.remover.problem else []
+        found = [*self.verifier.problems(), *filter(None, [self.remover.problem])]
         for partition in sorted(failed)[:1]:
             name = image.partition_name(partition)
             found.append(f"{len(failed)} partition(s) cannot upload to the remote store; {name}: {failed[partition]}")
@@ -118,7 +122,9 @@ class TieredStorage:
         return self._control_plane.machine.image
 
     def _metadata_changed(self, *_: object) -> None:
-        if self._image().remote.store_id:
+        if (store_id := self._image().remote.store_id) != self._store_id:
+            self._store_id = store_id
+            self.store.forget()
             self._has_store_id.set()
 
     async def _propose(self, command: Command) -> None:
@@ -144,6 +150,7 @@ class TieredStorage:
         problems = await asyncio.gather(*(self._problem_of(broker, store_id) for broker in brokers))
         for broker, problem in zip(brokers, problems, strict=True):
             if problem:
+                problem += _IF_LOST if uses_store(image) and all(problems) else ""
                 raise InvalidConfig(f"{REMOTE_STORAGE}=true: broker {broker} cannot use the remote store: {problem}")
         return store_id
 
@@ -207,6 +214,7 @@ class TieredStorage:
         self._tasks += [
             start_loop("flyq-tiering", self.tiering.run),
             start_loop("flyq-remote-removal", self.remover.run, lambda: self.tiering.led),
+            start_loop("flyq-remote-comparison", self.verifier.run, lambda: self.tiering.led),
             start_loop("flyq-remote-marker", self._watch_store),
             start_loop("flyq-remote-disks", self._watch_disks),
         ]

@@ -36,6 +36,7 @@ PRODUCER_LIMIT = "producer-limit"  # a partition's limit on tracked idempotent p
 QUARANTINED = "quarantined"  # data that does not match the metadata is kept in a separate directory
 REMOVAL_FAILED = "removal-failed"
 REMOTE_STORE = "remote-store"  # the objects of tiered topics cannot be uploaded, read or removed
+REMOTE_COMPARISON = "remote-comparison"  # the store has objects beyond the end of a log, or cannot be listed
 REMOTE_OBJECTS = "remote-objects"  # tiered topics have very many objects
 
 BOOTSTRAP_UNREACHABLE = "bootstrap-unreachable"

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 ROWS_PER_PAGE = 256
 _ROW = struct.Struct(">qqqqIIQ")
 ROW_BYTES = _ROW.size
-_OBJECT_NAME = re.compile(r"[0-9]{20}-([0-9]{20})-[0-9a-f]{16}")
+_OBJECT_NAME = re.compile(r"([0-9]{20})-([0-9]{20})-([0-9a-f]{16})")
 
 Epochs: TypeAlias = tuple[tuple[int, int], ...]
 """Increasing pairs of a leader epoch and its first offset, as in a log's epoch cache."""
@@ -60,11 +60,16 @@ def object_name(prefix: str, row: RemoteObject) -> str:
     return f"{prefix}/{row.base:020d}-{row.end:020d}-{row.token:016x}"
 
 
-def object_end(prefix: str, name: str) -> int | None:
-    """Return the end offset in the name of an object, or None if `object_name` gives no such name under `prefix`."""
+def named_object(prefix: str, name: str) -> RemoteObject | None:
+    """Return a row with only the offsets and token of a name, or None unless `object_name` gives it under `prefix`."""
     directory, _, last = name.rpartition("/")
     match = _OBJECT_NAME.fullmatch(last) if directory == prefix else None
-    return int(match[1]) if match else None
+    return RemoteObject(int(match[1]), int(match[2]), -1, 0, 0, 0, int(match[3], 16)) if match else None
+
+
+def object_end(prefix: str, name: str) -> int | None:
+    """Return the end offset of the `named_object`."""
+    return None if (row := named_object(prefix, name)) is None else row.end
 
 
 class Page(msgspec.Struct, frozen=True, gc=False):

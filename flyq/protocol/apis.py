@@ -24,6 +24,7 @@ from flyq.model.messages import managed as mg
 from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
+from flyq.model.messages import remote as rm
 from flyq.model.messages import security as s
 from flyq.model.messages import share as sh
 from flyq.model.messages import transaction as t
@@ -141,6 +142,8 @@ DELETE_OFFSETS = _register(91, "delete_offsets", kg.DeleteOffsetsRequest, kg.Nam
 DESCRIBE_CLIENT_PROBLEMS = _register(
     92, "describe_client_problems", cl.ClientProblemsRequest, cl.ClientProblemsResponse
 )
+VERIFY_REMOTE_LOG = _register(95, "verify_remote_log", rm.VerifyRemoteLogRequest, rm.VerifyRemoteLogResponse)
+GIVE_UP_REMOTE_STORE = _register(96, "give_up_remote_store", rm.GiveUpRemoteStoreRequest, rm.GiveUpRemoteStoreResponse)
 
 FIRST_OPTIONAL_KEY = 30
 """Every broker supports the APIs with keys below this. Older brokers may lack the others."""

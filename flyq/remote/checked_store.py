@@ -55,6 +55,10 @@ class CheckedStore:
             raise StoreUnavailable(self.problem)
         return self._store
 
+    def forget(self) -> None:
+        """Discard the last check, because the cluster has recorded another store."""
+        self._checked_at, self.problem = float("-inf"), ""
+
     async def put(self, name: str, data: Buffer) -> None:
         """Store an object durably. The second check notices a mount that was lost after the first."""
         await (await self.check()).put(name, data)

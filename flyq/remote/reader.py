@@ -199,7 +199,7 @@ class RemoteReader:
         return value
 
     def _index_request(self, item: _Object) -> tuple[Hashable, int, Callable[[], Awaitable[list[BlockEntry]]]]:
-        load = partial(self._load, item, None, _checked_index)
+        load = partial(self._load, item, None, checked_index)
         return (item.prefix, item.row.token), item.row.index_size + _OVERHEAD_BYTES, load
 
     def _block_request(self, item: _Object, entry: BlockEntry) -> tuple[Hashable, int, Callable[[], Awaitable[Block]]]:
@@ -250,7 +250,8 @@ def _unless_damaged(download: Download[T]) -> Download[T]:
     return download
 
 
-def _checked_index(data: Buffer, row: RemoteObject) -> list[BlockEntry]:
+def checked_index(data: Buffer, row: RemoteObject) -> list[BlockEntry]:
+    """Like `parse_index`, but also require the offsets of `row`."""
     index = parse_index(data, row.size)
     if index[0].base_offset > row.base or index[-1].next_offset != row.end:
         raise DamagedObject(f"it holds offsets {index[0].base_offset} to {index[-1].next_offset - 1}")

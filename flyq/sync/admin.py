@@ -73,6 +73,7 @@ class Admin:
     elect_leaders = blocking(AsyncAdmin.elect_leaders)
     enforce_acls = blocking(AsyncAdmin.enforce_acls)
     export_group_offsets = blocking(AsyncAdmin.export_group_offsets)
+    give_up_remote_store = blocking(AsyncAdmin.give_up_remote_store)
     group_departures = blocking(AsyncAdmin.group_departures)
     group_lag = blocking(AsyncAdmin.group_lag)
     group_offsets = blocking(AsyncAdmin.group_offsets)
@@ -102,4 +103,5 @@ class Admin:
     transfer_raft = blocking(AsyncAdmin.transfer_raft)
     verify_backup = blocking(AsyncAdmin.verify_backup)
     verify_indexes = blocking(AsyncAdmin.verify_indexes)
+    verify_remote_store = blocking(AsyncAdmin.verify_remote_store)
     wait_for_reassignments = blocking(AsyncAdmin.wait_for_reassignments)

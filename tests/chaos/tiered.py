@@ -1,4 +1,4 @@
-"""The setting `tiered`: outages of the remote store, and the check that uploads and evictions have kept up."""
+"""The setting `tiered`: outages of the remote store, and the checks of uploads, evictions and comparisons."""
 
 from __future__ import annotations
 
@@ -58,6 +58,24 @@ async def check_evictions(cluster: ProcessCluster, timeout: float) -> list[str]:
         evicted[topic] += start
     print(f"offsets that are only in the store: {evicted}", flush=True)
     return []
+
+
+async def check_comparisons(cluster: ProcessCluster, timeout: float) -> list[str]:
+    """No fault removes an object, so every report of a comparison is false (U14). Raises `TimeoutError`."""
+    admin, checks = (await cluster.client()).admin, []
+
+    async def is_verified() -> bool:
+        topics = sorted({each.log.topic for each in await admin.describe_logs() if each.log.remote_size >= 0})
+        checks[:] = await admin.verify_remote_store(await admin.describe_partitions(topics), contents=True)
+        return bool(topics) and all(check.error is None for check in checks)
+
+    await cluster.until(is_verified, "the remote store is verified", timeout)
+    print(f"verified {sum(check.objects for check in checks)} objects in the store", flush=True)
+    found = [f"{check.topic}-{check.partition}: {fault}" for check in checks for fault in check.faults]
+    for node in cluster.brokers.values():
+        lines = node.log.read_text(errors="replace").splitlines() if node.log.exists() else []
+        found += [f"{node!r} has reported: {line}" for line in lines if " object(s) of " in line]
+    return found
 
 
 FAULTS = {"store-outage": store_outage}

@@ -18,7 +18,7 @@ from tests.chaos.outbox.workload import OutboxWorkload, open_outbox_workload
 from tests.chaos.queues.worker import GROUPS
 from tests.chaos.queues.workload import QueueWorkload, open_queues
 from tests.chaos.table import TableWorkload, open_table
-from tests.chaos.tiered import check_evictions
+from tests.chaos.tiered import check_comparisons, check_evictions
 from tests.chaos.topic_changes import TopicChanges
 from tests.chaos.transactions.takeover import TakeoverWorkload, open_takeovers
 from tests.chaos.transactions.worker import KINDS
@@ -232,6 +232,7 @@ class Workload:
             yield f"the check of {type(each).__name__}", each.final_check(timeout)
         if self.is_tiered:
             yield "the check of evictions", check_evictions(self.cluster, timeout)
+            yield "the check of comparisons", check_comparisons(self.cluster, timeout)
         yield "the check of topics", self._check_topics()
         yield "the check of replicas", self._check_replicas(timeout)
         if self.transactions is not None:

@@ -44,3 +44,36 @@ async def test_a_rollback_works_until_a_topic_is_tiered(release, tmp_path):
         command = release.command("flyq", "admin", "backup", "create", tmp_path / "backup", "--yes", *access)
         backup = subprocess.run(command, env=release.environment(), capture_output=True, text=True, check=False)  # noqa: ASYNC221
         assert backup.returncode and "upgrade FlyQ on the machine that runs the command" in backup.stderr
+
+
+@pytest.mark.heavy
+@on_releases("0.9.0")
+async def test_a_store_is_verified_during_and_after_a_rolling_upgrade(release, tmp_path):
+    (store := tmp_path / "store").mkdir()
+    async with deploy(release, tmp_path / "brokers", "cluster") as cluster:
+        for node in cluster.nodes.values():
+            with (node.directory / "flyq.toml").open("a") as file:
+                file.write(f'\n[storage]\nremote_url = "{store}"\n')
+        client, configs = await cluster.client(), {"segment.bytes": 4096, "retention.ms": -1}
+        await client.admin.create_topics({"orders": {"num_partitions": 1, "configs": configs}})
+        await replace(cluster, release, *cluster.nodes.values())
+        await client.admin.alter_configs("orders", {"remote.storage.enable": True, "local.retention.bytes": 0})
+
+        async def grow(first):
+            async def is_evicted():
+                return any(it.log.local_start_offset > first for it in await client.admin.describe_logs(["orders"]))
+
+            await produce(client, range(first, first + 6))
+            await until(is_evicted, "the eviction")
+            states = await client.admin.describe_partitions(["orders"])
+            [check] = await client.admin.verify_remote_store(states, contents=True)
+            assert not check.faults
+            return check
+
+        assert "upgrade it" in (await grow(0)).error.message
+        for number, node in enumerate(cluster.nodes.values(), 1):
+            await replace(cluster, CURRENT, node)
+            check = await grow(6 * number)
+        assert check.error is None and check.objects > 3
+        assert [record.offset for record in (await contents(client))[2]] == list(range(24))
+        assert not any(" object(s) of " in node.log.read_text() for node in cluster.nodes.values())

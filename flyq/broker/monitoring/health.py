@@ -87,6 +87,8 @@ class HealthFacts(msgspec.Struct):
     """The kinds of background work that keep falling behind, each with its backlog in bytes."""
     remote_problems: Sequence[str] = ()
     """Why this broker cannot upload, read or remove the objects of tiered topics."""
+    remote_notices: Sequence[str] = ()
+    """What comparisons with the remote store have found, if it leaves all records readable."""
     excess_objects: int = 0
     """The number of objects in the remote store, if they are so many that they burden the metadata."""
 
@@ -149,6 +151,7 @@ def notices(facts: HealthFacts) -> list[NoticeInfo]:
     for work, size in facts.growing_backlogs.items():
         found.append(Reason(reasons.BACKLOG_GROWING, f"the {work} backlog keeps growing, and is {format_size(size)}"))
     advice = _listed(reasons.PLUGIN_FAILING, facts.plugins.in_requests, "plugins failed in a request")
+    advice += _listed(reasons.REMOTE_COMPARISON, facts.remote_notices, "partitions differ from the remote store")
     if facts.excess_objects:
         text = f"the remote store has {facts.excess_objects:,} objects, each of which enlarges every metadata snapshot"
         advice.append(Reason(reasons.REMOTE_OBJECTS, text))

@@ -25,7 +25,7 @@ _LONG_POLL_APIS = frozenset(
     (
         apis.FETCH.name, apis.GROUP_HEARTBEAT.name, apis.CREATE_TOPICS.name, apis.DELETE_TOPICS.name,
         apis.TRANSFER_RAFT.name, apis.VERIFY_INDEXES.name, "join_group", "sync_group", apis.SHARE_FETCH.name,
-        apis.ALTER_VOTERS.name, "consumer_group_heartbeat",
+        apis.ALTER_VOTERS.name, "consumer_group_heartbeat", apis.VERIFY_REMOTE_LOG.name,
     )
 )  # fmt: skip
 """APIs that wait by design, and are therefore never reported as slow."""

@@ -20,6 +20,7 @@ from flyq.broker.telemetry import BrokerMetrics
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.ids import PartitionId
 from flyq.model.messages.backup import Lineage
+from flyq.model.messages.remote import VerifyRemoteLogResponse
 from flyq.model.request import Peer
 from flyq.net.client_table import ClientTable
 from flyq.raft.interfaces import Consensus
@@ -101,6 +102,8 @@ class LogContext(BrokerContext):
     """Runs third-party record validators."""
     lease_held: Callable[[], bool]
     """Whether this broker holds its leader lease (L9)."""
+    verify_remote_log: Callable[[PartitionId, int], Awaitable[VerifyRemoteLogResponse]]
+    """See `Verifier.verify`."""
     follower_reads: bool
     """Whether leaders redirect consumers to the followers in their racks (C4)."""
     reaches_cluster: Callable[[], bool]

@@ -19,6 +19,7 @@ from flyq.broker.services.admin.clients import describe_client_problems, list_cl
 from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.admin.log_level import alter_log_level, describe_log_level
 from flyq.broker.services.admin.reassignments import ReassignmentHandlers
+from flyq.broker.services.admin.remote_store import give_up_remote_store, verify_remote_log
 from flyq.broker.services.admin.replicas import ReplicaHandlers
 from flyq.broker.services.admin.resource_configs import describe_resource_configs
 from flyq.broker.services.admin.security import SecurityHandlers
@@ -64,6 +65,7 @@ from flyq.model.messages import managed as mg
 from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
+from flyq.model.messages import remote as rm
 from flyq.model.messages import security as s
 from flyq.model.messages import share as sh
 from flyq.model.messages import transaction as t
@@ -274,6 +276,17 @@ _DECLARED = (
         "rebuild_indexes", i.RebuildIndexesRequest, i.RebuildIndexesResponse,
         lambda d: _bind(indexes.rebuild_indexes, d.logs),
         acl.per_partition(Operation.ALTER, i.RebuildResult), quotas.RATES, audit.PARTITIONS,
+    ),
+    # The remote store
+    ServiceOperation(
+        "verify_remote_log", rm.VerifyRemoteLogRequest, rm.VerifyRemoteLogResponse,
+        lambda d: _bind(verify_remote_log, d.logs),
+        acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "give_up_remote_store", rm.GiveUpRemoteStoreRequest, rm.GiveUpRemoteStoreResponse,
+        lambda d: _bind(give_up_remote_store, d.cluster),
+        acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.REMOTE_STORE,
     ),
     # Cluster
     ServiceOperation(

@@ -19,6 +19,7 @@ from flyq.client.admin.indexes import BrokerIndex, IndexAdmin, IndexCheck, Index
 from flyq.client.admin.log_level import LogLevelAdmin
 from flyq.client.admin.offset_deletion import delete_offsets
 from flyq.client.admin.reassignments import Reassignment, ReassignmentAdmin
+from flyq.client.admin.remote_store import RemoteCheck, verify_remote_store
 from flyq.client.admin.security import TIMEOUT_MS, SecurityAdmin
 from flyq.client.admin.topics import BrokerLog, TopicAdmin, TopicOutcome, config_strings
 from flyq.client.admin.transactions import TransactionAdmin, TransactionalIdName
@@ -54,6 +55,7 @@ from flyq.model.messages import security as s
 from flyq.model.messages import transaction as t
 from flyq.model.messages.departures import Departure
 from flyq.model.messages.log_level import AlterLogLevelRequest
+from flyq.model.messages.remote import GiveUpRemoteStoreRequest
 from flyq.model.queue_jobs import QueueJobs
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
@@ -1254,6 +1256,42 @@ class Admin:
             The faults, or the error, for each index of each replica.
         """
         return await self._indexes.verify_indexes(states, kinds)
+
+    async def verify_remote_store(
+        self,
+        states: Sequence[c.PartitionDescription],
+        *,
+        contents: bool = False,
+        on_progress: Callable[[int, int, int], object] | None = None,
+    ) -> list[RemoteCheck]:
+        """Have the leaders compare the remote store with the metadata now. Their health checks report the result too.
+
+        Args:
+            states: Partitions of tiered topics, as returned by `describe_partitions`.
+            contents: Also download every object, and verify its checksums.
+            on_progress: Called with the partitions, objects and bytes that were finished since its last call. It runs
+                on the client's event loop, so it must not block.
+
+        Returns:
+            The faults of each partition, and the error if its verification did not finish.
+        """
+        return await verify_remote_store(self._executor.cluster, states, contents, on_progress or (lambda *_: None))
+
+    async def give_up_remote_store(self, *, timeout_ms: int | timedelta = 30_000, validate_only: bool = False) -> int:
+        """Stop waiting to remove objects from a remote store that is lost, so that the cluster can use another.
+
+        Args:
+            timeout_ms: How long the broker may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            The number of former partitions whose objects stay in that store.
+
+        Raises:
+            InvalidRequest: A topic is still tiered.
+        """
+        request = GiveUpRemoteStoreRequest(timeout := to_ms(timeout_ms), validate_only)
+        return (await self._executor.write(apis.GIVE_UP_REMOTE_STORE, request, timeout)).partition_count
 
     async def rebuild_indexes(
         self, states: Sequence[c.PartitionDescription], kinds: Sequence[str] = ()

@@ -55,7 +55,7 @@ def check_tiering(image: MetadataImage, topic_id: int, before: Mapping[str, str]
     if is_tiered(after) and not is_tiered(before) and any(key.topic_id == topic_id for key in image.remote.retired):
         raise InvalidConfig(
             f"{REMOTE_STORAGE}=true: the topic's earlier objects have yet to be removed from the remote store; "
-            "retry later, and check `flyq admin cluster health`"
+            "retry later, and check `flyq admin cluster health`; if the store is lost, run `flyq admin store give-up`"
         )
 
 

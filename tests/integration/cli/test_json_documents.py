@@ -27,7 +27,7 @@ def test_the_documented_field_table_is_parsed() -> None:
         "admin topics alter {topic} -c retention.ms=1h", "admin topics purge {topic} -y",
         "admin partitions list {topic}", "admin partitions describe {topic}", "admin partitions list-offsets {topic}",
         "admin indexes list {topic}", "admin indexes describe {topic}", "admin indexes verify {topic}",
-        "admin indexes rebuild {topic} -y",
+        "admin indexes rebuild {topic} -y", "admin store verify", "admin store give-up",
         "admin partitions delete-records {topic} -o end -y", "admin brokers list", "admin configs describe {topic}",
         "admin segments describe {topic}", "admin compaction describe {topic}", "admin compaction run {topic} -y",
         "admin configs alter {topic} -c retention.ms=1h", "admin cluster describe", "admin cluster health",

@@ -14,6 +14,7 @@ from flyq.broker.telemetry import BrokerMetrics
 from flyq.host.clock import SystemClock
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.limits import MAX_FETCH_BYTES, MAX_TRANSACTION_TIMEOUT_MS, OFFSETS_RETENTION_MS
+from flyq.model.messages.remote import VerifyRemoteLogResponse
 from flyq.net.client_table import ClientTable
 from flyq.replica.maintenance.compactor import CompactionSettings, Compactor
 from flyq.replica.maintenance.secondary import SecondaryIndexes
@@ -60,6 +61,7 @@ class Contexts:
             "secondary": Mock(SecondaryIndexes, describe=lambda partition: []),
             "compactor": Mock(Compactor, settings=CompactionSettings(0), backlogs=AsyncMock(return_value=[])),
             "health": list,
+            "verify_remote_log": AsyncMock(return_value=VerifyRemoteLogResponse([])),
             "follower_lag": lambda partition: {},
             "new_replica_problems": lambda partition: {},
             "when_flushed": FlushWatch().add,

@@ -11,6 +11,7 @@ MAY_BE_EMPTY = (
     "admin cluster health",
     "admin partitions recover",
     "admin indexes verify",
+    "admin store verify",
     "admin raft voters set",
 )
 

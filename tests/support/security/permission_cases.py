@@ -22,6 +22,7 @@ from flyq.model.messages import managed as mg
 from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
+from flyq.model.messages import remote as rm
 from flyq.model.messages import security as s
 from flyq.model.messages import share as sh
 from flyq.model.messages import transaction as t
@@ -87,6 +88,8 @@ CASES: dict[Api, Case] = {
     apis.LIST_REASSIGNMENTS: Case(r.ListReassignmentsRequest(), on_cluster(OP.DESCRIBE)),
     apis.ELECT_LEADERS: Case(c.ElectLeadersRequest([c.Election(ORDERS, 0)]), on_cluster(OP.CLUSTER_ACTION)),
     apis.RECOVER_PARTITION: Case(c.RecoverPartitionRequest(ORDERS, 0), on_cluster(OP.CLUSTER_ACTION)),
+    apis.VERIFY_REMOTE_LOG: Case(rm.VerifyRemoteLogRequest(ORDERS, 0), on_cluster(OP.DESCRIBE)),
+    apis.GIVE_UP_REMOTE_STORE: Case(rm.GiveUpRemoteStoreRequest(), on_cluster(OP.CLUSTER_ACTION)),
     apis.ACKNOWLEDGE_LOSS: Case(c.AcknowledgeLossRequest(ORDERS, 0), on_cluster(OP.CLUSTER_ACTION)),
     apis.DESCRIBE_CONFIGS: Case(c.DescribeConfigsRequest(), on_cluster(OP.DESCRIBE_CONFIGS)),
     apis.ALTER_CONFIGS: Case(c.AlterConfigsRequest(), on_cluster(OP.ALTER_CONFIGS)),

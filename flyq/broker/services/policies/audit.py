@@ -73,6 +73,7 @@ RESTORE = AuditPolicy(
     ]
 )
 RECORD_BACKUP = AuditPolicy(lambda message, image: [f"backup {message.backup_id}"])
+REMOTE_STORE = AuditPolicy(lambda message, image: ["the remote store"])
 MANAGED = AuditPolicy(lambda message, image: ["entries managed by apply"])
 FREEZE = AuditPolicy(
     lambda message, image: [topic.name if (topic := image.topic_by_id(message.topic_id)) else f"#{message.topic_id}"]

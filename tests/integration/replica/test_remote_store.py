@@ -1,0 +1,188 @@
+"""Verifying, moving, leaving and giving up the remote store, also by the guide's procedures (U1, U14)."""
+
+import asyncio
+import json
+import re
+import shutil
+import sys
+import textwrap
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+import flyq
+from flyq.app.config import StorageSection
+from flyq.broker import tiered_storage
+from flyq.broker.monitoring import health
+from flyq.model.errors import InvalidConfig, InvalidRequest
+from flyq.replica.maintenance import remote_removal, remote_verification, tiering
+from tests.support.backup.backups import contents, produce
+from tests.support.brokers.evictions import evict, partitions_of
+from tests.support.commands import ROOT, environment
+from tests.support.kafka.listener import kafka_broker
+from tests.support.manual.console import run_step
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+GUIDE = (ROOT / "docs/guides/tiered-storage.md").read_text()
+
+
+@pytest.fixture(autouse=True)
+def quick_rounds(monkeypatch):
+    monkeypatch.setattr(tiering, "ROUND_SECONDS", 0.02)
+    monkeypatch.setattr(remote_removal, "_ROUND_SECONDS", 0.02)
+    monkeypatch.setattr(remote_verification, "ROUND_SECONDS", 0.02)
+    monkeypatch.setattr(remote_verification, "FIRST_RETRY_SECONDS", 0.02)
+    monkeypatch.setattr(tiered_storage, "_MARKER_INTERVAL_SECONDS", 0.05)
+
+
+class Rig:
+    def __init__(self, broker, client, directory, store):
+        self.broker, self.client, self.admin = broker, client, client.admin
+        self.directory, self.store = directory, store
+
+    async def fill(self):
+        """Give `orders` the offsets 0 to 5 in three objects, which are evicted."""
+        await self.admin.create_topics({"orders": {"num_partitions": 1, "configs": {"retention.ms": -1}}})
+        await produce(self.client, range(6))
+        await evict(self.broker, "orders", (2, 4))
+
+    def objects(self):
+        return sorted(self.store.glob("*/*/*/0*-*-*"))
+
+    def failures(self):
+        return [reason.text for reason in health.failures(self.broker.core.facts())]
+
+    def notices(self):
+        return [(it.code, it.advisory, it.text) for it in health.notices(self.broker.core.facts())]
+
+    async def shell(self, command):
+        """Run a line of the guide, which must succeed."""
+        for shown, actual in (("/mnt", self.directory), ("/backups", self.directory), ("events", "orders")):
+            command = command.replace(shown, str(actual))
+        env = environment(FLYQ_BOOTSTRAP_SERVERS=self.broker.address)
+        env["PATH"] = f"{Path(sys.executable).parent}:{env['PATH']}"
+        return await asyncio.to_thread(run_step, command, env, self.directory)
+
+    async def verify(self, options=""):
+        output = await self.shell(f"flyq admin store verify --format json {options} 2>/dev/null; echo $?")
+        document, code = output.strip().rsplit("\n", 1)
+        return int(code), json.loads(document)
+
+
+@asynccontextmanager
+async def started(directory, name="old"):
+    (store := directory / name).mkdir(exist_ok=True)
+    storage = StorageSection(reserve_bytes=0, remote_url=str(store), housekeeping_interval_ms=50)
+    async with kafka_broker(directory, storage=storage) as broker, flyq.connect(broker.address) as client:
+        yield Rig(broker, client, directory, store)
+
+
+@pytest.fixture
+async def rig(tmp_path):
+    async with started(tmp_path) as made:
+        await made.fill()
+        yield made
+
+
+def procedure(title):
+    section = GUIDE.partition(f"## {title}\n")[2].partition("\n## ")[0]
+    return [textwrap.dedent(block).strip().splitlines() for block in re.findall(r"(?s)```sh\n(.*?)```", section)]
+
+
+async def test_moving_the_store(tmp_path):
+    [first_copy], [second_copy, verification] = procedure("Move the store")
+    async with started(tmp_path) as rig:
+        await rig.fill()
+        await rig.shell(first_copy)
+        await produce(rig.client, range(6, 8))
+        await evict(rig.broker, "orders")
+        expected = await contents(rig.client)
+    async with started(tmp_path, "new") as rig:
+        [failure] = await until(rig.failures, "the report")
+        assert "1 object(s) of orders-0 are missing from the remote store: offsets 6 to 7" in failure
+        await rig.shell(second_copy)
+        assert await rig.shell(verification) == "4 objects of 1 partitions checked: all are intact\n"
+        shutil.rmtree(tmp_path / "old")
+        assert not rig.failures() and await contents(rig.client) == expected
+
+
+async def test_leaving_tiered_storage(rig):
+    await produce(rig.client, range(6, 8))
+    await rig.admin.reset_group_offsets("readers", {flyq.TopicPartition("orders", 0): 3})
+    expected, [commands] = await contents(rig.client), procedure("Leave tiered storage")
+    for command in commands:
+        await rig.shell(command)
+    [original] = [topic.name for topic in await rig.admin.list_topics() if topic.name.startswith("orders.replaced-")]
+    await rig.admin.delete_topics([original])
+    await until(lambda: not len(rig.broker.core.image.remote.retired), "the removal")
+    assert "not in use" in await rig.shell("flyq admin store give-up --dry-run") and not rig.objects()
+    assert partitions_of(rig.broker, "orders")[0].remote_log is None and await contents(rig.client) == expected
+    assert [it.offset for it in (await rig.admin.group_offsets("readers")).values()] == [3]
+
+
+async def test_a_deletion_in_the_store_is_noticed_without_a_read(tmp_path, monkeypatch):
+    monkeypatch.setattr(remote_verification, "INTERVAL_SECONDS", 0.05)
+    async with started(tmp_path) as rig:
+        await rig.fill()
+        rig.objects()[0].unlink()
+        [failure] = await until(rig.failures, "the report")
+        assert "offsets 0 to 1" in failure
+        await rig.admin.delete_records({flyq.TopicPartition("orders", 0): 2})
+        assert not rig.failures()
+
+
+async def test_the_command_finds_damage_only_in_the_contents_and_health_notices_the_repair(rig):
+    original = (path := rig.objects()[1]).read_bytes()
+    path.write_bytes(original[:70] + b"?" + original[71:])
+    assert (await rig.verify())[0] == 0 and not rig.failures()
+    code, document = await rig.verify("--contents")
+    fault = {"kind": "damaged", "from_offset": 2, "to_offset": 4, "objects": 1, "first_object": str(path)}
+    assert (code, document["faults"]) == (10, [{"topic": "orders", "partition": 0, **fault}])
+    assert "are damaged" in rig.failures()[0]
+    path.write_bytes(original)
+    await until(lambda: not rig.failures(), "the end of the report")
+
+
+async def test_an_object_beyond_the_end_is_advice_and_stays(rig):
+    (beyond := rig.objects()[0].with_name(f"{6:020}-{9:020}-{1:016x}")).touch()
+    output = await rig.shell("flyq admin store verify")
+    assert re.search(r"orders +0 +beyond-end +6 +8 +1 ", output) and not rig.failures()
+    assert [notice[:2] for notice in rig.notices()] == [("remote-comparison", True)] and beyond.exists()
+
+
+async def test_a_store_that_cannot_be_listed_is_not_called_complete(rig, monkeypatch):
+    def refuse(prefix):
+        raise PermissionError("AccessDenied")
+
+    monkeypatch.setattr(partitions_of(rig.broker, "orders")[0]._context.remote.store._backend, "_list", refuse)
+    monkeypatch.setattr("flyq.client.admin.remote_store._RETRY_SECONDS", 0)
+    rig.broker.core._running.tiered.verifier._logs.clear()  # as on a new leader
+    [(code, is_advisory, text)] = await until(rig.notices, "the notice")
+    assert (code, is_advisory) == ("remote-comparison", True) and "AccessDenied" in text and not rig.failures()
+    [check] = await rig.admin.verify_remote_store(await rig.admin.describe_partitions(["orders"]))
+    assert "AccessDenied" in check.error.message and not check.faults
+
+
+async def test_a_lost_store_is_given_up_once_no_topic_uses_it(tmp_path):
+    async with started(tmp_path) as rig:
+        await rig.fill()
+        await produce(rig.client, range(6, 8))
+        old = rig.objects()
+    async with started(tmp_path, "new") as rig:
+        assert "`flyq admin store give-up`" in (await until(rig.failures, "the report"))[0]
+        with pytest.raises(InvalidRequest, match="still use the remote store: orders"):
+            await rig.admin.give_up_remote_store()
+        await rig.admin.alter_configs("orders", {"remote.storage.enable": False, "remote.log.delete.on.disable": True})
+        assert "--yes" in await rig.shell("! flyq admin store give-up")
+        assert "would be given up" in await rig.shell("flyq admin store give-up --dry-run")
+        with pytest.raises(InvalidConfig, match="`flyq admin store give-up`"):
+            await rig.admin.alter_configs("orders", {"remote.storage.enable": True})
+        with pytest.raises(InvalidConfig, match=r"is missing.*`flyq admin store give-up`"):
+            await rig.admin.create_topics({"other": {"configs": {"remote.storage.enable": True}}})
+        assert "given up" in await rig.shell("flyq admin store give-up --yes") and not rig.failures()
+        await evict(rig.broker, "orders")
+        assert not rig.failures() and [record.offset for record in (await contents(rig.client))[2]] == [6, 7]
+    assert len(old) == 3 and all(path.exists() for path in old)
