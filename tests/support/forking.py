@@ -1,12 +1,13 @@
 """Lets a test file fork its Python programs from a process that has already imported their modules.
 
-Importing takes most of a short program's CPU time. A file that starts many declares
+Importing takes most of a short program's CPU time. A file that starts many, or its `conftest.py`, declares
 `forked_python = forking.fixture(*forking.WORKER)`. This replaces only the step of `subprocess.Popen` that creates the
 process, so pipes, signals, exit codes and asyncio's subprocesses work as usual. A program starts normally if it has
-interpreter options, other start-up variables than `environment()`, or unusual arguments of `Popen`.
+interpreter options, unusual arguments of `Popen`, other start-up variables than `environment()`, or would inherit other
+limits, signal dispositions or namespaces than the first one did.
 
-A forked program inherits the limits and signal dispositions from the file's first start, and cannot show what is
-imported when. Tests of these belong in a file without the fixture.
+A forked program cannot show what is imported when, or in which order exit handlers are registered. Tests of these
+belong in a file without the fixture, or with `forked_python = forking.disabled`.
 """
 
 import contextlib
@@ -38,6 +39,8 @@ BROKER = (
 
 _SET_CHILD_SUBREAPER = 36
 _READ_AT_START = ("PYTHON", "LD_", "LC_", "LANG", "TZ", "FLYQ_NO_EXTENSIONS")
+_INHERITED = ("Umask", "Uid", "Gid", "SigBlk", "SigIgn", "Cpus_allowed")
+_SERVERS = pytest.StashKey[dict]()
 _PIPES = "p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite"
 _ORDINARY = {
     "executable": None, "preexec_fn": None, "close_fds": True, "pass_fds": (), "shell": False, "restore_signals": True,
@@ -47,28 +50,48 @@ _execute_child = subprocess.Popen._execute_child
 
 
 def fixture(*modules):
-    """Return a fixture that forks the programs of all tests in a file."""
+    """Return a fixture that forks the programs of all tests in a file. Files with the same modules share a server."""
 
     @pytest.fixture(scope="module", autouse=True)
-    def forked_python():
-        with forks(*modules):
+    def forked_python(pytestconfig):
+        servers = pytestconfig.stash.setdefault(_SERVERS, {})
+        if modules not in servers:
+            servers[modules] = _Server(modules)
+            pytestconfig.add_cleanup(servers[modules].close)
+        with _forking_from(servers[modules]):
             yield
 
     return forked_python
 
 
+@pytest.fixture(scope="module")
+def disabled():
+    """Overrides the fixture of a `conftest.py`."""
+
+
 @contextlib.contextmanager
 def forks(*modules):
-    """Fork programs inside the block. Only Linux can adopt another process's child, so others start them normally."""
+    """Fork programs inside the block."""
+    with contextlib.closing(_Server(modules)) as server, _forking_from(server):
+        yield
+
+
+def _forking_from(server):
+    """Only Linux can adopt another process's child, so other systems start every program normally."""
 
     def execute_child(*arguments):
         options = inspect.signature(_execute_child).bind(*arguments).arguments
-        if not (sys.platform == "linux" and parent.fork(options)):
+        if not (sys.platform == "linux" and server.fork(options)):
             _execute_child(*arguments)
 
-    with contextlib.closing(_Server(modules)) as parent:  # noqa: SIM117
-        with mock.patch.object(subprocess.Popen, "_execute_child", execute_child):
-            yield
+    return mock.patch.object(subprocess.Popen, "_execute_child", execute_child)
+
+
+def _inherited_state():
+    """Return what a child of this thread would inherit, besides its variables, directory and descriptors."""
+    thread = Path("/proc/thread-self")
+    status = [line for line in (thread / "status").read_text().splitlines() if line.startswith(_INHERITED)]
+    return status, (thread / "limits").read_text(), [os.readlink(thread / "ns" / name) for name in ("net", "mnt")]
 
 
 def _start_settings(variables):
@@ -113,7 +136,7 @@ class _Server:
         streams = [own if pipe == -1 else pipe for own, pipe in enumerate((pipes[0], pipes[3], pipes[5]))]
         with self._lock:
             self._start()
-            if any(self._hides_a_module(Path(directory, entry)) for entry in path):
+            if _inherited_state() != self._state or any(self._hides_a_module(Path(directory, it)) for it in path):
                 return False
             popen = options["self"]
             popen.pid = self._adopt((arguments, variables, directory, path), streams)
@@ -123,6 +146,7 @@ class _Server:
 
     def _start(self):
         if self._process is None:
+            self._state = _inherited_state()
             self._channel, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
             with theirs:
                 command = [sys.executable, forking_server.__file__, str(theirs.fileno()), *self._modules]

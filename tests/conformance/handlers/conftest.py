@@ -5,8 +5,11 @@ import pytest
 
 from flyq.testing import FlyqBroker
 from tests.conformance.handlers.paths import DjangoRun, Run
+from tests.support import forking
 from tests.support.clients import plain_runner
 from tests.support.programs import newest_python
+
+forked_python = forking.fixture(*forking.WORKER)
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,10 @@ import pytest
 
 from flyq.cli.root import run
 from flyq.client.cluster.cluster import Cluster
+from tests.support import forking
 from tests.support.commands import Flyq, Result, Spawn, environment, read_line, start, stop
+
+forked_python = forking.fixture(*forking.BROKER, *forking.WORKER)
 
 
 @pytest.fixture(scope="module")

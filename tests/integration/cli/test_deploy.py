@@ -11,8 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import forking
 from tests.support.commands import ROOT, environment, read_line
 
+forked_python = forking.disabled
 pytestmark = pytest.mark.slow
 
 DEPLOY = ROOT / "deploy"

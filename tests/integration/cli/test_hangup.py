@@ -19,9 +19,11 @@ import pytest
 
 from flyq import sync
 from flyq.testing import FlyqBroker
+from tests.support import forking
 from tests.support.commands import START_SECONDS, environment, read_line, start, stop
 from tests.support.programs.pidfd import pidfd_open
 
+forked_python = forking.disabled
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc and runs setsid")]
 
 

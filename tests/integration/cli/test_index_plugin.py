@@ -12,8 +12,10 @@ from typing import Any
 
 import pytest
 
+from tests.support import forking
 from tests.support.commands import ROOT, Flyq, environment, read_line, start, stop
 
+forked_python = forking.disabled
 pytestmark = pytest.mark.slow
 
 PACKAGE = ROOT / "tests" / "plugins" / "aligned_index"

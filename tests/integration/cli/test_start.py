@@ -9,7 +9,9 @@ from pathlib import Path
 import pytest
 
 import flyq
+from tests.support import forking
 
+forked_python = forking.disabled
 pytestmark = pytest.mark.slow
 
 ROOT = str(Path(flyq.__file__).parents[1])

@@ -22,13 +22,15 @@ from flyq.client.cluster import connector
 from flyq.client.cluster.bootstrap import parse_bootstrap
 from flyq.client.queue.locked_jobs import LockedJobs
 from flyq.testing import FlyqBroker
+from tests.support import forking
 from tests.support.clusters.cluster import ProcessCluster
-from tests.support.commands import ROOT
+from tests.support.commands import ROOT, environment
 from tests.support.groups.queue_workers import working
 from tests.support.network.dropping_proxy import DroppingProxy
 from tests.support.timeouts import HANG_SECONDS
 from tests.support.waiting import until
 
+forked_python = forking.fixture(*forking.CLIENT)
 pytestmark = pytest.mark.slow
 
 LOCK_SECONDS = 3
@@ -43,7 +45,7 @@ class Processes:
         log.touch()
 
     def start(self, attempts: int = 5) -> subprocess.Popen[bytes]:
-        self.started.append(subprocess.Popen([*self.command, str(attempts)], cwd=ROOT))
+        self.started.append(subprocess.Popen([*self.command, str(attempts)], cwd=ROOT, env=environment()))
         return self.started[-1]
 
     def close(self) -> None:

@@ -66,3 +66,13 @@ def test_what_a_fork_cannot_reproduce_starts_normally(tmp_path, options, variabl
     (tmp_path / file).touch()
     env = environment(PYTHONPATH=f"{ROOT}:{tmp_path}") | variables
     assert subprocess.check_output([sys.executable, *options, "-c", IS_FORKED], env=env, **arguments) == b"False\n"
+
+
+def test_a_program_that_would_inherit_another_state_starts_normally():
+    command = [sys.executable, "-c", IS_FORKED]
+    assert subprocess.check_output(command, env=environment()) == b"True\n"
+    previous = signal.signal(signal.SIGUSR1, signal.SIG_IGN)
+    try:
+        assert subprocess.check_output(command, env=environment()) == b"False\n"
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
