@@ -362,7 +362,7 @@ class ClusterControlPlane(ControlPlane):
         # A slow broker does not see its backlog in Raft's indexes, because the messages wait in its sockets.
         me, image = self._broker_id, self.machine.image
         has_lease = self._lease is not None and self._lease.held(self._context.clock.monotonic())
-        return self._node.is_behind() or not has_lease or me in image.avoided or bool(self.slow_cause(me))
+        return self._node.is_behind() or not has_lease or me in image.demoted or bool(self.slow_cause(me))
 
     def link_problems(self) -> Sequence[tuple[str, str]]:
         return [(problem.code, text) for problem, text in self._links.report.problems.items()]
