@@ -35,6 +35,7 @@ cdef extern from *:
     #define ALLOCATE(type) (((PyTypeObject *)(type))->tp_alloc((PyTypeObject *)(type), 0))
     #define CURRENT_CONTEXT() ((void *)PyThreadState_Get()->context)
     #define SET_COROUTINE_FLAG(code) (((PyCodeObject *)(code))->co_flags |= CO_COROUTINE)
+    #define VECTORCALL(function) ((vectorcallfunc *)((char *)(function) + Py_TYPE(function)->tp_vectorcall_offset))
     static inline int64_t wall_ms(void) {
         struct timespec now;
         timespec_get(&now, TIME_UTC);
@@ -44,6 +45,9 @@ cdef extern from *:
     object ALLOCATE(object type)
     void SET_COROUTINE_FLAG(object code)
     void* CURRENT_CONTEXT()
+    ctypedef object (*vectorcallfunc)(object function, PyObject* const* args, size_t count, PyObject* names)
+    vectorcallfunc* VECTORCALL(object function)
+    object PyObject_Vectorcall(object function, PyObject* const* args, size_t count, PyObject* names)
     int64_t wall_ms()
     Py_ssize_t Py_REFCNT(object instance)
     int PyByteArray_Resize(object array, Py_ssize_t size) except -1
@@ -634,7 +638,15 @@ cdef class CallerSend(PendingSend):
 
 
 cdef Slot SEND_APPENDER, SERIALIZER, OWNER
-cdef object base_producer = None, raising_send = None
+cdef object base_producer = None, raising_send = None, python_raising_send = None
+cdef vectorcallfunc parse_and_send
+
+
+cdef object route_send(object function, PyObject* const* args, size_t count, PyObject* names):
+    """Run before the arguments of `send` are parsed, so that a mock or wrapper gets exactly those of the caller."""
+    if base_producer.send is not plain_send:
+        return PyObject_Vectorcall(python_raising_send, args, count, names)
+    return parse_and_send(function, args, count, names)
 
 
 cdef inline bint is_plain_send(function) except -1:
@@ -643,14 +655,14 @@ cdef inline bint is_plain_send(function) except -1:
 
 def caller_send(raising_type):
     """Return a replacement for `RaisingProducer.send`."""
-    global base_producer, raising_send, SEND_APPENDER, SERIALIZER, OWNER
+    global base_producer, raising_send, python_raising_send, parse_and_send, SEND_APPENDER, SERIALIZER, OWNER
     SEND_APPENDER, SERIALIZER, OWNER = slots(raising_type, "_send_appender _serializer _owner")
     python_send = raising_type.send
 
     def send(self, topic=REQUIRED, value=None, *, key=None, headers=None, partition=None, timestamp=None):
         require_topic(topic)
         cdef Appender appender = SEND_APPENDER.get(self)
-        if appender is None or base_producer.send is not plain_send:
+        if appender is None:
             return python_send(self, topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
         cdef CallerSend pending = CallerSend.__new__(CallerSend)
         pending.producer, pending.appender, pending.origin = self, appender, appender.origin()
@@ -659,6 +671,9 @@ def caller_send(raising_type):
         return complete_send(pending)
 
     base_producer, raising_send = raising_type.__base__, marked_as_coroutine_function(send)
+    python_raising_send, parse_and_send = python_send, VECTORCALL(send)[0]
+    assert parse_and_send != NULL, "Cython's functions support the vectorcall protocol"
+    VECTORCALL(send)[0] = route_send
     return send
 
 
