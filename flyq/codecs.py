@@ -6,7 +6,7 @@ import io
 from codecs import lookup
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, is_dataclass
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Generic, TypeVar, get_args, overload
 
 import cbor2
@@ -14,6 +14,7 @@ import msgspec
 
 from flyq.model.errors import UsageError
 from flyq.records.codec_checks import check_round_trip, has_non_finite, pydantic_validator
+from flyq.records.dropped_fields import DroppedFields
 from flyq.records.scalars import plain_scalar
 
 __all__ = ["Codec", "cbor", "json", "text"]
@@ -72,10 +73,12 @@ def json(model: object = ...) -> Codec[Any]: ...
 def json(model: Any = Any) -> Codec[Any]:
     """Return a JSON codec. Decoding validates the data against `model`.
 
-    Encoding rejects NaN, infinities, and pydantic secrets that would be masked.
+    Encoding rejects NaN, infinities, and pydantic secrets that would be masked. Where `model` declares a pydantic
+    class, only that class's fields are written, and an instance of a subclass with further fields logs a warning.
 
     Args:
-        model: A dataclass, a `msgspec.Struct`, a pydantic model, or a type such as `list[int]`.
+        model: A dataclass, a `msgspec.Struct`, a pydantic model, or a type such as `list[int]`. Without it, each value
+            is encoded by its own class.
 
     Raises:
         UsageError: `model` is not a supported type.
@@ -87,14 +90,25 @@ def json(model: Any = Any) -> Codec[Any]:
         validator, lossy_fields = pydantic_validator(adapter)
         return _codec(
             model,
-            lambda value: adapter.dump_json(value, by_alias=True, round_trip=True),
+            lambda value: adapter.serializer.to_json(value, by_alias=True, round_trip=True),
             validator.validate_json,
             lambda value, data: lossy_fields != set() or _MASKED_SECRET in data or _has_nulled_float(value, data),
             lossy_fields,
+            DroppedFields(adapter),
         )
     _check_model(model)
-    encode = msgspec.json.Encoder(enc_hook=plain_scalar).encode
+    encode = msgspec.json.Encoder(enc_hook=_convert_for_json).encode
     return _codec(model, encode, msgspec.json.Decoder(model).decode, _has_nulled_float)
+
+
+def _convert_for_json(value: Any) -> Any:
+    kind: Any = type(value)
+    if hasattr(kind, "__pydantic_validator__"):
+        return msgspec.Raw(_json_of_class(kind).encode(value))
+    return plain_scalar(value)
+
+
+_json_of_class: Callable[[type], Codec[Any]] = lru_cache(maxsize=1024)(json)
 
 
 def _has_nulled_float(value: Any, data: bytes) -> bool:
@@ -125,10 +139,13 @@ def cbor(model: Any = Any) -> Codec[Any]:
         validator, lossy_fields = pydantic_validator(adapter)
         return _codec(
             model,
-            lambda value: _dump_cbor(adapter.dump_python(value, by_alias=True, round_trip=True), to_jsonable_python),
+            lambda value: _dump_cbor(
+                adapter.serializer.to_python(value, by_alias=True, round_trip=True), to_jsonable_python
+            ),
             lambda data: validator.validate_python(_load_cbor(data), strict=False),
             lambda value, data: lossy_fields != set() or _MASKED_SECRET in data,
             lossy_fields,
+            DroppedFields(adapter),
         )
     _check_model(model)
     return _codec(model, _dump_cbor, lambda data: msgspec.convert(_load_cbor(data), model, builtin_types=(bytes,)))
@@ -140,6 +157,7 @@ def _codec(
     decode: Callable[[bytes], Any],
     needs_round_trip_check: Callable[[Any, bytes], bool] | None = None,
     lossy_fields: Collection[str] | None = (),
+    dropped_fields: DroppedFields | None = None,
 ) -> Codec[Any]:
     """Return a codec that rejects instances of other classes, and values that would not survive a round trip.
 
@@ -154,6 +172,8 @@ def _codec(
         if is_class and not isinstance(value, model):
             raise TypeError(f"expected {model.__name__}, not {type(value).__name__}")
         data = encode(value)
+        if dropped_fields is not None:
+            dropped_fields.check(value)
         if needs_round_trip_check is not None and needs_round_trip_check(value, data):
             check_round_trip(value, data, decode, lossy_fields)
         return data
