@@ -281,6 +281,7 @@ class Broker:
             logins=core.logins,
             tls=None if self._tls is None else self._tls.get_current,
             expiry_ms=lambda topic: _expiry_ms(core.topic_config(topic)),
+            compacts=lambda topic: (config := core.topic_config(topic)) is not None and config.compacts,
             partitioners=core.partitioner_statuses,
         )
 

@@ -92,13 +92,14 @@ class Gateway:
         logins: Logins | None = None,
         tls: Callable[[], PortTls] | None = None,
         expiry_ms: Callable[[str], int | None] = lambda topic: None,
+        compacts: Callable[[str], bool] = lambda topic: False,
         partitioners: dict[str, PluginStatus] | None = None,
     ) -> None:
         """`logins=None` disables authentication. `tls` returns the current TLS settings; None disables TLS.
 
         `facts` returns the broker state that the health checks evaluate. `expiry_ms` returns the age at which retention
-        deletes a topic's records, so that a REST produce request can warn about old timestamps. Such requests record
-        the status of each topic's partitioner in `partitioners`.
+        deletes a topic's records, and `compacts` whether it is compacted, for the warnings of a REST produce request.
+        Such requests record the status of each topic's partitioner in `partitioners`.
         """
         self._registry = registry
         self._clock = clock or SystemClock()
@@ -109,7 +110,7 @@ class Gateway:
         self._request_timeout = request_timeout
         self._logins = logins
         self._authenticator = HttpAuthenticator(logins) if logins is not None else None
-        self._topic_expiry_ms = expiry_ms
+        self._topic_expiry_ms, self._compacts = expiry_ms, compacts
         self._partitioners = {} if partitioners is None else partitioners
         self.live = (
             LiveStreams(registry, self._authenticator.require_session)
@@ -207,7 +208,7 @@ class Gateway:
 
     def _application(self) -> web.Application:
         application = web.Application(client_max_size=MAX_HTTP_BODY, middlewares=[self._middleware])
-        produce = RestProduce(self._registry, self._clock.wall_ms, self._topic_expiry_ms, self._partitioners)
+        produce = RestProduce(self._registry, self._clock, self._topic_expiry_ms, self._compacts, self._partitioners)
         application.on_cleanup.append(produce.close)
         application.add_routes(
             [

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable
 from itertools import combinations
 from math import comb, log
+from typing import NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -42,12 +43,20 @@ _MIN_EXPLAINED = 0.9
 _MAX_CHANCE = 0.001
 
 
+class OtherHash(NamedTuple):
+    """The hash `name` explains where `misplaced` keys are, which a writer's own hash puts in other partitions."""
+
+    name: str
+    misplaced: int
+    may_be_chance: bool
+
+
 class KeySample:
     """Keys of a topic with `count` partitions. `skipped` says that a batch was too large or invalid."""
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, count: int, records_per_partition: int | None = None) -> None:
         self.skipped = False
-        self._count = count
+        self._count, self._records_per_partition = count, records_per_partition
         # With two partitions, both forms of FNV-1a place every key alike.
         self._hashes = {name: h for name, h in KEY_HASHES.items() if count > 2 or name != KAFKA_FNV1A_REFERENCE}
         self._partitions: dict[tuple[int, ...], set[int]] = {}
@@ -58,7 +67,7 @@ class KeySample:
 
     def add(self, partition: int, batches: Buffer) -> None:
         """Add the keys of the last records in `batches`. Empty keys are left out, because clients differ about them."""
-        records, size = _RECORDS_PER_PARTITION, MEDIUM_BODY_BYTES
+        records, size = self._records_per_partition or _RECORDS_PER_PARTITION, MEDIUM_BODY_BYTES
         try:
             for position, header in reversed(list(iter_headers(batches))):
                 if header.attributes & CONTROL or not header.record_count:
@@ -85,6 +94,20 @@ class KeySample:
         for index, name in enumerate(self._hashes):
             placed[name] = sum(found == {key[index] % self._count} for key, found in self._partitions.items())
         return placed
+
+    def other_hash(self, own: str) -> OtherHash | None:
+        """Return the hash that explains the keys in other partitions than the hash `own` gives them, if one does."""
+        own = own if own in self._hashes else KAFKA_FNV1A
+        misplaced = [key for key in self._partitions if not self._explains((own,), key)]
+        explained = {name: sum(self._explains((own, name), key) for key in misplaced) for name in self._hashes}
+        best = max(explained, key=explained.__getitem__)
+        if not misplaced or explained[best] < _MIN_EXPLAINED * len(misplaced):
+            return None
+        # A writer that has changed to Kafka's hash must not be sent back by its own earlier records.
+        if best == DEFAULT_PARTITIONER and (placed := self.placed_by())[best] <= placed[own]:
+            return None
+        ways = (len(self._hashes) - 1) * comb(len(misplaced), explained[best])
+        return OtherHash(best, explained[best], log(ways) - explained[best] * log(self._count) > log(_MAX_CHANCE))
 
     def split(self) -> tuple[int, tuple[str, ...]]:
         """Return the number of keys in several partitions, and the hashes that explain those, if any do."""

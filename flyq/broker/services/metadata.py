@@ -26,7 +26,9 @@ from flyq.model.messages.core import (
 from flyq.model.names import check_topic_name, is_internal
 from flyq.model.nearest import did_you_mean
 from flyq.model.request import Peer, Reply, ServiceRequest
+from flyq.model.security import Operation, ResourceKind
 from flyq.model.topic_config import describe_config, parse_topic_config
+from flyq.security.authz.authorizer import decide
 
 PAGE_PARTITIONS = 10_000
 """A page ends after the topic that brings its total to this many partitions.
@@ -176,7 +178,7 @@ def describe_topics(
     message = request.message
     page, next_page = select_topics(context.image(), message.topics, message.after, PAGE_DESCRIPTIONS)
     topics = [
-        _describe(context, topic)
+        _describe(context, topic, request.peer.principal)
         if isinstance(topic, TopicState)
         else TopicDescription(name=topic[0], **error_fields(topic[1]))
         for topic in page
@@ -184,7 +186,7 @@ def describe_topics(
     return Reply(DescribeTopicsResponse(topics, next_page))
 
 
-def _describe(context: ClusterContext, topic: TopicState) -> TopicDescription:
+def _describe(context: ClusterContext, topic: TopicState, principal: str) -> TopicDescription:
     effective = describe_config(broker=context.topic_defaults, cluster=context.image().configs, topic=topic.configs)
     return TopicDescription(
         name=topic.name,
@@ -192,4 +194,5 @@ def _describe(context: ClusterContext, topic: TopicState) -> TopicDescription:
         internal=is_internal(topic.name),
         configs={key: ConfigValue(value, origin) for key, (value, origin) in effective.items()},
         partitions=partition_infos(topic, context.image()),
+        may_read=decide(context.image().security, principal, Operation.READ, ResourceKind.TOPIC, topic.name).allowed,
     )

@@ -227,17 +227,17 @@ _DECLARED = (
     ),
     ServiceOperation(
         "create_topics", m.CreateTopicsRequest, m.TopicsResponse,
-        lambda d: topics.TopicHandlers(d.cluster, d.logs.partitions).create,
+        lambda d: topics.TopicHandlers(d.cluster, d.logs.partitions, d.logs.isolation).create,
         acl.CREATE_TOPICS, quotas.NEW_TOPICS, audit.TOPICS,
     ),
     ServiceOperation(
         "delete_topics", m.DeleteTopicsRequest, m.TopicsResponse,
-        lambda d: topics.TopicHandlers(d.cluster, d.logs.partitions).delete,
+        lambda d: topics.TopicHandlers(d.cluster, d.logs.partitions, d.logs.isolation).delete,
         acl.DELETE_TOPICS, quotas.RATES, audit.TOPICS,
     ),
     ServiceOperation(
         "alter_topics", m.AlterTopicsRequest, m.TopicsResponse,
-        lambda d: topics.TopicHandlers(d.cluster, d.logs.partitions).alter,
+        lambda d: topics.TopicHandlers(d.cluster, d.logs.partitions, d.logs.isolation).alter,
         acl.ALTER_TOPICS, quotas.ADDED_PARTITIONS, audit.TOPICS,
     ),
     # Logs
@@ -336,7 +336,7 @@ _DECLARED = (
     ),
     ServiceOperation(
         "alter_configs", c.AlterConfigsRequest, c.AlterConfigsResponse,
-        lambda d: _bind(cluster.alter_configs, d.new_controller()),
+        lambda d: _bind(cluster.alter_configs, d.new_controller(), d.logs.isolation, d.cluster.broker_id),
         acl.on_cluster(Operation.ALTER_CONFIGS), quotas.RATES, audit.CONFIGS,
     ),
     ServiceOperation(

@@ -9,20 +9,17 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from flyq.cli.common.latest_batches import batches_before, end_offsets
 from flyq.client.backup.remote import for_each
-from flyq.client.cluster.leaders import LeaderRef, list_offsets, raise_first_error, request_leaders
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import KIB, MIB
 from flyq.model.messages import core as m
 from flyq.model.topic_config import RESTORE_INCOMPLETE
-from flyq.protocol import apis
-from flyq.records.header import ALL_FORMATS
 from flyq.records.key_sample import KeySample
 
 if TYPE_CHECKING:
     from flyq.client.cluster.cluster import Cluster
-    from flyq.client.cluster.connection import Connection
 
 _PARTITIONS_PER_TOPIC = 64
 _BYTES_PER_PARTITION = 64 * KIB
@@ -66,10 +63,10 @@ async def sample_keys(cluster: Cluster, topics: Sequence[m.TopicDescription]) ->
         sample = KeySample(len(topic.partitions))
         tps = [TopicPartition(topic.name, p.partition) for p in topic.partitions if p.leader is not None]
         try:
-            for tp, end in await _ends(cluster, tps[:_PARTITIONS_PER_TOPIC] if bytes_left > 0 else []):
+            for tp, end in await end_offsets(cluster, tps[:_PARTITIONS_PER_TOPIC] if bytes_left > 0 else []):
                 if bytes_left <= 0:
                     break
-                sample.add(tp.partition, batches := await _batches_before(cluster, tp, end))
+                sample.add(tp.partition, batches := await batches_before(cluster, tp, end, _BYTES_PER_PARTITION))
                 bytes_left -= len(batches)
         except FlyqError as error:
             facts.unread[topic.name] = error.message
@@ -91,24 +88,3 @@ async def sample_keys(cluster: Cluster, topics: Sequence[m.TopicDescription]) ->
 
 def _setting(topic: m.TopicDescription, key: str) -> str:
     return topic.configs[key].value if key in topic.configs else ""
-
-
-async def _ends(cluster: Cluster, tps: list[TopicPartition]) -> list[tuple[TopicPartition, int]]:
-    ends = await list_offsets(cluster, dict.fromkeys(tps, m.AT_LATEST))
-    raise_first_error(ends)
-    return [(tp, end.offset) for tp, end in ends.items() if isinstance(end, m.OffsetResult) and end.offset]
-
-
-async def _batches_before(cluster: Cluster, tp: TopicPartition, end: int) -> memoryview:
-    """Fetch from one partition only, because only a response's first batch may exceed the requested size."""
-    batches = memoryview(b"")
-
-    async def send(connection: Connection, leaders: list[LeaderRef]) -> list[m.FetchResult]:
-        nonlocal batches
-        part = m.FetchPartition(leaders[0].topic_id, tp.partition, end, _BYTES_PER_PARTITION, leaders[0].leader_epoch)
-        request = m.FetchRequest([part], 0, backwards=True, formats=ALL_FORMATS)
-        response, batches = await cluster.request(connection, apis.FETCH, request, m.FetchResponse)
-        return response.partitions
-
-    raise_first_error(await request_leaders(cluster, [tp], send))
-    return batches

@@ -7,6 +7,7 @@ import re
 import msgspec
 
 from flyq.model.errors import UsageError
+from flyq.model.inputs.json_errors import non_finite_number
 from flyq.model.nearest import misspelled
 
 _OBJECT = msgspec.json.Decoder(dict[str, msgspec.Raw])
@@ -34,7 +35,8 @@ class KeyField:
             raise UsageError("is not valid UTF-8; save the input as UTF-8") from None
         except (msgspec.DecodeError, RecursionError) as error:
             raise UsageError(
-                f"is not a JSON object: {error}; write one object on each line, as jq -c prints them"
+                non_finite_number(line, error)
+                or f"is not a JSON object: {error}; write one object on each line, as jq -c prints them"
             ) from None
 
     def _find(self, line: bytes) -> bytes:

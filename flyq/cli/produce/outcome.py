@@ -9,6 +9,7 @@ from flyq.cli.common.output import note
 from flyq.cli.common.progress import Progress
 from flyq.cli.produce.refused_lines import RefusedLines
 from flyq.model.errors import FlyqError, UnknownTopic, UsageError
+from flyq.model.refusals import is_content_refusal, message_without_position
 from flyq.program.exit_codes import OK, PARTLY_FAILED, UNREACHABLE, exit_code_of
 
 if TYPE_CHECKING:
@@ -75,7 +76,7 @@ class Outcome:
         elif error.details.get("outcome") != "unknown":
             self._refused.add(*failed)
         if self.failed <= _MAX_PRINTED_ERRORS:
-            note(f"flyq: error: record {number}: {message_with_hint(error)}")
+            note(f"flyq: error: {_record(*failed)}: {message_with_hint(error)}")
 
     def note_where_to_continue(self) -> None:
         """Print the first line that is not confirmed. Partitions are independent, so later lines may be written.
@@ -116,6 +117,10 @@ class Outcome:
         return PARTLY_FAILED if self.produced else exit_code_of(error)
 
 
+def _record(number: int, line: int) -> str:
+    return f"record {number}" if number == line else f"record {number} (line {line})"
+
+
 def _place(number: int, line: int) -> str:
     return f"line {line}" if number == line else f"line {line} (record {number})"
 
@@ -123,4 +128,4 @@ def _place(number: int, line: int) -> str:
 def message_with_hint(error: FlyqError) -> str:
     """Return the error's message, with a hint if a command-line option would avoid the error."""
     hint = "; --create-topic creates it" if isinstance(error, UnknownTopic) else ""
-    return error.message + hint
+    return (message_without_position(error) if is_content_refusal(error) else error.message) + hint

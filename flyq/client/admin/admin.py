@@ -889,15 +889,26 @@ class Admin:
             InvalidConfig: A configuration key or value is invalid.
             MetadataConflict: `expected` does not match.
         """
+        response = await self._alter_cluster_configs(set or {}, remove, expected, timeout_ms, validate_only)
+        return response.configs
+
+    async def _alter_cluster_configs(
+        self,
+        set: TopicConfigs,
+        remove: Sequence[str],
+        expected: Mapping[str, str | None] | None,
+        timeout_ms: int | timedelta,
+        validate_only: bool,
+    ) -> c.AlterConfigsResponse:
+        """Commands call this for the response's warnings."""
         request = c.AlterConfigsRequest(
-            config_strings(set or {}),
+            config_strings(set),
             list(remove),
             None if expected is None else dict(expected),
             to_ms(timeout_ms),
             validate_only,
         )
-        response = await self._executor.write(apis.ALTER_CONFIGS, request, to_ms(timeout_ms))
-        return response.configs
+        return await self._executor.write(apis.ALTER_CONFIGS, request, to_ms(timeout_ms))
 
     async def add_broker(
         self, broker_id: int, *, timeout_ms: int | timedelta = 30_000, validate_only: bool = False

@@ -26,12 +26,16 @@ CHANGE_KEYS = ("set", "remove", "num_partitions")
 
 
 class TopicOutcome(msgspec.Struct, frozen=True):
-    """The result for one topic. `partitions` is its partition count. `error` is `None` on success."""
+    """The result for one topic. `partitions` is its partition count. `error` is `None` on success.
+
+    `warnings` describes accepted settings that do not work yet, such as a validator whose file is missing.
+    """
 
     name: str
     topic_id: int
     partitions: int
     error: FlyqError | None = None
+    warnings: tuple[str, ...] = ()
 
 
 class BrokerLog(msgspec.Struct, frozen=True):
@@ -172,7 +176,7 @@ class TopicAdmin:
         outcomes: dict[str, TopicOutcome] = {}
         for name, result in zip(names, response.topics, strict=True):
             error = error_from_code(result.error, result.message, result.details) if result.error else None
-            outcomes[name] = TopicOutcome(name, result.topic_id, result.partitions, error)
+            outcomes[name] = TopicOutcome(name, result.topic_id, result.partitions, error, tuple(result.warnings))
         await self._refresh_metadata(names)
         if raise_errors:
             for outcome in outcomes.values():

@@ -4,13 +4,13 @@ A partition has at most one request in flight, and failed batches return to the 
 order. Later batches fill in the meantime, so one request in flight is enough for high throughput.
 
 The total `size` of incomplete batches stays within `buffer_memory`, except for the batch headers added when records are
-rebatched because a topic was recreated or its size limit lowered.
+rebatched because a topic was recreated, its size limit was lowered, or a broker refused other records of their batch.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from flyq.client.arguments import wrong_type
 from flyq.client.cluster.metadata import TopicView
@@ -21,7 +21,14 @@ from flyq.client.producer.columns import decode_headers, encode_headers, size_of
 from flyq.client.producer.linger import AdaptiveLinger
 from flyq.client.producer.origins import Origin, current_origin
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
-from flyq.client.producer.sequences import MAX_UNACKNOWLEDGED_BATCHES, Sequencer, delivery_unknown_error
+from flyq.client.producer.rebatching import rebatch, separate_refused
+from flyq.client.producer.sequences import (
+    MAX_UNACKNOWLEDGED_BATCHES,
+    Sequencer,
+    delivery_unknown_error,
+    looks_like_retry,
+    resolve_uncertainty,
+)
 from flyq.client.retry import Backoff
 from flyq.model.errors import (
     BufferFull,
@@ -42,6 +49,7 @@ from flyq.model.errors import (
 )
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_HEADER_PAIRS_PER_BATCH
+from flyq.model.refusals import is_content_refusal, refused_records
 from flyq.records.builder import RECORD_OVERHEAD, encode_batch, record_size
 from flyq.records.formats.compression import NONE
 from flyq.records.message import HeadersLike, copy_headers
@@ -67,7 +75,7 @@ class Accumulator:
     moves that time earlier; the `Sender` resets it to `next_wakeup()` after sending.
 
     With `expires_on_stall`, a batch outlives its deadline unless delivery has stalled. The `Sender` sets `progress_at`
-    when a broker acknowledges records, or delays them because of a quota.
+    when a broker acknowledges records, or delays them because of a quota. Refusing invalid records is progress too.
     """
 
     __slots__ = (
@@ -379,6 +387,8 @@ class Accumulator:
         queue.attempts = 0
         queue.retry_at = 0.0
         queue.last_error = queue.failing_since = None
+        if queue.uncertain_counts:
+            resolve_uncertainty(queue)
         for index, batch in enumerate(batches):
             if len(offsets) == len(batches):
                 base_offset = offsets[index]
@@ -399,9 +409,12 @@ class Accumulator:
         The other batches return to the front of the queue. `unknown` means that the broker may have written the
         records; `Batch.unknown` counts such attempts. With `retry=False`, retriable errors are permanent too.
         """
-        if isinstance(error, DuplicateSequence) and len(queue.in_flight) == 1:
+        is_alone = len(queue.in_flight) == 1
+        if isinstance(error, DuplicateSequence) and is_alone and not queue.uncertain_counts:
             self.succeeded(queue, -1)
             return []
+        if unknown and queue.uncertain_counts:
+            queue.uncertain_counts |= {batch.count for batch in queue.in_flight}
         batches = [batch for batch in queue.in_flight if not batch.done]
         dropped = [batch for batch in queue.in_flight if batch.done]  # expired while in flight
         for batch in dropped:
@@ -410,7 +423,13 @@ class Accumulator:
         queue.in_flight = []
         failed: list[Batch] = []
         sequence_error = None
-        if self.sequencer is not None and self.sequencer.can_restart and isinstance(error, _SEQUENCE_ERRORS):
+        # A transaction aborts whole, so its valid records are not sent again.
+        is_transaction = self.sequencer is not None and not self.sequencer.can_restart
+        is_refusal = is_content_refusal(error) and not (unknown or is_transaction)
+        is_sequence_error = isinstance(error, _SEQUENCE_ERRORS) or (
+            isinstance(error, DuplicateSequence) and bool(queue.uncertain_counts)
+        )
+        if self.sequencer is not None and not is_transaction and is_sequence_error:
             sequence_error = error
             self.postpone(queue, error, now)
             queue.batches.extendleft(reversed(batches))
@@ -419,10 +438,13 @@ class Accumulator:
             for batch in batches:
                 batch.unknown += unknown
             queue.batches.extendleft(reversed(batches))
-        elif len(batches) > 1 and isinstance(error, _PER_BATCH_ERRORS):
+        elif not is_alone and (is_refusal or isinstance(error, _PER_BATCH_ERRORS)):
             for batch in batches:
                 batch.send_alone = True
             queue.batches.extendleft(reversed(batches))
+        elif batches and is_refusal:
+            failed = self._fail_refused_records(queue, batches[0], error, now)
+            dropped += batches
         elif len(batches) == 1 and (limit := _split_limit(batches[0], error)):
             # Split the oversized batch. It counts as dropped, so that its parts reuse its sequence numbers.
             dropped += batches
@@ -437,6 +459,26 @@ class Accumulator:
         failed += self._repair_sequences(queue, [*dropped, *failed], sequence_error)
         self._deactivate_if_empty(queue)
         return failed
+
+    def _fail_refused_records(self, queue: PartitionQueue, batch: Batch, error: FlyqError, now: float) -> list[Batch]:
+        """Fail the records that the broker has named, and return their batches. The others return to the queue."""
+        self.progress_at = now
+        queue.attempts = 0
+        queue.last_error = queue.failing_since = None
+        failing = self._separate_refused(queue, batch, refused_records(error, batch.topic, batch.count))
+        if self.sequencer is not None and batch.unknown:
+            self.sequencer.reuse_uncertain_numbers(queue, batch)
+        for reason, part in failing.items():
+            self._finish(part, -1, _with_unknown_outcome(reason) if part.unknown else reason)
+        return list(failing.values())
+
+    def _separate_refused(
+        self, queue: PartitionQueue, batch: Batch, refused: Mapping[int, FlyqError]
+    ) -> dict[FlyqError, Batch]:
+        parts, failing = separate_refused(batch, refused)
+        self.buffered += sum(part.size for part in (*parts, *failing.values())) - batch.size
+        queue.batches.extendleft(reversed(parts))
+        return failing
 
     def _rebatch(self, batch: Batch, limit: int, topic: TopicQueues | None = None) -> list[Batch]:
         parts = rebatch(batch, limit, topic)
@@ -497,6 +539,11 @@ class Accumulator:
             if sequence_error
             else self.sequencer.close_gap(queue, dropped)
         )
+        if queue.uncertain_counts:
+            # Smaller parts of a batch can take a sequence number at which the whole would look like a retry (P7).
+            while looks_like_retry(queue) and queue.batches[0].count > 1:
+                self._separate_refused(queue, queue.batches.popleft(), {})
+            failed += self.sequencer.restart_if_unresolvable(queue)
         for batch in failed:
             self._finish(batch, -1, delivery_unknown_error(batch, sequence_error))
         return failed
@@ -681,41 +728,3 @@ def _with_unknown_outcome(error: FlyqError) -> FlyqError:
         f"{error.message}; the outcome is unknown: an earlier attempt may have written the records",
         error.details | {"outcome": "unknown"},
     )
-
-
-def rebatch(batch: Batch, limit: int, topic: TopicQueues | None = None) -> list[Batch]:
-    """Move a batch's records into new batches. Callers that wait for those records get the new batches' outcomes.
-
-    Args:
-        batch: A batch that is known not to be in the log.
-        limit: The largest size of a new batch. A larger record gets a batch of its own.
-        topic: If given, records without an explicit partition are partitioned again for this topic.
-
-    Returns:
-        The new batches, in order within each partition.
-    """
-    # `batch.explicit` holds the start and end of each range of records whose partition the caller chose.
-    explicit = {index for run in map(range, batch.explicit[::2], batch.explicit[1::2]) for index in run}
-    parts: list[Batch] = []
-    last: dict[int, Batch] = {}
-    deliveries: list[Delivery] = []
-    records = zip(batch.records(), batch.record_origins(), strict=True)
-    for index, ((key, value, headers, timestamp), origin) in enumerate(records):
-        if topic is None or index in explicit:
-            partition = batch.partition
-        elif key is None:
-            partition = topic.partitioner.for_keyless(topic.count)
-        else:
-            partition = topic.partitioner.for_key(key, topic.count)
-        size = record_size(key, value, headers)
-        part = last.get(partition)
-        if part is None or part.size + size > limit:
-            part = last[partition] = Batch(batch.topic, partition, 0.0, batch.deadline)
-            parts.append(part)
-        position = len(part.values)
-        part.add(key, value, encode_headers(headers)[0] if headers else b"", timestamp, index in explicit)
-        part.note_origin(origin, position)
-        part.size += size
-        deliveries.append(Delivery(part, position))
-    batch.replace_with(parts, deliveries)
-    return parts

@@ -36,6 +36,7 @@ class Batch:
     (when the delivery times out) are in monotonic seconds. `sealed` is the encoded batch.
     `unknown` counts the attempts with an unknown outcome, each of which may have written the batch (P5). With
     `send_alone`, the batch is sent without other batches of its partition, to find the batch that caused a rejection.
+    `refusals` counts the earlier batches of these records that a broker refused because of some record's content.
     `identity` (producer ID and epoch) and `sequence` make retries idempotent (P1); `sequence` is -1 until assigned.
 
     Only `values` has an entry for each record. `keys` ends with the last record that has a key. Timestamps are
@@ -69,6 +70,7 @@ class Batch:
         "origins",
         "partition",
         "ready_at",
+        "refusals",
         "sealed",
         "send_alone",
         "sequence",
@@ -108,7 +110,7 @@ class Batch:
         self.origin: Origin | None = None
         self.origins: dict[int, Origin] = {}
         self.attempts = 0
-        self.unknown = 0
+        self.unknown = self.refusals = 0
         self.send_alone = False
         self.identity: tuple[int, int] | None = None
         self.sequence = -1

@@ -43,7 +43,7 @@ def report_failed_batches(events: Notifier, failed: Iterable[Batch], *, in_trans
     for batch in failed:
         error = batch.error
         report_failed_records(events, batch.topic, batch.partition, batch.count, error, in_transaction=in_transaction)
-        if not in_transaction and batch.sequence >= 0 and error and error.details.get("outcome") == "unknown":
+        if not in_transaction and batch.identity and error and error.details.get("outcome") == "unknown":
             events.emit(
                 "possible_duplicate",
                 f"{batch.count} failed records for {batch.topic}-{batch.partition} may have been written; resending "

@@ -26,7 +26,8 @@ class PartitionQueue:
     """The batches of one partition, in order. `open` is the last batch while it still accepts records, or None.
 
     `Sequencer` manages `identity` (producer ID and epoch), `next_sequence` and `stale`, which means that the sequence
-    cannot continue and must restart under a newer identity.
+    cannot continue and must restart under a newer identity. `uncertain_counts` has the record counts of the refused
+    batches that an earlier attempt may have written at the sequence number that is being reused (P7).
 
     `failing_since` is the time of the first failure since the last acknowledgement, and `failed_at` that of the
     latest. `closed_bytes` is the size of all batches that have stopped accepting records. `sticky_bytes` is the size
@@ -36,6 +37,7 @@ class PartitionQueue:
     __slots__ = (
         "attempts", "batches", "closed_bytes", "failed_at", "failing_since", "identity", "in_flight", "last_error",
         "next_sequence", "open", "partition", "retry_at", "skips", "stale", "sticky_bytes", "topic", "topic_id",
+        "uncertain_counts",
     )  # fmt: skip
 
     def __init__(self, topic: TopicQueues, partition: int) -> None:
@@ -51,6 +53,7 @@ class PartitionQueue:
         self.identity: tuple[int, int] | None = None
         self.next_sequence = 0
         self.stale = False
+        self.uncertain_counts: frozenset[int] = frozenset()
         self.failing_since: float | None = None
         self.failed_at = float("-inf")
         self.closed_bytes = self.sticky_bytes = self.skips = 0

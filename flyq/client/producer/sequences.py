@@ -1,4 +1,4 @@
-"""Sequence numbers of an idempotent producer (P1, P4, P5). No I/O.
+"""Sequence numbers of an idempotent producer (P1, P4, P5, P7). No I/O.
 
 A batch is numbered when first sent and keeps its sequence on retries, so that the broker can deduplicate it. A
 partition has at most `MAX_UNACKNOWLEDGED_BATCHES` batches that are numbered but not yet acknowledged.
@@ -6,11 +6,16 @@ partition has at most `MAX_UNACKNOWLEDGED_BATCHES` batches that are numbered but
 Abandoning a numbered batch would leave a gap in the sequence. If neither that batch nor a later one can be in the log,
 the numbers are reused. Otherwise the partition's queue is marked `stale`, and its sequence restarts at 0 under a newer
 epoch. Batches that may be in the log are never renumbered: they fail with `DeliveryUnknown` (P5).
+
+There is one exception (P7). If a batch that may be in the log is refused for its content, the next batch takes its
+sequence number with another record count. A broker accepts that only if the refused batch is not in the log.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import takewhile
+from operator import attrgetter
 from typing import NamedTuple
 
 from flyq.client.producer.batch import Batch
@@ -115,16 +120,36 @@ class Sequencer:
             return []
         return self.restart_sequence(queue)
 
+    def reuse_uncertain_numbers(self, queue: PartitionQueue, refused: Batch) -> None:
+        """Give the numbers of a `refused` batch, which an earlier attempt may have written, to the queued batches (P7).
+
+        The first is sent alone. Until it is acknowledged, those with an unknown outcome may still be in the log.
+        """
+        if queue.stale or refused.identity is not queue.identity:
+            return
+        queue.uncertain_counts = queue.uncertain_counts or frozenset([refused.count])
+        queue.next_sequence, refused.sequence = refused.sequence, -1
+        for batch in takewhile(attrgetter("unknown"), queue.batches):
+            batch.send_alone = True
+        for batch in queue.batches:
+            batch.sequence = -1
+
+    def restart_if_unresolvable(self, queue: PartitionQueue) -> list[Batch]:
+        """Restart the sequence, unless the next batch can show whether the refused one is in the log (P7)."""
+        if queue.in_flight or (queue.batches and queue.batches[0].unknown and not looks_like_retry(queue)):
+            return []
+        return self.restart_sequence(queue)
+
     def restart_sequence(self, queue: PartitionQueue, error: FlyqError | None = None) -> list[Batch]:
         """Mark the queue's sequence as stale, so that it restarts under a newer epoch.
 
-        `error` is the broker's error, if any. Removes and returns the numbered batches that may be in the log.
+        `error` is the broker's error, if any. Removes and returns the batches that may be in the log.
         """
-        queue.stale = True
+        queue.stale, queue.uncertain_counts = True, frozenset()
         if isinstance(error, FencedProducer):
             self._closed_to_new_partitions = self._closed_to_new_partitions or queue.identity is self.identity
         self.needs_identity = self.needs_identity or queue.identity is self.identity
-        failed = [batch for batch in queue.batches if batch.sequence >= 0 and batch.unknown]
+        failed = [batch for batch in queue.batches if batch.unknown]
         for batch in failed:
             queue.batches.remove(batch)
         for batch in queue.batches:
@@ -188,6 +213,21 @@ class TransactionSequencer(Sequencer):
         queue.batches.clear()
         queue.open = None
         return failed
+
+
+def looks_like_retry(queue: PartitionQueue) -> bool:
+    """Whether a broker could take the next batch for the refused one whose number it gets, and not store it (P7)."""
+    if queue.in_flight or not queue.batches:
+        return False
+    first = queue.batches[0]
+    return bool(first.unknown) and first.sequence < 0 and first.count in queue.uncertain_counts
+
+
+def resolve_uncertainty(queue: PartitionQueue) -> None:
+    """Note that a batch was stored in place of a refused one, so no batch that was sent with that is in the log."""
+    queue.uncertain_counts = frozenset()
+    for batch in queue.batches:
+        batch.unknown = 0
 
 
 def delivery_unknown_error(batch: Batch, error: FlyqError | None) -> DeliveryUnknown:

@@ -1,23 +1,26 @@
-"""`POST /v1/topics/{name}/records`. Writes are not idempotent, so each is attempted only once."""
+"""`POST /v1/topics/{name}/records`. Writes are not idempotent, so only refused ones are ever repeated."""
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from functools import partial
+from typing import NamedTuple, TypeVar
 
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, http_handler
+from flyq.gateway.query import flag
 from flyq.gateway.request_body import Body, BodyReader, defer_continue
-from flyq.gateway.responses import error_body, json_response, status_of
-from flyq.gateway.rest.produce_input import PartitionWrite, expiry_warning, parse_records, plan_writes
+from flyq.gateway.responses import json_response
+from flyq.gateway.rest.key_hashes import KeyHashWarnings
+from flyq.gateway.rest.produce_input import InputRecord, PartitionWrite, expiry_warning, parse_records, plan_writes
+from flyq.gateway.rest.produce_outcomes import ProduceOutcomes
 from flyq.gateway.upgrade import peer_of
-from flyq.host.clock import stopwatch
+from flyq.host.clock import Clock, stopwatch
 from flyq.model import limits
-from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, KeyRequired, error_from_code, may_be_written
+from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, error_from_code
 from flyq.model.messages import core as m
 from flyq.model.plugin_status import PluginStatus
 from flyq.model.request import ServiceResult
@@ -26,11 +29,22 @@ from flyq.protocol import apis
 from flyq.protocol.request import Peer, Reply, Request
 from flyq.records.partitioner import PARTITIONERS
 
+T = TypeVar("T")
+
 _CONTENT_TYPES = ("application/json", "application/x-ndjson", "application/jsonl")
 """A web page from another origin cannot send these without a CORS preflight, which the broker refuses."""
 _BROWSER_HEADERS = ("Origin", "Referer", "Sec-Fetch-Site", "Cookie")
 _MAX_INLINE_PARSE_BYTES = 2 * limits.KIB
 """Larger bodies are parsed in a thread."""
+
+
+class _Plan(NamedTuple):
+    """`hashes_keys` says whether the partitioner places any key. `records` is kept only if some may be sent again."""
+
+    writes: list[PartitionWrite]
+    warning: str | None
+    hashes_keys: bool
+    records: list[InputRecord] | None
 
 
 class RestProduce:
@@ -39,26 +53,30 @@ class RestProduce:
     def __init__(
         self,
         registry: ConnectionRegistry,
-        wall_ms: Callable[[], int],
+        clock: Clock,
         expiry_ms: Callable[[str], int | None],
+        compacts: Callable[[str], bool],
         partitioners: dict[str, PluginStatus],
     ) -> None:
         """`expiry_ms` returns the age at which retention deletes a topic's records, or None if it never does.
 
-        The status of each topic's partitioner is added to `partitioners`, if it is a plugin.
+        `compacts` says whether a topic is compacted. The status of each topic's partitioner is added to `partitioners`,
+        if it is a plugin.
         """
         self._partitioners = partitioners
         self._expiry_ms = expiry_ms
         self._registry = registry
-        self._wall_ms = wall_ms
+        self._wall_ms = clock.wall_ms
         self._handler = http_handler(registry)
         self._dispatch = RequestDispatcher(self._handler)
+        self._key_hashes = KeyHashWarnings(self._dispatch, compacts, clock.monotonic)
         self._bodies = BodyReader(registry)
         self._parser_lock = asyncio.Lock()  # one parser thread at a time: more would only compete for the GIL
         self._parser = ThreadPoolExecutor(1, thread_name_prefix="flyq-rest-produce")
 
     async def close(self, application: web.Application) -> None:
         """Stop the parser thread. Register this in the application's `on_cleanup`."""
+        await self._key_hashes.close()
         await asyncio.to_thread(self._parser.shutdown)
 
     def routes(self) -> list[web.RouteDef]:
@@ -73,27 +91,37 @@ class RestProduce:
             raise error_from_code(topic.error, topic.message, topic.details)
         if request.content_type not in _CONTENT_TYPES and not _is_command_line_form(request):
             raise web.HTTPUnsupportedMediaType(reason="Content-Type must be application/json; with curl, use --json")
-        if request.query:
-            raise InvalidRequest("this request takes no query parameters; set key and partition in each record")
+        if request.query and request.query.keys() != {"partial"}:
+            raise InvalidRequest(
+                "this request takes no query parameters but partial; set key and partition in each record"
+            )
+        is_partial = flag(request.query, "partial")
         async with self._bodies.read(request, peer) as body:
-            if len(body.data) <= _MAX_INLINE_PARSE_BYTES:
-                writes, warning = self._plan(body, topic)
+            if is_small := len(body.data) <= _MAX_INLINE_PARSE_BYTES:
+                plan = self._plan(body, topic, is_partial)
             else:
-                async with self._parser_lock:
-                    loop = asyncio.get_running_loop()
-                    writes, warning = await loop.run_in_executor(self._parser, self._plan, body, topic)
-                # Refuse the request now if unsent responses use too much memory. Once the records are written, the
-                # client must get their offsets and not an error.
-                if self._registry.unsent > limits.UNSENT_BYTE_BUDGET:
-                    raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
-            results: list[m.ProduceResult] = []
+                plan = await self._in_parser(partial(self._plan, body, topic, is_partial))
+            writes, warning, outcomes = plan.writes, plan.warning, ProduceOutcomes(topic, plan.records)
+            if plan.hashes_keys and self._key_hashes.applies_to(topic):
+                warning = "; ".join(filter(None, (warning, await self._key_hashes.warning(request, topic)))) or None
+            # Refuse the request now if unsent responses use too much memory. Once the records are written, the
+            # client must get their offsets and not an error.
+            if not is_small and self._registry.unsent > limits.UNSENT_BYTE_BUDGET:
+                raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
             with self._registry.track_http_write():
-                for start in range(0, len(writes), limits.MAX_PARTITIONS_PER_REQUEST):
-                    part = writes[start : start + limits.MAX_PARTITIONS_PER_REQUEST]
-                    results += await self._write(peer, topic, part, body)
-            return _response(topic.name, writes, results, warning)
+                while writes:
+                    for start in range(0, len(writes), limits.MAX_PARTITIONS_PER_REQUEST):
+                        part = writes[start : start + limits.MAX_PARTITIONS_PER_REQUEST]
+                        for write, result in zip(part, await self._write(peer, topic, part, body), strict=True):
+                            outcomes.add(write, result)
+                    writes = await self._in_parser(outcomes.next_writes) if outcomes.has_waiting else []
+            return json_response(*outcomes.response(warning))
 
-    def _plan(self, body: Body, topic: m.TopicInfo) -> tuple[list[PartitionWrite], str | None]:
+    async def _in_parser(self, work: Callable[[], T]) -> T:
+        async with self._parser_lock:
+            return await asyncio.get_running_loop().run_in_executor(self._parser, work)
+
+    def _plan(self, body: Body, topic: m.TopicInfo, is_partial: bool) -> _Plan:
         now_ms = self._wall_ms()
         records = parse_records(body.data, now_ms)
         body.data = bytearray()
@@ -101,7 +129,8 @@ class RestProduce:
         warning = expiry_warning(records, now_ms, self._expiry_ms(topic.name)) if backdated else None
         is_plugin = topic.partitioner and not PARTITIONERS.is_built_in(topic.partitioner)
         status = self._partitioners.setdefault(topic.name, PluginStatus()) if is_plugin else None
-        return plan_writes(records, topic, status), warning
+        hashes_keys = any(record.key is not None and record.partition is None for record in records)
+        return _Plan(plan_writes(records, topic, status), warning, hashes_keys, records if is_partial else None)
 
     async def _write(
         self, peer: Peer, topic: m.TopicInfo, writes: list[PartitionWrite], body: Body
@@ -138,49 +167,3 @@ def _is_command_line_form(request: web.Request) -> bool:
         and not any(name in request.headers for name in _BROWSER_HEADERS)
         and request.headers.get("User-Agent", "").lower().startswith(("curl/", "wget/"))
     )
-
-
-def _failed_rows(write: PartitionWrite, error: FlyqError) -> dict[int, dict[str, Any]]:
-    """Return the response entry for each record of a failed write, keyed by the record's position in the request.
-
-    If the write failed because records lack keys, each of those records gets its own error.
-    """
-    keyless = error.details.pop("records", ()) if isinstance(error, KeyRequired) else ()
-    outcome = "unknown" if may_be_written(error) else "not written"
-    row = {"partition": write.partition, "offset": None, "outcome": outcome, **error_body(error)}
-    rows = dict.fromkeys(write.positions, row)
-    for position in (write.positions[number] for number in keyless):
-        key_error = KeyRequired(f"record {position} has no key; compacted topics require keys", {"record": position})
-        rows[position] = row | error_body(key_error)
-    return rows
-
-
-def _response(
-    topic: str, writes: list[PartitionWrite], results: list[m.ProduceResult], warning: str | None
-) -> web.Response:
-    rows: dict[int, dict[str, Any]] = {}
-    errors: list[FlyqError] = []
-    for write, result in zip(writes, results, strict=True):
-        if result.error:
-            errors.append(error := error_from_code(result.error, result.message, result.details))
-            rows.update(_failed_rows(write, error))
-        else:
-            # All batches of one write have the same log append time.
-            append_time = {"timestamp": result.append_times[0]} if result.append_times else {}
-            for offset, position in enumerate(write.positions, result.base_offset):
-                rows[position] = {"partition": write.partition, "offset": offset, "outcome": "written", **append_time}
-    body = {"topic": topic, "records": [rows[position] for position in range(len(rows))]}
-    if warning is not None:
-        body["warning"] = warning
-    if not errors:
-        return json_response(body)
-    # Prefer a non-retriable error as the reported cause.
-    cause = min(errors, key=lambda error: error.retriable)
-    counts = Counter(row["outcome"] for row in rows.values())
-    if counts["not written"] == len(rows):
-        return json_response(error_body(cause) | body, status_of(cause))
-    # Report a partial or uncertain write as 409. HTTP clients treat 207 as success, and many retry after a 5xx, which
-    # would duplicate records.
-    message = f"{counts['written']} of {len(rows)} records were written, and {counts['unknown']} more may have been"
-    summary = error_body(cause)["error"] | {"message": f"{message}: {cause.message}", "retriable": False}
-    return json_response({"error": summary} | body, 409)

@@ -279,9 +279,13 @@ class AlterConfigsRequest(Message):
 
 
 class AlterConfigsResponse(Message):
-    """All cluster-wide values after the change (with `validate_only`, as they would be)."""
+    """All cluster-wide values after the change (with `validate_only`, as they would be).
+
+    `warnings` describes settings that were accepted, but do not work on this broker.
+    """
 
     configs: dict[str, str]
+    warnings: list[str] = field(default_factory=list)
 
 
 # -- describe_raft (18), transfer_raft (19) ---------------------------------------------------------------

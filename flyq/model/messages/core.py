@@ -196,11 +196,12 @@ class CreateTopicsRequest(Message):
 
 
 class TopicResult(Result):
-    """The result for one topic."""
+    """The result for one topic. `warnings` describes settings that were accepted, but do not work on this broker."""
 
     name: str = ""
     topic_id: int = 0
     partitions: int = 0
+    warnings: list[str] = field(default_factory=list)
 
 
 class TopicsResponse(Message):
@@ -249,13 +250,14 @@ class ConfigValue(Message):
 
 
 class TopicDescription(Result):
-    """A topic with its effective configuration and its partitions."""
+    """A topic with its effective configuration and its partitions. `may_read` is false if ACLs deny the caller that."""
 
     name: str = ""
     topic_id: int = 0
     internal: bool = False
     configs: dict[str, ConfigValue] = field(default_factory=dict)
     partitions: list[PartitionInfo] = field(default_factory=list)
+    may_read: bool = True
 
 
 class DescribeTopicsResponse(Message):

@@ -15,10 +15,13 @@ from importlib.util import find_spec
 from types import MappingProxyType
 from typing import TypeAlias, cast
 
+from flyq.host.clock import stopwatch
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import ConfigError, CorruptBatch, FlyqError, InvalidConfig, RejectedByValidator, UnsupportedCodec
+from flyq.model.limits import KIB
 from flyq.model.nearest import did_you_mean
 from flyq.model.plugin_status import FAILURE
+from flyq.model.refusals import OTHERS, rejected
 from flyq.model.registry import Registry
 from flyq.model.units import parse_stored_size
 from flyq.records.decoding.slices import LazyHeaders, full_bytes, open_slices
@@ -26,6 +29,9 @@ from flyq.records.formats.layout import is_utf8
 from flyq.records.header import BatchHeader
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_records, stored_records
+
+_MIN_LISTED_BYTES, _MAX_LISTED_BYTES, _BYTES_PER_POSITION = 256, 64 * KIB, 3
+_MAX_LISTING_SECONDS = 0.05
 
 
 class ProducedBatch:
@@ -53,11 +59,29 @@ ValidatorFactory: TypeAlias = Callable[[str], Validator]
 """Returns the validator for a rule. Raises `InvalidConfig`."""
 
 
-def rejected(rule: str, topic: str, record: int, problem: str) -> RejectedByValidator:
-    """Build the error that rejects a batch because of one of its records."""
-    return RejectedByValidator(
-        f"{rule}: record {record} of the batch for topic {topic} {problem}", {"validator": rule, "record": record}
-    )
+def reject_any(rule: str, topic: str, batch: ProducedBatch, violations: Iterator[tuple[int, str]]) -> None:
+    """Reject the batch if `violations` yields the position and problem of any record.
+
+    The error lists further violations too, so that a producer can resend the valid records at once. That list is small
+    in relation to the batch, and the search for it does not use up the validator's time limit.
+    """
+    if (first := next(violations, None)) is None:
+        return
+    error = rejected(rule, topic, *first)
+    others: dict[str, list[int]] = {}
+    room = _MIN_LISTED_BYTES + min(len(batch.data) // 8, _MAX_LISTED_BYTES)
+    deadline = stopwatch() + _MAX_LISTING_SECONDS
+    for position, text in violations:
+        problem = text.encode(errors="replace").decode()
+        room -= _BYTES_PER_POSITION + (0 if problem in others else len(problem.encode()))
+        if room < 0:
+            break
+        others.setdefault(problem, []).append(position)
+        if stopwatch() > deadline:
+            break
+    if others:
+        error.details[OTHERS] = others
+    raise error
 
 
 def failed(rule: str, message: str, description: str = "") -> RejectedByValidator:
@@ -72,16 +96,18 @@ def failed(rule: str, message: str, description: str = "") -> RejectedByValidato
 
 def require_keys(topic: str, batch: ProducedBatch) -> None:
     """`key-required`: every record has a key."""
-    for record in batch.records:
-        if record.key is None:
-            raise rejected("key-required", topic, record.offset, "has no key")
+    violations = ((record.offset, "has no key") for record in batch.records if record.key is None)
+    reject_any("key-required", topic, batch, violations)
 
 
 def require_utf8_keys(topic: str, batch: ProducedBatch) -> None:
     """`utf8-keys`: keys, where there are any, are UTF-8 text."""
-    for record in batch.records:
-        if record.key is not None and not is_utf8(full_bytes(record.key)):
-            raise rejected("utf8-keys", topic, record.offset, "has a key that is not UTF-8")
+    violations = (
+        (record.offset, "has a key that is not UTF-8")
+        for record in batch.records
+        if record.key is not None and not is_utf8(full_bytes(record.key))
+    )
+    reject_any("utf8-keys", topic, batch, violations)
 
 
 def check_record_count(topic: str, batch: ProducedBatch) -> None:
@@ -97,12 +123,12 @@ def require_header(name: str) -> Validator:
         raise InvalidConfig("header-required needs the name of a header, like header-required:trace-id")
     rule = f"header-required:{name}"
 
-    def check(topic: str, batch: ProducedBatch) -> None:
+    def violations(batch: ProducedBatch) -> Iterator[tuple[int, str]]:
         for record in batch.records:
             if all(header != name for header, _ in record.headers):
-                raise rejected(rule, topic, record.offset, f"has no header {name}")
+                yield record.offset, f"has no header {name}"
 
-    return check
+    return lambda topic, batch: reject_any(rule, topic, batch, violations(batch))
 
 
 def limit_record_size(size: str) -> Validator:
@@ -113,7 +139,7 @@ def limit_record_size(size: str) -> Validator:
         raise InvalidConfig(f"record-size needs a size, like record-size:64KiB: {error.message}") from None
     rule = f"record-size:{size}"
 
-    def check(topic: str, batch: ProducedBatch) -> None:
+    def violations(batch: ProducedBatch) -> Iterator[tuple[int, str]]:
         for record in batch.records:
             found = len(full_bytes(record.key or b"")) + len(full_bytes(record.value or b""))
             if isinstance(headers := cast(object, record.headers), LazyHeaders):
@@ -121,9 +147,9 @@ def limit_record_size(size: str) -> Validator:
             else:
                 found += sum(len(name.encode()) + len(value or b"") for name, value in record.headers)
             if found > limit:
-                raise rejected(rule, topic, record.offset, f"has {found} bytes, {limit} are allowed")
+                yield record.offset, f"has {found} bytes, {limit} are allowed"
 
-    return check
+    return lambda topic, batch: reject_any(rule, topic, batch, violations(batch))
 
 
 def _without_argument(name: str, validator: Validator) -> ValidatorFactory:

@@ -1,4 +1,4 @@
-"""Topic validators on a running broker: a batch is accepted or rejected as a whole, and rejections are counted."""
+"""Topic validators on a running broker: invalid records are rejected, and rejections are counted."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def broker(tmp_path: Path) -> Any:
 
 
 @pytest.mark.slow
-async def test_all_or_nothing(broker: Broker) -> None:
+async def test_each_kind_of_rule(broker: Broker) -> None:
     async with flyq.connect(broker.address) as client:
         rules = "header-required:trace,record-size:1KiB,json-schema:orders,python:no_cards"
         await client.admin.create_topics(
@@ -56,7 +56,7 @@ async def test_all_or_nothing(broker: Broker) -> None:
                     await producer.send_and_wait("orders", value, headers=named)
                 assert caught.value.details == {"validator": rule, "record": 0}
             results = await producer.send_many("cards", [*good, (b"k", b"4111")], partition=0)
-            assert [result.details["record"] for result in results] == [3] * 4  # type: ignore[union-attr]
+            assert [result.offset for result in results[:3]] == [0, 1, 2] and results[3].details["record"] == 3
         async with client.consumer("orders", auto_offset_reset="earliest") as consumer:
             assert (await consumer.getone()).value == b'{"id": 0}'
             assert await consumer.getmany(timeout_ms=100) == {}

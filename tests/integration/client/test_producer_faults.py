@@ -1,7 +1,7 @@
 """Four tasks use all of one producer's calls while two brokers fail at random and permissions change.
 
 Each acknowledged record is in the log once, in order and at its reported offset. Records reported as not written are
-absent.
+absent. Some records are invalid, and only those are refused.
 """
 
 from __future__ import annotations
@@ -21,12 +21,15 @@ from flyq.model.errors import FlyqError
 from flyq.model.messages import core as m
 from flyq.model.messages.core import error_fields
 from flyq.protocol import apis
-from tests.support.clients.fake_broker import DROP, DROP_AFTER, HANG, FakeBroker
+from flyq.records.header import iter_headers
+from flyq.security.validation.validators import chain_of
+from tests.support.clients.fake_broker import DROP, DROP_AFTER, HANG, FakeBroker, FakeLog
 from tests.support.seed import SEED
 from tests.support.timeouts import LONG_SECONDS
 
 PARTITIONS = 3
 UNKNOWN = {"outcome": "unknown"}
+INVALID = b"!" * 20
 
 
 class Sent:
@@ -43,6 +46,7 @@ class Sent:
         for _ in range(20):
             partition = random.randrange(PARTITIONS)
             values = [b"%d.%d" % (name, number + i) for i in range(random.randrange(1, 20))]
+            values = [value + INVALID if random.random() < 0.1 else value for value in values]
             number += len(values)
             self.order[name, partition] += values
             how = random.choice(("many", "each", "cancelled", "wait"))
@@ -81,10 +85,21 @@ class Sent:
                 assert times == 1 and outcome.offset in (-1, logs[partition].index(value)), f"{value!r}: {outcome}"
             else:
                 assert times <= (outcome.details.get("outcome") == "unknown"), f"{value!r} is there: {outcome!r}"
+                assert value.endswith(INVALID) or not isinstance(outcome, e.RejectedByValidator)
         assert not [value for partition, value in self.cancelled if counts[partition][value]]
         for (_, partition), values in self.order.items():
             own = set(values)
             assert [value for value in logs[partition] if value in own] == [v for v in values if counts[partition][v]]
+
+
+def validate(log: FakeLog) -> None:
+    append = log.append
+
+    def append_valid(data: bytes) -> list[int]:
+        chain_of(f"record-size:{len(INVALID)}").check("t", data, iter_headers(data))
+        return append(data)
+
+    log.append = append_valid
 
 
 def misbehave(broker: FakeBroker, random: Random) -> None:
@@ -140,6 +155,8 @@ async def test_delivery_reports_match_the_log(seed: int) -> None:
     async with FakeBroker(1) as first, FakeBroker(2, same_cluster_as=first) as second:
         brokers = [first, second]
         logs = first.add_topic("t", PARTITIONS).logs
+        for log in logs:
+            validate(log)
         normal_actions = [broker.action_for for broker in brokers]
         for broker in brokers:
             misbehave(broker, random)

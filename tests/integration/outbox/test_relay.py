@@ -91,6 +91,16 @@ def test_a_rejected_row_stays_and_delays_only_its_key(engine, client, flyq_broke
     assert (values(flyq_broker), values(flyq_broker, "missing")) == (["a", "b", "d", "big", "c"], ["x", "y"])
 
 
+@pytest.mark.slow
+def test_a_row_that_a_validator_refuses_blocks_no_other_key(engine, client, flyq_broker, caplog):
+    client.admin.alter_configs("orders", {"validators": "record-size:100"})
+    for key, value in [("a", "a"), ("b", "big" * 50), ("c", "c")]:
+        save(engine, value, key=key)
+    with pytest.raises(FlyqError, match="record-size"):
+        publish_pending(client, SqlAlchemyStore(engine))
+    assert values(flyq_broker) == ["a", "c"] and "row 2 of flyq_outbox" in caplog.text
+
+
 @pytest.mark.parametrize(
     "mistake",
     [

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from flyq.broker.cluster.voter_plan import check_count
 from flyq.broker.services.admin.cluster_controller import ClusterController
+from flyq.broker.services.admin.topics import validator_warnings
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.metadata import brokers
 from flyq.metadata.image.image import MetadataImage
@@ -32,6 +33,7 @@ from flyq.model.messages.core import BrokerInfo, ConfigValue
 from flyq.model.messages.kafka_cluster import DescribeQuorumRequest, DescribeQuorumResponse
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.topic_config import describe_config
+from flyq.security.validation.isolation import Isolation
 
 
 class _Counts(NamedTuple):
@@ -181,7 +183,7 @@ def describe_configs(
 
 
 async def alter_configs(
-    controller: ClusterController, request: ServiceRequest[AlterConfigsRequest]
+    controller: ClusterController, isolation: Isolation, broker_id: int, request: ServiceRequest[AlterConfigsRequest]
 ) -> Reply[AlterConfigsResponse]:
     """Change the cluster-wide topic defaults, and respond once the change is in effect on this broker.
 
@@ -189,4 +191,5 @@ async def alter_configs(
     """
     message = request.message
     deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
-    return Reply(AlterConfigsResponse(await controller.alter_configs(message, deadline)))
+    configs = await controller.alter_configs(message, deadline)
+    return Reply(AlterConfigsResponse(configs, await validator_warnings(message.set_configs, isolation, broker_id)))

@@ -10,6 +10,7 @@ from flyq.cli.admin.apply.cluster_state import record_managed
 from flyq.cli.admin.apply.diff import Plan
 from flyq.cli.admin.apply.file import DesiredState, Mistakes, entry_name
 from flyq.cli.admin.placement_checks import warn_of_losses
+from flyq.cli.admin.previews import topic_warnings
 from flyq.cli.admin.users import delete_and_warn
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
@@ -42,6 +43,8 @@ class Execution:
         self._dry_run = mistakes is not None
         self.moving: list[TopicPartition] = []
         """The partitions whose replicas are being added or removed."""
+        self.warnings: list[str] = []
+        """The broker's warnings about settings that it accepts."""
 
     async def run(
         self, passwords: Mapping[str, str], principal: str, throttle: int | None, *, record: bool = False
@@ -94,9 +97,10 @@ class Execution:
         if plan.defaults:
             with self._entry("defaults"):
                 values = cast(Any, plan.defaults.set)
-                await admin.alter_cluster_configs(
-                    values, plan.defaults.remove, timeout_ms=self._timeout_ms, validate_only=self._dry_run
+                response = await admin._alter_cluster_configs(
+                    values, plan.defaults.remove, None, self._timeout_ms, self._dry_run
                 )
+                self.warnings += [f"defaults: {warning}" for warning in response.warnings]
         temporary = {name: {"remove": list(u.temporary)} for name, u in plan.altered_topics.items() if u.temporary}
         await self._change_topics(admin.alter_topics, temporary)
         new = {
@@ -116,6 +120,7 @@ class Execution:
             )
 
     def _check(self, outcomes: Mapping[str, Any]) -> None:
+        self.warnings += topic_warnings(outcomes.values())
         for name, outcome in outcomes.items():
             with self._entry(entry_name("topics", name)):
                 if outcome.error is not None:

@@ -1,0 +1,135 @@
+"""Collects the outcome of each record of a produce request, and decides which records are sent again. No I/O."""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from itertools import islice
+from typing import Any, NamedTuple
+
+from flyq.gateway.responses import error_body, status_of
+from flyq.gateway.rest.produce_input import InputRecord, PartitionWrite, encode_batches
+from flyq.model.errors import FlyqError, KeyRequired, error_from_code, may_be_written
+from flyq.model.messages import core as m
+from flyq.model.refusals import OTHERS, is_content_refusal, message_without_position, parts_to_resend, refused_records
+from flyq.records.header import iter_headers
+
+_POSITION_DETAILS = ("record", "records", "timestamps", OTHERS)
+"""These count within a batch, whereas the client knows only the positions in its request."""
+
+
+class _Part(NamedTuple):
+    """Records to send as one batch, by their positions in the request, and how often they were refused."""
+
+    positions: list[int]
+    refusals: int
+
+
+class ProduceOutcomes:
+    """With `records`, the valid records of a refused write are sent again. Otherwise they fail with it."""
+
+    def __init__(self, topic: m.TopicInfo, records: list[InputRecord] | None) -> None:
+        self._topic, self._records = topic, records
+        self._rows: dict[int, dict[str, Any]] = {}
+        self._errors: list[FlyqError] = []
+        self._waiting: dict[int, deque[_Part]] = {}
+        self._refusals: dict[int, int] = {}
+        """By partition, the `refusals` of the part in flight."""
+
+    def add(self, write: PartitionWrite, result: m.ProduceResult) -> None:
+        if not result.error:
+            # All batches of one write have the same log append time.
+            append_time = {"timestamp": result.append_times[0]} if result.append_times else {}
+            for offset, position in enumerate(write.positions, result.base_offset):
+                self._rows[position] = {
+                    "partition": write.partition,
+                    "offset": offset,
+                    "outcome": "written",
+                    **append_time,
+                }
+            return
+        error = error_from_code(result.error, result.message, result.details)
+        if not is_content_refusal(error):
+            self._fail(write.partition, write.positions, error, may_be_written(error))
+            # Later records must not overtake those that the client may send again.
+            for part in self._waiting.pop(write.partition, ()):
+                self._fail(write.partition, part.positions, error)
+        elif self._records is None:
+            self._fail_whole(write, error)
+        else:
+            parts = self._separate(write, error)
+            self._waiting.setdefault(write.partition, deque()).extendleft(reversed(parts))
+
+    @property
+    def has_waiting(self) -> bool:
+        return any(self._waiting.values())
+
+    def next_writes(self) -> list[PartitionWrite]:
+        """Encode the first waiting part of each partition."""
+        assert self._records is not None
+        writes = []
+        for partition, parts in self._waiting.items():
+            if parts:
+                positions, self._refusals[partition] = parts.popleft()
+                batches = encode_batches(self._records, positions, self._topic.max_message_bytes)
+                writes.append(PartitionWrite(partition, positions, batches))
+        return writes
+
+    def _fail_whole(self, write: PartitionWrite, error: FlyqError) -> None:
+        # Only `KeyRequired` says which of several batches was refused.
+        is_located = isinstance(error, KeyRequired) or len(list(iter_headers(write.batches))) == 1
+        refused = self._fail_refused(write, error) if is_located else []
+        cause = message_without_position(error, f"record {write.positions[refused[0]]}" if refused else "a record")
+        others = [position for position in write.positions if position not in self._rows]
+        message = f"{cause}; the other records for partition {write.partition} were not written either"
+        self._fail(write.partition, others, type(error)(message, _without_positions(error)))
+
+    def _separate(self, write: PartitionWrite, error: FlyqError) -> list[_Part]:
+        """Fail the records that the error names, and return the others."""
+        counts = [header.record_count for _, header in iter_headers(write.batches)]
+        if len(counts) > 1:
+            positions = iter(write.positions)
+            return [_Part(list(islice(positions, count)), 0) for count in counts]
+        refusals = self._refusals.get(write.partition, 0)
+        parts = parts_to_resend(len(write.positions), self._fail_refused(write, error), refusals)
+        return [_Part([write.positions[index] for index in part], refusals + 1) for part in parts]
+
+    def _fail_refused(self, write: PartitionWrite, error: FlyqError) -> list[int]:
+        """Give each record that the error names an error of its own, and return their indexes in the write."""
+        refused = sorted(refused_records(error, self._topic.name, len(write.positions)).items())
+        for index, reason in refused:
+            position = write.positions[index]
+            details = _without_positions(reason) | {"record": position}
+            if "timestamps" in reason.details:
+                details["timestamps"] = [position]
+            message = message_without_position(reason, f"record {position}")
+            self._fail(write.partition, [position], type(reason)(message, details))
+        return [index for index, _ in refused]
+
+    def _fail(self, partition: int, positions: list[int], error: FlyqError, is_unknown: bool = False) -> None:
+        self._errors.append(error)
+        outcome = "unknown" if is_unknown else "not written"
+        row = {"partition": partition, "offset": None, "outcome": outcome, **error_body(error)}
+        self._rows.update(dict.fromkeys(positions, row))
+
+    def response(self, warning: str | None) -> tuple[dict[str, Any], int]:
+        """Return the body and status of the response, once every record has an outcome."""
+        rows = self._rows
+        body = {"topic": self._topic.name, "records": [rows[position] for position in range(len(rows))]}
+        if warning is not None:
+            body["warning"] = warning
+        if not self._errors:
+            return body, 200
+        # Prefer a non-retriable error as the reported cause.
+        cause = min(self._errors, key=lambda error: error.retriable)
+        counts = Counter(row["outcome"] for row in rows.values())
+        if counts["not written"] == len(rows):
+            return error_body(cause) | body, status_of(cause)
+        # Report a partial or uncertain write as 409. HTTP clients treat 207 as success, and many retry after a 5xx,
+        # which would duplicate records.
+        message = f"{counts['written']} of {len(rows)} records were written, and {counts['unknown']} more may have been"
+        summary = error_body(cause)["error"] | {"message": f"{message}: {cause.message}", "retriable": False}
+        return {"error": summary} | body, 409
+
+
+def _without_positions(error: FlyqError) -> dict[str, Any]:
+    return {key: value for key, value in error.details.items() if key not in _POSITION_DETAILS}
