@@ -72,10 +72,10 @@ def main() -> int:
     # Each fork would start a fork server in advance, which few fast tests use.
     with mock.patch.object(forkserver, "ensure_running"):
         status = pytest.main([*options, *arguments.paths], [_Settings(), campaign])
-    if status != pytest.ExitCode.OK:
-        return status
     DETECTED.parent.mkdir(exist_ok=True)
     DETECTED.write_text(json.dumps(earlier | campaign.detected, indent=1), "utf-8")
+    if status != pytest.ExitCode.OK:
+        return status
     problems = _problems(switch, campaign, arguments.only)
     equivalent = sum(str(mutant) in EQUIVALENT for mutant in switch.mutants)
     counts = f"{len(switch.mutants)} mutants, {len(campaign.detected)} detected, {equivalent} listed as equivalent"
