@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from flyq.groups.expiry import expired
 from flyq.groups.share.lease import DeliveryLease
-from flyq.metadata.commands.commands import AddPartitions
+from flyq.metadata.commands.commands import CreateTopic
 from flyq.metadata.commands.group_commands import OffsetReset, RemoveMember, ResetOffsets, SetGroup
 from flyq.metadata.image.group_configs import checked_group_configs
 from flyq.model import cbor, errors
@@ -268,12 +268,12 @@ def test_only_the_records_below_the_log_start_are_finished_by_retention(world):
     [
         ({"partition": 7}, errors.FencedLeaderEpoch),
         ({"group": b"consumers"}, errors.OffsetConflict),
-        ({"partition": 1}, errors.OffsetConflict),
+        ({"topic_id": 101}, errors.OffsetConflict),
     ],
     ids=["no partition", "consumer group", "no entry"],
 )
 def test_a_checkpoint_replaces_only_an_entry_of_a_share_group(world, change, error):
-    world.apply(AddPartitions(3, 2, 1))
+    world.apply(CreateTopic("other", 1, 1))  # its id is the index, 101
     world.apply(ResetOffsets(1, b"consumers", [OffsetReset(3, 0, 0)], 9))
     origin = world.index
     world.fetch(3)

@@ -126,12 +126,12 @@ DOUBTFUL = {
 }
 
 
-async def is_kept(event, log):
+async def is_kept(event, log, *, restarted_earlier=False):
     """Remove a replica after `event`, and return whether it waits for a comparison instead of being deleted."""
     cluster, log_dirs = Directories(1, 2), Mock(in_doubt=set(), remove=AsyncMock())
     context = Mock(logs=Mock(logs={} if log is None else {cluster.id: log}))
     removed = RemovedReplicas(1, context, cluster, log_dirs, AsyncMock())
-    removed.before_change(cluster.image, cluster.id, Mock(occurred=lambda *_: False))
+    removed.before_change(cluster.image, cluster.id, Mock(occurred=lambda *_: restarted_earlier))
     event(cluster)
     await removed.remove([cluster.id])
     log_dirs.remove.assert_awaited_once_with([] if log_dirs.in_doubt else [cluster.id])
@@ -146,3 +146,7 @@ async def test_a_removed_replica_is_kept_if_the_others_may_have_lost_records(eve
 @pytest.mark.parametrize(("log", "expected"), [(log_with(3, start=9, end=9), False), (None, True)])
 async def test_a_removed_replica_is_not_kept_if_it_is_known_to_be_empty(log, expected):
     assert await is_kept(DOUBTFUL["other restart"], log) == expected
+
+
+async def test_a_removed_replica_is_kept_if_the_others_restarted_before_the_move():
+    assert await is_kept(HARMLESS["nothing"], log_with(3, end=9), restarted_earlier=True)

@@ -60,6 +60,11 @@ def test_a_commit_that_expects_no_offset_replaces_only_a_start_offset(cluster):
     assert cluster.commit(previous=stored_at) == OK
 
 
+def test_a_commit_may_name_the_start_offset_that_it_replaces(cluster):
+    cluster.commit(member=START_MEMBER)
+    assert cluster.commit(previous=cluster.index) == OK
+
+
 def test_a_start_offset_is_refused_while_kafka_clients_would_take_it_for_a_commit(cluster):
     closed = cluster.create("closed", restore_backup_id="a" * 16, restore_incomplete="failover").partitions[0].id
     assert cluster.commit() == OK
