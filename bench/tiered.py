@@ -308,8 +308,8 @@ async def comparison(site: Site) -> None:
 
 
 async def slow_link(site: Site) -> None:
-    """Upload and then replay 64 partitions at 10 Mbit/s, for two minutes each. Only what has arrived counts."""
-    shape, seconds = Shape(64, 64 * max(int(17 * MIB * site.scale), MIN_PARTITION_BYTES)), max(120 * site.scale, 40)
+    """Upload and then replay 64 partitions at 10 Mbit/s, for four minutes each. Only what has arrived counts."""
+    shape, seconds = Shape(64, 64 * max(int(17 * MIB * site.scale), MIN_PARTITION_BYTES)), max(240 * site.scale, 60)
 
     @contextlib.contextmanager
     def limited() -> Iterator[None]:

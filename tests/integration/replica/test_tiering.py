@@ -407,3 +407,12 @@ async def test_enabling_waits_for_a_broker_that_is_starting(rig, monkeypatch, re
     monkeypatch.setattr(rig.tiered, "_ask", ask)
     with nullcontext() if refusals == 2 else pytest.raises(NotReady, match=r"broker 7 .* is starting"):
         assert await rig.tiered._problem_of(7, "") == ""
+
+
+async def test_a_low_disk_frees_a_small_remainder(rig, monkeypatch):
+    await rig.create(segment_bytes="1GiB", local_retention_bytes=-2)
+    await rig.write(70)
+    assert rig.partition.log.size_bytes > 70_000 and not rig.objects()
+    monkeypatch.setattr(ReplicaContext, "disk_low", True)
+    await until(lambda: not rig.partition.log.size_bytes, "the eviction")
+    assert await rig.numbers() == list(range(70))
