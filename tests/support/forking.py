@@ -157,7 +157,8 @@ class _Server:
         """Whether a normal start could import something else from this directory, such as another release."""
         if directory == ROOT:
             return False
-        return any(entry.name.partition(".")[0] in self._imported for entry in directory.glob("*"))
+        packages = [path.parent.name for path in directory.glob("*/__init__.py")]
+        return not self._imported.isdisjoint([*packages, *map(inspect.getmodulename, directory.glob("*"))])
 
     def _adopt(self, request, streams):
         """The server forks twice. While this process is a subreaper, it inherits the orphan."""

@@ -140,7 +140,7 @@ def test_the_time_limit(start, api_and_mode):
 @pytest.mark.slow
 @pytest.mark.parametrize(("path", "kind"), [(path, kind) for path in PATHS for kind in stopping_kinds(path)], ids=str)
 def test_a_run_that_ends_keeps_its_record(start, path, kind):
-    run = start(path)
+    run = start(path, *["--concurrency=1"] * path.is_isolated)  # idle children would only cost their imports
     run.send(kind)
     run.until(lambda: run.process.poll() is not None, may_exit=True)
     assert run.calls(kind)

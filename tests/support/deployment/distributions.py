@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from flyq._build import COMPILED_CORE
 from tests.support.commands import CHECKOUT, environment
 from tests.support.plugins.once import BuildOnce
 from tools.build_cache import default_directory
@@ -23,5 +24,7 @@ def distributions(build_once: BuildOnce) -> Path:
 
 def _build(directory: Path) -> None:
     command = [sys.executable, "-m", "build", "--no-isolation", "--outdir", directory, CHECKOUT]
-    env = environment(PYTHONPATH="", FLYQ_NO_EXTENSIONS="", CFLAGS=UNOPTIMIZED, FLYQ_BUILD_CACHE=default_directory())
+    env = environment(PYTHONPATH="", FLYQ_NO_EXTENSIONS="", FLYQ_BUILD_CACHE=default_directory())
+    if not COMPILED_CORE:  # otherwise the cache already has the optimized accelerator
+        env["CFLAGS"] = UNOPTIMIZED
     subprocess.run(command, cwd="/", env=env, check=True, timeout=600)

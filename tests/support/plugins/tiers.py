@@ -13,6 +13,7 @@ from flyq._build import COMPILED_CORE
 TIERS = ("fast", "slow", "heavy")
 PARTS = (1, 2, 3)
 _NOT_FAST = ("slow", "heavy", "privileged")
+_ANY_NOT_FAST = re.compile(rf"mark\.({'|'.join(_NOT_FAST)})\b")
 _MODULE_MARKERS = re.compile(r"^pytestmark = (\[[^\]]*\]|.*)", re.MULTILINE)
 
 
@@ -46,6 +47,7 @@ def pytest_ignore_collect(collection_path, config):
     is_ignored = (
         options.part not in (None, part_of(collection_path))
         or (options.tier and TIERS.index(tier_of(markers)) > max(map(TIERS.index, options.tier)))
+        or (options.tier and "fast" not in options.tier and not _ANY_NOT_FAST.search(text))
         or (options.interpreted and "mark.interpreted" not in text)
         or (COMPILED_CORE and "interpreted" in markers)
     )
@@ -57,8 +59,10 @@ def _is_selected(item, text, module_markers):
     is_interpreted = "interpreted" in markers
     if is_interpreted and "mark.interpreted" not in text:
         raise pytest.UsageError(f"{item.nodeid} must get the marker `interpreted` in its own file, or it is never run")
+    if (tier := tier_of(markers)) != "fast" and not _ANY_NOT_FAST.search(text):
+        raise pytest.UsageError(f"{item.nodeid} must get the marker `{tier}` in its own file, or it is never run")
     return (
-        tier_of(markers) in (options.tier or TIERS)
+        tier in (options.tier or TIERS)
         and options.part in (None, part_of(item.path))
         and not (COMPILED_CORE if is_interpreted else options.interpreted)
     )

@@ -31,6 +31,7 @@ sys.exit(3)
 @pytest.mark.parametrize("arguments", [["-m", "program"], ["-c", PROGRAM], ["program.py"]], ids=lambda it: it[0])
 def test_a_forked_program_starts_and_exits_normally(tmp_path, arguments):
     (tmp_path / "program.py").write_text(PROGRAM)
+    (tmp_path / "colorsys").touch()  # not a module
     command, env = [sys.executable, *arguments, "argument"], environment(NAME="value", PYTHONPATH=f"first:{ROOT}")
     forked, normal = (
         subprocess.run(command, input="line\n", capture_output=True, text=True, cwd=tmp_path, env=env, **options)
@@ -59,10 +60,12 @@ async def test_asyncio_signals_and_awaits_a_forked_program():
         ([], {"PYTHONPATH": ""}, {}, "other.py"),
         ([], {}, {"start_new_session": True}, "other.py"),
         ([], {}, {}, "colorsys.py"),
+        ([], {}, {}, "colorsys/__init__.py"),
         ([], {}, {}, "sitecustomize.py"),
     ],
 )
 def test_what_a_fork_cannot_reproduce_starts_normally(tmp_path, options, variables, arguments, file):
+    (tmp_path / file).parent.mkdir(exist_ok=True)
     (tmp_path / file).touch()
     env = environment(PYTHONPATH=f"{ROOT}:{tmp_path}") | variables
     assert subprocess.check_output([sys.executable, *options, "-c", IS_FORKED], env=env, **arguments) == b"False\n"

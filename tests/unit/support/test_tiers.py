@@ -11,7 +11,7 @@ from tests import run_all
 from tests.support.commands import environment
 
 FILES = {
-    "fast": "",
+    "fast": "print('only fast tests')",
     "fast_source": "@pytest.mark.interpreted",
     "slow": "@pytest.mark.slow",
     "slow_source": "pytestmark = [\n    pytest.mark.slow,\n    pytest.mark.interpreted,\n]",
@@ -50,6 +50,7 @@ def test_each_test_is_in_one_job_of_its_tier(tmp_path):
                 output = result.stdout
                 assert result.returncode == 0, output
                 assert part != "ci" or "imported" not in output
+                assert ("only fast tests" in output) == (tier[1] == "fast")
                 for name in re.findall(r"::test_(\w+)", output):
                     assert name.startswith(tier[1]) and (part == "ci") != name.startswith("heavy")
                     assert compiled != (name == "fast" or name.endswith("source"))
@@ -58,9 +59,10 @@ def test_each_test_is_in_one_job_of_its_tier(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_marker_that_no_job_would_find_is_refused(tmp_path):
-    (tmp_path / "marks.py").write_text("import pytest\nsource = pytest.mark.interpreted")
-    (tmp_path / "test_hidden.py").write_text("from marks import source\n@source\ndef test_hidden(): ...")
+@pytest.mark.parametrize("marker", ["interpreted", "slow"])
+def test_a_marker_that_no_job_would_find_is_refused(tmp_path, marker):
+    (tmp_path / "marks.py").write_text(f"import pytest\nhidden = pytest.mark.{marker}")
+    (tmp_path / "test_hidden.py").write_text("from marks import hidden\n@hidden\ndef test_hidden(): ...")
     result = collect(tmp_path, True)
     assert result.returncode == pytest.ExitCode.USAGE_ERROR and "in its own file" in result.stderr
 
