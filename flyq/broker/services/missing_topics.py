@@ -9,7 +9,7 @@ from typing import Generic, TypeVar
 
 from flyq.broker.groups.offsets_topic import topic_named
 from flyq.broker.services.context import ClusterContext
-from flyq.model.errors import FlyqError, NotReady
+from flyq.model.errors import METADATA_BEHIND, FlyqError, NotReady
 from flyq.model.messages.core import Message
 from flyq.model.request import Reply, ServiceHandler, ServiceRequest, ServiceResult
 
@@ -18,8 +18,6 @@ R = TypeVar("R", bound=Message)
 
 CATCH_UP_SECONDS = 1.0
 """Short, because the client can ask another broker."""
-METADATA_BEHIND = "metadata_behind"
-"""The detail that distinguishes this `NotReady` from that of a starting broker."""
 
 
 class MissingTopicCheck(Generic[Q, R]):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Container, Sequence
 
-from flyq.broker.services.missing_topics import METADATA_BEHIND
 from flyq.host.pacing import Paced
 from flyq.kafka.api import api
 from flyq.kafka.codec import NO_UUID
@@ -13,7 +12,7 @@ from flyq.kafka.errors import Code, kafka_code
 from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import metadata as t
-from flyq.model.errors import FlyqError, InvalidName, NotReady, UnknownTopic
+from flyq.model.errors import METADATA_BEHIND, FlyqError, InvalidName, NotReady, UnknownTopic
 from flyq.model.limits import MAX_TOPIC_NAME, MAX_TOPICS_PER_REQUEST
 from flyq.model.messages import core as m
 from flyq.model.names import is_internal
