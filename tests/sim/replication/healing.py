@@ -27,7 +27,8 @@ from tests.sim.replication.slow_brokers import SLOW_SECONDS, MonitoredNode
 from tests.sim.seeds import run_seeds, seed_options
 
 FAULTS = ("disk", "network", "narrow", "hot")
-MAX_ADDED_SECONDS = 3.0
+MAX_ADDED_SECONDS = 5.0
+"""A demotion moves the controller, so only one of the runs may need an election, which can take a second round."""
 PARTITIONS = 3
 WRITE_SECONDS, RETRY_SECONDS = 0.15, 1.0
 """A producer sends at most this often, which is faster than a slow disk flushes, and repeats an unanswered write."""
