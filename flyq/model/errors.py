@@ -10,9 +10,9 @@ from typing import Any, ClassVar
 from flyq.model.masking import mask
 
 OK_CODE = 0
+"""The code of success on the wire; no class has it."""
 METADATA_BEHIND = "metadata_behind"
 """The detail of a `NotReady` whose broker is running, but cannot tell whether a topic exists."""
-"""The code of success on the wire; no class has it."""
 
 _BY_CODE: dict[int, type[FlyqError]] = {}
 
