@@ -24,7 +24,7 @@ def distributions(build_once: BuildOnce) -> Path:
 
 def _build(directory: Path) -> None:
     command = [sys.executable, "-m", "build", "--no-isolation", "--outdir", directory, CHECKOUT]
-    env = environment(PYTHONPATH="", FLYQ_NO_EXTENSIONS="", FLYQ_BUILD_CACHE=default_directory())
-    if not COMPILED_CORE:  # otherwise the cache already has the optimized accelerator
-        env["CFLAGS"] = UNOPTIMIZED
+    # Building the compiled wheel has cached the accelerator. Tests on the source check a user's build, without a cache.
+    options = {"FLYQ_BUILD_CACHE": default_directory()} if COMPILED_CORE else {"CFLAGS": UNOPTIMIZED}
+    env = environment(PYTHONPATH="", FLYQ_NO_EXTENSIONS="", **options)
     subprocess.run(command, cwd="/", env=env, check=True, timeout=600)
