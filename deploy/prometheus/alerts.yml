@@ -448,15 +448,21 @@ groups:
           group by (cluster, group, topic) (flyq_consumer_group_usage{usage!~"running|manual"})
           or (
             group by (cluster, group, topic) (flyq_consumer_group_usage{usage="manual"})
-            and max by (cluster, group, topic) (flyq_consumer_group_wait_seconds) <= 300
+            unless max by (cluster, group, topic) (
+              flyq_consumer_group_wait_seconds unless flyq_consumer_group_catching_up
+            ) > 300
+            and max by (cluster, group, topic) (flyq_consumer_group_wait_seconds)
           )
 
       - alert: FlyqGroupLate
         expr: |
           (
-            max by (cluster, group, topic) (flyq_queue_wait_seconds)
+            max by (cluster, group, topic) (
+              flyq_queue_wait_seconds unless ignoring (partition) flyq_consumer_group_catching_up
+            )
             or max by (cluster, group, topic) (
-              flyq_consumer_group_wait_seconds or ignoring (partition) flyq_consumer_group_lag_seconds
+              (flyq_consumer_group_wait_seconds or ignoring (partition) flyq_consumer_group_lag_seconds)
+              unless ignoring (partition) flyq_consumer_group_catching_up
             )
           ) > 300
           unless on (cluster, group, topic) group_topic:flyq_harmless_lag:group

@@ -174,6 +174,7 @@ class RunningBroker:
     def _connect_services(self, cluster: ClusterContext) -> None:
         control_plane, queues = self.control_plane, self.services.queues
         cluster.metrics.metrics.source(partial(self._group_metrics.outcome_snapshots, queues.counts))
+        self._lag.queue_outcomes = queues.counts
         control_plane.add_listener(queues.changed)
         serving_wait = ServingWait(cluster.broker_id, self.partitions, cluster.image)
         control_plane.serve(Method.WAIT_SERVING, serving_wait.handle_call)

@@ -147,7 +147,7 @@ class UsageTracker:
         self, image: MetadataImage, group_id: bytes, group: GroupState, assigned: Collection[PartitionKey], now_ms: int
     ) -> Mapping[int, Usage]:
         """Return the usage of each topic, by id, in which a group has offsets or `assigned` partitions."""
-        commits, assigned_topics = _last_commits(group), {key[0] for key in assigned}
+        commits, assigned_topics = last_commits(group), {key[0] for key in assigned}
         topic_ids, run = assigned_topics.union(commits), self._runs.get(group_id)
         if len(group.members):
             usage = Usage.RUNNING
@@ -203,7 +203,7 @@ def _has_committed(group: GroupState) -> bool:
     return any(entry.member != START_MEMBER for entry in group.offsets.values())
 
 
-def _last_commits(group: GroupState) -> dict[int, int]:
+def last_commits(group: GroupState) -> dict[int, int]:
     """Return when a consumer last committed in each topic that has offsets, or 0."""
     times: dict[int, int] = {}
     for (topic_id, _), entry in group.offsets.items():

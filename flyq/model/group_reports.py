@@ -75,6 +75,8 @@ def _merged(first: GroupPartitionReport, second: GroupPartitionReport) -> GroupP
         missed=first.missed + second.missed,
         urgent=first.urgent or second.urgent,
         deleted_offsets=max(first.deleted_offsets, second.deleted_offsets),
+        wait_seconds=max(first.wait_seconds, second.wait_seconds),
+        notice=first.notice or second.notice,
     )
 
 

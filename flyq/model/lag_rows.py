@@ -5,7 +5,7 @@ A report only chooses names and a format. It neither combines lags nor replaces 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, TypeAlias
 
 import msgspec
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from flyq.model.errors import FlyqError
 from flyq.model.group_lag import backlog, is_lagging, lag_seconds, offsets_behind, queue_fields, queue_state, total_jobs
 from flyq.model.group_reports import GroupReports, uncommitted_partitions
-from flyq.model.lag_rules import LATE, UNKNOWN, worse_status
+from flyq.model.lag_rules import FAILING_NOTICE, LATE, UNKNOWN, lag_notices, worse_status
 from flyq.model.messages.history import GroupPartitionReport, GroupTrend, JobCounts
 from flyq.model.messages.offset import NO_OFFSET, CommittedPartition, GroupInfo
 from flyq.model.retention_notice import deleted_offsets
@@ -186,6 +186,7 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
         unscheduled_ratio: The same without the scheduled jobs that are due before they expire.
         statuses: A consumer group's worst `lag_status` in each topic.
         age_without_status: The time lag on the leaders that gave no statuses.
+        failed_attempts: A queue's failed attempts since its last success, or None if that was recent or is unknown.
     """
 
     records: int = 0
@@ -201,6 +202,7 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
     unscheduled_ratio: float = 0.0
     statuses: dict[str, str] = {}
     age_without_status: GreatestAge = msgspec.field(default_factory=GreatestAge)
+    failed_attempts: int | None = 0
 
     @classmethod
     def of(cls, rows: Iterable[PartitionLag]) -> LagTotal:
@@ -250,6 +252,8 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
             unscheduled_ms = part.unscheduled_lag_ms if part.jobs.scheduled else part.lag_ms
             self.add_jobs(part.jobs, _seconds(unscheduled_ms, part.lag), part.wait_ms / 1000)
             self.add_ratios(part.retention_ratio, part.expiring_ratio)
+            earlier, added = self.failed_attempts, part.failed_attempts
+            self.failed_attempts = None if earlier is None or added is None else earlier + added
 
     def expect(self, partitions: int, uncommitted: int) -> None:
         """State how many partitions the group has. Those that no leader has reported are unknown."""
@@ -270,6 +274,7 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
             retention_ratio=self.retention_ratio,
             unscheduled_ratio=None if self.unscheduled_ratio == self.retention_ratio else self.unscheduled_ratio,
             unscheduled_lag_ms=-1 if self.jobs is None else self.unscheduled_age.at_least_ms,
+            failed_attempts=None if self.jobs is None else self.failed_attempts,
         )
 
     @property
@@ -292,6 +297,20 @@ class LagTotal(msgspec.Struct, gc=False):  # thousands of tracked objects would 
         if self.jobs is not None:
             return is_lagging(self.wait_seconds)
         return LATE in self.statuses.values() or is_lagging(self.age_without_status.known)
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether several of a queue's jobs are retrying, some have failed again, and no leader has seen a success."""
+        if self.jobs is None or self.failed_attempts is None or self.unknown_ends:
+            return False
+        retrying = self.jobs.retrying - self.jobs.scheduled
+        return retrying > 1 and self.failed_attempts > retrying + self.jobs.running
+
+    def notices(self) -> Iterator[tuple[str, str]]:
+        """Yield (observation, advice) for what the leaders' sums show only as information."""
+        yield from lag_notices(self.statuses)
+        if self.is_failing:
+            yield FAILING_NOTICE
 
     def is_late_in(self, topic: str, seconds: float) -> bool:
         """Return whether a time lag that the caller has measured needs attention, given the leaders' sums."""

@@ -6,10 +6,11 @@ reported as information.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from enum import StrEnum
 
 from flyq.model.group_lag import is_lagging
+from flyq.model.messages.history import GroupPartitionReport
 from flyq.model.names import OUTBOX_PREFIX, SCHEDULES_PREFIX
 from flyq.model.report_limits import abbreviate
 
@@ -48,14 +49,37 @@ _NOTICES: Mapping[str, tuple[str, str]] = {
     Usage.REPLACED: ("has stopped reading {}, and a group with a similar ID has replaced it", _DELETE),
 }
 
+UNREAD, BEYOND_END, CATCHING_UP = "unread", "beyond-end", "catching-up"
+"""The values of `GroupPartitionReport.notice`. The last is also the status of a new group that would be late."""
+_PARTITION_NOTICES = {
+    UNREAD: (
+        "does not read {}: records have arrived, but it has neither an owner nor an offset there",
+        "unless that is intended, assign these partitions to its consumers; its lag omits them",
+    ),
+    BEYOND_END: (
+        "has an offset beyond the end of {}, so it will skip or repeat records",
+        "stop its consumers, and run flyq admin groups reset-offsets",
+    ),
+    CATCHING_UP: ("is new, and is catching up in {}", "no action is needed while its lag falls"),
+}
+FAILING_NOTICE = (
+    "has jobs that keep failing, and none has succeeded recently",
+    "see the workers' logs; flyq admin groups jobs lists the jobs",
+)
+
 ON_TIME, UNKNOWN, LATE = "on-time", "unknown", "late"
 """The statuses of lag. A group that would be late, but is not expected to commit, has its `Usage` instead."""
 _RANKS = {ON_TIME: 0, UNKNOWN: 2, LATE: 3}
 
 
-def record_wait(age_seconds: float | None, stored_seconds: float | None) -> float | None:
-    """Return how long a record has waited. Its timestamp can be much older than its arrival in the log."""
-    return age_seconds if age_seconds is None or stored_seconds is None else min(age_seconds, stored_seconds)
+def record_wait(age_seconds: float | None, least_seconds: float, most_seconds: float | None = None) -> float | None:
+    """Return how long a record has waited: its age, within the known bounds of its time in the log.
+
+    Its timestamp comes from the producer, and can be far from its arrival in either direction.
+    """
+    if age_seconds is None:
+        return None
+    return max(least_seconds, age_seconds if most_seconds is None else min(age_seconds, most_seconds))
 
 
 def lag_status(usage: Usage, wait_seconds: float | None) -> str:
@@ -75,6 +99,14 @@ def lag_notices(statuses: Mapping[str, str]) -> Iterator[tuple[str, str]]:
     for usage in sorted(_NOTICES.keys() & statuses.values()):
         text, advice = _NOTICES[usage]
         yield text.format(abbreviate(sorted(topic for topic in statuses if statuses[topic] == usage))), advice
+
+
+def partition_notices(reports: Iterable[GroupPartitionReport]) -> Iterator[tuple[str, str]]:
+    """Yield (observation, advice) for each kind of `notice` in a group's reports."""
+    noticed = sorted((report.topic, report.partition, report.notice) for report in reports if report.notice)
+    for kind, (text, advice) in _PARTITION_NOTICES.items():
+        if names := [f"{topic}-{partition}" for topic, partition, notice in noticed if notice == kind]:
+            yield text.format(abbreviate(names)), advice
 
 
 def is_election(name: str) -> bool:

@@ -26,6 +26,8 @@ class QueueJob(msgspec.Struct, frozen=True):
         retry_in_ms: How long until a retry is due. None for a running job.
         member: With `client_id` and `host`, the worker that holds it or held it last. Each is None if unknown.
         scheduled: It is `retrying` only because its first attempt is not due.
+        last_error: `released` if a worker reported the last failure, `expired` if the lock ended without a result, and
+            None if the leader has seen neither. Only the worker's log has the exception.
     """
 
     topic: str
@@ -40,6 +42,7 @@ class QueueJob(msgspec.Struct, frozen=True):
     client_id: str | None
     host: str | None
     scheduled: bool = False
+    last_error: str | None = None
 
 
 class QueueJobs(msgspec.Struct, frozen=True):

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 
 from flyq.broker.groups.driver import GroupDriver
-from flyq.broker.monitoring.lag import GroupLag, Lag
+from flyq.broker.monitoring.lag import GroupLag
+from flyq.broker.monitoring.lag_row import Lag
 from flyq.broker.monitoring.series import Series
 from flyq.broker.services.context import LogContext
 from flyq.groups.priority import group_batches, priority_of
@@ -75,8 +76,11 @@ class GroupMetrics:
         unscheduled: dict[tuple[str, ...], float] = {}
         waits: dict[tuple[str, ...], float] = {}
         usages: dict[tuple[str, ...], float] = {}
+        catching_up: dict[tuple[str, ...], float] = {}
         for number, row in enumerate(self._lag.rows, 1):
             labels = group_text(row.group), row.topic
+            if row.is_catching_up:
+                catching_up[labels] = 1
             if row.jobs is not None:
                 unscheduled[labels] = max(unscheduled.get(labels, 0.0), row.unscheduled_ratio)
             else:
@@ -99,6 +103,7 @@ class GroupMetrics:
         yield _snapshot("flyq_consumer_group_wait_seconds", waits)
         yield _snapshot("flyq_queue_unscheduled_retention_ratio", unscheduled)
         yield _snapshot("flyq_consumer_group_usage", usages)
+        yield _snapshot("flyq_consumer_group_catching_up", catching_up)
 
     def _group_metrics(self) -> Iterator[Snapshot | None]:
         """Yield the metrics of the groups that this broker coordinates, for the first `MAX_GROUPS` by priority."""

@@ -1,4 +1,4 @@
-"""Feeds metadata changes to the `UsageTracker`, and keeps its conclusions across restarts."""
+"""Feeds metadata changes to the `UsageTracker` and `NewGroups`, and keeps the former's conclusions across restarts."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import msgspec
 
 from flyq.broker.services.context import LogContext
 from flyq.groups.dropped_topics import Dropped
+from flyq.groups.progress import NewGroups
 from flyq.groups.usage import Retired, UsageTracker, may_be_restarting
 from flyq.host.filesystem import FileSystem
 from flyq.host.pacing import Paced
@@ -81,6 +82,7 @@ class GroupUsage:
             self._tracker.retired.update(file.retired)
             self._tracker.dropped.found.update(file.dropped)
         self.stopped: list[bytes] = []
+        self.new_groups = NewGroups()
 
     def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
         if records is None:
@@ -90,6 +92,7 @@ class GroupUsage:
                 for group_id, group in record.groups:
                     old = before.groups.partitions[record.partition].groups.get(group_id) if before.groups else None
                     self._tracker.changed(group_id, old, group, self._context.wall_ms())
+                    self.new_groups.changed(group_id, old, group, self._context.wall_ms())
 
     def of(self, group_id: bytes, group: GroupState, assigned: Collection[PartitionKey]) -> Mapping[int, Usage]:
         """Return a consumer group's usage of its topics, by topic id."""

@@ -11,7 +11,8 @@ from itertools import islice
 from operator import add
 
 from flyq.broker.monitoring.dead_letters import DeadLetterMonitor
-from flyq.broker.monitoring.lag import TREND_PAUSE_SECONDS, GroupLag, GroupPartition, Lag
+from flyq.broker.monitoring.lag import TREND_PAUSE_SECONDS, GroupLag, GroupPartition
+from flyq.broker.monitoring.lag_row import Lag
 from flyq.broker.monitoring.recent_events import RecentEvents
 from flyq.broker.monitoring.recent_metrics import read_totals, sample
 from flyq.host.pacing import Paced
@@ -128,12 +129,14 @@ class History:
         """Return the lag and trend of each group in `rows`, summed over its partitions there."""
         totals: dict[bytes, LagTotal] = defaultdict(LagTotal)
         trends: dict[bytes, list[int]] = {}
-        with_status = {row.group for row in rows if row.usage is not Usage.STOPPED}  # otherwise `lag_ms` decides
+        # For the other groups, `lag_ms` decides.
+        with_status = {row.group for row in rows if row.usage is not Usage.STOPPED or row.hidden_wait_seconds}
         async for row in Paced(rows):
             total = totals[row.group]
             total.add(row.records, row.seconds, committed=row.uncommitted is None)
             if row.jobs is not None:
-                total.add_jobs(row.jobs, row.unscheduled_seconds, row.wait_seconds)
+                total.add_jobs(row.jobs, row.unscheduled_seconds, None if row.is_gaining else row.wait_seconds)
+                total.failed_attempts = row.failed_attempts
                 total.add_ratios(row.retention_ratio, row.unscheduled_ratio)
             elif row.group in with_status:
                 total.add_status(row.topic, row.status)

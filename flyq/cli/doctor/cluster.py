@@ -188,15 +188,17 @@ def group_lag(facts: Facts) -> Iterator[Finding]:
     lagging: dict[bytes, tuple[float, str]] = {}
     committing = {listing.group for listing in facts.groups if listing.partitions}
     reported = facts.reported_lags()
+    waits = {(it.group, it.topic, it.partition): it.wait_seconds for it in facts.group_partitions}
     for position in facts.lagging:
         if position.committed < 0 and position.group not in committing:
             continue  # see `unread_records.without_commit`
         if position.jobs is not None or position.seconds is None:
             continue
-        if reported[position.group].is_late_in(position.topic, position.seconds):
+        seconds = max(position.seconds, waits.get((position.group, position.topic, position.partition), 0))
+        if reported[position.group].is_late_in(position.topic, seconds):
             location = f"{position.topic}-{position.partition} ({position.lag:,} records)"
-            observation = f"{_text(position.group)} is {short_seconds(position.seconds)} behind in {location}"
-            lagging[position.group] = max(lagging.get(position.group, (0.0, "")), (position.seconds, observation))
+            observation = f"{_text(position.group)} is {short_seconds(seconds)} behind in {location}"
+            lagging[position.group] = max(lagging.get(position.group, (0.0, "")), (seconds, observation))
     if lagging:
         running = {listing.group for listing in facts.groups if listing.members}
 

@@ -10,7 +10,7 @@ from flyq.cli.doctor.finding import ERROR, INFO, Finding
 from flyq.model import reasons as codes
 from flyq.model.group_lag import is_lagging
 from flyq.model.group_reports import retention_fields
-from flyq.model.lag_rules import MAX_NOTICES, is_election, lag_notices, stopped_notice
+from flyq.model.lag_rules import MAX_NOTICES, is_election, partition_notices, stopped_notice
 from flyq.model.messages.history import GroupPartitionReport
 from flyq.model.report_limits import abbreviate
 from flyq.model.retention_notice import group_notices
@@ -23,12 +23,16 @@ _FINDINGS = {
 }
 
 
-def retention(facts: Facts) -> Iterator[Finding]:
-    """Report the groups that retention has overtaken, or soon will. Only a loss changes the exit code."""
+def _by_group(facts: Facts) -> dict[bytes, list[GroupPartitionReport]]:
     by_group: dict[bytes, list[GroupPartitionReport]] = {}
     for report in sorted(facts.group_partitions, key=lambda it: (it.group, it.topic, it.partition)):
         by_group.setdefault(report.group, []).append(report)
-    for group, reports in by_group.items():
+    return by_group
+
+
+def retention(facts: Facts) -> Iterator[Finding]:
+    """Report the groups that retention has overtaken, or soon will. Only a loss changes the exit code."""
+    for group, reports in _by_group(facts).items():
         for field, notice in group_notices(retention_fields(*reports)).items():
             affected = [report for report in reports if field in retention_fields(report)]
             names = abbreviate([f"{report.topic}-{report.partition}" for report in affected])
@@ -53,16 +57,24 @@ def without_commit(facts: Facts) -> Iterator[Finding]:
         yield Finding(INFO, codes.CONSUMER_LAG, "groups", observation, advice)
 
 
-def possibly_unused(facts: Facts) -> Iterator[Finding]:
-    """Report the groups that have stopped or have lag, where a broker cannot tell whether that is intended."""
+def information(facts: Facts) -> Iterator[Finding]:
+    """Report the groups that have stopped or leave records unread, where a broker cannot tell whether that is bad."""
+    by_group = _by_group(facts)
     reported, visible = facts.reported_lags(), {listing.group for listing in facts.groups}
     notices = [stopped_notice(id_text(it)) for it in facts.stopped_groups if it in visible or is_election(id_text(it))]
     for listing in sorted(facts.groups, key=lambda listing: not listing.members):
         if listing.partitions:  # `without_commit` reports the others
             subject = f"group {id_text(listing.group)}"
-            notices += [(subject, *notice) for notice in lag_notices(reported[listing.group].statuses)]
+            found = *partition_notices(by_group.get(listing.group, ())), *reported[listing.group].notices()
+            notices += [(subject, *notice) for notice in found]
     for notice in notices[:MAX_NOTICES]:
         yield Finding(INFO, codes.CONSUMER_LAG, *notice)
     if rest := [subject for subject, _, _ in notices[MAX_NOTICES:]]:
         advice = "see flyq admin groups list, and delete unused groups"
-        yield Finding(INFO, codes.CONSUMER_LAG, f"{len(rest)} more", f"possibly unused: {abbreviate(rest)}", advice)
+        yield Finding(
+            INFO,
+            codes.CONSUMER_LAG,
+            f"{len(rest)} more",
+            f"possibly unused, or with unread records: {abbreviate(rest)}",
+            advice,
+        )

@@ -37,7 +37,7 @@ from flyq.model.lag_rows import (
     partition_lags,
     unscheduled_offsets,
 )
-from flyq.model.lag_rules import is_election, lag_notices, stopped_notice
+from flyq.model.lag_rules import is_election, partition_notices, stopped_notice
 from flyq.model.limits import MAX_GROUP_ID, MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages import core as m
 from flyq.model.messages import history as h
@@ -127,6 +127,7 @@ class RestGroups:
         listings: list[o.GroupListing] = []
         message = o.ListGroupsRequest()
         missed: dict[str, int] = {}
+        of_partitions: list[tuple[str, str]] = []
         # An election is reported as its topic, because its group may have expired.
         stopped = {group for group in measured.reports.stopped if is_election(group_text(group))}
         while lags or measured.reports.by_group or measured.reports.stopped - stopped:
@@ -134,8 +135,11 @@ class RestGroups:
             listings += [listing for listing in page.groups if listing.group in lags]
             stopped |= measured.reports.stopped.intersection(listing.group for listing in page.groups)
             for listing in page.groups:
-                if records := sum(it.missed for it in measured.reports.of(listing.group) if it.urgent):
-                    missed[group_text(listing.group)] = records
+                if reports := measured.reports.of(listing.group):
+                    name = group_text(listing.group)
+                    of_partitions += [(f"group {name}", text) for text, _ in partition_notices(reports)]
+                    if records := sum(it.missed for it in reports if it.urgent):
+                        missed[name] = records
             if not page.more:
                 break
             message = o.ListGroupsRequest(page.groups[-1].group)
@@ -143,11 +147,9 @@ class RestGroups:
         # Sort by whole minutes: brokers measure at different moments, so an exact order would keep changing.
         listings.sort(key=lambda listing: (-lags[listing.group].age.known // 60, -lags[listing.group].records))
         rows = [_summary(listing) | measured.fields(listing) async for listing in Paced(listings)]
-        notices = [stopped_notice(group_text(group))[:2] for group in sorted(stopped)]
+        notices = [stopped_notice(group_text(group))[:2] for group in sorted(stopped)] + of_partitions
         async for listing in Paced(sorted(listings, key=lambda it: (not it.members, lags[it.group].age.known // 60))):
-            notices += [
-                (f"group {group_text(listing.group)}", text) for text, _ in lag_notices(lags[listing.group].statuses)
-            ]
+            notices += [(f"group {group_text(listing.group)}", text) for text, _ in lags[listing.group].notices()]
         return LaggingGroups(rows, measured.offsets_left_out, missed, notices)
 
     async def topic_groups(self, request: web.Request) -> web.Response:
@@ -176,11 +178,12 @@ class RestGroups:
             reported = of_leaders[info.group]
             reported.expect(listing.partitions, listing.uncommitted)
             is_measured = total.partitions or total.uncommitted
+            seconds = max([total.age.known, *(it.wait_seconds for it in reports.of(info.group, topic.name))])
             row = _summary(listing) | {
                 "partitions": len(committed),
                 "lag": total.lag if is_measured else None,
                 "lag_seconds": total.least_seconds if is_measured else None,
-                "late": reported.is_late_in(topic.name, total.age.known) and (reported.late or not info.share),
+                "late": reported.is_late_in(topic.name, seconds) and (reported.late or not info.share),
                 **total.queue_fields(),
                 **unknown_field(total.unknown_starts),
             }

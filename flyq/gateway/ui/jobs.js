@@ -6,6 +6,7 @@ import { errorNotice, state } from "./status.js";
 import { Table } from "./table.js";
 
 const LONG_JOB_MS = 300_000;
+const ERRORS = { released: "Failed; see the worker's log", expired: "No result: timed out or worker lost" };
 
 const isLong = (job) => job.state === "running" && job.age_ms > LONG_JOB_MS;
 const age = (job) => `${job.age_is_exact ? "" : "at least "}${duration(job.age_ms)}`;
@@ -27,6 +28,7 @@ export class JobList {
           { title: running ? "Worker" : "Last worker", kind: "fill", hideIfNarrow: true, of: (job) => job.member && memberLabel(job) },
           { title: "Address", hideIfNarrow: true, shownIf: (jobs) => !jobs.some(label), of: (job) => job.host },
           { title: running ? "Attempt" : "Attempts used", numeric: true, hideIfNarrow: !running, of: (job) => count(job.attempt) },
+          { title: "Last error", hideIfNarrow: true, shownIf: (jobs) => !running && jobs.some((job) => job.last_error), of: (job) => ERRORS[job.last_error] ?? job.last_error },
         ]),
         { title: running ? "Running for" : "Waiting for", numeric: true, of: (job) => [age(job), isLong(job)], draw: ([text, long]) => (long ? state("warn", text, "The handler may hang") : text) },
         ...(running ? [] : [{ title: scheduled ? "Due" : "Next attempt", numeric: true, of: (job) => (job.retry_in_ms ? `in ${duration(job.retry_in_ms)}` : "due") }]),

@@ -97,12 +97,14 @@ class GroupTrend(Message):
         lag_ms: The age of the oldest unconsumed record, or -1 if unknown.
         trend: Earlier values of `lag`, oldest first.
         jobs: The counts of a queue, or None for a consumer group.
-        wait_ms: For a queue, the longest time that a job has been due without being delivered.
+        wait_ms: For a queue, the longest time that a job has been due without being delivered, unless the queue is
+            catching up.
         retention_ratio: For a queue, the greatest fraction of its topic's retention that an unfinished job has used.
         unscheduled_lag_ms: Like `lag_ms`, without a queue's scheduled jobs. Brokers before 0.6 omit it.
         uncommitted: The further partitions that `lag` covers: assigned ones without a committed offset.
         statuses: A consumer group's `lag_status` by topic. If it is empty, as before 0.9, `lag_ms` decides.
         unscheduled_ratio: `retention_ratio` without the scheduled jobs that are due in time, if that differs.
+        failed_attempts: A queue's failed attempts since its last success. None if that was recent, and before 0.10.
     """
 
     group: bytes
@@ -117,6 +119,7 @@ class GroupTrend(Message):
     uncommitted: int = 0
     statuses: dict[str, str] = field(default_factory=dict)
     unscheduled_ratio: float | None = None
+    failed_attempts: int | None = None
 
     @property
     def expiring_ratio(self) -> float:
@@ -125,7 +128,7 @@ class GroupTrend(Message):
 
 
 class GroupPartitionReport(Message):
-    """What a consumer group's committed offset does not show about a partition.
+    """What a group's committed offset does not show about a partition.
 
     Attributes:
         lag: For an assigned partition without a committed offset, the lag from `start` to `end`, if it is known.
@@ -134,6 +137,8 @@ class GroupPartitionReport(Message):
         missed: The records that this broker's retention removed before the group had committed them.
         urgent: That happened in the last hour, or the group has not run since.
         deleted_offsets: The offsets from the committed offset to the log start, unless this broker counted them.
+        wait_seconds: How long the next record has waited, if that is too long and its timestamp does not show it.
+        notice: `unread`, `beyond-end` or `catching-up`. Each is only information. Brokers before 0.10 omit both.
     """
 
     group: bytes
@@ -147,6 +152,8 @@ class GroupPartitionReport(Message):
     missed: int = 0
     urgent: bool = False
     deleted_offsets: int = 0
+    wait_seconds: float = 0.0
+    notice: str = ""
 
 
 class WaitingDeadLetters(Message):

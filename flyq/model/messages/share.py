@@ -147,7 +147,8 @@ class JobInfo(Message):
     """A job that has been `running` or `retrying` for `age_ms`, or longer unless `age_is_exact`.
 
     `attempt`, `member`, `client_id` and `host` describe its current or last attempt, as far as this leader knows.
-    A retrying job is `scheduled` if it has used no attempt and is not due.
+    A retrying job is `scheduled` if it has used no attempt and is not due. `last_error` is `released` if a worker
+    reported the last failure, and `expired` if the lock ended without a result.
     """
 
     offset: int
@@ -160,6 +161,7 @@ class JobInfo(Message):
     client_id: str | None = None
     host: str | None = None
     scheduled: bool = False
+    last_error: str | None = None
 
 
 class PartitionJobs(PartitionResult):

@@ -3,10 +3,11 @@
 import asyncio
 import json
 import time
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from datetime import timedelta
 
 import pytest
+from confluent_kafka import Consumer, TopicPartition
 
 import flyq
 from flyq.broker.monitoring.group_usage import RetiredGroupsFile
@@ -116,3 +117,39 @@ async def test_a_delayed_job_is_expiring_only_if_it_is_due_too_late(tmp_path, co
         assert (round(listed["retention_ratio"], 2), listed["unscheduled_retention_ratio"]) == (0.57, 0)
         await client.admin.alter_topics({"t": {"set": {"retention.ms": "5d"}}})
         assert await until(lambda: problems(broker, "jobs-expiring")) == {"q"}
+
+
+async def test_what_lag_does_not_show_is_only_information(tmp_path):
+    async def overview():
+        health = json.loads(await page(broker.address, "/v1/cluster/health?lag=1"))
+        assert [row for row in health["reasons"] if row["code"] == "consumer-lag"] == []
+        return {row["what"].removeprefix("group "): row["reason"] for row in health.get("notices", ())}
+
+    async def are_named():
+        await producer.send_and_wait("t", b"v", partition=1)
+        await partial.commit({first: 1})
+        return found if (found := await overview()).keys() >= expected.keys() else None
+
+    def commit_foreign_offset():  # FlyQ's own client refuses it
+        with closing(Consumer({"bootstrap.servers": broker.kafka_address, "group.id": "foreign"})) as consumer:
+            consumer.commit(offsets=[TopicPartition("t", 0, 1_000)], asynchronous=False)
+
+    async def fail(record):
+        raise ConnectionError
+
+    expected = {"partial": "does not read t-1", "foreign": "beyond the end of t-0", "failing": "keep failing"}
+    first = flyq.TopicPartition("t", 0)
+    async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client, client.producer() as producer:
+        await client.admin.create_topics({"t": {"num_partitions": 2}})
+        await producer.send_and_wait("t", b"v", partition=0)
+        async with (
+            client.consumer(partitions=[first], group_id="partial", enable_auto_commit=False) as partial,
+            client.worker("t", group_id="failing") as worker,
+        ):
+            await asyncio.to_thread(commit_foreign_offset)
+            retry = flyq.Retry(attempts=1_000, backoff="200ms..200ms")
+            run = asyncio.create_task(worker.run(fail, concurrency=4, retry=retry, dead_letter_topic=None))
+            found = await until(are_named, details=overview, pause=0.2)
+            assert [group for group, text in expected.items() if text not in found[group]] == []
+            await page(broker.address, "/v1/groups/failing/jobs", '"released"')
+        await run

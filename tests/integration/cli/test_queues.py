@@ -157,10 +157,11 @@ async def test_a_queue_at_its_limit_is_a_warning(flyq, address, topic):
     run = partial(asyncio.to_thread, flyq)
     await run("admin", "groups", "alter", topic, "-c", "share.partition.max.record.locks=3")
     async with queue(address, topic, [b"hang"] * 8, JobCounts(5, 3, at_limit=True), 64):
-        assert "consumer-lag" in await page(address, "/v1/cluster/health?lag=1", "queue-limit")
+        assert "is new, and is catching up" in await page(address, "/v1/cluster/health?lag=1", "queue-limit")
         await page(address, "/metrics", f'flyq_queue_at_limit{{group="{topic}",partition="0",topic="{topic}"}} 1.0')
         findings = json.loads((await run("doctor", "--format=json")).out)["findings"]
-        assert {found["code"] for found in findings if topic in found["what"]} == {"queue-limit", "consumer-lag"}
+        severities = {found["code"]: found["severity"] for found in findings if topic in found["what"]}
+        assert severities == {"queue-limit": "warning", "consumer-lag": "info"}
         for command in (("cluster", "health"), ("groups", "describe", topic)):
             result = await run("admin", *command)
             assert result.code == 0

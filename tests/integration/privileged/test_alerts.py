@@ -63,6 +63,7 @@ BACKUP = "flyq_last_backup_timestamp_seconds"
 STARTED = "process_start_time_seconds"
 USED, MISSED = "flyq_consumer_group_retention_ratio", "flyq_consumer_group_missed_records"
 WAIT, AGE = 'flyq_consumer_group_wait_seconds{group="g",topic="t"}', f"flyq_consumer_group_lag_seconds{{{AT}}}"
+CATCHING_UP = 'flyq_consumer_group_catching_up{group="g",topic="t"}'
 SCHEDULERS = 'flyq_consumer_group_members{group="flyq-schedules-t"}'
 
 
@@ -162,12 +163,18 @@ CASES = [
     ),
     Case("FlyqGroupLate", 1, {AGE: (3600, 0), WAIT: (301, 0), **usage("running")}, {WAIT: (299, 0)}),
     Case("FlyqGroupLate", 1, {AGE: (3600, 0)}, usage("unsubscribed")),
+    Case("FlyqGroupLate", 1, {AGE: (3600, 0), WAIT: (3600, 0), **usage("running")}, {CATCHING_UP: (1, 0)}),
+    Case("FlyqGroupLate", 1, {AGE: (3600, 0), f"flyq_queue_wait_seconds{{{AT}}}": (3600, 0)}, {CATCHING_UP: (1, 0)}),
     Case("FlyqGroupStuck", 11, {BEHIND: (5, 1), COMMITTED: (7, 0)}, {COMMITTED: (7, 1)}),
     Case("FlyqGroupWithoutMembers", 10, {LAG: (5, 0), MEMBERS: (0, 0)}, {MEMBERS: (1, 0)}),
     Case("FlyqGroupWithoutMembers", 10, {LAG: (5, 0), DUE: (1, 0), MEMBERS: (0, 0)}, {DUE: (0, 0)}),
     Case(
         "FlyqGroupWithoutMembers", 10,
         {LAG: (5, 0), MEMBERS: (0, 0), WAIT: (301, 0), **usage("manual")}, {WAIT: (9, 0)},
+    ),
+    Case(
+        "FlyqGroupWithoutMembers", 10,
+        {LAG: (5, 0), MEMBERS: (0, 0), WAIT: (301, 0), **usage("manual")}, {CATCHING_UP: (1, 0)},
     ),
     Case("FlyqGroupWithoutCommits", 1, {WAIT: (301, 0), **usage("uncommitted")}, {WAIT: (299, 0)}),
     Case(

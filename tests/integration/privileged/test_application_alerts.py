@@ -134,6 +134,7 @@ async def test_healthy_applications_raise_no_alert(site):
         problems, notices = await site.overview()
         code, findings = await site.doctor()
         assert (problems, code) == (set(), 0), findings
+        assert not re.search("does not read|beyond the end|keep failing", findings), findings
         await asyncio.sleep(LATE_SECONDS / 3)
     site.applications.check_running()
     assert await site.alerts() == set()

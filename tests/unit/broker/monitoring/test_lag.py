@@ -12,7 +12,8 @@ import pytest
 from flyq.broker.monitoring import group_metrics
 from flyq.broker.monitoring import lag as group_lag
 from flyq.broker.monitoring.group_metrics import GroupMetrics
-from flyq.broker.monitoring.lag import GroupLag, Lag
+from flyq.broker.monitoring.lag import GroupLag
+from flyq.broker.monitoring.lag_row import Lag
 from flyq.broker.monitoring.missed_records import ABANDONED_MS
 from flyq.metadata.image.group_image import GroupsImage, GroupState, MemberState, OffsetEntry, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage, PartitionState
@@ -78,7 +79,7 @@ async def test_records_and_seconds(world: Any, lag: GroupLag, make_partition: An
     await lag.refresh()
     assert rows(lag) == [
         Lag(b"a", "orders", 0, 2, 4.0), Lag(b"a", "orders", 1, 0, 0.0),
-        Lag(b"b", "orders", 0, 3, 9.0), Lag(b"b", "orders", 1, 0, 0.0),
+        Lag(b"b", "orders", 0, 3, 9.0), Lag(b"b", "orders", 1, 0, 0.0, is_beyond_end=True),
     ]  # fmt: skip
 
 
@@ -205,7 +206,7 @@ async def test_bounds(world: Any, lag: GroupLag, make_partition: Any, monkeypatc
         "flyq_consumer_group_lag": 5, "flyq_consumer_group_lag_seconds": 2, "flyq_consumer_group_lag_left_out": 1,
         "flyq_consumer_group_members": 5, "flyq_consumer_group_state": 5, "flyq_consumer_group_rebalances_total": 5,
         "flyq_group_metrics_left_out": 1, "flyq_queue_unscheduled_retention_ratio": 0,
-        "flyq_consumer_group_wait_seconds": 0, "flyq_consumer_group_usage": 0,
+        "flyq_consumer_group_wait_seconds": 0, "flyq_consumer_group_usage": 0, "flyq_consumer_group_catching_up": 0,
         "flyq_consumer_group_retention_ratio": 5, "flyq_consumer_group_missed_records": 5,
     }  # fmt: skip
     assert samples(metrics(lag).snapshots(), "flyq_group_metrics_left_out") == {("lag_seconds",): 3, ("groups",): 3}
