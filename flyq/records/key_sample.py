@@ -88,6 +88,11 @@ class KeySample:
         except (CorruptBatch, UnsupportedCodec):
             self.skipped = True
 
+    def merge(self, other: KeySample) -> None:
+        """Add the keys of another sample of the same topic."""
+        for key, partitions in other._partitions.items():
+            self._partitions.setdefault(key, set()).update(partitions)
+
     def placed_by(self) -> Counter[str]:
         """Return how many keys are only in the partition that each hash gives them."""
         placed: Counter[str] = Counter()

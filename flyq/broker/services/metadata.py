@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from flyq.broker.groups.offsets_topic import topic_named, topic_names
 from flyq.broker.services.addresses import client_endpoint
 from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.policies.authorizer import in_scope
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.leaderless import why_leaderless
 from flyq.model.errors import FlyqError, UnknownTopic
@@ -178,7 +179,7 @@ def describe_topics(
     message = request.message
     page, next_page = select_topics(context.image(), message.topics, message.after, PAGE_DESCRIPTIONS)
     topics = [
-        _describe(context, topic, request.peer.principal)
+        _describe(context, topic, request.peer)
         if isinstance(topic, TopicState)
         else TopicDescription(name=topic[0], **error_fields(topic[1]))
         for topic in page
@@ -186,7 +187,8 @@ def describe_topics(
     return Reply(DescribeTopicsResponse(topics, next_page))
 
 
-def _describe(context: ClusterContext, topic: TopicState, principal: str) -> TopicDescription:
+def _describe(context: ClusterContext, topic: TopicState, peer: Peer) -> TopicDescription:
+    reading = decide(context.image().security, peer.principal, Operation.READ, ResourceKind.TOPIC, topic.name)
     effective = describe_config(broker=context.topic_defaults, cluster=context.image().configs, topic=topic.configs)
     return TopicDescription(
         name=topic.name,
@@ -194,5 +196,5 @@ def _describe(context: ClusterContext, topic: TopicState, principal: str) -> Top
         internal=is_internal(topic.name),
         configs={key: ConfigValue(value, origin) for key, (value, origin) in effective.items()},
         partitions=partition_infos(topic, context.image()),
-        may_read=decide(context.image().security, principal, Operation.READ, ResourceKind.TOPIC, topic.name).allowed,
+        may_read=reading.allowed and in_scope(peer, Operation.READ),
     )

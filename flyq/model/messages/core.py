@@ -250,7 +250,7 @@ class ConfigValue(Message):
 
 
 class TopicDescription(Result):
-    """A topic with its effective configuration and its partitions. `may_read` is false if ACLs deny the caller that."""
+    """A topic with its effective configuration and its partitions. `may_read` is whether the caller may read it."""
 
     name: str = ""
     topic_id: int = 0

@@ -1,6 +1,7 @@
 """HTTP produce requests name their invalid records, and warn of keys that another hash has placed."""
 
 import zlib
+from types import SimpleNamespace
 
 import aiohttp
 import pytest
@@ -72,3 +73,28 @@ async def test_keys_of_another_hash_cause_a_warning_from_one_sample(rig, monkeyp
     assert len(samples) == 1
     monkeypatch.setattr(key_hashes, "_VALID_SECONDS", 0)
     assert "warning" in (await post(rig, {"key": "c1", "value": None}))[1] and len(samples) == 2
+
+
+async def test_a_sample_that_raises_fails_no_write(rig, monkeypatch, caplog):
+    await rig.create("t", 2, cleanup_policy="compact")
+    await rig.produce_batch("t", batch(b"v", keys=[b"k"]))
+    monkeypatch.setattr(key_hashes, "WRITE_SAMPLE", key_hashes.WRITE_SAMPLE._replace(seconds=30))
+    monkeypatch.setattr(key_hashes.KeySample, "add", lambda *_: 1 / 0)
+    assert [(await post(rig, {"key": "k", "value": "v"}))[0] for _ in range(2)] == [200, 200]
+    assert caplog.text.count("the keys of t cannot be sampled") == 1
+    caplog.clear()
+
+
+async def test_a_sample_does_not_use_keys_that_a_thread_may_still_be_adding(rig, monkeypatch):
+    await rig.create("t", 2, cleanup_policy="compact")
+    await rig.produce_batch("t", batch(b"v", keys=[b"k"]))
+    sizes = []
+
+    async def time_out_during(executor, work):
+        work()
+        raise TimeoutError
+
+    monkeypatch.setattr(key_hashes, "WRITE_SAMPLE", key_hashes.WRITE_SAMPLE._replace(seconds=30))
+    monkeypatch.setattr(key_hashes, "budget", SimpleNamespace(run=time_out_during))
+    monkeypatch.setattr(key_hashes, "mismatch_warning", lambda sample, *_: sizes.append(len(sample)))
+    assert (await post(rig, {"key": "k", "value": "v"}))[0] == 200 and sizes == [0]
