@@ -14,7 +14,7 @@
 x-broker: &broker
   image: ${FLYQ_IMAGE:-flyq}
   restart: unless-stopped # on-failure would leave a cluster down after an orderly restart of its machine
-  stop_grace_period: 60s
+  stop_grace_period: 90s
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]

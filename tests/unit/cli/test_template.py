@@ -8,6 +8,7 @@ import subprocess
 
 import pytest
 
+from flyq.app.config import BrokerSection
 from flyq.cli.root import run
 from flyq.cli.template import TEMPLATES, read_template
 from flyq.program.exit_codes import USAGE
@@ -74,6 +75,12 @@ def test_the_units_differ_only_in_their_names_and_directories() -> None:
     )
     own = r"^Description=.*|/etc/flyq|^StateDirectory=flyq"
     assert instance == [re.sub(own, r"\g<0> %i" if "Description" in line else r"\g<0>-%i", line) for line in single]
+
+
+@pytest.mark.parametrize("file", ["flyq.service", "compose.yaml"])
+def test_a_broker_has_time_to_flush_after_both_waits_of_a_stop(file: str) -> None:
+    (seconds,) = re.findall(r"(?:TimeoutStopSec=|stop_grace_period: )(\d+)", (ROOT / "deploy" / file).read_text())
+    assert int(seconds) >= 2 * BrokerSection().shutdown_timeout_ms / 1000 + 30
 
 
 @pytest.mark.parametrize("file", DASHBOARDS)
