@@ -284,3 +284,15 @@ async def test_a_fetch_waits_briefly_for_a_partition_that_its_slow_reader_has_mi
     if is_stalled:
         monkeypatch.setattr(cache, "WAIT_SECONDS", 600)
         assert (await rig.fetch((rig.cold, 0), (rig.warm, 0), wait_ms=LONG_MS, **options))[1] == [b"warm"]
+
+
+@pytest.mark.parametrize("wait_ms", [0, 20])
+async def test_a_fetch_with_records_waits_for_a_download_no_longer_than_its_client_allows(rig, monkeypatch, wait_ms):
+    monkeypatch.setattr(cache, "HOLD_SECONDS", 0)
+    monkeypatch.setattr(cache, "IDLE_SECONDS", 0)
+    monkeypatch.setattr(cache, "WAIT_SECONDS", 600)
+    await rig.fetch((rig.cold, 0), (rig.warm, 0), wait_ms=LONG_MS)
+    await until(lambda: not rig.reader._indexes._all, "the end of the unused download")
+    rig.stall(monkeypatch)
+    async with asyncio.timeout(10):
+        assert (await rig.fetch((rig.cold, 0), (rig.warm, 0), wait_ms=wait_ms))[1] == [b"warm"]

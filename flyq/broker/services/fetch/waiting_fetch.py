@@ -130,7 +130,8 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
 
     def _after_pass(self, read: ReadPass, share_as: Key | None) -> int:
         """Respond or sleep. Return the number of bytes that were read again."""
-        if self._slots.has_downloads and read.total and self._limits.min_bytes and self._slots.awaits_download():
+        may_wait = self._slots.has_downloads and not self._expired
+        if may_wait and read.total and self._limits.min_bytes and self._slots.awaits_download():
             self._counted = read.total
             self._slots.drop_data()
             return 0
