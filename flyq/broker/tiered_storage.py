@@ -74,8 +74,9 @@ class TieredStorage:
         self.remover = Remover(
             self.store, self._image, self._propose, control_plane.consensus.is_leader, self._removal_obstacle
         )
-        url = "" if self._store is None else self._store.url
-        self.verifier = Verifier(self.store, url, self._image, control_plane.consensus.barrier, partitions.directory)
+        self.verifier = Verifier(
+            self.store, self._context.remote, self._image, control_plane.consensus.barrier, partitions.directory
+        )
         self.tiering = Tiering(
             self._context,
             partitions.driver,
@@ -84,6 +85,7 @@ class TieredStorage:
             self._propose,
             self.remover.abandoned,
             settings.housekeeping_seconds,
+            self.verifier.eviction_limit,
         )
         self.object_count = 0
         """The rows of all remote logs, as of the last check of the marker."""

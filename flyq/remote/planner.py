@@ -121,9 +121,11 @@ def eviction_due(tiers: Tiers) -> int:
     return due
 
 
-def local_start(tiers: Tiers, *, is_uploading: bool) -> int:
-    """U6: return how far to evict. The local start also follows the log start (U7)."""
+def local_start(tiers: Tiers, *, is_uploading: bool, limit: int | None = None) -> int:
+    """U6: return how far to evict, at most to `limit` (U15). The local start also follows the log start (U7)."""
     target = min(eviction_due(tiers), tiers.remote.end)
+    if limit is not None:
+        target = min(target, limit)
     if is_uploading and not tiers.disk_low:  # the rest of the segment will follow, which saves trimming it (S7)
         target = max((segment.base_offset for segment in tiers.segments if segment.base_offset <= target), default=0)
     return max(target, tiers.remote.start)

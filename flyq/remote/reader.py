@@ -172,6 +172,10 @@ class RemoteReader:
                 self.blocks.get(*self._block_request(item, entry))
         return [damage for damage, _ in self._damage.values()]
 
+    def damaged_rows(self, prefix: str) -> list[RemoteObject]:
+        """Return the rows of the objects below `prefix` in which reads have found damage."""
+        return [item.row for item, _ in self._damage if item.prefix == prefix]
+
     def _entry_at(self, source: Source, offset: int) -> tuple[_Object, BlockEntry] | Download[Any]:
         row = source.log.object_at(offset)
         assert row is not None

@@ -17,7 +17,9 @@ from flyq.model.remote_log import RemoteLog
 from flyq.remote.checked_store import CheckedStore
 from flyq.remote.comparison import Comparison, State
 from flyq.remote.findings import Findings, describe
+from flyq.remote.reader import RemoteReader
 from flyq.replica.directory import PartitionDirectory
+from flyq.replica.partition import Partition
 
 _log = logging.getLogger("flyq.remote")
 
@@ -39,6 +41,7 @@ class _Verified:
         self.findings = Findings(prefix)
         self.lock = asyncio.Lock()
         self.leader_epoch = -1
+        self.compared_in_epoch = -1
         self.due_at = 0.0
         self.retry_seconds = FIRST_RETRY_SECONDS
         self.failures = 0
@@ -51,17 +54,18 @@ class _Verified:
 
 
 class Verifier:
-    """`url` is that of the store. For `barrier`, see `Comparison`."""
+    """`reader` is None on a broker without a store. For `barrier`, see `Comparison`."""
 
     def __init__(
         self,
         store: CheckedStore,
-        url: str,
+        reader: RemoteReader | None,
         image: Callable[[], MetadataImage],
         barrier: Callable[[], Awaitable[object]],
         partitions: PartitionDirectory,
     ) -> None:
-        self._store, self._url = store, url
+        self._store, self._reader = store, reader
+        self._url = "" if reader is None else reader.store.url
         self._image = image
         self._partitions = partitions
         self._comparison = Comparison(store, barrier)
@@ -76,6 +80,7 @@ class Verifier:
     def problems(self) -> list[str]:
         """Describe the records that cannot be read."""
         advice = "; put the objects back and run `flyq admin store verify`, or delete these records"
+        advice += "; any that are still on the disks stay there meanwhile"
         return [text + advice for text in self._described(MISSING, DAMAGED)]
 
     def notices(self) -> list[str]:
@@ -85,6 +90,25 @@ class Verifier:
         if failed and not self._store.problem:
             found.append(f"{len(failed)} partition(s) cannot be compared with the remote store: {failed[0]}")
         return found
+
+    def eviction_limit(self, partition: Partition, disk_low: bool) -> int | None:
+        """U15: return the offset from which the local records may be the only copy, or None if there is none."""
+        log, verified = partition.remote_log, self._logs.get(partition.id)
+        if log is None:
+            return None
+        if verified is None or verified.findings.prefix != log.prefix:
+            verified = _Verified(log.prefix)
+        is_compared = partition.leader_epoch in (verified.compared_in_epoch, log.opened_in_epoch)
+        if self._store.problem:
+            if not disk_low:
+                return log.start
+        elif not is_compared and verified.failures < _FAILURES_TO_REPORT:
+            return log.start
+        lost = [(row.base, row.end) for row in self._reader.damaged_rows(log.prefix)] if self._reader else []
+        if verified.findings.listed or verified.findings.damaged:
+            faults = verified.findings.faults(log, self._url)
+            lost += [(fault.from_offset, fault.to_offset) for fault in faults if fault.kind != BEYOND_END]
+        return min((first for first, end in lost if end > partition.local_start_offset), default=None)
 
     def _described(self, *kinds: str) -> Iterator[str]:
         for partition, verified in self._logs.items():
@@ -96,16 +120,17 @@ class Verifier:
     async def verify(self, partition: PartitionId, offset: int) -> VerifyRemoteLogResponse:
         """See `VerifyRemoteLogRequest`. Raises `NotLeader`, `NotReady` or `NotAvailable`."""
         state = self._state_of(partition)
-        verified = self._verified(partition, state()[0])
+        verified, leader_epoch = self._verified(partition, state()[0]), self._partitions.get(partition).leader_epoch
         try:
             async with verified.lock:
                 if offset >= 0:
                     response = await self._read(state, verified, offset)
                 else:
                     response = await self._compare(state, verified)
+                    verified.compared_in_epoch = leader_epoch
         except StoreUnavailable as error:
             raise NotAvailable(str(error)) from None
-        response.faults = self.faults(partition)
+        response.faults = verified.findings.faults(state()[0], self._url)  # a round may have discarded `verified`
         if offset < 0 or response.faults:
             verified.schedule(soon=any(fault.kind != BEYOND_END for fault in response.faults))
         self._log_faults(partition, verified, response.faults)

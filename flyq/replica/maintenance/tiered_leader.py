@@ -66,8 +66,13 @@ class TieredLeader:
         # Until the log has the topic's latest settings, it may delete by the old ones, or not be tiered any more.
         return self.is_current and self._role.serving and self._replica.configured and self._log.config.tiered
 
-    def advance(self, now: Now, disk_low: bool) -> OpenRemoteLog | RemoteLogCommand | None:
-        """Evict what is due, and return the command to propose, if any. Raises the errors of `Leader.admit`."""
+    def advance(
+        self, now: Now, disk_low: bool, eviction_limit: int | None = None
+    ) -> OpenRemoteLog | RemoteLogCommand | None:
+        """Evict what is due below `eviction_limit` (U15), and return the command to propose, if any.
+
+        Raises the errors of `Leader.admit`.
+        """
         log, remote = self._log, self.remote
         if not self._is_active:
             return None
@@ -81,7 +86,8 @@ class TieredLeader:
         if planner.would_reuse_offsets(log, remote):
             return self._skip_uploaded_offsets(remote, now)
         tiers = self._tiers(remote, now, disk_low)
-        self._evict(planner.local_start(tiers, is_uploading=self._uploads.next_upload(tiers) is not None), now)
+        is_uploading = self._uploads.next_upload(tiers) is not None
+        self._evict(planner.local_start(tiers, is_uploading=is_uploading, limit=eviction_limit), now)
         start = planner.retention_start(tiers)
         return self.deletion(remote, start) if start > remote.start else None
 

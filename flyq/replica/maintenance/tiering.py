@@ -82,6 +82,7 @@ class Tiering:
 
     `propose` returns once this broker has applied the command, or raises `FlyqError`. `on_abandoned` is called with the
     prefix of a remote log that was retired during an upload. `idle_seconds` is the interval between retention checks.
+    For `eviction_limit`, see `Verifier.eviction_limit`.
 
     Attributes:
         low_disks: The other brokers whose disks are low (S7). The broker keeps it current for `followers`.
@@ -96,6 +97,7 @@ class Tiering:
         propose: Callable[[Command], Awaitable[object]],
         on_abandoned: Callable[[str], None],
         idle_seconds: float,
+        eviction_limit: Callable[[Partition, bool], int | None] = lambda partition, disk_low: None,
     ) -> None:
         self._context = context
         self._driver = driver
@@ -104,6 +106,7 @@ class Tiering:
         self._propose = propose
         self._on_abandoned = on_abandoned
         self._idle_seconds = idle_seconds
+        self._eviction_limit = eviction_limit
         self._topics: Mapping[int, TopicState] | None = None
         self._led: dict[PartitionId, _Led] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -208,7 +211,7 @@ class Tiering:
         """A decision visits every segment, which would be wasted on most partitions in most rounds."""
         partition, remote = led.partition, led.leader.remote
         elapsed, is_low = self._context.clock.monotonic() - led.visited_at, self._is_disk_low(partition)
-        seen = remote and (remote.start, remote.end), partition.config, is_low
+        seen = remote and (remote.start, remote.end), partition.config, is_low, self._eviction_limit(partition, is_low)
         has_grown = partition.last_stable_offset != led.seen_watermark
         is_settled = remote is not None and not would_reuse_offsets(partition.log, remote)
         pause = self._idle_seconds if not has_grown else 0 if is_low else min(_BUSY_VISIT_SECONDS, self._idle_seconds)
@@ -221,7 +224,7 @@ class Tiering:
         now, is_low = self._driver.now(), self._is_disk_low(led.partition)
         led.visited_at = now.seconds
         try:
-            command = led.leader.advance(now, is_low)
+            command = led.leader.advance(now, is_low, self._eviction_limit(led.partition, is_low))
         except FlyqError as error:  # holes cannot be appended now
             command = None
             _log.debug("%s cannot skip its uploaded offsets: %s", led, error.message)

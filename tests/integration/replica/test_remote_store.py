@@ -15,10 +15,10 @@ import flyq
 from flyq.app.config import StorageSection
 from flyq.broker import tiered_storage
 from flyq.broker.monitoring import health
-from flyq.model.errors import InvalidConfig, InvalidRequest
+from flyq.model.errors import CorruptLog, InvalidConfig, InvalidRequest
 from flyq.replica.maintenance import remote_removal, remote_verification, tiering
 from tests.support.backup.backups import contents, produce
-from tests.support.brokers.evictions import evict, partitions_of
+from tests.support.brokers.evictions import enable_tiering, evict, partitions_of, raise_local_start, upload
 from tests.support.commands import ROOT, environment
 from tests.support.kafka.listener import kafka_broker
 from tests.support.manual.console import run_step
@@ -48,6 +48,24 @@ class Rig:
         await self.admin.create_topics({"orders": {"num_partitions": 1, "configs": {"retention.ms": -1}}})
         await produce(self.client, range(6))
         await evict(self.broker, "orders", (2, 4))
+
+    async def fill_both_tiers(self):
+        """Like `fill`, but evict nothing."""
+        await self.admin.create_topics({"orders": {"num_partitions": 1, "configs": {"retention.ms": -1}}})
+        await produce(self.client, range(6))
+        await enable_tiering(self.broker, "orders")
+        for end in (2, 4, 6):
+            await upload(self.broker, partitions_of(self.broker, "orders")[0], end, 1 << 20)
+
+    async def local_start_on_a_low_disk(self):
+        """Let the leader decide once, and return the local start that results."""
+        [partition], leaders = partitions_of(self.broker, "orders"), self.broker.core._running.tiered.tiering
+        await until(lambda: partition.replica.leader.serving and partition.high_watermark == 6)
+        leaders.low_disks = set(partition.replica.state.replicas)
+        leaders._visit(leaders._current(partition))
+        leaders.low_disks = ()
+        await until(lambda: partition.replica.store.busy is None)
+        return partition.local_start_offset
 
     def objects(self):
         return sorted(self.store.glob("*/*/*/0*-*-*"))
@@ -186,3 +204,64 @@ async def test_a_lost_store_is_given_up_once_no_topic_uses_it(tmp_path):
         await evict(rig.broker, "orders")
         assert not rig.failures() and [record.offset for record in (await contents(rig.client))[2]] == [6, 7]
     assert len(old) == 3 and all(path.exists() for path in old)
+
+
+@pytest.mark.parametrize("fault", ["missing", "damaged"])
+async def test_the_only_copy_of_a_record_is_not_evicted(tmp_path, fault):
+    async with started(tmp_path) as rig:
+        await rig.fill_both_tiers()
+        expected, original = await contents(rig.client), (path := rig.objects()[1]).read_bytes()
+        path.unlink() if fault == "missing" else path.write_bytes(original[:70] + b"?" + original[71:])
+        await rig.admin.verify_remote_store(await rig.admin.describe_partitions(["orders"]), contents=True)
+        assert await rig.local_start_on_a_low_disk() == 2 and await contents(rig.client) == expected
+        path.write_bytes(original)
+        await until(lambda: not rig.failures(), "the end of the report")
+        assert await rig.local_start_on_a_low_disk() == 6
+
+
+async def test_the_rest_of_an_object_that_a_read_has_missed_is_not_evicted(tmp_path):
+    async with started(tmp_path) as rig:
+        await rig.fill_both_tiers()
+        await rig.admin.verify_remote_store(await rig.admin.describe_partitions(["orders"]))
+        await raise_local_start(partitions_of(rig.broker, "orders")[0], 1)
+        rig.objects()[0].unlink()
+        with pytest.raises(CorruptLog):
+            await contents(rig.client)
+        assert await rig.local_start_on_a_low_disk() == 1
+
+
+async def test_a_new_leader_compares_before_it_evicts(tmp_path, monkeypatch):
+    async with started(tmp_path) as rig:
+        await rig.fill_both_tiers()
+        rig.objects()[1].unlink()
+    monkeypatch.setattr(remote_verification, "ROUND_SECONDS", 600)
+    async with started(tmp_path) as rig:
+        await until(lambda: partitions_of(rig.broker, "orders"))
+        assert await rig.local_start_on_a_low_disk() == 0
+        await rig.admin.verify_remote_store(await rig.admin.describe_partitions(["orders"]))
+        assert await rig.local_start_on_a_low_disk() == 2
+
+
+async def test_in_an_outage_only_a_low_disk_evicts(tmp_path):
+    async with started(tmp_path) as rig:
+        await rig.fill_both_tiers()
+        shutil.rmtree(rig.store / "markers")
+        await until(rig.failures, "the outage")
+        [partition], verifier = partitions_of(rig.broker, "orders"), rig.broker.core._running.tiered.verifier
+        assert verifier.eviction_limit(partition, False) == 0
+        assert await rig.local_start_on_a_low_disk() == 6
+
+
+async def test_a_verification_keeps_its_findings_while_the_background_work_starts(rig, monkeypatch):
+    verifier = rig.broker.core._running.tiered.verifier
+    compare = verifier._compare
+
+    async def compare_unregistered(*arguments):
+        response = await compare(*arguments)
+        verifier._logs.clear()  # as a round does that has yet to learn of the leadership
+        return response
+
+    monkeypatch.setattr(verifier, "_compare", compare_unregistered)
+    rig.objects()[1].unlink()
+    [check] = await rig.admin.verify_remote_store(await rig.admin.describe_partitions(["orders"]))
+    assert [(fault.kind, fault.from_offset) for fault in check.faults] == [("missing", 2)]
