@@ -9,6 +9,7 @@ import math
 import os
 import secrets
 import signal
+import statistics
 import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -307,6 +308,37 @@ async def comparison(site: Site) -> None:
         print(f"  {sum(check.objects for check in checks)} objects: {seconds:.1f} s, {longest_pause(cluster, began)}")
 
 
+async def restore(site: Site) -> None:
+    """Restore the same records from the store and from a backup, three times each."""
+    shape = Shape(8, max(int(GIB * site.scale), 8 * MIN_PARTITION_BYTES))
+    async with brokers(site) as (cluster, client):
+        end = await fill(cluster.address, await create(client, shape.partitions), shape)
+        await client.admin.alter_configs(TOPIC, TIERING)
+
+        async def is_uploaded() -> bool:
+            remainder = end * 4 * MIB * shape.partitions / shape.size
+            return all(end - log.remote_end_offset < remainder for log in await logs(client))
+
+        await until(is_uploaded)
+    store, backup = cluster.url, f"s3://{BUCKET}/{secrets.token_hex(4)}"
+    seconds: dict[str, list[float]] = {store: [], backup: []}
+    ends: list[int] = []
+    for location in (store, backup, backup, store, store, backup):
+        async with brokers(site) as (_, client):
+            began = time.monotonic()
+            await client.admin.restore_backup(location, [TOPIC], configs={"remote.storage.enable": False})
+            seconds[location].append(time.monotonic() - began)
+            restored = await logs(client)
+            if not ends:  # the store lacks each partition's remainder, so the backup is of this copy
+                ends = sorted(log.log_end_offset for log in restored)
+                await client.admin.create_backup(backup)
+            if not ends[0] or sorted(log.log_end_offset for log in restored) != ends:
+                raise SystemExit("records are missing")
+    size = sum(log.size for log in restored)
+    from_store, from_backup = (size / MIB / statistics.median(it) for it in seconds.values())
+    print(f"  store: {from_store:.1f} MiB/s, backup: {from_backup:.1f} MiB/s, ratio {from_store / from_backup:.2f}")
+
+
 async def slow_link(site: Site) -> None:
     """Upload and then replay 64 partitions at 10 Mbit/s, for four minutes each. Only what has arrived counts."""
     shape, seconds = Shape(64, 64 * max(int(17 * MIB * site.scale), MIN_PARTITION_BYTES)), max(240 * site.scale, 60)
@@ -345,6 +377,7 @@ ROWS: dict[str, Callable[[Site], Awaitable[None]]] = {
     "replacement": replacement,
     "objects": many_objects,
     "comparison": comparison,
+    "restore": restore,
     "slow-link": slow_link,
 }
 

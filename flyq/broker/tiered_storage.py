@@ -33,6 +33,7 @@ from flyq.model.messages.backup import Lineage
 from flyq.model.tiered_config import REMOTE_STORAGE
 from flyq.remote.checked_store import NO_STORE, CheckedStore
 from flyq.remote.marker import marker_problem, write_marker
+from flyq.replica.maintenance.remote_descriptions import Describer
 from flyq.replica.maintenance.remote_removal import Remover
 from flyq.replica.maintenance.remote_verification import Verifier
 from flyq.replica.maintenance.tiering import Tiering
@@ -77,6 +78,7 @@ class TieredStorage:
         self.verifier = Verifier(
             self.store, self._context.remote, self._image, control_plane.consensus.barrier, partitions.directory
         )
+        self._describer = Describer(self.store, self._image, resources.defaults.values, self.remover.abandoned)
         self.tiering = Tiering(
             self._context,
             partitions.driver,
@@ -217,6 +219,7 @@ class TieredStorage:
             start_loop("flyq-tiering", self.tiering.run),
             start_loop("flyq-remote-removal", self.remover.run, lambda: self.tiering.led),
             start_loop("flyq-remote-comparison", self.verifier.run, lambda: self.tiering.led),
+            start_loop("flyq-remote-descriptions", self._describer.run, lambda: self.tiering.led),
             start_loop("flyq-remote-marker", self._watch_store),
             start_loop("flyq-remote-disks", self._watch_disks),
         ]

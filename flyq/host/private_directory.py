@@ -31,6 +31,19 @@ class PrivateDirectory:
     def names(self) -> list[str]:
         return self._fs.list_dir(self.path) if self._fs.exists(self.path) else []
 
+    def tree(self, directory: str) -> dict[str, int]:
+        """Return the size of each file in or below a subdirectory, by its relative path. "" is the directory itself."""
+        sizes: dict[str, int] = {}
+        with contextlib.suppress(FileNotFoundError), os.scandir(self.path_of(directory)) as entries:
+            for entry in entries:
+                name = os.path.join(directory, entry.name)
+                if entry.is_dir(follow_symlinks=False):
+                    sizes |= {} if entry.name == "lost+found" else self.tree(name)
+                else:
+                    with contextlib.suppress(FileNotFoundError):
+                        sizes[name] = entry.stat(follow_symlinks=False).st_size
+        return sizes
+
     @contextlib.contextmanager
     def lock(self, name: str, *, exclusive: bool) -> Iterator[None]:
         """Lock a file, or raise `BlockingIOError`. A shared lock writes nothing, so it works on read-only media."""

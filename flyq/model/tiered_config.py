@@ -27,6 +27,11 @@ TIERED_DEFAULTS: Final = {
 OLD_BACKUPS_WARNING: Final = (
     "while a topic is tiered, the backup commands of FlyQ 0.8 and older cannot back up this cluster; upgrade them"
 )
+RECOVERY_WARNING: Final = (
+    "if topics are tiered, the remote store can hold records that this recovery abandons. Copy the store first, "
+    "because retention will remove them; `flyq admin backup restore STORE` gets them back"
+)
+"""It is given without looking at the metadata, which may be older than the tiering."""
 
 
 def is_tiered(configs: Mapping[str, str]) -> bool:

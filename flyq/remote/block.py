@@ -9,8 +9,8 @@ from flyq.model.limits import MAX_READ_BATCHES
 from flyq.records.batch_scan import scan_run
 from flyq.records.header import iter_headers
 from flyq.records.isolation.visibility import IsAborted
+from flyq.records.object_format import BlockEntry
 from flyq.records.verified_runs import list_headers
-from flyq.remote.object_format import BlockEntry
 from flyq.storage.segment.timestamps import first_in_batch
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 
 from flyq.host.filesystem import Buffer
 from flyq.host.object_store import ObjectStore, StoreUnavailable
+from flyq.model.remote_description import description_names
 from flyq.model.remote_log import object_end
 from flyq.remote.marker import marker_problem
 
@@ -65,7 +66,10 @@ class CheckedStore:
         await self.check(0)
 
     async def remove_deleted(self, prefix: str, start: int | None) -> None:
-        """Remove the `deleted_objects` under `prefix`. A second listing notices a store that ignores removals."""
+        """Remove the `deleted_objects` under `prefix`, and its descriptions too if `start` is None.
+
+        A second listing notices a store that ignores removals.
+        """
         if await self._remove_listed(prefix, start) and await self._remove_listed(prefix, start):
             raise StoreUnavailable(f"{prefix} still has objects that were removed")
 
@@ -73,6 +77,7 @@ class CheckedStore:
         count = 0
         async for page in (await self.check()).pages(prefix):
             names = deleted_objects(prefix, page, start)
+            names += (name for name in description_names(prefix) if start is None and name in page)
             for first in range(0, len(names), _REMOVALS_AT_ONCE):
                 store = await self.check()
                 removals = map(store.remove, names[first : first + _REMOVALS_AT_ONCE])

@@ -14,9 +14,9 @@ from flyq.host.pacing import Paced
 from flyq.model.errors import NotAvailable
 from flyq.model.messages.remote import BEYOND_END, MISSING
 from flyq.model.remote_log import RemoteLog, RemoteObject, named_object, object_name
+from flyq.records.object_format import BlockEntry, DamagedObject, UnknownVersion, check_block
 from flyq.remote.checked_store import CheckedStore
 from flyq.remote.findings import FaultList, Findings
-from flyq.remote.object_format import BlockEntry, DamagedObject, UnknownVersion, check_block
 from flyq.remote.reader import checked_index
 
 REQUESTS_PER_SECOND = 50

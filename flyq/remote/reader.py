@@ -22,10 +22,10 @@ from flyq.model.errors import CorruptLog, NotAvailable
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB, MIB
 from flyq.model.remote_log import RemoteLog, RemoteObject, object_name
+from flyq.records.object_format import BlockEntry, DamagedObject, UnknownVersion, check_block, parse_index
 from flyq.remote.block import Block
 from flyq.remote.cache import Download, DownloadCache
 from flyq.remote.marker import check_marker
-from flyq.remote.object_format import BlockEntry, DamagedObject, UnknownVersion, check_block, parse_index
 
 _log = logging.getLogger("flyq.remote")
 

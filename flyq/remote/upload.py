@@ -7,7 +7,7 @@ from typing import NamedTuple
 from flyq.model.limits import MIB
 from flyq.model.remote_log import RemoteLog
 from flyq.records.builder import hole_batch
-from flyq.remote.object_format import EncodedObject, ObjectWriter
+from flyq.records.object_format import EncodedObject, ObjectWriter
 from flyq.remote.planner import Upload
 from flyq.storage.log.log import Log
 

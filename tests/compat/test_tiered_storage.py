@@ -4,9 +4,10 @@ import subprocess
 
 import pytest
 
+from flyq.model.errors import UsageError
 from tests.compat.deployment import deploy, replace
 from tests.compat.versions import CURRENT, on_releases
-from tests.support.backup.backups import contents, produce
+from tests.support.backup.backups import broker, contents, produce
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -77,3 +78,43 @@ async def test_a_store_is_verified_during_and_after_a_rolling_upgrade(release, t
         assert check.error is None and check.objects > 3
         assert [record.offset for record in (await contents(client))[2]] == list(range(24))
         assert not any(" object(s) of " in node.log.read_text() for node in cluster.nodes.values())
+
+
+@on_releases("0.9.0")
+async def test_a_released_store_is_restored_and_its_broker_ignores_descriptions(release, tmp_path):
+    (store := tmp_path / "store").mkdir()
+    async with deploy(release, tmp_path / "broker", "standalone") as cluster, broker(tmp_path / "new") as new:
+        node, client = cluster.nodes[1], await cluster.client()
+        with (node.directory / "flyq.toml").open("a") as file:
+            file.write(f'\n[storage]\nremote_url = "{store}"\n')
+        configs = {"segment.bytes": 4096, "retention.ms": -1}
+        await client.admin.create_topics({"orders": {"num_partitions": 2, "configs": configs}})
+        await replace(cluster, release, node)
+        await client.admin.alter_configs("orders", {"remote.storage.enable": True, "local.retention.bytes": 0})
+
+        async def grow(first):
+            async def is_evicted():
+                return any(it.log.local_start_offset > first + 3 for it in await client.admin.describe_logs(["orders"]))
+
+            await produce(client, range(first, first + 6))
+            await until(is_evicted, "the eviction")
+
+        await grow(0)
+        await replace(cluster, release, node)
+        [directory] = {str(path.parent.parent.relative_to(store)) for path in store.glob("*/*/*/0*")}
+        with pytest.raises(UsageError, match=f"no description of {directory} .*--store-topic"):
+            await new.admin.restore_backup(store)
+        await new.admin.restore_backup(store, store_topics={directory: "orders:2"})
+        restored = (await contents(new))[2]
+        assert len(restored) >= 4 and restored == (await contents(client))[2][: len(restored)]
+
+        await replace(cluster, CURRENT, node)
+        await until(lambda: len(list(store.glob("*/*/*/topic-a"))) == 2, "the descriptions")
+        await replace(cluster, release, node)
+        await grow(6)
+        assert [record.offset for record in (await contents(client))[2]] == list(range(12))
+        await new.admin.restore_backup(store, rename={"orders": "later"}, configs={"remote.storage.enable": False})
+        assert len((await contents(new, "later"))[2]) >= 10
+        await client.admin.delete_topics(["orders"])
+        await until(lambda: not list(store.glob("*/*/*/0*")), "the removal")
+        assert await release.run("flyq", "admin", "cluster", "health", "-b", cluster.bootstrap) == "healthy\n"

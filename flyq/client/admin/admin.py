@@ -1676,6 +1676,9 @@ class Admin:
         include_revoked: bool = False,
         raise_feature_level: bool = False,
         offset_gap: int = 0,
+        store_topics: Mapping[str, str] | None = None,
+        history: str | None = None,
+        skip_objects: Iterable[str] = (),
     ) -> list[str]:
         """Verify a backup and restore it. Requires a superuser. If it is interrupted, call it again.
 
@@ -1683,7 +1686,7 @@ class Admin:
         At level WARNING, it names the running clients that need a restart.
 
         Args:
-            location: A directory or a URL, as for `create_backup`.
+            location: A directory or a URL, as for `create_backup`. It can also be a remote store, which is only read.
             topics: The topics to restore, with their group offsets. The default is everything.
             backup_id: The backup to restore. The default is the latest that is not `unconfirmed`.
             replication_factor: The number of replicas of every restored partition.
@@ -1698,6 +1701,10 @@ class Admin:
                 notice lost records. This prevents a rollback to FlyQ 0.8.
             offset_gap: Leave this many offsets unused in each partition, so that new records do not take those of lost
                 ones, and no running consumer skips them. It has no effect with `standby`.
+            store_topics: `NAME:PARTITIONS` for each directory of a remote store that lacks a description, or `NAME`
+                to choose among topics of the same name.
+            history: `older` or `newer`, if a recovery has left two histories of a partition in a remote store.
+            skip_objects: The names of objects in a remote store to leave out, such as damaged ones.
 
         Returns:
             Warnings, such as settings that differ from the original cluster's.
@@ -1705,7 +1712,7 @@ class Admin:
         Raises:
             CorruptState: The backup is damaged. Nothing was restored, except the other topics of a standby.
             UsageError: `standby` is combined with `replace` or `rename`, the cluster would be its own standby, or
-                `offset_gap` is not from 0 to 2**31 - 1.
+                `offset_gap` is not from 0 to 2**31 - 1. Or a remote store needs one of the last three arguments.
             UnsupportedVersion: The brokers are too old, or the backup is too old for `standby`.
             UnknownTopic: The backup lacks one of `topics`, or a topic in `rename` is not being restored.
             TopicExists: A topic exists in the cluster, and `replace` is not set. Without `topics`, a topic that has
@@ -1714,6 +1721,7 @@ class Admin:
         """
         from flyq.client.backup import operations
         from flyq.client.backup.plan import RestoreOptions
+        from flyq.client.backup.store_manifest import StoreOptions
 
         options = RestoreOptions(
             topics=None if topics is None else list(topic_names([topics])),
@@ -1727,4 +1735,6 @@ class Admin:
             offset_gap=offset_gap,
             raise_feature_level=raise_feature_level,
         )
-        return await operations.restore(self._connections, os.fspath(location), backup_id, options)
+        skipped = [skip_objects] if isinstance(skip_objects, str) else list(skip_objects)
+        store = StoreOptions(dict(store_topics or {}), history, skipped)
+        return await operations.restore(self._connections, os.fspath(location), backup_id, options, store)

@@ -131,6 +131,13 @@ class ObjectStorage:
             return dict(map(_named_entry, found))
         return {name: entry for name, entry in self._all_entries() if after < name <= last}
 
+    def tree(self, directory: str) -> dict[str, int]:
+        def attempt() -> dict[str, int]:
+            pages = obstore.list(self._store, directory or None, chunk_size=_PAGE_NAMES)
+            return {meta["path"]: meta["size"] for page in pages for meta in page}
+
+        return self._request("", attempt)
+
     def _all_entries(self) -> Iterator[tuple[str, Entry]]:
         result = self._request("", lambda: obstore.list_with_delimiter(self._store))
         yield from ((name, Entry(-1)) for name in result["common_prefixes"])

@@ -17,8 +17,9 @@ from flyq.client.backup.fallback import fallback_advice
 from flyq.client.backup.info import BackupInfo
 from flyq.client.backup.plan import RestoreOptions
 from flyq.client.backup.remote import Remote
-from flyq.client.backup.restore_steps import Choice, Reporter, RestoreSteps, damage_error
+from flyq.client.backup.restore_steps import Choice, Reporter, damage_error, open_restore, store_request
 from flyq.client.backup.retention import Retention
+from flyq.client.backup.store_manifest import StoreOptions
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import log
 from flyq.host.clock import SystemClock
@@ -75,9 +76,12 @@ async def verify(location: str, backup_id: str | None) -> BackupInfo:
         return catalog.describe(manifest)
 
 
-async def restore(cluster: Cluster, location: str, backup_id: str | None, options: RestoreOptions) -> list[str]:
+async def restore(
+    cluster: Cluster, location: str, backup_id: str | None, options: RestoreOptions, store: StoreOptions
+) -> list[str]:
     options = options._replace(configs=normalize_topic_config(options.configs))
     options.check()
+    request = store_request(options.topics or (), options, store, names_backup=backup_id is not None)
 
     def choose() -> Choice:
         if backup_id is None:
@@ -90,7 +94,7 @@ async def restore(cluster: Cluster, location: str, backup_id: str | None, option
         return Choice(manifest, options, warnings)
 
     async with opened(location) as directory:
-        steps = await asyncio.to_thread(RestoreSteps, directory, choose, Reporter())
+        steps = await asyncio.to_thread(open_restore, directory, choose, request, Reporter())
         plan, job = await steps.run(lambda: contextlib.nullcontext(cluster))
     if job.failures:
         details = "; ".join(f"{name}: {message}" for name, message in sorted(job.failures.items())[:3])

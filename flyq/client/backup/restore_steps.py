@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, nullcontext, suppress
 from typing import NamedTuple
 
@@ -17,6 +17,8 @@ from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.planning import is_started, plan_restore
 from flyq.client.backup.remote import ClientLike, Remote
 from flyq.client.backup.restore import RestoreRun
+from flyq.client.backup.store_manifest import StoreOptions, is_store, store_manifest
+from flyq.client.backup.store_source import SKIP_ADVICE, StoreSource
 from flyq.client.cluster.cluster import Cluster
 from flyq.host.clock import SystemClock
 from flyq.model.errors import CorruptState, FlyqError, UnknownTopic, UsageError
@@ -74,7 +76,8 @@ def damage_error(problems: list[str], advice: str) -> CorruptState:
 def announcement(plan: RestorePlan) -> list[str]:
     """Name the backup, its age, and each credential and grant that it brings back."""
     age = f"{short_seconds(abs(plan.age_ms) / 1000)} {'old' if plan.age_ms >= 0 else 'ahead of this clock'}"
-    heading = f"backup {plan.backup_id} of {format_time_ms(plan.created_ms)}, {age}"
+    source = "remote store, whose newest record is" if plan.from_store else f"backup {plan.backup_id}"
+    heading = f"{source} of {format_time_ms(plan.created_ms)}, {age}"
     return [heading, *(f"  brings back {item}" for item in describe_access(plan.additions))]
 
 
@@ -156,6 +159,8 @@ class RestoreSteps:
 
     async def _advice(self, problems: dict[str, str]) -> str:
         manifest, options, _ = self._choice
+        if options.from_store:
+            return SKIP_ADVICE
         return await asyncio.to_thread(fallback_advice, self._directory, manifest, problems, options.topics)
 
     async def _choose_again(self) -> bool:
@@ -167,3 +172,41 @@ class RestoreSteps:
         with suppress(UsageError, UnknownTopic):  # the requested backup has expired, so report its files
             self._choice = await asyncio.to_thread(self._choose)
         return self._choice.manifest.backup_id != before
+
+
+class StoreRequest(NamedTuple):
+    """The arguments of a restore for the case that its location is a remote store. No `names` means all topics."""
+
+    names: Sequence[str]
+    options: RestoreOptions
+    store: StoreOptions
+
+
+def open_restore(
+    directory: BackupDirectory, choose: Callable[[], Choice], request: StoreRequest | None, reporter: Reporter
+) -> RestoreSteps:
+    """Return the steps for a backup, or for a remote store unless `request` is None. Blocks, and raises `FlyqError`."""
+    if request is None or not request.store.are_given:
+        try:
+            return RestoreSteps(directory, choose, reporter)
+        except CorruptState:
+            if request is None or not is_store(directory.storage):
+                raise
+    source, (names, options, store) = StoreSource(directory.storage), request
+    options = options._replace(access=False, from_store=True)
+    options.check()
+
+    def choose_objects() -> Choice:
+        manifest, warnings = store_manifest(source, names, store, SystemClock().wall_ms())
+        return Choice(manifest, options._replace(topics=list(manifest.partitions)), warnings)
+
+    return RestoreSteps(source, choose_objects, reporter)
+
+
+def store_request(
+    names: Sequence[str], options: RestoreOptions, store: StoreOptions, *, names_backup: bool
+) -> StoreRequest | None:
+    """Return None if the user has chosen a backup. Raises `UsageError` if there are also options for a store."""
+    if names_backup and store.are_given:
+        raise UsageError("--store-topic, --history and --skip-object are for a remote store, which has no backups")
+    return None if names_backup else StoreRequest(names, options, store)

@@ -67,6 +67,9 @@ class Storage(Protocol):
     def entries(self, after: str, last: str) -> dict[str, Entry]:
         """List only the names above `after`, up to and including `last`."""
 
+    def tree(self, directory: str) -> dict[str, int]:
+        """Return the sizes of the files at any depth below `directory`, which can be empty. Only stores are nested."""
+
     def size(self, name: str) -> int: ...
 
     def read(self, name: str, length: int, position: int = 0) -> Buffer:

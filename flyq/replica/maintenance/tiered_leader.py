@@ -20,8 +20,8 @@ from flyq.metadata.commands.remote_commands import (
 from flyq.model.remote_log import Epochs, RemoteLog, RemoteObject
 from flyq.records.builder import hole_batch
 from flyq.records.header import parse_header
+from flyq.records.object_format import EncodedObject
 from flyq.remote import planner
-from flyq.remote.object_format import EncodedObject
 from flyq.remote.planner import Tiers, UploadPlanner
 from flyq.remote.upload import MAX_HOLE_OFFSETS, TooLittle, hole_object, read_object
 from flyq.replica.core.engine import ReplicationEngine

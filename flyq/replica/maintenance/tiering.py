@@ -31,8 +31,8 @@ from flyq.model.errors import (
 from flyq.model.ids import PartitionId
 from flyq.model.remote_log import RemoteObject, object_name
 from flyq.model.tiered_config import is_tiered
+from flyq.records.object_format import EncodedObject
 from flyq.remote.checked_store import CheckedStore
-from flyq.remote.object_format import EncodedObject
 from flyq.remote.planner import would_reuse_offsets
 from flyq.remote.upload import TooLittle
 from flyq.replica.context import ReplicaContext

@@ -6,8 +6,8 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.records.header import iter_headers
 from flyq.records.isolation.visibility import with_holes
+from flyq.records.object_format import DamagedObject, UnknownVersion, check_block, parse_index
 from flyq.remote.block import Block
-from flyq.remote.object_format import DamagedObject, UnknownVersion, check_block, parse_index
 from tests.fuzz.target import Target, exact, seal_end
 from tests.support.storage.remote_objects import encoded, stored_batch
 

@@ -84,13 +84,13 @@ def recovery(flyq):
 @pytest.fixture
 def cold(flyq, address, store, request):
     """A topic with 100 records of 8,000 bytes, of which over 80 are only in the store. Yields its name and objects."""
-    name, others = request.node.name, set(store.glob("*/*/*/*"))
+    name, others = request.node.name, set(store.glob("*/*/*/0*"))
     with connect(address) as client, client.producer() as producer:
         client.admin.create_topics({name: {"configs": TIERED}})
         for _ in range(100):
             producer.send_and_wait(name, bytes(8000))
     wait_for(lambda: described(flyq, name)["local_start_offset"] > 80)
-    return name, sorted(set(store.glob("*/*/*/*")) - others)
+    return name, sorted(set(store.glob("*/*/*/0*")) - others)
 
 
 def test_the_guide(flyq, shell, tmp_path):

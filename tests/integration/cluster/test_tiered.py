@@ -25,8 +25,8 @@ async def test_the_history_survives_a_replaced_leader_and_then_expires(tmp_path:
     async with ProcessCluster(tmp_path / "cluster", settings=settings) as cluster:
         admin, sent = (client := await cluster.client()).admin, []
 
-        def objects() -> list[Path]:
-            return list(store.glob("*/*/*/*"))
+        def objects(pattern: str = "0*") -> list[Path]:
+            return list(store.glob(f"*/*/*/{pattern}"))
 
         def is_evicted() -> bool:
             bases = [[int(path.stem) for path in node.data.glob("events-0/*.log")] for node in cluster.nodes.values()]
@@ -66,7 +66,7 @@ async def test_the_history_survives_a_replaced_leader_and_then_expires(tmp_path:
         assert [record.value for record in records] == sent[start:] and len(records) * 8100 >= 400 * 1024
 
         await admin.delete_topics(["events"])
-        await cluster.until(lambda: not objects(), "the deleted topic's objects are removed")
+        await cluster.until(lambda: not objects("*"), "the deleted topic's objects are removed")
 
         # The conditions of the alert FlyqRemoteStoreFailing are false.
         for node in cluster.nodes.values():

@@ -51,7 +51,7 @@ class Rig:
         self.reader = self.partition._context.remote
 
     def objects(self):
-        return sorted((self.store / self.partition.remote_log.prefix).iterdir())
+        return sorted((self.store / self.partition.remote_log.prefix).glob("0*"))
 
     def stall(self, monkeypatch):
         resumed, get = asyncio.Event(), self.reader.store.get

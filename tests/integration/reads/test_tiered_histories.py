@@ -18,7 +18,7 @@ from flyq.model.messages import core as m
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from flyq.records.header import iter_headers
-from flyq.records.markers import is_marker
+from flyq.records.markers import is_marker, is_transactional_data
 from flyq.records.reader import read_records
 from tests.support.backup.backups import back_up, restore
 from tests.support.brokers.evictions import (
@@ -252,6 +252,31 @@ async def restored(world, writer):
         return [(it.offset, it.timestamp, it.value) async for it in consumer.backwards(1000)]
 
 
+async def check_restore_from_store(world):
+    """The store gives what the ordinary topic has below the uploads' end, except for transactions that end later."""
+    partition, store = world.partition, world.directory / "store"
+    remote, directory = partition.remote_log, store / partition.remote_log.prefix
+    await until(lambda: all(int(path.name[21:41]) > remote.start for path in directory.glob("0*")), "the removals")
+    await until(lambda: [path for path in directory.glob("topic-?") if path.stat().st_size], "the description")
+    [ordinary], unfinished, offset = partitions_of(world.broker, "ordinary"), {}, remote.start
+    while offset < remote.end:
+        for _, header in iter_headers(ordinary.log.read(offset, 1 << 20, remote.end).data):
+            offset = header.next_offset
+            if is_marker(header):
+                unfinished.pop(header.producer_id, None)
+            elif is_transactional_data(header):
+                unfinished.setdefault(header.producer_id, []).extend(range(header.base_offset, offset))
+    hidden = {offset for offsets in unfinished.values() for offset in offsets}
+    await world.client.admin.restore_backup(store, ["tiered"], rename={"tiered": "from-store"})
+    found = {}
+    for name, level in (("ordinary", "read_committed"), ("from-store", "read_uncommitted")):
+        async with world.client.consumer(name, isolation_level=level) as consumer:
+            found[name] = [(it.offset, it.timestamp, it.value) async for it in consumer.backwards(1000)]
+    expected = [record for record in found["ordinary"] if record[0] < remote.end and record[0] not in hidden]
+    assert [record for record in found["from-store"] if record[0] >= remote.start] == expected
+    assert partitions_of(world.broker, "from-store")[0].log_end_offset == remote.end
+
+
 @pytest.mark.parametrize(
     "seed", [pytest.param(n, marks=pytest.mark.slow if n < 2 else pytest.mark.heavy) for n in range(10)]
 )
@@ -275,3 +300,4 @@ async def test_every_reader_gets_the_same_result(tmp_path, monkeypatch, seed):
         await back_up(world.client, tmp_path / "backup")
         await world.compare(restored)
         assert world.partition._context.remote.blocks.size
+        await check_restore_from_store(world)

@@ -62,7 +62,7 @@ class Rig:
         return self.broker.core.image.remote_log(self.partition.id)
 
     def objects(self):
-        return sorted(self.store.glob("*/*/*/*"))
+        return sorted(self.store.glob("*/*/*/[!t]*"))  # without the descriptions
 
     async def create(self, **configs):
         configs = TIERED | {key.replace("_", "."): value for key, value in configs.items()}

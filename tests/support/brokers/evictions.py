@@ -16,7 +16,7 @@ from flyq.app.broker import Broker
 from flyq.app.config import StorageSection
 from flyq.metadata.commands.remote_commands import AddRemoteObject
 from flyq.model.remote_log import RemoteObject, object_name
-from flyq.remote.object_format import ObjectWriter
+from flyq.records.object_format import ObjectWriter
 from flyq.replica.partition import Partition
 from tests.support.kafka.listener import kafka_broker
 from tests.support.waiting import until

@@ -9,7 +9,7 @@ from flyq.host.filesystem import Buffer
 from flyq.records.builder import build_batch
 from flyq.records.header import TRANSACTIONAL, parse_header, seal, stamp
 from flyq.records.message import Message
-from flyq.remote.object_format import EncodedObject, ObjectWriter
+from flyq.records.object_format import EncodedObject, ObjectWriter
 
 
 def stored_batch(offset: int, records: int = 1, *, epoch: int = 0, size: int = 10, producer: int = -1) -> bytes:

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.records.header import iter_headers
-from flyq.remote.object_format import DamagedObject, ObjectWriter, UnknownVersion, check_block, parse_index
+from flyq.records.object_format import DamagedObject, ObjectWriter, UnknownVersion, check_block, parse_index
 from tests.fuzz.target import seal_end
 from tests.support.storage.remote_objects import encoded, stored_batch
 

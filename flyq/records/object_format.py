@@ -10,6 +10,7 @@ import struct
 import sys
 from array import array
 from bisect import bisect_right
+from collections.abc import Callable
 from typing import NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -32,6 +33,7 @@ _TRAILER = struct.Struct(">qIH4s")
 """The first offset, number of blocks, version and magic. The checksum of the index follows."""
 _CRC_SIZE = 4
 _RANGE = struct.Struct(">qq")
+_TAIL_BYTES = 4096
 _SCAN_BATCHES = 2048
 """The batches per call of compiled code, which keeps the GIL."""
 
@@ -216,6 +218,35 @@ def parse_index(data: Buffer, batch_bytes: int) -> list[BlockEntry]:
     if position != batch_bytes or ranges_at != trailer_at:
         raise DamagedObject("its index does not match its size")
     return blocks
+
+
+def read_index(read: Callable[[int, int], Buffer], size: int) -> bytes:
+    """Return the index of an object of `size` bytes, without its row. `read` takes a length and a position.
+
+    The trailer lacks the number of aborted ranges, so this finds the number that the entries agree with. The caller
+    must pass the result to `parse_index`. Raises `DamagedObject` or `UnknownVersion`.
+    """
+    tail = bytes(read(min(size, _TAIL_BYTES), max(size - _TAIL_BYTES, 0)))
+    if len(tail) < _TRAILER.size + _CRC_SIZE or len(tail) != min(size, _TAIL_BYTES):
+        raise DamagedObject("it is incomplete")
+    offset, count, version, magic = _TRAILER.unpack(tail[-_TRAILER.size - _CRC_SIZE : -_CRC_SIZE])
+    if magic != _MAGIC or not count:
+        raise DamagedObject("it does not end with an index")
+    if version > VERSION:
+        raise UnknownVersion(f"it has format {version}")
+    shortest = count * _ENTRY.size + _TRAILER.size + _CRC_SIZE
+    for ranges, length in enumerate(range(shortest, size, _RANGE.size)):
+        if length > len(tail):
+            wanted = min(size, 16 * length)
+            if len(tail := bytes(read(wanted, size - wanted))) != wanted:
+                break
+        start = len(tail) - length
+        next_offset, _, first_size, first_ranges, _, _ = _ENTRY.unpack_from(tail, start)
+        if next_offset > offset and HEADER_SIZE <= first_size <= size - length and first_ranges <= ranges:
+            entries = list(_ENTRY.iter_unpack(tail[start : start + count * _ENTRY.size]))
+            if (sum(it[2] for it in entries), sum(it[3] for it in entries)) == (size - length, ranges):
+                return tail[start:]
+    raise DamagedObject("its index does not match its size")
 
 
 def check_block(data: Buffer, entry: BlockEntry) -> None:

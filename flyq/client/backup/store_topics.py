@@ -1,0 +1,178 @@
+"""Decides which remote logs of a store make up which topic (U16). No I/O."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from flyq.model.errors import UsageError
+from flyq.model.messages.backup import ExportedTopic
+from flyq.model.names import check_topic_name
+from flyq.model.remote_description import DescribedTopic, Description
+from flyq.model.topic_config import FOREVER, effective_values
+
+LOG_PREFIX = re.compile(r"[A-Za-z0-9_-]+/[0-9]+/([0-9]+)-[0-9a-f]+")
+_NAME_AND_COUNT = re.compile(r"([^:]+)(?::([1-9][0-9]{0,5}))?")
+_OPTION = "--store-topic DIRECTORY=NAME:PARTITIONS"
+
+
+class StoredLog(NamedTuple):
+    """A prefix in the store, with the size of each object by its full name, and its newest description."""
+
+    prefix: str
+    objects: dict[str, int]
+    description: Description | None
+
+    @property
+    def directory(self) -> str:
+        """The cluster's and the topic's id."""
+        return self.prefix.rpartition("/")[0]
+
+    @property
+    def partition(self) -> int:
+        return int(self.prefix.rpartition("/")[2].partition("-")[0])
+
+
+class StoredTopic(NamedTuple):
+    """The logs of one topic. A partition can have several, or none. `described` is None if no log has a description."""
+
+    name: str
+    partitions: int
+    logs: list[StoredLog]
+    described: DescribedTopic | None
+
+    def exported(self, topic_id: int) -> ExportedTopic:
+        """Inherited settings become the topic's own. A replication factor of 0 is unknown."""
+        if (topic := self.described) is None:
+            return ExportedTopic(self.name, topic_id, 0, self.partitions, 0, {"retention.ms": str(FOREVER)})
+        built_in, effective = effective_values({}), effective_values(topic.defaults | topic.configs)
+        configs = {key: value for key, value in effective.items() if value != built_in[key]} | topic.configs
+        return ExportedTopic(self.name, topic_id, topic.created_ms, self.partitions, topic.replication_factor, configs)
+
+    def warnings(self) -> list[str]:
+        if self.described is None:
+            return [
+                f"the store lacks the settings of topic {self.name}; it gets retention.ms=-1, and any given with -c"
+            ]
+        found = [f"topic {self.name} was still being restored or imported"] if self.described.incomplete else []
+        if assumed := [log for log in self.logs if log.description is None]:
+            found.append(f"{_prefixes(assumed)}: without a description, but in the directory of topic {self.name}")
+        return found
+
+
+class StoreCatalog:
+    """The topics in a store. `supplied` maps directories to the user's `NAME` or `NAME:PARTITIONS`.
+
+    Methods and the constructor raise `UsageError` or `InvalidName`.
+    """
+
+    def __init__(self, logs: Sequence[StoredLog], supplied: Mapping[str, str]) -> None:
+        self._supplied = _supplied_topics(logs, supplied)
+        taken = {log.prefix for topic in self._supplied.values() for log in topic.logs}
+        self._found: dict[str, list[StoredTopic]] = defaultdict(list)
+        self._unnamed: list[list[StoredLog]] = []
+        for group in _groups(log for log in logs if log.prefix not in taken):
+            if described := _newest(group):
+                self._found[described.name].append(StoredTopic(described.name, described.partitions, group, described))
+            else:
+                self._unnamed.append(group)
+        self.names = sorted({*self._found, *self._supplied})
+
+    def unnamed(self) -> str:
+        """Return a sentence about the topics that lack a name, or an empty string."""
+        listed = [
+            f"{group[0].directory} (at least {max(log.partition for log in group) + 1} partition(s))"
+            for group in self._unnamed
+        ]
+        return f"the store has no description of {', '.join(listed)}; supply each with {_OPTION}" if listed else ""
+
+    def topic(self, name: str) -> tuple[StoredTopic, list[str]]:
+        """Return the topic with one of the `names`, and warnings."""
+        found = self._found.get(name, [])
+        # A restore into a cluster with the same store adds an incomplete topic of the same name.
+        complete = [topic for topic in found if topic.described and not topic.described.incomplete]
+        candidates = [self._supplied[name]] if name in self._supplied else complete or found
+        if len(candidates) > 1:
+            places = "; ".join(_place(topic, candidates) for topic in candidates)
+            raise UsageError(
+                f"the store has {len(candidates)} topics named {name}: {places}. Choose one with --store-topic "
+                f"DIRECTORY={name}"
+            )
+        [chosen] = candidates
+        others = [
+            f"another topic named {name} is not restored: {_place(it, found)}" for it in found if it is not chosen
+        ]
+        return chosen, chosen.warnings() + others
+
+
+def _supplied_topics(logs: Sequence[StoredLog], supplied: Mapping[str, str]) -> dict[str, StoredTopic]:
+    selected: dict[str, dict[str, StoredLog]] = defaultdict(dict)
+    counts: dict[str, int] = {}
+    for directory, text in supplied.items():
+        if (match := _NAME_AND_COUNT.fullmatch(text)) is None:
+            raise UsageError(f"--store-topic {directory}={text} must have the form DIRECTORY=NAME[:PARTITIONS]")
+        name = check_topic_name(match[1])
+        if not (below := {log.prefix: log for log in logs if directory.strip("/") in (log.directory, log.prefix)}):
+            raise UsageError(f"the store has no objects in {directory}, which must be CLUSTER/TOPIC_ID or a log in it")
+        selected[name] |= below
+        if match[2] and counts.setdefault(name, int(match[2])) != int(match[2]):
+            raise UsageError(f"--store-topic gives topic {name} different partition counts")
+    return {name: _supplied_topic(name, counts.get(name), found.values()) for name, found in selected.items()}
+
+
+def _supplied_topic(name: str, count: int | None, logs: Collection[StoredLog]) -> StoredTopic:
+    groups = _groups(logs)
+    if not groups:
+        raise UsageError(f"the store has no objects in {_prefixes(logs)}")
+    group, described = groups[0], _newest(groups[0])
+    # Without descriptions, two logs of a partition may be from two clusters that had the same id.
+    if len(groups) > 1 or (described is None and len({log.partition for log in group}) < len(group)):
+        raise UsageError(
+            f"these logs may belong to different topics: {_prefixes(logs)}. Pass each one that belongs to {name} with "
+            "its own --store-topic"
+        )
+    least = max(described.partitions if described else 0, *(log.partition + 1 for log in group))
+    if (count is None and described is None) or (count is not None and count < least):
+        raise UsageError(f"topic {name} had at least {least} partition(s); give their number with {_OPTION}")
+    return StoredTopic(name, count or least, group, described)
+
+
+def _groups(logs: Iterable[StoredLog]) -> list[list[StoredLog]]:
+    """Return the logs of each topic that has objects. A rebuilt cluster can have the same ids as its predecessor."""
+    directories: dict[str, dict[tuple[str, int] | None, list[StoredLog]]] = defaultdict(lambda: defaultdict(list))
+    for log in logs:
+        topic = log.description.topic if log.description else None
+        directories[log.directory][(topic.name, topic.created_ms) if topic else None].append(log)
+    groups = []
+    for topics in directories.values():
+        undescribed, described = topics.pop(None, []), list(topics.values())
+        if len(described) == 1 and _completes(undescribed, described[0]):
+            groups.append(described[0] + undescribed)
+        else:
+            groups += [*described, undescribed]
+    return [group for group in groups if any(log.objects for log in group)]
+
+
+def _completes(undescribed: list[StoredLog], described: list[StoredLog]) -> bool:
+    """Whether each log is that of a partition which the topic lacks, as during a rolling upgrade."""
+    count = max(log.description.topic.partitions for log in described if log.description)
+    lacking = set(range(count)) - {log.partition for log in described}
+    return len(lacking & {log.partition for log in undescribed}) == len(undescribed)
+
+
+def _newest(logs: Iterable[StoredLog]) -> DescribedTopic | None:
+    """A topic never loses partitions, so their number takes precedence over an index that a recovery has lowered."""
+    descriptions = [log.description for log in logs if log.description]
+    return max(descriptions, key=lambda it: (it.topic.partitions, it.index)).topic if descriptions else None
+
+
+def _place(topic: StoredTopic, others: Iterable[StoredTopic]) -> str:
+    directory = topic.logs[0].directory
+    is_shared = any(other is not topic and other.logs[0].directory == directory for other in others)
+    return _prefixes(topic.logs) if is_shared else directory
+
+
+def _prefixes(logs: Iterable[StoredLog]) -> str:
+    return ", ".join(log.prefix for log in logs)
