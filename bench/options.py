@@ -28,6 +28,8 @@ class Options(NamedTuple):
     """The interpreter whose installed FlyQ the brokers run; empty for the working tree."""
     source: str = ""
     """A source tree whose FlyQ the brokers run instead."""
+    program: tuple[str, ...] = ("-m", "flyq")
+    """The interpreter's arguments that run the `flyq` command."""
     base_python: str = ""
     """`python` for the rows of the system `base`."""
     round_trip: float = 0
