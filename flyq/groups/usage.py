@@ -13,7 +13,7 @@ from typing import TypeAlias
 import msgspec
 
 from flyq.groups.dropped_topics import DEPLOY_MS, DroppedTopics, subscription_of
-from flyq.metadata.image.group_image import GroupState, PartitionKey
+from flyq.metadata.image.group_image import NO_GROUP, GroupState, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.ids import REWOUND_MEMBER, START_MEMBER
 from flyq.model.lag_rules import Usage
@@ -30,7 +30,6 @@ _WORD = re.compile(rb"[0-9A-Za-z]+")
 _NUMBER = re.compile(rb"[0-9]+")
 _GENERATED_WORD = re.compile(rb"[0-9a-fA-F]{4,}|[0-9b-df-hj-np-tv-z]{5,}|.*[0-9][A-Za-z]+[0-9].*")
 """A part of a UUID, a suffix of a Kubernetes pod, which has no vowels, or a word with several numbers."""
-_NO_GROUP = GroupState()
 
 Retired: TypeAlias = dict[bytes, tuple[Usage, int]]
 """The groups that are not expected to run again, each with its `last_active_ms`. Later activity voids an entry."""
@@ -75,7 +74,7 @@ class UsageTracker:
         if new is None or new.share:
             self._runs.pop(group_id, None)
             return
-        old, run = old or _NO_GROUP, self._runs.get(group_id)
+        old, run = old or NO_GROUP, self._runs.get(group_id)
         if run is not None and run.single_use and not run.is_console:
             run.records += self._records_committed(old, new)
             run.single_use = run.records <= 1
@@ -135,7 +134,7 @@ class UsageTracker:
                 self._retire(group_id, group, Usage.REPLACED)
         for group_id in list(self.retired):
             yield
-            if not self._retirement(group_id, find_group(group_id) or _NO_GROUP):
+            if not self._retirement(group_id, find_group(group_id) or NO_GROUP):
                 self.retired.pop(group_id, None)
         yield from self.dropped.prune(find_group)
 

@@ -85,14 +85,15 @@ class GroupUsage:
         self.new_groups = NewGroups()
 
     def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
+        now_ms = self._context.wall_ms()
         if records is None:
-            self._tracker.reset(self._context.wall_ms())
+            self._tracker.reset(now_ms)
         for record in records or ():
             if isinstance(record, GroupsChanged):
                 for group_id, group in record.groups:
                     old = before.groups.partitions[record.partition].groups.get(group_id) if before.groups else None
-                    self._tracker.changed(group_id, old, group, self._context.wall_ms())
-                    self.new_groups.changed(group_id, old, group, self._context.wall_ms())
+                    self._tracker.changed(group_id, old, group, now_ms)
+                    self.new_groups.changed(group_id, old, group, now_ms)
 
     def of(self, group_id: bytes, group: GroupState, assigned: Collection[PartitionKey]) -> Mapping[int, Usage]:
         """Return a consumer group's usage of its topics, by topic id."""

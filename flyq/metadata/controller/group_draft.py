@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from flyq.metadata.image.group_configs import ASSIGNOR
 from flyq.metadata.image.group_image import (
     DELETED_TOPIC_COST,
+    NO_GROUP,
     GroupState,
     MemberState,
     OffsetEntry,
@@ -37,6 +38,8 @@ class PartitionDraft:
         self.reserved = partition.reserved
         """The bytes reserved for the offsets of open transactions, so that a commit cannot run out of room (T6)."""
         self.written: list[WrittenOffset] = []
+        self.offsets: dict[bytes, dict[PartitionKey, OffsetEntry | None]] = {}
+        """The changed offsets of each group that the command has named, with or without a draft. None deletes one."""
         self._before = partition
         self._groups: dict[bytes, GroupDraft] = {}
 
@@ -49,8 +52,31 @@ class PartitionDraft:
         """Return the draft of a group, which need not exist yet."""
         draft = self._groups.get(group_id)
         if draft is None:
-            draft = self._groups[group_id] = GroupDraft(group_id, self._before.groups.get(group_id), self)
+            draft = self._groups[group_id] = GroupDraft(group_id, self.stored(group_id), self)
         return draft
+
+    def stored(self, group_id: bytes) -> GroupState:
+        """Return a group as it was before the command, or `NO_GROUP`. Commits are checked against this state."""
+        if group_id not in self.offsets:
+            self.offsets[group_id] = {}
+        return self._before.groups.get(group_id, NO_GROUP)
+
+    def entry(self, group_id: bytes, stored: GroupState, key: PartitionKey) -> OffsetEntry | None:
+        """Return a group's committed offset of a partition, if any. `stored` is the result of `stored`."""
+        changed = self.offsets[group_id]
+        return changed[key] if key in changed else stored.offsets.get(key)
+
+    def overwrite(self, group_id: bytes, key: PartitionKey, current: OffsetEntry | None, entry: OffsetEntry) -> bool:
+        """Replace a consumer group's `current` offset if nothing else changes, not even the size of the group.
+
+        Nearly every commit is of this kind, and needs no draft of its group. Return False if the caller must use
+        `GroupDraft.write` instead.
+        """
+        if current is None or len(entry.metadata) != len(current.metadata) or group_id in self._groups:
+            return False
+        self.offsets[group_id][key] = entry
+        self.written.append(WrittenOffset(group_id, key[0], key[1], entry, entry.time_ms))
+        return True
 
     def has_capacity(self, extra_bytes: int) -> bool:
         """Whether the partition's group state can grow by `extra_bytes` bytes."""
@@ -73,11 +99,18 @@ class PartitionDraft:
         # The group drafts refer to this one. Left in that cycle, they would all need the garbage collector.
         drafts = self._groups
         del self._groups
-        groups, size = [], self._before.size + self.size_delta
+        groups: list[tuple[bytes, GroupState | None]] = []
+        size = self._before.size + self.size_delta
         # A group with no members, offsets or settings is kept only while the partition is at most half full, so that
         # such groups cannot use up the capacity that active groups need.
         has_spare_capacity = size <= MAX_OFFSETS_PARTITION_BYTES // 2
-        for group_id, draft in drafts.items():
+        for group_id, offsets in self.offsets.items():
+            if group_id not in drafts:
+                if offsets:
+                    stored = self._before.groups[group_id]
+                    groups.append((group_id, replace(stored, offsets=stored.offsets.changed(offsets))))
+                continue
+            draft = drafts[group_id]
             keep = (has_spare_capacity and draft.before is not None) or draft.is_configured
             after = draft.after(keep_unused=keep and image.feature_level >= UNUSED_GROUPS_LEVEL)
             if after is not draft.before:
@@ -108,13 +141,13 @@ def _cost(group_id: bytes, group: GroupState | None) -> int:
 class GroupDraft:
     """The pending changes of one group."""
 
-    def __init__(self, group_id: bytes, before: GroupState | None, partition: PartitionDraft) -> None:
+    def __init__(self, group_id: bytes, base: GroupState, partition: PartitionDraft) -> None:
         self.group_id = group_id
-        self.before = before
-        self._base = base = GroupState() if before is None else before
+        self.before = None if base is NO_GROUP else base
+        self._base = base
         self._partition = partition
         self._members: dict[bytes, MemberState | None] = {}
-        self._offsets: dict[PartitionKey, OffsetEntry | None] = {}
+        self._offsets = partition.offsets[group_id]
         self._owners: dict[PartitionKey, bytes | None] = {}
         self._instances: dict[bytes, bytes | None] = {}
         self._deleted_topics = base.deleted_topics
@@ -213,9 +246,7 @@ class GroupDraft:
 
     def entry(self, key: PartitionKey) -> OffsetEntry | None:
         """Return the committed offset of a partition, if any."""
-        if self._offsets and key in self._offsets:
-            return self._offsets[key]
-        return self._base.offsets.get(key)
+        return self._partition.entry(self.group_id, self._base, key)
 
     @property
     def emptied_ms(self) -> int:

@@ -29,7 +29,7 @@ from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
 from flyq.metadata.controller.group_membership import coordinator_draft, groups_of
 from flyq.metadata.controller.group_type import complete_state, current_epoch, make_share_group
-from flyq.metadata.image.group_image import OffsetEntry, OffsetsPartition
+from flyq.metadata.image.group_image import GroupState, OffsetEntry, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
     OK_CODE,
@@ -65,9 +65,9 @@ def apply_commits(
     image: MetadataImage,
     index: int,
     commits: Sequence[C],
-    apply: Callable[[MetadataImage, PartitionDraft, GroupDraft, C, Any], tuple[int, int]],
+    apply: Callable[[MetadataImage, PartitionDraft, GroupState, C, Any], tuple[int, int]],
 ) -> Decision:
-    """Call `apply` for every offset of every commit."""
+    """Call `apply` for every offset of every commit, with the group as it was before the command."""
     groups = groups_of(image)
     if sum([len(commit.offsets) for commit in commits]) > MAX_COMMIT_ENTRIES:
         raise InvalidRequest(f"a command can commit at most {MAX_COMMIT_ENTRIES} offsets")
@@ -78,7 +78,7 @@ def apply_commits(
         draft = drafts.get(partition.number)
         if draft is None:
             draft = drafts[partition.number] = PartitionDraft(partition, index)
-        group = draft.group(commit.group)
+        group = draft.stored(commit.group)
         outcomes = []
         for requested in commit.offsets:  # usually one, for which a comprehension is slower
             outcomes.append(apply(image, draft, group, commit, requested))  # noqa: PERF401
@@ -88,14 +88,14 @@ def apply_commits(
 
 
 def _commit(
-    image: MetadataImage, draft: PartitionDraft, group: GroupDraft, commit: Commit, requested: CommittedOffset
+    image: MetadataImage, draft: PartitionDraft, group: GroupState, commit: Commit, requested: CommittedOffset
 ) -> tuple[int, int]:
     key = (requested.topic_id, requested.partition)
-    current = group.entry(key)
+    current = draft.entry(commit.group, group, key)
     current_index = current.index if current is not None else 0
     if current is not None and current.member == commit.member and current.seq >= commit.seq:
         return OK_CODE, current_index  # a retry of a commit that was applied, or that the same member has superseded
-    code = check_commit(image, group, commit, requested)
+    code = check_commit(image, draft, group, commit, requested)
     if code != OK_CODE:
         return code, current_index
     entry = OffsetEntry(
@@ -109,13 +109,16 @@ def _commit(
         draft.next_offset,
     )
     try:
-        group.write(key, entry)
+        if not draft.overwrite(commit.group, key, current, entry):
+            draft.group(commit.group).write(key, entry)
     except GroupFull:
         return GroupFull.code, current_index
     return OK_CODE, draft.index
 
 
-def check_commit(image: MetadataImage, group: GroupDraft, commit: Commit, requested: CommittedOffset) -> int:
+def check_commit(
+    image: MetadataImage, draft: PartitionDraft, group: GroupState, commit: Commit, requested: CommittedOffset
+) -> int:
     """Return `OK_CODE` if the partition exists and the committer may set its offset, or else an error code (O1)."""
     if group.share:
         return WrongGroupType.code
@@ -123,7 +126,7 @@ def check_commit(image: MetadataImage, group: GroupDraft, commit: Commit, reques
     return check_partition_exists(image, key) or (
         _check_member_commit(group, commit, key)
         if requested.previous is None
-        else _check_nonmember_commit(image, group, commit, requested.previous, key)
+        else _check_nonmember_commit(image, draft.group(commit.group), commit, requested.previous, key)
     )
 
 
@@ -135,9 +138,9 @@ def check_partition_exists(image: MetadataImage, key: tuple[int, int]) -> int:
     return OK_CODE if 0 <= key[1] < len(topic.partitions) else UnknownPartition.code
 
 
-def _check_member_commit(group: GroupDraft, commit: Commit, key: tuple[int, int]) -> int:
+def _check_member_commit(group: GroupState, commit: Commit, key: tuple[int, int]) -> int:
     """Return the error code that rejects a member's commit to the partition, or `OK_CODE`."""
-    member = group.member(commit.member)
+    member = group.members.get(commit.member)
     if member is None or member.left_temporarily:
         return UnknownMember.code
     assigned_epoch = member.assigned.get(key)

@@ -14,11 +14,11 @@ from flyq.metadata.commands.group_commands import (
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.commands.transaction_commands import AddOffsets
 from flyq.metadata.controller.decision import Decision
-from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
+from flyq.metadata.controller.group_draft import PartitionDraft
 from flyq.metadata.controller.group_membership import check_kafka_level, coordinator_draft, groups_of
 from flyq.metadata.controller.group_offsets import apply_commits, check_partition_exists
 from flyq.metadata.controller.group_type import wrong_type_text
-from flyq.metadata.image.group_image import ClassicMember, MemberState, OffsetEntry, PartitionKey
+from flyq.metadata.image.group_image import NO_GROUP, ClassicMember, GroupState, MemberState, OffsetEntry, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
     OK_CODE,
@@ -87,7 +87,7 @@ def commit_kafka_offsets(image: MetadataImage, index: int, command: CommitKafkaO
 
 
 def _commit(
-    image: MetadataImage, draft: PartitionDraft, group: GroupDraft, commit: KafkaCommit, requested: KafkaOffset
+    image: MetadataImage, draft: PartitionDraft, group: GroupState, commit: KafkaCommit, requested: KafkaOffset
 ) -> tuple[int, int]:
     """Commit one offset. Return an error code or `OK_CODE`, and the Raft index of the stored offset or 0."""
     key = (requested.topic_id, requested.partition)
@@ -100,18 +100,19 @@ def _commit(
     # `seq` orders commits. Its high bits are the coordinator's epoch, and its low bits are the number that the
     # coordinator gave this commit on arrival.
     seq = (commit.leader_epoch << COMMIT_NUMBER_BITS | commit.number) % MAX_ID
-    current = group.entry(key)
+    current = draft.entry(commit.group, group, key)
     if current is not None and _is_superseded(seq, current):
         return OK_CODE, current.index
     try:
-        return OK_CODE, store_kafka_offset(draft, group, requested, commit.time_ms, seq, draft.index)
+        return OK_CODE, store_kafka_offset(draft, commit.group, current, requested, commit.time_ms, seq, draft.index)
     except GroupFull:
         return GroupFull.code, 0
 
 
 def store_kafka_offset(
     draft: PartitionDraft,
-    group: GroupDraft,
+    group_id: bytes,
+    current: OffsetEntry | None,
     requested: KafkaOffset,
     time_ms: int,
     seq: int,
@@ -119,14 +120,14 @@ def store_kafka_offset(
     *,
     checked: bool = False,
 ) -> int:
-    """Store an offset and return `index`. A negative offset other than -2 deletes the stored one, and returns 0.
+    """Replace `current` and return `index`. A negative offset other than -2 deletes it instead, and returns 0.
 
     With `checked`, the size limit of the group state is not checked again.
     """
     key = (requested.topic_id, requested.partition)
     earliest = requested.offset == KAFKA_EARLIEST_OFFSET
     if requested.offset < 0 and not earliest:
-        group.delete_offset(key, time_ms)
+        draft.group(group_id).delete_offset(key, time_ms)
         return 0
     # An entry normally stores the committer's member id. For Kafka clients it stores a reserved id instead:
     # `KAFKA_EARLIEST_MEMBER` if the client committed the special offset -2 (earliest), otherwise `KAFKA_MEMBER`.
@@ -140,6 +141,9 @@ def store_kafka_offset(
         index,
         draft.next_offset,
     )
+    if draft.overwrite(group_id, key, current, entry):
+        return index
+    group = draft.group(group_id)
     group.write(key, entry, checked=checked)
     if group.before is None:  # the group did not exist before this command
         group.classic = Generation()  # Kafka lists a group that never had members as classic
@@ -147,15 +151,16 @@ def store_kafka_offset(
 
 
 def _is_superseded(seq: int, current: OffsetEntry) -> bool:
-    same_coordinator = current.seq >> COMMIT_NUMBER_BITS == seq >> COMMIT_NUMBER_BITS
-    return current.member in KAFKA_MEMBERS and same_coordinator and current.seq >= seq
+    if current.seq < seq or current.member not in KAFKA_MEMBERS:
+        return False
+    return current.seq >> COMMIT_NUMBER_BITS == seq >> COMMIT_NUMBER_BITS  # by the same coordinator
 
 
 def _check_coordinator(draft: PartitionDraft, commit: KafkaCommit) -> int:
     return OK_CODE if commit.leader_epoch == draft.leader_epoch else NotCoordinator.code
 
 
-def check_transaction_member(group: GroupDraft, operation: AddOffsets, key: PartitionKey) -> int:
+def check_transaction_member(group: GroupState, operation: AddOffsets, key: PartitionKey) -> int:
     """Return the error code that rejects an offset in a transaction, or `OK_CODE` (T6).
 
     As in Kafka, the producer need not name a member, and it may add offsets during a rebalance. A stale member epoch is
@@ -164,28 +169,30 @@ def check_transaction_member(group: GroupDraft, operation: AddOffsets, key: Part
     if group.share:
         return WrongGroupType.code
     if operation.generation < 0 and not operation.member and operation.instance is None:
-        owner = group.member(group.owner(key) or b"")
+        owner = group.members.get(group.owners.get(key, b""))
         return UnknownMember.code if owner is not None and owner.kafka is None else OK_CODE
-    if group.before is None and operation.generation >= 0:
+    if group is NO_GROUP and operation.generation >= 0:
         return IllegalGeneration.code
     code = _check_member(group, operation, key)
     return {RebalanceInProgress.code: OK_CODE, StaleMemberEpoch.code: IllegalGeneration.code}.get(code, code)
 
 
-def _check_member(group: GroupDraft, commit: KafkaCommit | AddOffsets, key: PartitionKey) -> int:
+def _check_member(group: GroupState, commit: KafkaCommit | AddOffsets, key: PartitionKey) -> int:
     if group.share:
         return WrongGroupType.code
-    if commit.generation < 0 and not group.member_count:
+    if commit.generation < 0 and not len(group.members):
         return OK_CODE
-    member = group.member(commit.member)
+    member = group.members.get(commit.member)
     if group.classic is None:
         return (
             UnknownMember.code
             if member is None or member.left_temporarily
             else _check_epoch(group, member, commit, key)
         )
-    if commit.instance is not None and (instance_owner := group.static_member(commit.instance)) is not member:
-        return UnknownMember.code if instance_owner is None else FencedInstance.code
+    if commit.instance is not None:
+        instance_owner = group.members.get(group.instances.get(commit.instance, b""))
+        if instance_owner is not member:
+            return UnknownMember.code if instance_owner is None else FencedInstance.code
     if member is None:
         return UnknownMember.code
     if commit.generation != group.classic.number:
@@ -193,7 +200,7 @@ def _check_member(group: GroupDraft, commit: KafkaCommit | AddOffsets, key: Part
     return RebalanceInProgress.code if group.classic.phase == "syncing" else OK_CODE
 
 
-def _check_epoch(group: GroupDraft, member: MemberState, commit: KafkaCommit | AddOffsets, key: PartitionKey) -> int:
+def _check_epoch(group: GroupState, member: MemberState, commit: KafkaCommit | AddOffsets, key: PartitionKey) -> int:
     """Check the epoch of a KIP-848 member's commit, and return an error code or `OK_CODE`.
 
     As in Kafka, a member in its current epoch may commit offsets for partitions that it does not own. However, if a
@@ -201,7 +208,7 @@ def _check_epoch(group: GroupDraft, member: MemberState, commit: KafkaCommit | A
     """
     # For a KIP-848 member, `generation` holds the member epoch, shortened to 32 bits.
     epoch = member.resolve_epoch(commit.generation)
-    owner = group.member(group.owner(key) or commit.member)
+    owner = group.members.get(group.owners.get(key, commit.member))
     if epoch is None or epoch < member.assigned.get(key, member.epoch) or owner is None or owner.kafka is None:
         return StaleMemberEpoch.code
     return OK_CODE

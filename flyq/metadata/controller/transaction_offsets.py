@@ -32,11 +32,11 @@ def add_offsets(
 ) -> tuple[TransactionState, tuple[int, ...]]:
     """Reserve memory for the valid offsets. Return `state` with them added, and an error code for each offset."""
     partition = draft.offsets_partition(operation.group)
-    group = partition.group(operation.group)
+    group, stored = partition.group(operation.group), partition.stored(operation.group)
     offsets, codes, reserved = dict(state.offsets), [], 0
     for requested in operation.offsets:
         key = (requested.topic_id, requested.partition)
-        code = check_partition_exists(draft.image, key) or check_transaction_member(group, operation, key)
+        code = check_partition_exists(draft.image, key) or check_transaction_member(stored, operation, key)
         if code == OK_CODE:
             needed = _extra_bytes(group, key, requested.metadata)
             earlier = offsets.get((operation.group, *key))
@@ -108,7 +108,7 @@ def _check_commits(draft: TransactionsDraft, commits: Sequence[Commit]) -> None:
         for requested in commit.offsets:
             key = (requested.topic_id, requested.partition)
             needed[partition] += _extra_bytes(group, key, requested.metadata)
-            code = check_commit(draft.image, group, commit, requested)
+            code = check_commit(draft.image, partition, partition.stored(commit.group), commit, requested)
             if code != OK_CODE or not partition.has_capacity(needed[partition]):
                 topic = draft.image.topic_by_id(key[0])
                 reason = type(error_from_code(code or GroupFull.code, "", {})).__name__
@@ -131,7 +131,7 @@ def _commit_pending(draft: TransactionsDraft, key: GroupPartition, pending: Pend
     # pending offsets. It keeps the current sequence number, so that a delayed plain commit cannot overwrite it (O9).
     seq = current.seq if current is not None and current.member in KAFKA_MEMBERS else 0
     offset = KafkaOffset(key[1], key[2], pending.offset, pending.leader_epoch, pending.metadata)
-    store_kafka_offset(partition, group, offset, draft.time_ms, seq, pending.index, checked=True)
+    store_kafka_offset(partition, key[0], current, offset, draft.time_ms, seq, pending.index, checked=True)
 
 
 def _commit_native(draft: TransactionsDraft, commit: Commit) -> None:

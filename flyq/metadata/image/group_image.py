@@ -171,6 +171,8 @@ class GroupState(msgspec.Struct, frozen=True, dict=True):
         }
 
 
+NO_GROUP = GroupState()
+"""Stands in for a group that does not exist."""
 FIRST_COORDINATOR_EPOCH = 1
 
 

@@ -60,8 +60,8 @@ def o1_member_commits_are_not_validated() -> Patches:
 def o1_assignment_epoch_is_ignored() -> Patches:
     """O1: a member commits with an epoch from before it was given the partition."""
 
-    def validate(group: GroupDraft, commit: Any, key: Any) -> int:
-        member = group.member(commit.member)
+    def validate(group: Any, commit: Any, key: Any) -> int:
+        member = group.members.get(commit.member)
         return OK_CODE if member is not None and not member.left_temporarily and key in member.assigned else 111
 
     yield group_offsets, "_check_member_commit", validate
@@ -71,8 +71,8 @@ def o1_assignment_epoch_is_ignored() -> Patches:
 def o1_assignment_is_ignored() -> Patches:
     """O1: a member commits to a partition that is not assigned to it."""
 
-    def validate(group: GroupDraft, commit: Any, key: Any) -> int:
-        member = group.member(commit.member)
+    def validate(group: Any, commit: Any, key: Any) -> int:
+        member = group.members.get(commit.member)
         return OK_CODE if member is not None and commit.epoch <= member.epoch else 111
 
     yield group_offsets, "_check_member_commit", validate
@@ -83,16 +83,16 @@ def o1_sequence_is_ignored() -> Patches:
     """O1: a delayed duplicate of a commit counts as a new commit."""
     commit = group_offsets._commit
 
-    def ignore_sequence(image: Any, draft: Any, group: GroupDraft, request: Any, requested: Any) -> Any:
-        with patch.object(GroupDraft, "entry", _with_zero_sequence(GroupDraft.entry)):
+    def ignore_sequence(image: Any, draft: Any, group: Any, request: Any, requested: Any) -> Any:
+        with patch.object(PartitionDraft, "entry", _with_zero_sequence(PartitionDraft.entry)):
             return commit(image, draft, group, request, requested)
 
     yield group_offsets, "_commit", ignore_sequence
 
 
 def _with_zero_sequence(entry: Any) -> Any:
-    def read(self: GroupDraft, key: Any) -> Any:
-        found = entry(self, key)
+    def read(self: PartitionDraft, *where: Any) -> Any:
+        found = entry(self, *where)
         return found if found is None else msgspec.structs.replace(found, seq=0)
 
     return read

@@ -143,7 +143,7 @@ MUTANTS = {
     ),
     "t5_responses_do_not_wait": Mutant([Edit(decisions.awaited_markers, "key in state.unmarked", "False")], ORIGINAL),
     "t6_any_member_adds_offsets": Mutant(
-        [Edit(transaction_offsets.add_offsets, " or check_transaction_member(group, operation, key)", "")], VERSION_2
+        [Edit(transaction_offsets.add_offsets, " or check_transaction_member(stored, operation, key)", "")], VERSION_2
     ),
     "t6_any_native_member_commits": Mutant(
         [Edit(transaction_offsets.commit_offsets, "_check_commits(draft, commits)", "pass")], NATIVE
