@@ -10,6 +10,7 @@ are empty and 0 after an offset reset. `index` is the Raft index of the command 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
@@ -56,22 +57,14 @@ def _text(data: bytes) -> str:
     return data.decode(errors="backslashreplace")
 
 
-def encode_key(group: bytes, topic_id: int, partition: int) -> bytes:
-    """Encode a record key."""
-    return plain_cbor.encode([FORMAT, group, topic_id, partition])
-
-
-def encode_value(entry: OffsetEntry | None) -> bytes | None:
-    """Encode a record value, or return None for a tombstone."""
-    if entry is None:
-        return None
-    e = entry
-    return plain_cbor.encode([FORMAT, e.offset, e.leader_epoch, e.metadata, e.time_ms, e.member, e.seq, e.index])
-
-
-def encode_written(written: WrittenOffset) -> tuple[bytes, bytes | None]:
-    """Return the encoded key and value."""
-    return encode_key(written.group, written.topic_id, written.partition), encode_value(written.entry)
+def encode_written(written: Sequence[WrittenOffset]) -> tuple[list[bytes | None], list[bytes | None]]:
+    """Return the records' keys and values. A tombstone's value is None."""
+    keys = [(FORMAT, w.group, w.topic_id, w.partition) for w in written]
+    values = [
+        (e := w.entry) and (FORMAT, e.offset, e.leader_epoch, e.metadata, e.time_ms, e.member, e.seq, e.index)
+        for w in written
+    ]
+    return plain_cbor.encode_each(keys), plain_cbor.encode_each(values)
 
 
 class _Key(msgspec.Struct, array_like=True, forbid_unknown_fields=True):

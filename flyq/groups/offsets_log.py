@@ -13,7 +13,7 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
-from flyq.groups.offset_records import encode_key, encode_value, encode_written
+from flyq.groups.offset_records import encode_written
 from flyq.metadata.image.group_image import OffsetsPartition
 from flyq.metadata.image.records import GroupsChanged, WrittenOffset
 from flyq.model.limits import MAX_MEMBER_ID
@@ -74,17 +74,15 @@ def merged(records: Iterable[GroupsChanged]) -> Iterator[GroupsChanged]:
 
 def batch_of(record: GroupsChanged) -> bytearray:
     """Encode the batch of a change, with its base offset and leader epoch."""
-    pairs = [encode_written(written) for written in record.written]
     return encode_batch(
         [written.time_ms for written in record.written],
-        [key for key, _ in pairs],
-        [value for _, value in pairs],
+        *encode_written(record.written),
         base_offset=record.base_offset,
         leader_epoch=record.leader_epoch,
     )
 
 
-Row = tuple[int, int, bytes, bytes | None]
+Row = tuple[int, int, bytes | None, bytes | None]
 """(log offset, time, key, value)"""
 
 
@@ -110,15 +108,19 @@ def rebuilt_batches(partition: OffsetsPartition, pause: Callable[[], None] = lam
 def _rows(partition: OffsetsPartition, pause: Callable[[], None]) -> list[Row]:
     rows: list[Row] = []
     for group_id, group in partition.groups.items():
-        rows += [
-            (entry.log_offset, entry.time_ms, encode_key(group_id, *key), encode_value(entry))
-            for key, entry in group.offsets.items()
-        ]
+        rows += _encode_rows(
+            {e.log_offset: WrittenOffset(group_id, *key, e, e.time_ms) for key, e in group.offsets.items()}
+        )
         pause()
-    rows += [
-        (t.log_offset, t.time_ms, encode_key(t.group, t.topic_id, t.partition), None) for t in partition.tombstones
-    ]
+    rows += _encode_rows(
+        {t.log_offset: WrittenOffset(t.group, t.topic_id, t.partition, None, t.time_ms) for t in partition.tombstones}
+    )
     return sorted(rows, key=_log_offset)
+
+
+def _encode_rows(by_log_offset: dict[int, WrittenOffset]) -> Iterator[Row]:
+    written = list(by_log_offset.values())
+    return zip(by_log_offset, [w.time_ms for w in written], *encode_written(written), strict=True)
 
 
 def _log_offset(row: Row) -> int:
@@ -145,7 +147,7 @@ def _epoch_batches(rows: list[Row], epoch: int, start: int, end: int) -> Iterato
 
 
 def _size(row: Row) -> int:
-    return len(row[2]) + len(row[3] or b"")
+    return len(row[2] or b"") + len(row[3] or b"")
 
 
 def _sparse_batch(rows: list[Row], epoch: int) -> bytearray:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import struct
 
 from flyq.groups.kafka_offset_records import kafka_batch
-from flyq.groups.offset_records import encode_key, encode_value
 from flyq.metadata.image.group_image import OffsetEntry
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.header import parse_header
 from tests.support.kafka.batches import kafka_records
+from tests.support.metadata.offset_records import encode_key, encode_value
 
 PLACEHOLDER_KEY = b"\0\1" + bytes(8)
 

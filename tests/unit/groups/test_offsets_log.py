@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.groups import offsets_log
-from flyq.groups.offset_records import decode_offset_record, encode_key, encode_value
+from flyq.groups.offset_records import decode_offset_record, encode_written
 from flyq.groups.offsets_log import Step, batch_of, merged, next_step, rebuilt_batches
 from flyq.metadata.image.group_image import GroupState, OffsetEntry, OffsetsPartition
 from flyq.metadata.image.persistent_map import PersistentMap
@@ -18,6 +18,7 @@ from flyq.model import cbor
 from flyq.model.errors import CorruptBatch
 from flyq.records.header import check_batch
 from flyq.records.reader import decode_records
+from tests.support.metadata.offset_records import encode_key, encode_value
 
 
 def entry(offset: int, log_offset: int) -> OffsetEntry:
@@ -37,6 +38,14 @@ def change(base: int, count: int, epoch: int = 2) -> GroupsChanged:
 )
 def test_o5_append_skip_or_rebuild(end: int, step: Step) -> None:
     assert next_step(change(10, 2), end) is step
+
+
+def test_records_are_encoded_in_the_documented_format() -> None:
+    largest = OffsetEntry(2**63 - 1, -1, b"", 0, b"", 2**64 - 1, 1, 0)  # the accelerator leaves this `seq` to cbor2
+    written = [*change(10, 5).written, WrittenOffset(b"\xff" * 300, 2**40, 0, largest, 0)]
+    keys, values = encode_written(written)
+    assert keys == [encode_key(w.group, w.topic_id, w.partition) for w in written]
+    assert values == [encode_value(w.entry) for w in written]
 
 
 def test_one_command_is_one_batch() -> None:

@@ -11,8 +11,8 @@ import pytest
 from flyq.cli.common.record_format import formatter
 from flyq.cli.consume.offsets_lines import RecordPrinter
 from flyq.client.records import ConsumerRecord
-from flyq.groups.offset_records import encode_key, encode_value
 from flyq.metadata.image.group_image import OffsetEntry
+from tests.support.metadata.offset_records import encode_key, encode_value
 
 ENTRY = OffsetEntry(42, 3, b"\xff", 1_000, b"\x01\x02", 9, 77, 5)
 
