@@ -1,20 +1,22 @@
 """Proposes the offset commits of all groups in shared commands (O1), whichever broker coordinates the groups.
 
 There can be tens of thousands of commits per second, so a commit has no task or timer of its own.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Hashable
+from functools import partial
 from math import inf
-from typing import Any, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
-from flyq.groups.commits import AnyCommit, Batch, CommitQueue, CommitResult
+from flyq.broker.groups.commit_proposal import NOT_CONFIRMED, propose_commits
+from flyq.groups.commits import AnyCommit, CommitQueue, CommitResult
 from flyq.host.clock import Clock
-from flyq.metadata.commands.commands import encode_command
 from flyq.metadata.commands.group_commands import Commit, CommitKafkaOffsets, KafkaCommit
-from flyq.metadata.machine import Outcome
 from flyq.model.errors import BrokerShuttingDown, FlyqError, OutcomeUnknown
 from flyq.net.eager_future import EagerFuture
 from flyq.net.shared_timer import SharedTimer
@@ -22,9 +24,30 @@ from flyq.raft.interfaces import Applied
 
 T = TypeVar("T")
 
-_MAX_COLLECT_SECONDS = 0.003
+_MAX_COLLECT_SECONDS: Final = 0.003
 """How long commits that are due may be delayed while every event loop iteration brings more."""
-_TIMED_OUT = "the commit was not confirmed in time; commit again, with the same epoch and seq"
+
+
+class CommitWaiter(Hashable, Protocol):
+    """Receives the result of one commit."""
+
+    def complete(self, result: CommitResult) -> None:
+        """Called exactly once, and never from within `CommitDriver.submit`."""
+        ...
+
+
+class _FutureWaiter:
+    def __init__(self, future: EagerFuture[Any], make_response: Callable[[CommitResult], Any]) -> None:
+        self._future = future
+        self._make_response = make_response
+
+    def complete(self, result: CommitResult) -> None:
+        if self._future.done():
+            return
+        if result.error is not None:
+            self._future.fail(result.error)
+        else:
+            self._future.settle(self._make_response(result))
 
 
 class CommitDriver:
@@ -40,31 +63,34 @@ class CommitDriver:
         self._propose = propose
         self._spawn = spawn
         self._loop = asyncio.get_running_loop()
-        self._queues = {Commit: CommitQueue(), KafkaCommit: CommitQueue(CommitKafkaOffsets)}
-        self._pending: dict[Any, Callable[[CommitResult], Any]] = {}  # `make_response`, by future
+        self._queues: dict[type, CommitQueue] = {Commit: CommitQueue(), KafkaCommit: CommitQueue(CommitKafkaOffsets)}
         self._send_handle: asyncio.Handle | None = None
         self._send_at = inf
         self._expects_more = False
         self._collect_until = inf
-        self._timer = SharedTimer(self._loop, self._time_out)
+        self._timer = SharedTimer(self._loop, _time_out)
+        self._unanswered = self._timer.deadlines
         self._stopped = False
+
+    def submit(self, commit: AnyCommit, waiter: CommitWaiter, timeout: float) -> None:
+        """Queue an offset commit. `waiter` gets its result once it is applied here, or else `OutcomeUnknown`.
+
+        Raises `BrokerBusy`, `InvalidRequest` or `BrokerShuttingDown`, and `waiter` then gets nothing.
+        """
+        if self._stopped:
+            raise BrokerShuttingDown
+        queue, now = self._queues[type(commit)], self._now()
+        queue.add(waiter, commit, now)
+        self._expects_more = bool(self._unanswered)  # a lone commit is never delayed
+        self._timer.add(waiter, timeout)
+        self._schedule(queue, now)
 
     def commit(
         self, commit: AnyCommit, make_response: Callable[[CommitResult], T], timeout: float
     ) -> asyncio.Future[T]:
-        """Queue an offset commit. The future resolves to `make_response(result)` once the commit is applied here.
-
-        Raises `BrokerBusy`, `InvalidRequest` or `BrokerShuttingDown`; the future may also raise `OutcomeUnknown`.
-        """
-        if self._stopped:
-            raise BrokerShuttingDown
+        """Like `submit`, but return a future for `make_response(result)` or the error of the whole commit."""
         future: EagerFuture[T] = EagerFuture(loop=self._loop)
-        queue, now = self._queues[type(commit)], self._now()
-        queue.add(future, commit, now)
-        self._expects_more = bool(self._pending)  # a lone commit is never delayed
-        self._pending[future] = make_response
-        self._timer.add(future, timeout)
-        self._schedule(queue, now)
+        self.submit(commit, _FutureWaiter(future, make_response), timeout)
         return future
 
     def stop(self) -> None:
@@ -98,32 +124,21 @@ class CommitDriver:
         self._send_handle, self._send_at, self._collect_until = None, inf, inf
         for queue in self._queues.values():
             for batch in queue.take(now):
-                self._spawn(self._send(queue, batch))
+                self._spawn(propose_commits(self._propose, batch.command, partial(self._on_end, queue, batch.number)))
             self._schedule(queue, now)
 
-    async def _send(self, queue: CommitQueue, batch: Batch) -> None:
-        try:
-            outcome = (await self._propose(encode_command(batch.command))).result
-            if not isinstance(outcome, Outcome):
-                raise OutcomeUnknown(_TIMED_OUT)
-            done = queue.done(batch.number, outcome.reply.unwrap()["results"])
-        except FlyqError as error:
-            done = queue.failed(batch.number, error)
+    def _on_end(self, queue: CommitQueue, number: int, results: Any) -> None:
+        done = queue.failed(number, results) if isinstance(results, FlyqError) else queue.done(number, results)
         self._expects_more = len(done) > 1  # their clients may commit again at once
         self._schedule(queue, self._now())
         self._complete(done)
 
-    def _complete(self, results: Iterable[CommitResult]) -> None:
+    def _complete(self, results: list[CommitResult]) -> None:
         for result in results:
-            future: Any = result.token
-            self._timer.deadlines.pop(future, None)
-            make_response = self._pending.pop(future, None)
-            if make_response is None or future.done():
-                continue
-            if result.error is not None:
-                future.fail(result.error)
-            else:
-                future.settle(make_response(result))
+            waiter: Any = result.token
+            if self._unanswered.pop(waiter, None) is not None:
+                waiter.complete(result)
 
-    def _time_out(self, future: Any) -> None:
-        self._complete([CommitResult(future, (), OutcomeUnknown(_TIMED_OUT))])
+
+def _time_out(waiter: CommitWaiter) -> None:
+    waiter.complete(CommitResult(waiter, (), OutcomeUnknown(NOT_CONFIRMED)))

@@ -94,8 +94,8 @@ class GroupDriver:
 
         They need not be persisted, because a broker restart raises the leader epochs.
         """
-        self._commits = CommitDriver(clock, propose, self._spawn)
-        self.commit = self._commits.commit
+        self.commits = CommitDriver(clock, propose, self._spawn)
+        self.commit = self.commits.commit
         self._proposal_slots = asyncio.Semaphore(MAX_PROPOSALS_IN_FLIGHT)
         self._tasks: set[asyncio.Task[None]] = set()
         self._proposals_in_flight: set[Hashable] = set()
@@ -314,7 +314,7 @@ class GroupDriver:
         self._stopped = True
         self.report_deletion = None
         self._timer.cancel()
-        self._commits.stop()
+        self.commits.stop()
         for future in [future for future in self._pending_requests if not future.done()]:
             future.set_exception(BrokerShuttingDown("the broker is stopping; look up the group's coordinator again"))
         for task in list(self._tasks):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -121,6 +122,16 @@ async def test_a_timeout_is_an_unknown_outcome(driver: GroupDriver, consensus: F
         await late
     consensus.gate.set()  # a late response has no effect
     assert (await driver.commit(commit(2), whole, 5)).outcomes[0].error is None
+
+
+async def test_a_waiter_gets_one_result_although_its_commit_is_applied_late(driver, consensus) -> None:
+    results = asyncio.Queue()
+    consensus.gate.clear()
+    driver.commits.submit(commit(), Mock(complete=results.put_nowait), 0.001)
+    assert isinstance((await results.get()).error, OutcomeUnknown)
+    consensus.gate.set()
+    await driver.commit(commit(2), whole, 5)
+    assert len(consensus.commands) == 2 and results.empty()
 
 
 async def test_each_commit_has_its_own_timeout(driver: GroupDriver, consensus: FakeConsensus) -> None:
