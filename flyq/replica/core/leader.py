@@ -82,9 +82,7 @@ class Leader:
         self.serving = False
         self.isr_proposer = IsrProposer()
         self.pusher = Pusher(shared, store, state, self.epoch_start, now)
-        self.produce_queue = ProduceQueue(
-            shared, store, state.leader_epoch, self.pusher.appended, self.pusher.has_near_quorum
-        )
+        self.produce_queue = ProduceQueue(shared, store, state.leader_epoch, self.pusher)
         self.markers = self.produce_queue.markers
         self.backup_cuts = BackupCuts(shared, store, self.markers)
         self._shared = shared
@@ -308,17 +306,17 @@ class Leader:
         if advanced:
             log.raise_high_watermark(target, self.leader_epoch)
             self._store.out.advanced.append(self._store.id)
-        self.produce_queue.complete_up_to(self._acks_leader_offset(position), self._acks_all_offset())
+        committed = self._acks_all_offset()
+        self.produce_queue.complete_up_to(self._acks_leader_offset(position), committed)
+        self.produce_queue.rounds.committed_up_to(committed, now.seconds)
         if self.markers.uncommitted:
-            self.markers.committed_up_to(self._acks_all_offset(), now)
+            self.markers.committed_up_to(committed, now)
         if self._pending_deletes:
             self._complete_deletes()
         if pusher.followers:
             self._maybe_propose_isr(now)
             if advanced:
                 self._schedule_push_if_needed(now)
-        if self.produce_queue.is_delaying:
-            self.append_queued(now)
         return advanced
 
     def _acks_all_offset(self) -> int:
@@ -470,8 +468,7 @@ class Leader:
             self._drain_and_reevaluate(now)
 
     def _drain_and_reevaluate(self, now: Now) -> None:
-        # `reevaluate` appends delayed requests, and resigns if they find the disk full.
-        if not self.produce_queue.is_delaying and self.produce_queue.drain(now):
+        if self.produce_queue.drain(now):
             self._schedule_push()
         self.reevaluate(now)
 
@@ -534,7 +531,6 @@ class Leader:
             self.pusher.next_due(),
             self.isr_proposer.next_due(),
             self.markers.next_due(),
-            self.produce_queue.next_due(),
             self._follower_starts.next_due(),
         )
 

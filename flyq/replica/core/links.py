@@ -27,7 +27,7 @@ NEAR_SECONDS: Final = 0.003
 STILL_NEAR_SECONDS: Final = 0.015
 NEAR_EXPIRY_SECONDS: Final = 30.0
 """A peer becomes near with one round trip within the first time, and stays so until none has been within the second for
-the third (L15). Load lengthens round trips, and must not end the merging that relieves it."""
+the third (L15). Load lengthens round trips, and must not end the rounds that relieve it."""
 LINK_WINDOW_BYTES: Final = 16 * MIB
 """With this many bytes in flight to a peer, each partition sends one small push at a time (L12). Busy partitions would
 otherwise overflow the send queue, and delay all others."""

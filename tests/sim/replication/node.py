@@ -355,6 +355,10 @@ class Node:
         world, engine = self.world, self.engine
         if engine is None:
             return
+        pushing = len(engine.shared.out.partitions_to_push)
+        engine.advance_rounds(self.now())
+        if len(engine.shared.out.partitions_to_push) > pushing:
+            world.count("round with waiting requests")
         outputs = engine.take(self.now())
         if outputs.fatal is not None:
             self.fatal(outputs.fatal)

@@ -85,6 +85,11 @@ def test_every_mutant_uses_existing_attributes() -> None:
 
 
 @pytest.mark.slow
+def test_requests_wait_for_rounds() -> None:
+    assert any(run_seed(seed, raft=False).counts["round with waiting requests"] for seed in range(8))
+
+
+@pytest.mark.slow
 def test_evicting_producers_duplicates_nothing() -> None:
     assert sum(run_seed(seed, evict=True).counts["producer evicted"] for seed in range(8)) > 0
 

@@ -93,6 +93,24 @@ def test_a_group_collects_entries_only_while_loop_iterations_are_short(broker, i
     assert log.flushed_offset == log.log_end_offset
 
 
+def test_a_group_that_stops_collecting_is_written_at_once_and_does_not_hasten_the_next(broker):
+    log = broker.logs[FIRST]
+    broker.router.stop_collecting()  # there is no group yet
+    put(log, batch())
+    broker.router.submit(log, log.mark_flushed)
+    [collect], broker.calls = broker.calls, type(broker.calls)()
+    broker.router.stop_collecting()
+    broker.run_all()
+    assert log.flushed_offset == log.log_end_offset
+    put(log, batch())
+    broker.router.submit(log, log.mark_flushed)
+    broker.clock.advance(2 * router.COLLECT_SECONDS)
+    collect()
+    broker.calls.clear()
+    broker.run_all()
+    assert log.flushed_offset < log.log_end_offset
+
+
 def test_the_halves_alternate_without_falling_back(broker):
     synced = [path for _ in range(60) for path in write(broker)]
     assert synced.count(JOURNAL) == 60 and synced.count(SEGMENT) == 5
