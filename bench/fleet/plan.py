@@ -16,7 +16,7 @@ SECURE = "tls"
 IDLE_PARTITIONS = "idle-partitions"
 
 KAFKA_CLIENTS = "franz-go on FlyQ, against franz-go on Kafka"
-SECURE_CLUSTER = "The same with fsync, TLS and ACLs"
+SECURE_CLUSTER = "The same with TLS, a login and ACLs on both"
 OTHER_COUNTS = "The same with other counts"
 NATIVE_CLIENTS = "FlyQ's clients, against franz-go on Kafka"
 NATIVE_COST = "Broker CPU time per operation with FlyQ's clients, against franz-go on FlyQ"
@@ -83,6 +83,8 @@ def make_targets(full: bool) -> list[Target]:
             targets += [_against_kafka(OTHER_COUNTS, Setup(nodes, "os", partitions), action)]
     for partitions, bound in ((12, 0.85), (120, 0.9)):
         targets += [_against_kafka(KAFKA_CLIENTS, Setup(3, "default", partitions), "produce-100", bound)]
+    for nodes, durability in ((1, "os"), (3, "default")):
+        targets += [_against_kafka(SECURE_CLUSTER, Setup(nodes, durability, 12, SECURE), "produce-100")]
     for action, partitions in _MAIN:
         setup = Setup(3, "fsync", partitions, SECURE)
         targets += [_against_kafka(SECURE_CLUSTER, setup, action)]

@@ -65,7 +65,7 @@ def test_compared_rows_alternate_and_idle_rows_get_their_own_brokers() -> None:
     groups = [set(group) for cluster in clusters for group in cluster]
     assert all(any(set(target.rows) <= group for group in groups) for target in make_targets(full=True))
     idle = [cluster for cluster in clusters if is_idle(cluster[0][0])]
-    assert (len(clusters) - len(idle), [len(cluster[0]) for cluster in idle]) == (3, [1] * 5)
+    assert (len(clusters) - len(idle), [len(cluster[0]) for cluster in idle]) == (4, [1] * 5)
 
 
 def test_a_pattern_selects_rows_from_any_suite(capsys: pytest.CaptureFixture[str]) -> None:
