@@ -14,9 +14,9 @@ from typing import Final
 from flyq.model.ids import PartitionId
 
 MAX_ROUND_SECONDS: Final = 0.05
-ROUND_COMMIT_TIMES: Final = 2.5
-"""A round lasts at most this many commit times of any partition that waits for it. One is for the round's own requests,
-and the rest for the producers that they answer, which often come back through another broker's round."""
+ROUND_COMMIT_TIMES: Final = 3
+"""A round lasts at most this many commit times. One is for the round's own requests, and the rest for the producers
+that they answer, which often come back through another broker's round."""
 MOST: Final = 0.75
 """The share of a round's requests that stands for all of them, so that a few slow ones do not prolong it."""
 COLLECT_ITERATIONS: Final = 4
@@ -43,7 +43,7 @@ class AppendRounds:
         self._waiting: dict[PartitionId, None] = {}
         # The rest describes the open round. Its size is 0 if there is none.
         self._size = self._returned = self._iterations = 0
-        self._opened_at = self._ends_at = -inf
+        self._opened_at = self._collect_until = -inf
 
     @property
     def is_open(self) -> bool:
@@ -56,11 +56,14 @@ class AppendRounds:
             self._returned += 1
             self._check_progress()
 
-    def wait(self, partition: PartitionId, longest_round: float) -> None:
-        """Let a partition's requests wait for the open round, and limit that to `longest_round` seconds."""
-        self._ends_at = min(self._ends_at, self._opened_at + longest_round)
-        self.due_at = min(self.due_at, self._ends_at)
+    def wait(self, partition: PartitionId) -> None:
+        """Let a partition's requests wait for the open round."""
         self._waiting[partition] = None
+
+    def limit(self, commit_seconds: float) -> None:
+        """Limit the open round by a partition's commit time, so that a slower partition cannot prolong it."""
+        if self._size:
+            self.due_at = min(self.due_at, self._opened_at + commit_seconds * ROUND_COMMIT_TIMES)
 
     def appended(self, requests: int, in_partition: int, has_followers: bool) -> None:
         """Count small requests that await their commit. `in_partition` includes those of earlier appends."""
@@ -80,9 +83,11 @@ class AppendRounds:
                 self._check_progress()
 
     def _check_progress(self) -> None:
-        most = self._size * MOST
-        if self._size - self._uncommitted >= most and (self._returned >= most or not self.has_followers):
+        if self._has_committed() and (self._returned >= self._size * MOST or not self.has_followers):
             self.due_at = -inf
+
+    def _has_committed(self) -> bool:
+        return self._size - self._uncommitted >= self._size * MOST
 
     def advance(self, now: float) -> list[PartitionId]:
         """Open or end a round if that is due. Return the partitions that must now append their requests."""
@@ -90,12 +95,14 @@ class AppendRounds:
             return []
         if not self._size:
             self._size, self._returned, self._iterations = self._uncommitted, 0, 0
-            self._opened_at, self._ends_at = now, now + MAX_ROUND_SECONDS
-            self.due_at = self._ends_at if self._size else inf
+            self._opened_at, self._collect_until = now, inf
+            self.due_at = now + MAX_ROUND_SECONDS if self._size else inf
             return []
-        if not self.has_followers and now < self._ends_at and self._iterations < COLLECT_ITERATIONS:
-            self._iterations += 1  # an idle event loop needs only microseconds for these
-            return []
+        if not self.has_followers and self._has_committed():
+            self._collect_until = min(self._collect_until, now + COLLECT_SECONDS)
+            if now < self._collect_until and self._iterations < COLLECT_ITERATIONS:
+                self._iterations += 1  # an idle event loop needs only microseconds for these
+                return []
         waiting, self._waiting = list(self._waiting), {}
         self.number += 1
         self._size = self._uncommitted = 0
@@ -123,14 +130,10 @@ class PartitionRounds:
         self._uncommitted = 0
         self._commit_seconds = inf
 
-    def wait(self, has_followers: bool) -> None:
-        """Let the queued requests wait for the open round to end.
-
-        The wait is limited by this partition's own commit time, so a slower one in the round cannot prolong it.
-        """
-        seconds = self._commit_seconds
-        longest_round = seconds * ROUND_COMMIT_TIMES if has_followers else seconds + COLLECT_SECONDS
-        self._rounds.wait(self._partition, longest_round)
+    def wait(self) -> None:
+        """Let the queued requests wait for the open round to end."""
+        self._rounds.wait(self._partition)
+        self._rounds.limit(self._commit_seconds)
 
     def appended(self, requests: int, end_offset: int, has_followers: bool, now: float) -> None:
         """Count small requests that commit with the offsets below `end_offset`."""
@@ -142,6 +145,7 @@ class PartitionRounds:
         """Note that the offsets below `offset` have committed."""
         while self._appends and self._appends[0].end_offset <= offset:
             self._commit_seconds = now - self._complete_first().time
+            self._rounds.limit(self._commit_seconds)
 
     def end(self) -> None:
         """Stop counting this leader's requests, because they have failed."""

@@ -12,7 +12,7 @@ from flyq.model.ids import PartitionId
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.replica.core import produce
-from flyq.replica.core.append_rounds import COLLECT_ITERATIONS, MAX_ROUND_SECONDS, ROUND_COMMIT_TIMES
+from flyq.replica.core.append_rounds import COLLECT_ITERATIONS, COLLECT_SECONDS, MAX_ROUND_SECONDS, ROUND_COMMIT_TIMES
 from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.links import NEAR_EXPIRY_SECONDS, Link
 from flyq.replica.core.messages import OK, PartitionAck, PeerFrame
@@ -154,10 +154,9 @@ def test_nothing_waits_where_that_costs_more_than_it_saves(requests, case):
 def test_producers_that_do_not_return_are_awaited_in_proportion_to_the_commit_time(broker):
     opened_at = broker.now.seconds
     broker.commit()
-    broker.produce("c")
     assert broker.rounds.due_at == pytest.approx(opened_at + ROUND_COMMIT_TIMES * COMMIT_SECONDS)
     broker.advance(ROUND_COMMIT_TIMES * COMMIT_SECONDS)
-    assert broker.appended == BUSY + 3
+    assert broker.appended == BUSY + 2
 
 
 def test_a_round_that_never_commits_ends(broker):
@@ -167,13 +166,14 @@ def test_a_round_that_never_commits_ends(broker):
     assert broker.appended == BUSY + 3
 
 
-def test_without_followers_a_committed_round_waits_for_no_timer():
+@pytest.mark.parametrize(("seconds", "iterations"), [(0, COLLECT_ITERATIONS), (COLLECT_SECONDS * 0.6, 2)])
+def test_without_followers_a_committed_round_lasts_a_few_short_iterations(seconds, iterations):
     broker = Broker([(1,)] * 4)
     broker.fill(BUSY + 1)
     broker.commit()
-    for _ in range(COLLECT_ITERATIONS):
-        assert (broker.appended, broker.rounds.due_at) == (BUSY, -inf)
-        broker.iterate()
+    for _ in range(iterations):
+        assert (broker.appended, broker.rounds.due_at) == (BUSY, -inf)  # no timer is needed
+        broker.advance(seconds)
     assert broker.appended == BUSY + 1 and broker.must_flush
 
 
