@@ -36,7 +36,8 @@ class BrokerResources:
     """What the listeners need from the moment that they open, and what every later stage shares.
 
     `handle` receives the requests of native and REST connections, and `image` returns the newest applied metadata.
-    See `Scheduler` for `combining`, and `SecurityServices` for `view` and `starting`.
+    `access_version` returns that of `image`. See `Scheduler` for `combining`, and `SecurityServices` for `view` and
+    `starting`.
     """
 
     def __init__(
@@ -47,6 +48,7 @@ class BrokerResources:
         handle: Handler,
         combining: Callable[[], AbstractContextManager[object]],
         image: Callable[[], MetadataImage],
+        access_version: Callable[[], int],
         view: Callable[[], SecurityView],
         starting: Callable[[], bool],
     ) -> None:
@@ -59,6 +61,7 @@ class BrokerResources:
             observe=self._on_request_finished,
             session_policy=self.security.logins,
             applied_index=lambda: image().index,
+            access_version=access_version,
             readdress=lambda listener, response: readdress(image(), listener, response),
             combining=combining,
             connection_limit=settings.connection_limit,

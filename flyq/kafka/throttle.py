@@ -1,13 +1,18 @@
-"""Enforce rate quotas on a Kafka connection. Its responses are ordered, so it is muted: not read until it may go on."""
+"""Enforce rate quotas on a Kafka connection. Its responses are ordered, so it is muted: not read until it may go on.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from flyq.net.throttle import MAX_THROTTLE_SECONDS, ConnectionThrottle
 from flyq.protocol.assembler import Frame
-from flyq.security.quotas import BYTES_OUT, OTHER_RATES, READ_RATES, WRITE_RATES
+from flyq.protocol.budget import ByteBudget
+from flyq.protocol.request import Peer
+from flyq.security.quotas import BYTES_OUT, OTHER_RATES, READ_RATES, WRITE_RATES, ClientQuota
 
 MAX_REQUEST_THROTTLE_SECONDS = 1.0
 """Kafka's longest throttle time for a request quota. Queued heartbeats are still read in time."""
@@ -26,8 +31,12 @@ def max_throttle_time(rates: Sequence[str]) -> float:
 class MutingThrottle(ConnectionThrottle):
     """Delays requests, and never refuses one. `rates` are those that measure the request's API."""
 
-    _fetch_muted_until = -math.inf
-    _fetch_is_skipped = False
+    def __init__(
+        self, find_quota: Callable[[Peer], ClientQuota], peer: Peer, budget: ByteBudget, resume: Callable[[], None]
+    ) -> None:
+        super().__init__(find_quota, peer, budget, resume)
+        self._fetch_muted_until = -math.inf
+        self._fetch_is_skipped = False
 
     def must_wait(self, frame: Frame, rates: Sequence[str]) -> bool:
         """Return whether the next frame must wait for a quota."""

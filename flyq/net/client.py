@@ -24,7 +24,7 @@ from flyq.model.errors import (
     NotUpgraded,
     RequestTimedOut,
 )
-from flyq.model.limits import GIB, KIB, MAX_FETCH_BYTES, MAX_PAYLOAD, MAX_RESPONSE_METADATA
+from flyq.model.limits import KIB, MAX_FETCH_BYTES, MAX_PAYLOAD, MAX_RESPONSE_METADATA
 from flyq.model.messages.core import ApiVersionsRequest, ApiVersionsResponse, ErrorResponse, Message
 from flyq.model.names import terminal_text
 from flyq.net.advice import PYTHON, Advice
@@ -41,9 +41,9 @@ from flyq.net.refusals import (
     is_refusal,
 )
 from flyq.protocol import apis
-from flyq.protocol.assembler import ByteBudget, Frame, FrameAssembler
 from flyq.protocol.codec import decode_error, decode_response, encode_message, error_of
 from flyq.protocol.frame import Kind
+from flyq.protocol.splitting import Frame, ResponseAssembler
 from flyq.protocol.throttling import NO_THROTTLING, Throttling
 from flyq.security.tls.port_tls import trusted_file
 from flyq.version import __version__
@@ -69,15 +69,13 @@ class ClientConnection(FrameConnection):
     """A connection to one broker, with pipelined calls. `hello` is the broker's ApiVersions response."""
 
     hello: ApiVersionsResponse
+    _assembler: ResponseAssembler
 
     def __init__(self, host: str, port: int, advice: Advice = PYTHON) -> None:
         loop = asyncio.get_running_loop()
-        # The client's requests already limit the size of responses, so this budget only guards against a faulty broker.
-        self._budget = ByteBudget(GIB)
         super().__init__(
-            FrameAssembler(
+            ResponseAssembler(
                 shared_receive_buffer(loop),
-                self._budget,
                 max_metadata=MAX_RESPONSE_METADATA,
                 max_payload=MAX_PAYLOAD + MAX_FETCH_BYTES,
             )
@@ -294,7 +292,6 @@ class ClientConnection(FrameConnection):
                 self._read_upgrade_response(self._handshake, nbytes)
                 return
             for frame in self._assembler.received(nbytes):
-                self._budget.release(frame.cost)  # the request's caller now owns the frame's memory
                 self._handle_frame(frame)
         except FlyqError as error:
             self._fail(error)

@@ -1,17 +1,17 @@
-"""The asyncio protocol around a `FrameAssembler`, shared by client and server connections."""
+"""The asyncio protocol around an assembler of frames, shared by client and server connections."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Sequence
-from typing import cast
+from typing import Protocol, cast
 from weakref import WeakKeyDictionary
 
 from flyq.host.filesystem import Buffer
 from flyq.model.limits import WRITE_BUFFER_HIGH
 from flyq.net.paced_tls import PacedTls, wrap_if_tls
-from flyq.protocol.assembler import RECEIVE_BUFFER, FrameAssembler
 from flyq.protocol.frame import pack_frame
+from flyq.protocol.splitting import RECEIVE_BUFFER
 
 _receive_buffers: WeakKeyDictionary[asyncio.AbstractEventLoop, memoryview] = WeakKeyDictionary()
 
@@ -50,13 +50,24 @@ def _join_small(buffers: Sequence[Buffer]) -> Iterator[Buffer]:
         yield b"".join(group)
 
 
+class Assembler(Protocol):
+    """See `ResponseAssembler` and `FrameAssembler`."""
+
+    @property
+    def is_idle(self) -> bool: ...
+
+    def get_buffer(self) -> memoryview: ...
+
+    def close(self) -> None: ...
+
+
 class FrameConnection(asyncio.BufferedProtocol):
     """Owns the transport and sends frames. Subclasses consume the received frames from `self._assembler`.
 
     The class has no `__slots__`, because compiled classes could not inherit from it then.
     """
 
-    def __init__(self, assembler: FrameAssembler) -> None:
+    def __init__(self, assembler: Assembler) -> None:
         self._assembler = assembler
         self._transport: asyncio.Transport | None = None
         self._tls_transport: PacedTls | None = None

@@ -3,6 +3,8 @@
 A request that must wait stays in the connection's queue while the socket is still read, and requests that its quota
 does not measure overtake it. A throttled request that expects a response is refused after `MAX_THROTTLE_SECONDS`,
 before the client times out and resends it.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations

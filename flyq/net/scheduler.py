@@ -36,7 +36,7 @@ class Scheduler:
         """Whether several connections are being served. They must then leave their responses in their outboxes."""
         self._is_scheduled = False
         self._deferred: list[Callable[[], None]] = []
-        self._sends: list[Callable[[], None]] = []
+        self._outboxes: list[Outbox] = []
         self._running_loop: asyncio.AbstractEventLoop | None = None
 
     @property
@@ -53,9 +53,9 @@ class Scheduler:
             self._schedule()
             serve()
 
-    def send_later(self, send: Callable[[], None]) -> None:
-        """Call `send` at the end of this iteration."""
-        self._sends.append(send)
+    def send_later(self, outbox: Outbox) -> None:
+        """Send `outbox` at the end of this iteration."""
+        self._outboxes.append(outbox)
         if not self._is_scheduled:
             self._schedule()
 
@@ -65,13 +65,13 @@ class Scheduler:
 
     def _finish_iteration(self) -> None:
         try:
-            while self._deferred or self._sends:
+            while self._deferred or self._outboxes:
                 if self._deferred:
                     self._serve_group()
-                sends, self._sends = self._sends, []
-                for send in sends:
+                outboxes, self._outboxes = self._outboxes, []
+                for outbox in outboxes:
                     try:
-                        send()
+                        outbox.send()
                     except Exception as error:
                         self._report(error)
         finally:
@@ -114,7 +114,7 @@ class Outbox:
     def add(self, frame: bytes) -> None:
         """Queue a frame. It is sent at the end of this event loop iteration, unless `send` is called earlier."""
         if not self._frames:
-            self._scheduler.send_later(self.send)
+            self._scheduler.send_later(self)
         self._frames.append(frame)
         self._size += len(frame)
         if self._size > _MAX_OUTBOX_BYTES:
@@ -123,6 +123,7 @@ class Outbox:
     def send(self) -> None:
         """Write the queued frames."""
         if self._frames:
-            frames, self._frames = self._frames, []
+            data = b"".join(self._frames)
+            self._frames.clear()
             self._size = 0
-            self._write(b"".join(frames))
+            self._write(data)

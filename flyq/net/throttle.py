@@ -5,6 +5,8 @@ its usage beyond the quota, is repaid. Other connections of the same user do not
 starves. Each rate has its own wait, and delays only the APIs that it measures.
 
 `net/native_throttle.py` enforces the waits for the native protocol, and `kafka/throttle.py` for Kafka's.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations
@@ -13,12 +15,12 @@ import asyncio
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
-from functools import cached_property
 from typing import Protocol
 
 from flyq.protocol.assembler import Frame
-from flyq.protocol.budget import RECEIVE_BUFFER, ByteBudget
+from flyq.protocol.budget import ByteBudget
 from flyq.protocol.request import Peer
+from flyq.protocol.splitting import RECEIVE_BUFFER
 from flyq.security.quotas import BYTES_IN, BYTES_OUT, ClientQuota
 
 MAX_THROTTLE_SECONDS = 10.0
@@ -58,6 +60,7 @@ class ConnectionThrottle(ABC):
     ) -> None:
         """`find_quota` looks up a peer's quota. `resume` is called when throttled requests may start again."""
         self._find_quota = find_quota
+        self._quota: ClientQuota | None = None
         self._peer = peer
         self._budget = budget
         self._resume = resume
@@ -69,9 +72,11 @@ class ConnectionThrottle(ABC):
         self.reads_paused = self.is_closed = False
         self.throttled_frames = 0
 
-    @cached_property
+    @property
     def quota(self) -> ClientQuota:
-        return self._find_quota(self._peer)
+        if self._quota is None:
+            self._quota = self._find_quota(self._peer)
+        return self._quota
 
     def is_backlogged(self, now: float) -> bool:
         """Return whether the connection is throttled, or was so recently that requests may still be queued up."""
@@ -88,14 +93,14 @@ class ConnectionThrottle(ABC):
         delay = 0.0
         for rate in rates:
             if (left := self._due.get(rate, now) - now) > 0:
-                left = min(left, self.quota.wait(now, 0, (rate,)))
+                left = min(left, self.quota.wait_for(rate, now))
                 self._due[rate] = now + left
                 delay = max(delay, left)
         return delay
 
     def _wait_for_debt(self, now: float, rates: Sequence[str], max_seconds: float = math.inf) -> None:
         for rate in rates:
-            debt = min(self.quota.wait(now, 0, (rate,)), max_seconds)
+            debt = min(self.quota.wait_for(rate, now), max_seconds)
             self._due[rate] = max(self._due.get(rate, now), now + debt)
 
     def _inherit_debt(self, now: float, rates: Sequence[str], max_seconds: float = math.inf) -> None:

@@ -6,6 +6,8 @@ frame waits, small frames are limited to that fifth. Thus neither kind starves.
 A waiting connection has already buffered the first bytes of its frame. These bytes (`_waiter_bytes`) count in `used`,
 but are ignored when deciding whether a frame fits; otherwise waiting connections could fill the budget and deadlock.
 They stay bounded because connections read only a little at a time while `is_contended` is true.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations
@@ -14,10 +16,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
-from flyq.model.limits import CONNECTION_BYTE_BUDGET, KIB
-
-RECEIVE_BUFFER = 256 * KIB
-"""The size of the shared buffer for small frames, which also limits one socket read into that buffer."""
+from flyq.model.limits import CONNECTION_BYTE_BUDGET
+from flyq.protocol.splitting import RECEIVE_BUFFER
 
 
 class _Waiter(NamedTuple):

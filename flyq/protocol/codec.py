@@ -35,19 +35,25 @@ def _refuse(value: object) -> NoReturn:
 
 def decode_message(kind: type[M], data: Buffer) -> M:
     """Decode a message. Raises `InvalidRequest`, which names the invalid field."""
-    return decode_response(kind, data)[0]
+    try:
+        return msgspec.convert(plain_cbor.decode(data), kind, builtin_types=(bytes,))
+    except (MalformedCbor, msgspec.ValidationError) as error:
+        raise _invalid(kind, error) from None
 
 
 def decode_response(kind: type[M], data: Buffer) -> tuple[M, Throttling]:
     """Like `decode_message`, but also return the response's throttling fields."""
     try:
         fields = plain_cbor.decode(data)
-        message = msgspec.convert(fields, kind, builtin_types=(bytes,))
-        return message, read_throttling(fields)
-    except MalformedCbor as error:
-        raise InvalidRequest(f"the message is not valid CBOR: {error.message}") from None
-    except msgspec.ValidationError as error:
-        raise InvalidRequest(f"the message is not a valid {kind.__name__}: {error}") from None
+        return msgspec.convert(fields, kind, builtin_types=(bytes,)), read_throttling(fields)
+    except (MalformedCbor, msgspec.ValidationError) as error:
+        raise _invalid(kind, error) from None
+
+
+def _invalid(kind: type[Message], error: Exception) -> InvalidRequest:
+    if isinstance(error, MalformedCbor):
+        return InvalidRequest(f"the message is not valid CBOR: {error.message}")
+    return InvalidRequest(f"the message is not a valid {kind.__name__}: {error}")
 
 
 def error_message(error: FlyqError) -> ErrorResponse:

@@ -4,15 +4,17 @@ Exceeding a byte or request rate delays later requests. Exceeding a count (parti
 connections) is an error. A named user's quota overrides the quota for every user, `User:*`. Each rate limit comes from
 the most specific subject (user, client id or both) that sets it, in Kafka's order of precedence. A request also counts
 against its source address, whose limits come from the most specific configured network that contains the address.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
 
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache, partial
 from types import MappingProxyType
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from flyq.model.errors import QuotaExceeded
 from flyq.model.messages.backup import ExportRecordsRequest, RestoreRecordsRequest
@@ -31,7 +33,9 @@ HOUR = 3600.0
 GROUP_IDLE_SECONDS = 60.0
 """A group stops counting towards a client's quota after this long without activity."""
 
-REQUESTS, BYTES_IN, BYTES_OUT = "requests_per_second", "bytes_in_per_second", "bytes_out_per_second"
+REQUESTS: Final = "requests_per_second"
+BYTES_IN: Final = "bytes_in_per_second"
+BYTES_OUT: Final = "bytes_out_per_second"
 RATES = (REQUESTS, BYTES_IN, BYTES_OUT)
 HOURLY_LIMIT_DESCRIPTIONS = {"partitions": "new partitions per hour", "producer_ids": "producer ids per hour"}
 
@@ -44,8 +48,8 @@ def rates_of(request: type[Message]) -> tuple[str, ...]:
     """Return the rates that measure and delay a request. As in Kafka, byte rates cover only transfers of records."""
     if issubclass(request, ProduceRequest | RestoreRecordsRequest):
         return WRITE_RATES
-    reads = FetchRequest | ShareFetchRequest | LookupRequest | ExportRecordsRequest
-    return READ_RATES if issubclass(request, reads) else OTHER_RATES
+    is_read = issubclass(request, FetchRequest | ShareFetchRequest | LookupRequest | ExportRecordsRequest)
+    return READ_RATES if is_read else OTHER_RATES
 
 
 class _AccountSpec(NamedTuple):
@@ -88,13 +92,23 @@ class ClientQuota:
         self._version = -1
         self._accounts: tuple[Account, ...] = ()
 
-    def wait(self, now: float, pending_bytes: int = 0, rates: Container[str] = RATES) -> float:
+    def wait(self, now: float, pending_bytes: int = 0, rates: Iterable[str] = RATES) -> float:
         """Return the seconds until the client is back within the rate limits that `rates` names.
 
         `pending_bytes` is a number of response bytes to count although they have not been charged yet.
         """
-        found = (rate for account in self._current_accounts(now) for rate in account.rates.items() if rate[0] in rates)
-        return max((bucket.wait(now, pending_bytes if name == BYTES_OUT else 0) for name, bucket in found), default=0.0)
+        seconds = 0.0
+        for name in rates:
+            seconds = max(seconds, self.wait_for(name, now, pending_bytes if name == BYTES_OUT else 0))
+        return seconds
+
+    def wait_for(self, name: str, now: float, pending: int = 0) -> float:
+        """Like `wait`, for one rate."""
+        seconds = 0.0
+        for account in self._current_accounts(now):
+            if (bucket := account.rates.get(name)) is not None:
+                seconds = max(seconds, bucket.wait(now, pending))
+        return seconds
 
     def rate(self, name: str, now: float) -> int:
         """Return the client's lowest limit for a rate, or 0 if it has none."""

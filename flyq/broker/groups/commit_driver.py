@@ -18,7 +18,7 @@ from flyq.groups.commits import AnyCommit, CommitQueue, CommitResult
 from flyq.host.clock import Clock
 from flyq.metadata.commands.group_commands import Commit, CommitKafkaOffsets, KafkaCommit
 from flyq.model.errors import BrokerShuttingDown, FlyqError, OutcomeUnknown
-from flyq.net.eager_future import EagerFuture
+from flyq.net.pending import PendingResult
 from flyq.net.shared_timer import SharedTimer
 from flyq.raft.interfaces import Applied
 
@@ -36,18 +36,13 @@ class CommitWaiter(Hashable, Protocol):
         ...
 
 
-class _FutureWaiter:
-    def __init__(self, future: EagerFuture[Any], make_response: Callable[[CommitResult], Any]) -> None:
-        self._future = future
+class _PendingCommit(PendingResult):
+    def __init__(self, make_response: Callable[[CommitResult], Any]) -> None:
+        super().__init__()
         self._make_response = make_response
 
     def complete(self, result: CommitResult) -> None:
-        if self._future.done():
-            return
-        if result.error is not None:
-            self._future.fail(result.error)
-        else:
-            self._future.settle(self._make_response(result))
+        self.settle(self._make_response(result) if result.error is None else result.error)
 
 
 class CommitDriver:
@@ -85,13 +80,11 @@ class CommitDriver:
         self._timer.add(waiter, timeout)
         self._schedule(queue, now)
 
-    def commit(
-        self, commit: AnyCommit, make_response: Callable[[CommitResult], T], timeout: float
-    ) -> asyncio.Future[T]:
-        """Like `submit`, but return a future for `make_response(result)` or the error of the whole commit."""
-        future: EagerFuture[T] = EagerFuture(loop=self._loop)
-        self.submit(commit, _FutureWaiter(future, make_response), timeout)
-        return future
+    def commit(self, commit: AnyCommit, make_response: Callable[[CommitResult], T], timeout: float) -> Awaitable[T]:
+        """Like `submit`, but return a `PendingResult` of `make_response(result)` or the error of the whole commit."""
+        pending = _PendingCommit(make_response)
+        self.submit(commit, pending, timeout)
+        return pending
 
     def stop(self) -> None:
         """Refuse new commits, and fail the pending ones."""

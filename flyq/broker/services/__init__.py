@@ -2,6 +2,7 @@
 
 Every request enters through `BrokerServices.execute` in `dispatcher.py`, with a principal and a message from
 `flyq.model.messages`. It applies rate quotas, ACLs, auditing and creation quotas, and then calls the handler.
+Kafka's writes enter through `execute_writes`, which needs no message unless it must evaluate ACLs.
 `operations.py` declares each operation's handler, policies and routing. `proposer.py` checks a metadata command against
 the current image and proposes it to the Raft leader.
 

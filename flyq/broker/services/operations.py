@@ -31,7 +31,6 @@ from flyq.broker.services.coordination.kafka_groups import KafkaGroupHandlers
 from flyq.broker.services.coordination.kafka_offsets import KafkaOffsetHandlers
 from flyq.broker.services.coordination.transactions import TransactionHandlers
 from flyq.broker.services.fetch.handler import FetchHandler
-from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.metadata import describe_metadata, describe_topics
 from flyq.broker.services.missing_topics import MissingTopicCheck
 from flyq.broker.services.policies import audit, quotas
@@ -40,7 +39,6 @@ from flyq.broker.services.proposer import Proposer
 from flyq.broker.services.queues.service import Queues
 from flyq.broker.services.reads.list_offsets import list_offsets
 from flyq.broker.services.reads.lookup import lookup
-from flyq.broker.services.writes.early_writes import EarlyWrites, TransactionMetadata
 from flyq.broker.services.writes.produce import ProduceHandler
 from flyq.broker.services.writes.producer_ids import ProducerIds, init_producer_id
 from flyq.broker.transactions.manager import Transactions
@@ -105,6 +103,7 @@ class Dependencies(NamedTuple):
     transactions: Transactions
     transactional: TransactionHandlers
     queues: Queues
+    produce: ProduceHandler
 
     def new_controller(self) -> ClusterController:
         """Return a new helper that proposes cluster changes. Each helper has its own limit on proposals in flight."""
@@ -139,16 +138,10 @@ def _transaction_admin(d: Dependencies) -> TransactionAdminHandlers:
     return TransactionAdminHandlers(d.cluster, d.transactional, d.authorizer, d.transactions.activity)
 
 
-def _produce_handler(d: Dependencies) -> ProduceHandler:
-    proposer, changes, _ = d.transactions
-    metadata = TransactionMetadata(d.cluster.image, Proposer(d.cluster).refresh, proposer.submit, changes.wait)
-    return ProduceHandler(d.logs, KafkaLevel(d.cluster), EarlyWrites(metadata))
-
-
 _DECLARED = (
     # Records
     ServiceOperation(
-        "produce", m.ProduceRequest, m.ProduceResponse, lambda d: _produce_handler(d).produce,
+        "produce", m.ProduceRequest, m.ProduceResponse, lambda d: d.produce.produce,
         acl.PRODUCE, quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
     ServiceOperation(
@@ -557,7 +550,7 @@ _DECLARED = (
     ServiceOperation(
         "kafka_offset_commit", kg.KafkaCommitRequest, kg.NamedOffsetsResponse,
         lambda d: KafkaOffsetHandlers(d.cluster, d.groups, d.authorizer).commit,
-        acl.named_offsets(Operation.READ, Operation.READ), quotas.RATES, audit.DENIALS_ONLY,
+        acl.COMMIT_NAMED_OFFSETS, quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "kafka_offset_fetch", kg.KafkaOffsetsRequest, kg.NamedOffsetsResponse,

@@ -103,7 +103,7 @@ class Logins:
         hide_metrics_while_starting: bool = False,
     ) -> None:
         self._view = view
-        self._wall_ms = wall_ms
+        self.wall_ms = wall_ms
         self._now = now
         self._nonce = nonce
         self._rules = rules
@@ -156,7 +156,7 @@ class Logins:
         user = self._view().user(name)
         if user is None:
             return ()
-        previous = user.valid_previous(self._wall_ms())
+        previous = user.valid_previous(self.wall_ms())
         return (user,) if previous is None else (user, previous)
 
     def _credentials(self, name: str, algorithm: ScramHash = ScramHash.SHA_256) -> list[ScramCredential]:
@@ -246,7 +246,7 @@ class Logins:
             raise AuthenticationFailed("the user was deleted or the password changed during login")
         self._attempts.succeeded(remote, name)
         self._observer("ok" if user is passwords[0] else "previous_password", remote, name)
-        ends_ms = self._wall_ms() + self.session_ms
+        ends_ms = self.wall_ms() + self.session_ms
         return Session(user_principal(name), Credential.PASSWORD, name, user.changed_index, ends_ms=ends_ms)
 
     def check_password(self, name: str, password: str) -> ScramCredential | None:
@@ -265,7 +265,7 @@ class Logins:
         Raises `AuthenticationFailed`, or `NotReady` if the token may not be loaded yet.
         """
         try:
-            token = check_token(self._view(), text, self._wall_ms())
+            token = check_token(self._view(), text, self.wall_ms())
         except AuthenticationFailed:
             if self._starting():
                 raise NotReady("the broker is starting and cannot verify the token yet; retry shortly") from None
@@ -351,7 +351,7 @@ class Logins:
 
     def _oauth_session(self, token: VerifiedToken) -> Session:
         name, user = token.user, self._view().user(token.user)
-        revocation = self._token_dates.revocation(self._view(), token, self._wall_ms())
+        revocation = self._token_dates.revocation(self._view(), token, self.wall_ms())
         if user is None:
             reason = f"the token is valid, but its user {name} does not exist; create it with `flyq admin users create`"
         elif token.is_name_from_token and self._administrators().is_superuser(name):
@@ -364,7 +364,7 @@ class Logins:
         else:
             reason = revocation
         if user is not None and not reason:
-            ends_ms = min(token.ends_ms, self._wall_ms() + self.session_ms)
+            ends_ms = min(token.ends_ms, self.wall_ms() + self.session_ms)
             return Session(
                 user_principal(name),
                 Credential.OAUTH,
@@ -407,7 +407,7 @@ class Logins:
 
     def cookie(self, session: Session) -> str:
         """Create a signed cookie that a browser sends instead of a password or token. Every broker accepts it."""
-        text = f"{session.credential}:{session.name}:{self._wall_ms() + COOKIE_SECONDS * 1000}"
+        text = f"{session.credential}:{session.name}:{self.wall_ms() + COOKIE_SECONDS * 1000}"
         return f"{text}:{self._sign(text, session)}"
 
     def by_cookie(self, value: str) -> Session | None:
@@ -430,7 +430,7 @@ class Logins:
             if hmac.compare_digest(_bytes(signature), _bytes(self._sign(text, session))):
                 signed = msgspec.structs.replace(session, ends_ms=int(ends_ms))
                 # A broker whose clock was ahead has given the cookie a longer life than a new one gets.
-                lasts_too_long = signed.ends_ms > self._wall_ms() + COOKIE_SECONDS * 1000 + CLOCK_TOLERANCE_MS
+                lasts_too_long = signed.ends_ms > self.wall_ms() + COOKIE_SECONDS * 1000 + CLOCK_TOLERANCE_MS
                 return None if lasts_too_long or self.end_reason(signed) else signed
         return None
 
@@ -442,7 +442,7 @@ class Logins:
 
     def lifetime_ms(self, session: Session) -> int:
         """Return the time within which a new session must reauthenticate. It is never 0, which means no limit."""
-        return max(1, session.ends_ms - self._wall_ms()) if session.credential is Credential.OAUTH else self.session_ms
+        return max(1, session.ends_ms - self.wall_ms()) if session.credential is Credential.OAUTH else self.session_ms
 
     def credential_expires_ms(self, session: Session) -> int:
         """Return when the session's certificate, API token or previous password expires, or else 0."""
@@ -455,6 +455,10 @@ class Logins:
         user = view.user(session.name)
         return user.previous_expires_ms if user is not None and _has_previous_password(session, user) else 0
 
+    def expires_ms(self, session: Session) -> int:
+        """Return when `end_reason` ends a valid session although the metadata stays the same, or else 0."""
+        return min(filter(None, (session.ends_ms, self.credential_expires_ms(session))), default=0)
+
     def token_created_ms(self, session: Session) -> int:
         """Return when the session's API token was created, or else 0."""
         token = self._view().token(session.name) if session.credential is Credential.TOKEN else None
@@ -462,7 +466,7 @@ class Logins:
 
     def needs_reauthentication(self, session: Session) -> bool:
         """Return whether a password or OAuth session has ended only because its time is over."""
-        if session.credential not in _RENEWABLE or not 0 < session.ends_ms <= self._wall_ms():
+        if session.credential not in _RENEWABLE or not 0 < session.ends_ms <= self.wall_ms():
             return False
         return not self.end_reason(msgspec.structs.replace(session, ends_ms=0))
 
@@ -471,16 +475,16 @@ class Logins:
 
         Its password is still valid, but an expired OAuth token must not be kept alive by a client that causes delays.
         """
-        return session.credential is Credential.PASSWORD or self._wall_ms() < session.ends_ms + RENEWAL_GRACE_MS
+        return session.credential is Credential.PASSWORD or self.wall_ms() < session.ends_ms + RENEWAL_GRACE_MS
 
     def end_reason(self, session: Session) -> str:
         """Return the reason why a session has ended, or an empty string if it is still valid."""
         view = self._view()
-        if session.ends_ms and session.ends_ms <= self._wall_ms():
+        if session.ends_ms and session.ends_ms <= self.wall_ms():
             return _CERTIFICATE_EXPIRED if session.credential is Credential.CERTIFICATE else "the session has expired"
         if session.credential is Credential.TOKEN:
             token = view.token(session.name)
-            if token is None or token.hash != session.proof or is_expired(token, self._wall_ms()):
+            if token is None or token.hash != session.proof or is_expired(token, self.wall_ms()):
                 return "the token is no longer valid"
             return "" if token.scopes == session.scopes else "the token's scopes have changed"
         user = view.user(session.name)
@@ -490,7 +494,7 @@ class Logins:
         if current == session.proof:
             return self._promotion(session) if session.is_name_from_token else ""
         if _has_previous_password(session, user):
-            return "" if user.valid_previous(self._wall_ms()) else "the previous password has expired"
+            return "" if user.valid_previous(self.wall_ms()) else "the previous password has expired"
         return "the credential was changed"
 
 

@@ -32,14 +32,14 @@ class PerItem(NamedTuple):
         items: The request field that lists the items.
         results: The response field with one result per item, in the same order.
         refused: Builds the result of a denied item from the item and the error fields.
-        depends_only_on_topic: Whether all items with the same `topic_id` require the same permissions.
+        key: The only field of an item that `needs` reads, if a grant may be remembered. The items must be `partitions`.
     """
 
     items: str
     results: str
     needs: Needs
     refused: Callable[[Any, dict[str, Any]], m.Result]
-    depends_only_on_topic: bool = False
+    key: str = ""
 
 
 class Listing(NamedTuple):
@@ -64,6 +64,7 @@ class Permission(NamedTuple):
         operator_field: A field of a listing's response, emptied for principals without DESCRIBE on the cluster.
         on_transactional_id: An operation that is required on the request's `transactional_id`, unless that is None.
         instead: An alternative permission. A principal that has it does not need `on_transactional_id`.
+        request_key: The only field of the request that `whole` and `on_transactional_id` read, if there is only one.
     """
 
     whole: Needs | None = None
@@ -73,6 +74,13 @@ class Permission(NamedTuple):
     operator_field: str = ""
     on_transactional_id: Operation | None = None
     instead: Need | None = None
+    request_key: str = ""
+
+    @property
+    def can_be_remembered(self) -> bool:
+        """Whether a grant holds for every request with the same `request_key`, and for items with the same `key`."""
+        reads_request = self.whole is not None or self.on_transactional_id is not None
+        return self.each is not None and bool(self.each.key) and (bool(self.request_key) or not reads_request)
 
 
 def on_cluster(operation: Operation) -> Permission:
@@ -90,7 +98,7 @@ def per_partition(operation: Operation, result: type[m.PartitionResult]) -> Perm
     def refused(item: m.PartitionRef, fields: dict[str, Any]) -> m.Result:
         return result(topic_id=item.topic_id, partition=item.partition, **fields)
 
-    return Permission(each=PerItem("partitions", "partitions", _by_id(operation), refused, depends_only_on_topic=True))
+    return Permission(each=PerItem("partitions", "partitions", _by_id(operation), refused, key="topic_id"))
 
 
 def _by_id(operation: Operation) -> Needs:
@@ -125,7 +133,7 @@ def named_offsets(on_the_group: Operation, on_each_topic: Operation) -> Permissi
     def refused(item: NamedOffset, fields: dict[str, Any]) -> m.Result:
         return NamedOffset(topic=item.topic, partition=item.partition, **fields)
 
-    return Permission(on_group(on_the_group).whole, PerItem("partitions", "partitions", needs, refused))
+    return Permission(on_group(on_the_group).whole, PerItem("partitions", "partitions", needs, refused, key="topic"))
 
 
 def topic_listing(result: type[m.TopicInfo] | type[m.TopicDescription]) -> Permission:
@@ -216,7 +224,10 @@ CREATE_TOPICS = per_topic(lambda topic: ((Operation.CREATE, ResourceKind.TOPIC, 
 DELETE_TOPICS = per_topic(lambda name: ((Operation.DELETE, ResourceKind.TOPIC, name),), str)
 ALTER_TOPICS = per_topic(_alter_topic_needs, lambda topic: topic.name)
 GROUP_MEMBER = Permission(_group_member_needs)
-COMMIT_OFFSETS = per_partition(Operation.READ, o.OffsetCommitResult)._replace(whole=on_group(Operation.READ).whole)
+COMMIT_OFFSETS = per_partition(Operation.READ, o.OffsetCommitResult)._replace(
+    whole=on_group(Operation.READ).whole, request_key="group"
+)
+COMMIT_NAMED_OFFSETS = named_offsets(Operation.READ, Operation.READ)._replace(request_key="group")
 SHARE_ACKNOWLEDGE = per_partition(Operation.READ, ShareAcknowledgeResult)._replace(whole=COMMIT_OFFSETS.whole)
 DESCRIBE_JOBS = per_partition(Operation.DESCRIBE, PartitionJobs)._replace(whole=on_group(Operation.DESCRIBE).whole)
 ALTER_GROUP = Permission(_alter_group_needs)
@@ -232,7 +243,7 @@ DESCRIBE_PRODUCERS = Permission(
         lambda item, fields: ReplicaProducers(**fields),
     )
 )
-PRODUCE = transactional(per_partition(Operation.WRITE, m.ProduceResult))
+PRODUCE = transactional(per_partition(Operation.WRITE, m.ProduceResult))._replace(request_key="transactional_id")
 FIND_TRANSACTION_COORDINATOR = Permission(on_transactional_id=Operation.DESCRIBE)
 INIT_TRANSACTIONS = transactional(Permission())
 END_TRANSACTION = transactional(Permission(_transaction_offsets_needs))

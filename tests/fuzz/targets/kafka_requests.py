@@ -9,6 +9,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from flyq.broker.services.operations import OPERATIONS
+from flyq.broker.write_request import WriteRequest
 from flyq.kafka.api import Api
 from flyq.kafka.apis import APIS
 from flyq.kafka.broker import KafkaBroker, KafkaSettings
@@ -30,7 +31,8 @@ from flyq.model.messages.cluster import AlterConfigsResponse, ElectLeadersRespon
 from flyq.model.messages.producer import InitProducerIdResponse
 from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.security import Operation, ResourceKind
-from flyq.protocol.budget import RECEIVE_BUFFER, ByteBudget
+from flyq.protocol.budget import ByteBudget
+from flyq.protocol.splitting import RECEIVE_BUFFER
 from flyq.records.builder import build_batch
 from flyq.records.message import Message
 from tests.fuzz.target import Target
@@ -85,10 +87,13 @@ def _table(api: Api, version: int, body: bytes) -> None:
 def _execute(request: ServiceRequest) -> Reply:
     message: Any = request.message
     count = len(message.partitions)
-    if isinstance(message, m.FetchRequest):
-        return Reply(m.FetchResponse([m.FetchResult(size=3)] * count), [b"a", b"bc"] * count)
-    assert sum(partition.size for partition in message.partitions) == len(request.payload)
-    return Reply(m.ProduceResponse([m.ProduceResult()] * count))
+    return Reply(m.FetchResponse([m.FetchResult(size=3)] * count), [b"a", b"bc"] * count)
+
+
+def _execute_writes(request: WriteRequest) -> None:
+    for write in request.writes:
+        write.served = SimpleNamespace(log_start_offset=0)
+    request.settle(request.response())
 
 
 class _EveryTopic(MetadataImage):
@@ -101,6 +106,7 @@ def _broker(execute: Callable[[ServiceRequest], Reply], image: MetadataImage) ->
     core: Any = SimpleNamespace(
         cluster_id="c", execute=execute, log_start_offset=max, leader=1, logins=None, registry=registry, image=image
     )
+    core.execute_writes = _execute_writes
     return KafkaBroker(core, 1, KafkaSettings())
 
 
@@ -115,7 +121,8 @@ def _call(broker: KafkaBroker, version: int, flexible: bool) -> Call:
 def _handler(api: Api, version: int, body: bytes) -> None:
     flexible = api.is_flexible(version)
     call = _call(_BROKER, version, flexible)
-    if response := api.serve(call, Reader(memoryview(bytearray(body)), flexible)):
+    response = api.serve(call, Reader(memoryview(bytearray(body)), flexible))
+    if response := response.result_or_self() if isinstance(response, WriteRequest) else response:
         try:
             decode(api.response, version, flexible, b"".join(response))
         except FlyqError as error:

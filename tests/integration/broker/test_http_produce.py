@@ -162,7 +162,7 @@ async def test_large_bodies_in_every_transfer_form(rig: Any) -> None:
     assert rig.broker.core.registry.budget.used == 0
 
 
-async def test_partial_and_unknown_outcomes(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_partial_and_unknown_outcomes(rig: Any) -> None:
     await rig.create("t", 2, cleanup_policy="compact")
     status, body = await post(rig, [{"value": "a", "partition": 1}, {"value": "b", "key": "k", "partition": 0}])
     assert (status, [row["outcome"] for row in body["records"]]) == (409, ["not written", "written"])
@@ -175,7 +175,7 @@ async def test_partial_and_unknown_outcomes(rig: Any, monkeypatch: pytest.Monkey
         # A retry would find no reply.
         return replies.pop() if isinstance(request.message, m.ProduceRequest) else handler(request)
 
-    monkeypatch.setattr(registry, "handler", handle)
+    registry.handler = handle
     for error, expected in [
         (RequestTimedOut(), (409, False, "unknown")),
         (NotLeader("moved", {"outcome": "unknown"}), (409, False, "unknown")),

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import datetime
 from functools import partial
 from types import SimpleNamespace
 
@@ -15,14 +14,8 @@ import aiohttp
 import pytest
 
 import flyq
-from flyq.app.broker import Broker
-from flyq.app.config import load_config
-from flyq.app.offline.new_cluster import make_plan, write_cluster
 from flyq.broker.monitoring import history
 from flyq.client.cluster.login import Login
-from flyq.host.os_filesystem import OsFileSystem
-from flyq.host.ports import reserved_ports
-from flyq.host.temporary import UnflushedFileSystem
 from flyq.kafka.tables.group_offsets import CommitPartition, CommitTopic, OffsetCommitRequest
 from flyq.kafka.tables.groups import JoinGroupRequest, JoinProtocol, LeaveGroupRequest, SyncGroupRequest
 from flyq.kafka.tables.produce import InitProducerIdRequest
@@ -36,11 +29,11 @@ from flyq.replica.maintenance import housekeeping
 from flyq.storage.journal import router
 from flyq.storage.log.log import Log
 from tests.support.brokers.heap_search import broker_tasks, cyclic_garbage, no_collections, paths_to
+from tests.support.clusters.in_process import SETTINGS, broker_of, in_process_cluster
 from tests.support.kafka.listener import raw_client
 from tests.support.kafka.requests import batch, fetch_request, produce_request
 from tests.support.security.broker import Secure
 from tests.support.timeouts import HANG_SECONDS
-from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_factories=["asyncio"])]
 
@@ -52,7 +45,6 @@ TOPICS = {
 }
 PLAIN, COMPACT, LETTERS = TOPICS
 GROUP, QUEUE, KAFKA_GROUP = GROUPS = [f"{MARK}-group", f"{MARK}-queue", f"{MARK}-kafka-group"]
-SETTINGS = {"FLYQ_STORAGE__RESERVE_BYTES": "0", "FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS": "500"}
 BOUNDED = {
     # Histories
     "RecentEvents._events_by_kind",
@@ -78,8 +70,8 @@ BOUNDED = {
     # Replaced at their next use
     "Authorizer._cached_view",
     "PartitionCollector._dirty_ratios",
-    "RequestAuthorizer._granted",
-    "RequestAuthorizer._granted_view",
+    "Grants._by_client",
+    "OwnedProducers._owners",
 }
 """These may keep names and ids, because their size is limited. They must not keep a log."""
 
@@ -90,26 +82,6 @@ def short_intervals(monkeypatch):
     monkeypatch.setattr(housekeeping, "CHECKPOINT_SECONDS", 0.5)
     monkeypatch.setattr(housekeeping, "MAINTAIN_SECONDS", 0.5)
     monkeypatch.setattr(router, "OVERLAPS", 1)  # creates the append journal at once
-
-
-def broker_of(directory, number):
-    return Broker(load_config(f"{directory}/{number}/flyq.toml", SETTINGS, {})[0], fs=UnflushedFileSystem())
-
-
-@contextlib.asynccontextmanager
-async def cluster(directory, size):
-    with reserved_ports(4 * size) as ports:
-        free, numbers = iter(ports), range(1, size + 1)
-        members = [f"{number}@127.0.0.1:{next(free)}:{next(free)}:{next(free)}" for number in numbers]
-        plan = make_plan(members, security=False, kafka_ports=list(free))
-        write_cluster(OsFileSystem(), str(directory), plan, datetime.datetime.now(datetime.UTC))
-        brokers = [broker_of(directory, number) for number in numbers]
-        try:
-            await asyncio.gather(*(broker.start() for broker in brokers))
-            await until(lambda: all(len(broker.core.facts().brokers) == size for broker in brokers))
-            yield brokers
-        finally:
-            await asyncio.gather(*(broker.stop(clean=False) for broker in brokers))
 
 
 async def skip_small_topic_ids(broker):
@@ -225,7 +197,7 @@ def is_deleted_log(value):
 
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.heavy)])
 async def test_deleted_topics_and_groups_leave_nothing(tmp_path, size):
-    async with cluster(tmp_path, size) as brokers, contextlib.AsyncExitStack() as open_connections:
+    async with in_process_cluster(tmp_path, size) as brokers, contextlib.AsyncExitStack() as open_connections:
         await skip_small_topic_ids(brokers[0])
         async with flyq.connect(brokers[0].address) as client:
             new = {name: {"num_partitions": 3, "replication_factor": size, "configs": TOPICS[name]} for name in TOPICS}

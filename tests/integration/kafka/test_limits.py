@@ -18,6 +18,7 @@ from flyq.kafka.tables.metadata import MetadataRequest
 from flyq.model.errors import DeliveryTimeout
 from flyq.model.limits import KIB, MIB
 from flyq.net.closing import State
+from flyq.replica.partition import Partition
 from tests.support.kafka.listener import kafka_broker, raw_client
 from tests.support.kafka.requests import batch, fetch_request, produce_request, produced
 from tests.support.waiting import soon
@@ -33,19 +34,21 @@ class Rig:
 
     def delay_responses(self, monkeypatch) -> None:
         """Append writes as usual, but keep them in flight until `released`."""
-        services = self.broker.core._services
-        execute = services.execute
+        produce = Partition.produce
 
         async def later(result):
             self.delayed += 1
             await self.released.wait()
             return await result if asyncio.isfuture(result) else result
 
-        def delayed(request, *arguments):
-            result = execute(request, *arguments)
-            return later(result) if type(request.message).__name__ == "ProduceRequest" else result
+        def delayed(*arguments, may_defer=False, pending=None):
+            outcome = asyncio.ensure_future(later(produce(*arguments)))
+            if pending is None:
+                return outcome
+            outcome.add_done_callback(lambda _: pending.complete(outcome.result()))
+            return pending.result(outcome.get_loop())
 
-        monkeypatch.setattr(services, "execute", delayed)
+        monkeypatch.setattr(Partition, "produce", delayed)
 
     def sweep(self, seconds: float = 0.0) -> None:
         self.registry.sweep(asyncio.get_running_loop().time() + seconds)

@@ -31,7 +31,7 @@ async def broker(tmp_path: Path) -> AsyncIterator[Broker]:
         async with flyq.connect(broker.address) as client:
             await client.admin.create_user("ann")
             await client.admin.create_topics({"t": {"num_partitions": 1}})
-        broker.core.logins._oauth, broker.core.logins._wall_ms = FakeVerifier(NOW_MS + TOKEN_MS), lambda: NOW_MS
+        broker.core.logins._oauth, broker.core.logins.wall_ms = FakeVerifier(NOW_MS + TOKEN_MS), lambda: NOW_MS
         yield broker
 
 
@@ -66,7 +66,7 @@ async def test_an_expired_session_can_only_be_renewed(broker: Broker) -> None:
             await log_in(raw, "eyJ.ann.ok")
         waiting.send(replace(fetch_request(max_wait_ms=60_000), min_bytes=1), 12)
         await until(lambda: any(connection._in_flight for connection in broker.core.registry.connections))
-        logins._oauth, logins._wall_ms = FakeVerifier(NOW_MS + 2 * TOKEN_MS), lambda: NOW_MS + TOKEN_MS
+        logins._oauth, logins.wall_ms = FakeVerifier(NOW_MS + 2 * TOKEN_MS), lambda: NOW_MS + TOKEN_MS
         writing.send(produce_request(batch(b"refused")))
         assert await writing.is_closed()
         broker.core.registry.sweep(asyncio.get_running_loop().time())

@@ -9,6 +9,7 @@ from flyq.model.errors import OffsetOutOfRange
 from flyq.model.ids import PartitionId
 from flyq.model.retention_notice import size_from
 from flyq.model.topic_config import TopicConfig
+from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.readable import StoredBatches, StoredRead
 from flyq.replica.waiters import Watchers
 
@@ -76,7 +77,10 @@ class FakePartition:
             return outcome
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self.pending.append(future)
-        return future
+        if pending is None:
+            return future
+        future.add_done_callback(lambda _: pending.complete(_as_outcome(future)))
+        return pending.result(future.get_loop())
 
     def append(self, *records: bytes) -> None:
         self.records += records
@@ -112,3 +116,9 @@ class FakePartition:
         batches = StoredBatches(self.records[max(0, before - 2) : before])
         batches.is_aborted = self.is_aborted
         return batches
+
+
+def _as_outcome(done: asyncio.Future[Any]) -> WriteOutcome:
+    if (error := done.exception()) is not None:
+        return WriteOutcome(None, error=error)
+    return WriteOutcome(None, done.result().base_offset, done.result().next_offset)

@@ -33,6 +33,7 @@ def _referents(holder: object) -> Iterable[tuple[str, object]]:
     if not kind.__module__.startswith(("flyq.", "aiohttp.")):
         return [("", value) for value in gc.get_referents(holder)]
     slots = [name for base in kind.__mro__ for name in vars(base).get("__slots__", ())]
+    slots += getattr(kind, "__mypyc_attrs__", ())  # the attributes of a compiled class
     names = [*getattr(holder, "__dict__", ()), *(name for name in slots if not name.startswith("__"))]
     named = [(f"{kind.__name__}.{name}", getattr(holder, name, None)) for name in names]
     return [*named, *(("", value) for value in gc.get_referents(holder))]

@@ -18,7 +18,7 @@ from flyq.broker.native.forwarding.split import (
     select_partitions,
     split_by_sizes,
 )
-from flyq.broker.services.writes.produce import check_sizes, select_payload
+from flyq.broker.services.writes.produce_message import check_sizes, select_payload
 from flyq.model import cbor
 from flyq.model.errors import FlyqError, InvalidRequest, NotAvailable
 from flyq.model.messages import core as m

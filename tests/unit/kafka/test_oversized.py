@@ -9,7 +9,8 @@ import pytest
 
 from flyq.kafka.apis import APIS
 from flyq.kafka.codec import decode, encode
-from flyq.kafka.framing import KafkaAssembler, PartHeader
+from flyq.kafka.frame_headers import PartHeader
+from flyq.kafka.framing import KafkaAssembler
 from flyq.kafka.oversized import OversizedRequest
 from flyq.kafka.part_responses import join_responses
 from flyq.kafka.tables import produce as p

@@ -64,12 +64,15 @@ async def test_responses_are_written_between_slow_requests(monkeypatch):
     assert rig.events[2:] == ["begin", "serve b", "end", "write b", "serve c", "write c"]
 
 
-@pytest.mark.parametrize("step", ["serve", "send_later"])
+@pytest.mark.parametrize("step", ["serve", "write"])
 async def test_a_bug_in_one_connection_does_not_stop_the_others(step):
     rig, reported = Rig(), []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: reported.append(context["exception"]))
     rig.request("a")
-    getattr(rig.scheduler, step)(lambda: 1 / 0)
+    if step == "serve":
+        rig.scheduler.serve(lambda: 1 / 0)
+    else:
+        Outbox(rig.scheduler, lambda _: 1 / 0).add(b"c")
     rig.request("b")
     await asyncio.sleep(0)
     assert "write b" in rig.events and [type(error) for error in reported] == [ZeroDivisionError]

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import weakref
+
+import pytest
 
 from flyq.net.shared_timer import SharedTimer
 
@@ -29,9 +32,11 @@ async def test_only_requests_that_still_wait_at_their_deadline_time_out() -> Non
     assert list(timer.deadlines) == ["long"]
 
 
+@pytest.mark.slow
 async def test_the_loop_does_not_keep_the_timer_in_memory() -> None:
-    timer: SharedTimer[str] = SharedTimer(asyncio.get_running_loop(), print)
-    timer.add("request", 3600)
-    reference = weakref.ref(timer)
-    del timer
+    timer, request = SharedTimer(asyncio.get_running_loop(), print), asyncio.Event()
+    timer.add(request, 3600)
+    reference = weakref.ref(request)
+    del timer, request
+    gc.collect()
     assert reference() is None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given, settings
@@ -12,6 +13,7 @@ from flyq.model.errors import FlyqError, FrameTooLarge, MalformedFrame, Unsuppor
 from flyq.model.limits import KIB, MIB
 from flyq.protocol.assembler import RECEIVE_BUFFER, ByteBudget, FrameAssembler
 from flyq.protocol.frame import FRAME, FRAME_SIZE, Kind, pack_frame
+from flyq.protocol.splitting import ResponseAssembler
 
 SIZES = st.sampled_from([0, 1, 25, 26, 1000, 20 * KIB, 300 * KIB])
 
@@ -144,3 +146,22 @@ def test_whole_frames_in_front_of_garbage_leave_nothing_in_the_budget() -> None:
         feed(assembler, budget, stream, [len(stream)])
     assembler.close()
     assert budget.used == 0
+
+
+@pytest.mark.parametrize("steps", [[1, 7, 30 * KIB], [FRAME_SIZE], [17 * KIB], [MIB]], ids=str)
+def test_a_client_gets_the_same_frames_however_the_stream_is_split(steps: list[int]) -> None:
+    sizes = [0, 1, 1000, 20 * KIB, 3] + [300 * KIB, 0] * (steps != [FRAME_SIZE])
+    frames = [(b"%d" % number, bytes([number]) * size) for number, size in enumerate(sizes)]
+    assembler = ResponseAssembler(memoryview(bytearray(RECEIVE_BUFFER)), max_metadata=KIB, max_payload=MIB)
+    stream, budget = b"".join(frame_bytes(*frame) for frame in frames), Mock()
+    assert feed(assembler, budget, stream[:-1], steps) == frames[:-1] and not assembler.is_idle
+    assert feed(assembler, budget, stream[-1:], steps) == frames[-1:] and assembler.is_idle
+
+
+@pytest.mark.parametrize("size", [10, 100 * KIB], ids=["shared buffer", "own buffer"])
+def test_a_client_refuses_a_damaged_or_oversized_frame(size: int) -> None:
+    stream = frame_bytes(b"metadata", bytes(size))
+    for data, limit, error in (stream.replace(b"meta", b"mesa"), size, MalformedFrame), (stream, 9, FrameTooLarge):
+        assembler = ResponseAssembler(memoryview(bytearray(RECEIVE_BUFFER)), max_metadata=KIB, max_payload=limit)
+        with pytest.raises(error):
+            feed(assembler, Mock(), data, [KIB])

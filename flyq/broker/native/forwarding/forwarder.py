@@ -33,7 +33,7 @@ from flyq.broker.native.forwarding.split import (
     select_partitions,
 )
 from flyq.broker.services.context import BrokerContext
-from flyq.broker.services.writes.produce import check_sizes, join_buffers, select_payload
+from flyq.broker.services.writes.produce_message import check_sizes, join_buffers, select_payload
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import (
     BrokerBusy,

@@ -134,7 +134,10 @@ class GroupDirectory:
 
 def has_long_metadata(offsets: Iterable[OffsetCommitPartition | ResetPartition]) -> bool:
     """Whether storing these offsets needs `KAFKA_LEVEL`."""
-    return any(len(offset.metadata) > SHORT_METADATA_BYTES for offset in offsets)
+    for offset in offsets:  # noqa: SIM110 - a generator is slower, and every commit is checked
+        if len(offset.metadata) > SHORT_METADATA_BYTES:
+            return True
+    return False
 
 
 def _address(context: ClusterContext, broker_id: int | None, request: ServiceRequest) -> dict[str, str | int]:
@@ -243,7 +246,7 @@ class GroupHandlers:
             return await self._commit(message)
         return reply
 
-    def _commit(self, message: OffsetCommitRequest) -> asyncio.Future[Reply[OffsetCommitResponse]]:
+    def _commit(self, message: OffsetCommitRequest) -> Awaitable[Reply[OffsetCommitResponse]]:
         commit = offset_commit(message, self._context.wall_ms())
         return self._directory.driver.commit(commit, partial(_commit_reply, message), message.timeout_ms / 1000)
 

@@ -1,5 +1,5 @@
 """Produce requests and producer ids.
 
-`produce.py` validates batches. `early_writes.py` delays a transactional batch that arrives before the leader's image
-shows its transaction open.
+`produce.py` validates and appends the batches of a request, which waits in `flyq.broker.write_request`.
+`early_writes.py` delays a transactional batch that arrives before the leader's image shows its transaction open.
 """

@@ -146,7 +146,9 @@ async def test_each_commit_has_its_own_timeout(driver: GroupDriver, consensus: F
 
 async def test_a_cancelled_caller_does_not_affect_others(driver: GroupDriver, consensus: FakeConsensus) -> None:
     gone, stays = driver.commit(commit(1), whole, 5), driver.commit(commit(2), whole, 5)
-    gone.cancel()
+    caller = asyncio.ensure_future(gone)
+    await asyncio.sleep(0)
+    caller.cancel()
     assert (await stays).outcomes[0].error is None
 
 

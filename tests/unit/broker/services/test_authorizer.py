@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -406,13 +407,26 @@ def test_decisions_are_cached_per_principal_api_and_topic(monkeypatch: pytest.Mo
     assert refused(world, apis.FETCH, m.FetchRequest([m.FetchPartition(SECRETS, 0)]))
 
 
-@pytest.mark.slow
-def test_the_decision_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.broker.services.policies.authorizer.MAX_CACHED_GRANTS", 10)
-    world = World(allow(OP.READ, KIND.TOPIC, "*", "User:*"))
-    for number in range(50):
-        world.send_request(apis.FETCH, CASES[apis.FETCH].message, Peer(principal=f"User:{number}"))
-    assert len(world.guard._granted) <= 10
+def test_remembered_grants_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flyq.broker.services.policies.grants.MAX_GRANT_BYTES", 3_000)
+    world, message = World(allow(OP.READ, KIND.TOPIC, "*", "User:*")), CASES[apis.FETCH].message
+    peers = [Peer(principal=f"User:{number}") for number in range(50)]
+    for peer in peers:
+        world.send_request(apis.FETCH, message, peer)
+    assert 0 < sum(world.guard.grants.cover("fetch", peer, message) for peer in peers) < 10
+
+
+@pytest.mark.parametrize(
+    "operation", [op for op in OPERATIONS.values() if op.permission.can_be_remembered], ids=lambda op: op.name
+)
+def test_a_grant_that_is_remembered_depends_only_on_its_keys(operation: Any) -> None:
+    """Reading any other field of these stand-ins raises."""
+    permission = operation.permission
+    assert permission.each.items == "partitions" and permission.listing is None
+    assert list(permission.each.needs(SimpleNamespace(**{permission.each.key: "x"})))
+    if permission.whole is not None:
+        assert list(permission.whole(SimpleNamespace(**{permission.request_key: b"x"})))
+    assert permission.on_transactional_id is None or permission.request_key == "transactional_id"
 
 
 def test_refusals_name_the_missing_permission() -> None:

@@ -236,7 +236,7 @@ async def test_a_fenced_producer_learns_the_cause_only_from_current_metadata(rig
     reply = rig.send(batch(producer), add_partitions=add)
     await rig.called.wait()
     await run_ready_tasks()
-    assert not reply.done()
+    assert not reply.is_done
     rig.controller_answers.set()
     [result] = await results(reply)
     assert (result.error, result.details["cause"]) == (e.FencedProducer.code, "operator")

@@ -64,7 +64,7 @@ async def test_the_append_happens_before_the_call_returns(partition: Any, produc
     partition.responds_later = True
     replies = [produce(batch(b"%d" % n)) for n in range(3)]
     assert len(partition.produced) == 3
-    assert not any(reply.done() for reply in replies)
+    assert not any(reply.is_done for reply in replies)
     for n, future in reversed(list(enumerate(partition.pending))):
         future.set_result(type("Outcome", (), {"base_offset": n, "next_offset": n + 1, "offsets": ()}))
     assert [(await reply).message.partitions[0].base_offset for reply in replies] == [0, 1, 2]
@@ -85,10 +85,10 @@ async def test_acks_0_ends_when_the_last_append_is_done(partition: Any, make_par
     other = make_partition(1, 1)
     partition.responds_later = other.responds_later = True
     nothing = produce(batch(b"a"), batch(b"b"), b"garbage", ids=[(1, 0), (1, 1), (1, 0)], acks=0)
-    other.pending[0].set_result(None)
+    other.pending[0].set_result(WriteOutcome(None, 0, 1))
     await asyncio.sleep(0)
-    assert not nothing.done()
-    partition.pending[0].set_result(None)
+    assert not nothing.is_done
+    partition.pending[0].set_result(WriteOutcome(None, 0, 1))
     assert await nothing is None
 
 
@@ -154,7 +154,7 @@ async def test_a_reply_in_time_says_when_the_late_appends_are_done(
     partition.pending[0].set_exception(StorageFull("late"))
     await asyncio.sleep(0)
     assert not reply.payload_released.done()
-    other.pending[0].set_result(None)
+    other.pending[0].set_result(WriteOutcome(None, 0, 1))
     async with asyncio.timeout(5):
         await reply.payload_released
     in_time = produce(batch(b"c"))
@@ -187,16 +187,19 @@ def writes(partition: Any) -> list[Any]:
 
 async def test_a_single_write_replies_with_its_outcome(world: Any, handler: Any, writes: Any, produce: Any) -> None:
     stored, refused, cancelled = (produce(batch(b"a")) for _ in range(3))
-    cancelled.cancel()
+    caller = asyncio.ensure_future(cancelled)
+    await asyncio.sleep(0)
+    caller.cancel()
     writes[2].complete(WriteOutcome(None, 9, 10))
     writes[1].complete(WriteOutcome(None, error=StorageFull("full")))
-    assert not stored.done()
+    assert not stored.is_done
     writes[0].complete(WriteOutcome(None, 3, 9, offsets=(3, 8)))
     result = m.ProduceResult(topic_id=1, partition=0, base_offset=3, next_offset=9, offsets=[3, 8])
-    assert stored.result() == Reply(m.ProduceResponse([result]))
-    assert (refused.result().message.partitions[0].error, refused.result().payload_released) == (StorageFull.code, None)
+    assert await stored == Reply(m.ProduceResponse([result]))
+    refusal = await refused
+    assert (refusal.message.partitions[0].error, refusal.payload_released) == (StorageFull.code, None)
     assert world.counted("flyq_request_item_errors_total") == {("produce", str(StorageFull.code)): 1}
-    assert not handler._replies.timer.deadlines
+    assert not handler._waiting.timer.deadlines
 
 
 async def test_a_single_write_uses_its_payload_after_the_timeout(world: Any, writes: Any, produce: Any) -> None:
@@ -285,7 +288,7 @@ async def test_a_slow_validator_of_one_topic_does_not_keep_others_waiting(
     slow = [produce(batch(b"a"), ids=[(1, number)]) for number in range(9)]
     try:
         reply = await asyncio.wait_for(produce(batch(b"b"), ids=[(2, 0)]), 5)
-        assert not reply.message.partitions[0].error and not any(one.done() for one in slow)
+        assert not reply.message.partitions[0].error and not any(one.is_done for one in slow)
     finally:
         go_on.set()
     assert [(await one).message.partitions[0].error for one in slow] == [0] * 9

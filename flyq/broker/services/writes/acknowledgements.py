@@ -1,0 +1,73 @@
+"""Describes and counts the failures of writes, and times the stages that follow the appends of a sampled request.
+
+Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from flyq.broker.services.context import LogContext
+from flyq.broker.services.partition_errors import partition_error_fields
+from flyq.broker.write_request import API, WaitingRequests, Write, WriteRequest
+from flyq.model.errors import FlyqError
+from flyq.model.ids import PartitionId
+from flyq.model.messages.core import ProduceResult
+from flyq.model.request import StageTimer
+
+
+class Acknowledgements(WaitingRequests):
+    def __init__(self, context: LogContext) -> None:
+        super().__init__()
+        self._context = context
+
+    def fail(self, write: Write, error: FlyqError) -> None:
+        self._context.metrics.item_error(API, error.code)
+        fields = partition_error_fields(self._context, write.id, error)
+        write.error, write.failure = error, ProduceResult(topic_id=write.topic_id, partition=write.partition, **fields)
+
+    def start_timing(self, request: WriteRequest, stages: StageTimer) -> Callable[[], None] | None:
+        """A request with a queued append, which runs later, is not timed."""
+        if any(write.queued is not None for write in request.writes):
+            return None
+        stages.mark("append")
+        waiting = [write.id for write in request.writes if write.waiting_request is not None]
+        if not (waiting and request.acks):
+            return None
+        return AckStages(stages, self._context, waiting, request.acks).acknowledged
+
+
+class AckStages:
+    """Times the `fsync` and `replicate` stages of a produce request, from its appends until `acknowledged`.
+
+    `waiting` lists the partitions whose outcome is still unknown. Each stage is recorded only if the acknowledgement
+    has to wait for it.
+    """
+
+    def __init__(self, stages: StageTimer, context: LogContext, waiting: Sequence[PartitionId], acks: int) -> None:
+        self._stages = stages
+        self._cancel_callbacks: list[Callable[[], None]] = []
+        self._unflushed = 0
+        image = context.image()
+        states = [image.partition(partition_id) for partition_id in waiting]
+        # A negative `acks` means acks=all.
+        self._awaits_followers = acks < 0 and any(state is not None and len(state.replicas) > 1 for state in states)
+        for partition_id in waiting:
+            partition = context.partitions.get(partition_id)
+            if partition.config.flush_policy == "group":
+                self._unflushed += 1
+                self._cancel_callbacks.append(
+                    context.when_flushed(partition_id, partition.log_end_offset, self._flushed)
+                )
+
+    def _flushed(self) -> None:
+        self._unflushed -= 1
+        if not self._unflushed:
+            self._stages.mark("fsync")
+
+    def acknowledged(self) -> None:
+        """Stop timing, because all outcomes are known or the request has timed out."""
+        # An empty stage name discards the time since the previous mark.
+        self._stages.mark("replicate" if self._awaits_followers else "")
+        for cancel in self._cancel_callbacks:
+            cancel()
