@@ -131,7 +131,7 @@ pid_of() { # N
     { read -r pid start <"$DIR/$1/broker.pid"; } 2>/dev/null || return 1
     case "$pid" in '' | *[!0-9]*) return 1 ;; esac
     [ "$(start_time_of "$pid")" = "$start" ] || return 1
-    tr '\0' '\n' <"/proc/$pid/cmdline" 2>/dev/null | grep -qxF -- "$DIR/$1/flyq.toml" || return 1
+    tr '\0' '\n' 2>/dev/null <"/proc/$pid/cmdline" | grep -qxF -- "$DIR/$1/flyq.toml" || return 1
     printf '%s' "$pid"
 }
 
