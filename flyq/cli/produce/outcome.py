@@ -76,7 +76,7 @@ class Outcome:
         elif error.details.get("outcome") != "unknown":
             self._refused.add(*failed)
         if self.failed <= _MAX_PRINTED_ERRORS:
-            note(f"flyq: error: {_record(*failed)}: {message_with_hint(error)}")
+            note(f"flyq: error: {_record(*failed, error)}: {message_with_hint(error)}")
 
     def note_where_to_continue(self) -> None:
         """Print the first line that is not confirmed. Partitions are independent, so later lines may be written.
@@ -117,8 +117,9 @@ class Outcome:
         return PARTLY_FAILED if self.produced else exit_code_of(error)
 
 
-def _record(number: int, line: int) -> str:
-    return f"record {number}" if number == line else f"record {number} (line {line})"
+def _record(number: int, line: int, error: FlyqError) -> str:
+    """Name a failed record, and its line if that must be corrected."""
+    return f"record {number} (line {line})" if number != line and is_content_refusal(error) else f"record {number}"
 
 
 def _place(number: int, line: int) -> str:

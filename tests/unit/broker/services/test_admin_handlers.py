@@ -53,8 +53,11 @@ def send_request(world: Any, make_request: Any) -> Callable[..., Any]:
     def send_request(handler: Any, message: c.Message) -> Any:
         api = next(api for api in apis.APIS.values() if api.request is type(message))
         request = make_request(api, decode_message(api.request, encode_message(message)))
-        if handler in (alter_configs, elect_leaders, recover_partition):
-            return handler(ClusterController(world.cluster, world.logs.partitions), request)
+        controller = ClusterController(world.cluster, world.logs.partitions)
+        if handler is alter_configs:
+            return handler(controller, world.logs.isolation, world.cluster.broker_id, request)
+        if handler in (elect_leaders, recover_partition):
+            return handler(controller, request)
         if handler is describe_cluster:
             return handler(world.cluster, CountCache(), request)
         return handler(world.logs if handler is describe_partitions else world.cluster, request)
