@@ -8,7 +8,7 @@ import json
 import ssl
 import sys
 import tomllib
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +31,24 @@ TOPICS = {
     "empty": {"num_partitions": 1},
 }
 PASSWORD = "alice's password"
+SLOW_DOWN = b"slow down\n"
+
+
+class Pace:
+    """The pauses of a load. The input line `SLOW_DOWN` makes them ten times as long, until the next request."""
+
+    def __init__(self, seconds: float) -> None:
+        self._seconds, self._factor = seconds, 1
+
+    async def pause(self) -> None:
+        await asyncio.sleep(self._seconds * self._factor)
+
+    async def requests(self, lines: asyncio.StreamReader) -> AsyncIterator[None]:
+        """Yield for each other line."""
+        async for line in lines:
+            self._factor = 10 if line == SLOW_DOWN else 1
+            if line != SLOW_DOWN:
+                yield
 
 
 def options(directory: Path, **credentials: str) -> dict[str, Any]:
@@ -152,13 +170,13 @@ async def load(client: Client, directory: Path, topic: str) -> None:
 
 
 async def run_load(client: Client, topic: str, producer: Any, consumer: Any) -> None:
-    """Produce and consume until input ends, then verify the log. Respond to each input line after further progress.
+    """Produce and consume until input ends, then verify the log. Respond to each request after further progress.
 
     The producer and the consumer are native or aiokafka's.
     """
     acknowledged: dict[tuple[int, int], tuple] = {}
     consumed: dict[tuple[int, int], tuple] = {}
-    stopping = asyncio.Event()
+    stopping, pace = asyncio.Event(), Pace(0.02)
 
     def contents(records: Iterable[Any]) -> dict[tuple[int, int], tuple]:
         return {(r.partition, r.offset): (r.key, r.value, list(r.headers)) for r in records}
@@ -170,7 +188,7 @@ async def run_load(client: Client, topic: str, producer: Any, consumer: Any) -> 
             for record, delivery in zip(batch, sent, strict=True):
                 result = await delivery
                 assert acknowledged.setdefault((result.partition, result.offset), record) == record
-            await asyncio.sleep(0.02)
+            await pace.pause()
 
     async def consume() -> None:
         while not producing.done() or len(consumed) < len(acknowledged):
@@ -182,7 +200,7 @@ async def run_load(client: Client, topic: str, producer: Any, consumer: Any) -> 
     async with asyncio.TaskGroup() as tasks:
         producing = tasks.create_task(produce())
         tasks.create_task(consume())
-        async for _ in requests:
+        async for _ in pace.requests(requests):
             target = len(acknowledged) + 100
             while len(consumed) < target:
                 progress.clear()

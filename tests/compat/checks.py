@@ -6,6 +6,8 @@ import asyncio
 import json
 from typing import Any
 
+from tests.compat.application import SLOW_DOWN
+from tests.compat.piped_process import PipedProcess
 from tests.compat.versions import TIMEOUT, Version
 from tests.support.clusters.cluster import ProcessCluster
 
@@ -30,9 +32,16 @@ async def assert_healthy(cluster: ProcessCluster) -> None:
     assert not list(cluster.directory.glob("*/data/set-aside/*"))
 
 
-async def wait_for_progress(*loads: asyncio.subprocess.Process) -> None:
+def slow_down(*loads: PipedProcess) -> None:
+    """Reduce the rate of the loads until the next `wait_for_progress`."""
+    for load in loads:
+        load.stdin.write(SLOW_DOWN)
+
+
+async def wait_for_progress(*loads: PipedProcess) -> None:
     for load in loads:
         load.stdin.write(b"\n")
+    for load in loads:
         assert await asyncio.wait_for(load.stdout.readline(), TIMEOUT) == b"progress\n"
 
 

@@ -13,6 +13,7 @@ from flyq.app.offline.new_cluster import encode_toml
 from flyq.model.security import Acl, Operation, ResourceKind
 from tests.compat.checks import assert_healthy, wait_for_progress
 from tests.compat.deployment import deploy, start
+from tests.compat.piped_process import PipedProcess
 from tests.compat.versions import CURRENT, TIMEOUT, Version, on_releases
 from tests.support.clusters.cluster import Node, ProcessCluster
 from tests.support.security.issuer import Issuer
@@ -41,16 +42,16 @@ async def create_user(cluster: ProcessCluster, name: str, password: str | None =
 
 def writer(
     version: Version, cluster: ProcessCluster, name: str, **credential: str
-) -> contextlib.AbstractAsyncContextManager[asyncio.subprocess.Process]:
+) -> contextlib.AbstractAsyncContextManager[PipedProcess]:
     """Start a program that writes and reads until its input ends, and then checks every acknowledged record."""
     directory = cluster.directory / name
     directory.mkdir(exist_ok=True)
     settings = {"bootstrap_servers": cluster.bootstrap, "authority": cluster.access.authority, **credential}
     (directory / "client.toml").write_bytes(encode_toml({"client": settings}))
-    return version.spawn("application", "load", directory, name)
+    return version.spawn_forked("application", "load", directory, name)
 
 
-async def restart_in_turn(cluster: ProcessCluster, *writers: asyncio.subprocess.Process) -> None:
+async def restart_in_turn(cluster: ProcessCluster, *writers: PipedProcess) -> None:
     """Restart each broker as the current version. The writers must make progress during and after each restart."""
     for node in cluster.nodes.values():
         assert await node.stop() == 0

@@ -16,6 +16,7 @@ from flyq import OffsetAndMetadata, TopicPartition
 from tests.compat.checks import assert_healthy, cli, wait_for_progress
 from tests.compat.deployment import deploy, replace, start
 from tests.compat.pinned import fields
+from tests.compat.piped_process import PipedProcess
 from tests.compat.versions import CURRENT, TIMEOUT, TRANSACTION_RELEASES, Version, on_releases
 from tests.support.clusters.cluster import ProcessCluster
 
@@ -29,9 +30,9 @@ TAKEN_OVER = {ending: [*numbers, 5] for ending, numbers in ENDED.items()}
 
 
 @contextlib.asynccontextmanager
-async def open_transactions(client: Version, cluster: ProcessCluster) -> AsyncIterator[asyncio.subprocess.Process]:
+async def open_transactions(client: Version, cluster: ProcessCluster) -> AsyncIterator[PipedProcess]:
     """Yield a process at the stage `OPEN`. `wait_for_progress` moves it to `ENDED`."""
-    async with client.spawn(APPLICATION, "hold", cluster.directory) as process:
+    async with client.spawn_forked(APPLICATION, "hold", cluster.directory) as process:
         assert await asyncio.wait_for(process.stdout.readline(), TIMEOUT) == b"progress\n"
         yield process
 
@@ -99,7 +100,7 @@ async def test_client_and_cli_across_versions(release: Version, tmp_path: Path, 
             assert name in listed
             await cli(client, cluster, f"transactions abort {name} --yes")
         await dump(client, cluster, ENDED)
-        async with client.spawn(APPLICATION, "load", tmp_path, "load") as load:
+        async with client.spawn_forked(APPLICATION, "load", tmp_path, "load") as load:
             await wait_for_progress(load)
             load.stdin.close()
             assert await asyncio.wait_for(load.wait(), TIMEOUT) == 0

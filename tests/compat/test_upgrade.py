@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from flyq.cli.produce.record_lines import parse_json
-from flyq.model.errors import NotAvailable
-from tests.compat.checks import assert_healthy, dump, wait_for_progress
+from flyq.model.errors import NotAvailable, NotLeader
+from tests.compat.checks import assert_healthy, dump, slow_down, wait_for_progress
 from tests.compat.deployment import deploy, replace, start
 from tests.compat.versions import (
     CURRENT,
@@ -84,8 +84,8 @@ async def test_client_and_cli_across_versions(release: Version, tmp_path: Path, 
 
 async def doctor_on_versions(cluster: ProcessCluster) -> tuple[str, str]:
     config = cluster.directory / "client.toml"
-    async with CURRENT.spawn("flyq", "doctor", "--format", "json", "--config", config) as doctor:
-        output, _ = await asyncio.wait_for(doctor.communicate(), TIMEOUT)
+    async with CURRENT.spawn_forked("flyq", "doctor", "--format", "json", "--config", config) as doctor:
+        output = await asyncio.wait_for(doctor.stdout.read(), TIMEOUT)
     [finding] = [finding for finding in json.loads(output)["findings"] if finding["code"] == "versions"]
     return finding["severity"], finding["seen"]
 
@@ -100,7 +100,7 @@ async def test_rolling_upgrade_under_load(release: Version, tmp_path: Path) -> N
         await release.run("application", "populate", tmp_path)
         before = await dump(release, cluster)
         loads = [
-            await stack.enter_async_context(version.spawn(module, "load", tmp_path, f"load-{number}"))
+            await stack.enter_async_context(version.spawn_forked(module, "load", tmp_path, f"load-{number}"))
             for number, (version, module) in enumerate(clients)
         ]
         await wait_for_progress(*loads)
@@ -109,6 +109,7 @@ async def test_rolling_upgrade_under_load(release: Version, tmp_path: Path) -> N
         for node, version in ((one, CURRENT), (one, release), (two, CURRENT), (one, CURRENT), (three, CURRENT)):
             assert await node.stop() == 0
             await wait_for_progress(*loads)
+            slow_down(*loads)
             await start(version, node)
             await cluster.in_sync()
             await change_metadata(cluster, node.node_id)
@@ -148,9 +149,16 @@ async def assert_transactions_are_refused(cluster: ProcessCluster) -> None:
 async def change_metadata(cluster: ProcessCluster, controller: int) -> None:
     """Make brokers of other versions apply commands from this controller and a current client."""
     client, topic = await cluster.client(), f"Mixed-{controller}"
+
+    async def has_transferred() -> bool:
+        with contextlib.suppress(NotLeader):  # The client asks another broker if the controller is slow to connect.
+            if (await client.admin.describe_cluster()).controller != controller:
+                await client.admin.transfer_raft(controller)
+            return True
+        return False
+
     async with asyncio.timeout(TIMEOUT):
-        if (await client.admin.describe_cluster()).controller != controller:
-            await client.admin.transfer_raft(controller)
+        await cluster.until(has_transferred, "the controller accepts the transfer", TIMEOUT)
         await client.admin.create_topics({topic: {"num_partitions": 1}})
         await client.admin.create_partitions(topic, 3)
         async with client.producer() as producer:

@@ -158,13 +158,13 @@ async def dump(client: flyq.Client, directory: Path) -> None:
 async def load(client: flyq.Client, directory: Path, topic: str) -> None:
     """Write transactions in both protocols, and copy their records with `run(exactly_once=)`, until input ends.
 
-    Respond to each input line after further progress. Finally, check that both topics hold each committed record once.
+    Respond to each request after further progress. Finally, check that both topics hold each committed record once.
     """
     copy = f"{topic}-copy"
     await client.admin.create_topics({name: {"num_partitions": 3} for name in (topic, copy)})
     committed: dict[str, list[bytes]] = {"native": [], "kafka": []}
     copied: set[bytes] = set()
-    stopping, progress = asyncio.Event(), asyncio.Event()
+    stopping, progress, pace = asyncio.Event(), asyncio.Event(), application.Pace(0.05)
 
     async def produce(protocol: str) -> None:
         async with Writer(client, directory, f"{protocol}-{topic}").producer as producer:
@@ -177,7 +177,7 @@ async def load(client: flyq.Client, directory: Path, topic: str) -> None:
                         if number % 3 == 1:
                             raise Abort
                     committed[protocol].append(value)
-                await asyncio.sleep(0.05)
+                await pace.pause()
 
     async def watch() -> None:
         async with client.consumer(copy, auto_offset_reset="earliest") as consumer:
@@ -202,7 +202,7 @@ async def load(client: flyq.Client, directory: Path, topic: str) -> None:
 
         readers = [tasks.create_task(consumer.run(handle, exactly_once=output)), tasks.create_task(watch())]
         producers = [tasks.create_task(produce(protocol)) for protocol in committed]
-        async for _ in await input_lines():
+        async for _ in pace.requests(await input_lines()):
             await until_copied({protocol: len(values) + 2 for protocol, values in committed.items()})
             print("progress")
         stopping.set()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import os
 import subprocess
 import sys
@@ -19,6 +20,7 @@ import pytest
 import flyq
 from flyq.version import __version__
 from tests.compat.fork_servers import forking_from
+from tests.compat.piped_process import PipedProcess, piped
 from tests.support.clusters.warm_process import WarmProcess
 from tests.support.commands import CHECKOUT, environment
 from tests.support.plugins.once import BuildOnce
@@ -89,6 +91,16 @@ class Version:
             if process.returncode is None:
                 process.kill()
             await process.communicate()
+
+    @contextlib.asynccontextmanager
+    async def spawn_forked(self, *command: object) -> AsyncIterator[PipedProcess]:
+        """Like `spawn`, but without the cost of importing. Standard error is passed on when the block ends."""
+        with tempfile.NamedTemporaryFile() as log:
+            try:
+                async with piped(functools.partial(self.fork, command, self.environment(), Path(log.name))) as process:
+                    yield process
+            finally:
+                sys.stderr.write(log.read().decode(errors="replace"))
 
     async def run(self, module: str, *arguments: object) -> str:
         """Run a module, assert that it succeeds and return its output."""

@@ -35,7 +35,8 @@ class WarmProcess:
     """The subset of `asyncio.subprocess.Process` that tests need.
 
     `command` is the arguments after `python -m`. Standard output and error are appended to `log`, unless `output`
-    gives a pipe for standard output. `network` is the path of a network namespace (default: the calling thread's).
+    gives a pipe for standard output. Standard input is empty, unless `source` gives a pipe for it. `network` is the
+    path of a network namespace (default: the calling thread's).
     """
 
     def __init__(
@@ -44,13 +45,14 @@ class WarmProcess:
         environment: Mapping[str, str],
         log: Path,
         *,
+        source: Connection | None = None,
         output: Connection | None = None,
         network: str = "",
         shim: bool = False,
     ) -> None:
         network = network or f"/proc/{os.getpid()}/task/{threading.get_native_id()}/ns/net"
         self._process = _FORKS.Process(
-            target=_run, args=(list(command), dict(environment), str(log), output, network, shim), daemon=True
+            target=_run, args=(list(command), dict(environment), str(log), source, output, network, shim), daemon=True
         )
         self._process.start()
         assert self._process.pid is not None
@@ -86,7 +88,13 @@ class WarmProcess:
 
 
 def _run(
-    command: list[str], environment: dict[str, str], log: str, pipe: Connection | None, network: str, shim: bool
+    command: list[str],
+    environment: dict[str, str],
+    log: str,
+    source: Connection | None,
+    pipe: Connection | None,
+    network: str,
+    shim: bool,
 ) -> None:
     """Set up the forked process and run the command in it."""
     gc.freeze()  # A collection would write to, and so copy, every inherited page.
@@ -94,10 +102,14 @@ def _run(
     os.environ.clear()
     os.environ.update(environment)
     devnull, output = os.open(os.devnull, os.O_RDONLY), os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o640)
-    for source, target in ((devnull, 0), (output, 1), (output, 2)):
-        os.dup2(source, target)
+    for descriptor, target in ((devnull, 0), (output, 1), (output, 2)):
+        os.dup2(descriptor, target)
     os.close(devnull)
     os.close(output)
+    if source is not None:
+        os.dup2(source.fileno(), 0)
+        source.close()
+        sys.stdin = open(0, closefd=False)  # noqa: SIM115 (`multiprocessing` has replaced it)
     if pipe is not None:
         os.dup2(pipe.fileno(), 1)
         pipe.close()
