@@ -1,4 +1,6 @@
-"""A pytest-xdist plugin that starts long files first, and keeps the tests with the heaviest workloads apart."""
+"""A pytest-xdist plugin that starts long files first, separates the heaviest workloads and groups tests by release."""
+
+import re
 
 from xdist.scheduler import LoadFileScheduling
 
@@ -18,16 +20,19 @@ FIRST = (
     "tests/architecture/test_wheel.py",
     "tests/containers/test_compose.py",
     "tests/integration/cluster/test_backup.py",
-    "tests/compat/test_secure.py",
     "tests/compat/test_lowest_versions.py",
     "tests/integration/testing/test_examples.py",
 )
 """Long files with few tests. pytest-xdist would start them last, because it sorts files by their number of tests."""
+_RELEASE = re.compile(r"tests/compat/[^[]*\[.*?(\d+\.\d+\.\d+)")
+"""A release's tests share a worker, because each worker that runs one must import that release in a fork server."""
 
 
 class Scheduling(LoadFileScheduling):
     def _split_scope(self, nodeid):
-        return ONE_AT_A_TIME[0] if nodeid.startswith(ONE_AT_A_TIME) else super()._split_scope(nodeid)
+        if nodeid.startswith(ONE_AT_A_TIME):
+            return ONE_AT_A_TIME[0]
+        return release[1] if (release := _RELEASE.match(nodeid)) else super()._split_scope(nodeid)
 
     def _assign_work_unit(self, node):
         if scope := next((scope for scope in FIRST if scope in self.workqueue), None):
