@@ -61,7 +61,7 @@ class Deployed(NamedTuple):
 def deployed(tmp_path_factory: pytest.TempPathFactory, build_once) -> Iterator[Deployed]:
     directory = tmp_path_factory.mktemp("client")
     require_engine()
-    with DockerEngine() as engine, pytest.MonkeyPatch.context() as patch:
+    with DockerEngine(build_once) as engine, pytest.MonkeyPatch.context() as patch:
         for name, value in {**engine.environment, "FLYQ_CLIENT": str(directory)}.items():
             patch.setenv(name, value)
         provide_image(engine, build_once)

@@ -102,7 +102,7 @@ consumer.close()
 @pytest.fixture(scope="module")
 def engine(build_once) -> Iterator[DockerEngine]:
     require_engine()
-    with DockerEngine() as engine:
+    with DockerEngine(build_once) as engine:
         provide_image(engine, build_once)
         with engine.entered():
             yield engine

@@ -22,7 +22,7 @@ JARS = (("org.testcontainers", "testcontainers-kafka", "2.0.5"), ("org.apache.ka
 @pytest.fixture(scope="module")
 def engine(build_once) -> Iterator[DockerEngine]:
     require_engine()
-    with DockerEngine() as engine:
+    with DockerEngine(build_once) as engine:
         provide_image(engine, build_once)
         yield engine
 

@@ -10,11 +10,13 @@ import pytest
 from flyq.model.errors import InvalidRequest
 from flyq.model.ids import TopicPartition
 from flyq.testing import LocalCluster
+from tests.support import forking
 from tests.support.clusters.cluster import TIMEOUT, ProcessCluster
 from tests.support.clusters.operations import round_trip
 from tests.support.clusters.scaling import adopt, procedure, refusal, shell
 
 pytestmark = pytest.mark.slow
+forked_python = forking.fixture(*forking.WORKER)
 
 
 async def test_add_replace_and_remove(tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ from flyq.model.errors import InvalidRequest, NotAvailable, RequestTimedOut, Unk
 from flyq.model.ids import TopicPartition
 from flyq.storage.datadir.directory import have_voters_changed
 from tests.integration.cluster.replicated_metadata import wait_for_metadata
+from tests.support import forking
 from tests.support.clusters.cluster import TIMEOUT, Node, ProcessCluster
 from tests.support.clusters.operations import round_trip
 from tests.support.clusters.scaling import adopt, expect_voters, procedure, refusal, shell, with_free_ports
@@ -23,6 +24,7 @@ from tests.support.kafka.admin_requests import QUORUM
 from tests.support.kafka.listener import KafkaCluster, raw_client
 
 pytestmark = pytest.mark.slow
+forked_python = forking.fixture(*forking.WORKER)
 
 
 async def write_brokers(cluster: ProcessCluster, command: str, *ids: int) -> list[Node]:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.plugins.once import BuildOnce
 from tests.support.programs.prometheus import Programs, programs
 
 
 @pytest.fixture(scope="session")
-def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Programs:
+def prometheus(build_once: BuildOnce) -> Programs:
     """Prometheus and promtool."""
-    return programs(tmp_path_factory.mktemp("prometheus"))
+    return programs(build_once)

@@ -28,9 +28,13 @@ def with_free_ports(text: str) -> str:
 
 async def shell(cluster: ProcessCluster, script: str, code: int = 0) -> str:
     """Run a script of `flyq` commands, assert its exit code, and return its standard output and error."""
+    if re.fullmatch(r"flyq [\w @:.,/=-]+", script):  # Without a shell, `forking` can apply.
+        command = [sys.executable, "-m", *script.split()]
+    else:
+        command = ["bash", "-ec", f'flyq() {{ "{sys.executable}" -m flyq "$@"; }}\n{script}']
     result = await asyncio.to_thread(
         subprocess.run,
-        ["bash", "-ec", f'flyq() {{ "{sys.executable}" -m flyq "$@"; }}\n{script}'],
+        command,
         cwd=cluster.directory.parent,
         env=environment(FLYQ_CONFIG=str(cluster.directory / "client.toml")),
         capture_output=True,

@@ -20,6 +20,7 @@ from types import TracebackType
 import pytest
 
 from tests.support.network.netns import inside
+from tests.support.plugins.once import BuildOnce
 from tests.support.programs.debian import fetch_with_dependencies, require_packages, unpack
 from tests.support.storage.loop_disk import require_privileges
 from tests.support.storage.memory_directory import new_directory
@@ -59,13 +60,20 @@ def require_engine() -> None:
         pytest.skip(f"this machine does not allow network and mount namespaces: {probe.stderr.strip()}")
 
 
+def _unpack_packages(directory: Path) -> None:
+    fetch_with_dependencies(directory / "packages", _PACKAGES)
+    unpack(directory / "packages", directory / "root")
+
+
 class DockerEngine:
     """A context manager that runs the engine.
 
-    `environment` holds the variables that `docker`, `docker-compose` and client libraries need to find it.
+    `environment` holds the variables that `docker`, `docker-compose` and client libraries need to find it. With
+    `build_once`, the engines of a test run download and unpack the packages only once.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, build_once: BuildOnce | None = None) -> None:
+        self._build_once = build_once
         self.directory = new_directory("flyq-docker-")
         self._root = self.directory / "root"
         self._group = self.directory.name
@@ -94,8 +102,10 @@ class DockerEngine:
         self.close()
 
     def _unpack(self) -> None:
-        fetch_with_dependencies(self.directory / "packages", _PACKAGES)
-        unpack(self.directory / "packages", self._root)
+        if self._build_once is None:
+            _unpack_packages(self.directory)
+        else:
+            shutil.copytree(self._build_once("docker", _unpack_packages) / "root", self._root, symlinks=True)
         program = shutil.which("docker-compose", path=self.environment["PATH"])
         compose = self.directory / "bin" / "docker-compose"
         compose.parent.mkdir()

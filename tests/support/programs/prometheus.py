@@ -22,6 +22,7 @@ import yaml
 from flyq.host.ports import free_ports
 from tests.support.clusters.cluster import ProcessCluster
 from tests.support.commands import ROOT
+from tests.support.plugins.once import BuildOnce
 from tests.support.programs.debian import fetch, require_packages, unpack
 
 CONFIGURATION = ROOT / "deploy" / "prometheus"
@@ -70,16 +71,20 @@ class Programs(NamedTuple):
         assert done.returncode == 0, done.stdout + done.stderr
 
 
-def programs(directory: Path) -> Programs:
+def programs(build_once: BuildOnce) -> Programs:
     """Find or unpack Prometheus. Skips the test if FLYQ_TEST_PRIVILEGED is not 1 or Prometheus is unavailable."""
     if os.environ.get("FLYQ_TEST_PRIVILEGED") != "1":
         pytest.skip("runs Prometheus, from Debian's package if necessary: set FLYQ_TEST_PRIVILEGED=1 to allow that")
     if shutil.which("prometheus") and shutil.which("promtool"):
         return Programs("prometheus", "promtool")
     require_packages("Prometheus")
+    directory = build_once("prometheus", _download)
+    return Programs(str(directory / "usr/bin/prometheus"), str(directory / "usr/bin/promtool"))
+
+
+def _download(directory: Path) -> None:
     fetch(directory, "download", "prometheus")
     unpack(directory, directory)
-    return Programs(str(directory / "usr/bin/prometheus"), str(directory / "usr/bin/promtool"))
 
 
 class Prometheus:
