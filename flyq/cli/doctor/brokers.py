@@ -5,6 +5,7 @@ A finding's code names the problem that was checked for, so `OK` findings also h
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 from flyq.broker.monitoring.health import LOW_DISK_FRACTION
@@ -77,9 +78,8 @@ def versions(facts: Facts) -> Iterator[Finding]:
     for broker_id, probe in _by_broker(facts).items():
         found.setdefault(_actual_version(probe.version, levels.get(broker_id)), []).append(str(broker_id))
     if len(found) > 1:
-        observation = "; ".join(
-            f"{version}: {abbreviate(sorted(brokers))}" for version, brokers in sorted(found.items())
-        )
+        oldest_first = sorted(found, key=lambda version: [int(number) for number in re.findall(r"[0-9]{1,9}", version)])
+        observation = "; ".join(f"{version}: {abbreviate(sorted(found[version]))}" for version in oldest_first)
         advice = "upgrade all brokers to the same version"
         yield Finding(WARNING, codes.VERSIONS, "versions of brokers", observation, advice)
     elif found:

@@ -96,6 +96,7 @@ def test_versions_and_levels() -> None:
         ([("0.1.0", 5), ("0.1.0", 5)], INFO, "the brokers run 0.2.0, this command is 0.3.0"),
         ([("0.1.0", 3), ("0.1.0", 3)], INFO, "the brokers run 0.1.0, this command is 0.3.0"),
         ([("0.1.0", None), ("0.3.0", None)], WARNING, "0.1.0 or 0.2.0: 1; 0.3.0: 2"),
+        ([("0.10.0", 13), ("0.9.0", 13)], WARNING, "0.9.0: 2; 0.10.0: 1"),
         ([("0.3.0", 6), ("0.3.0", 6)], OK, "0.3.0 on all brokers"),
     ],
 )
