@@ -3,9 +3,11 @@
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from flyq.app.offline.recovery import recover_cluster
 from flyq.broker.cluster.voter_check import stored_image, stored_voters
+from flyq.cli.admin.recover import recover
 from flyq.model.errors import UsageError
 from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE, write_metadata_index
 from tests.support.brokers.stopped_brokers import FS, contents, stopped_cluster
@@ -58,3 +60,9 @@ def test_metadata_that_is_older_than_the_partitions_must_be_accepted(tmp_path: P
         recover_cluster(FS, data)
     Path(data, ACCEPT_OLDER_FILE).touch()
     assert recover_cluster(FS, data).voters == [1, 2, 3]
+
+
+def test_the_preview_mentions_the_remote_store(tmp_path: Path) -> None:
+    stopped_cluster(tmp_path, 3)
+    result = CliRunner().invoke(recover, [f"{tmp_path}/1/data", "--dry-run"])
+    assert result.exit_code == 0 and "the remote store can hold records" in result.output
