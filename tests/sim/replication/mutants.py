@@ -515,7 +515,12 @@ def b1_reboot_is_not_detected() -> Patches:
     yield IncarnationTracker, "__init__", same
 
 
-TRAPS = {"l7_timeouts_resolve_proposals": "slow_join", "m3_incarnations_are_not_compared": "late_join"}
+TRAPS = {
+    "l6_flushes_are_not_rechecked": "change_flush_policy",
+    "l6_min_isr_is_not_rechecked": "raise_min_isr",
+    "l7_timeouts_resolve_proposals": "slow_join",
+    "m3_incarnations_are_not_compared": "late_join",
+}
 """Mutants that random faults alone take hundreds of seeds to detect."""
 
 

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from tests.sim.replication.mutants import MUTANTS, hunt
+from tests.sim.replication.mutants import MUTANTS, TRAPS, hunt
 from tests.sim.replication.run import run_seed
 from tests.support.seed import FIRST, SEED
 
@@ -49,6 +49,15 @@ def test_the_same_seed_gives_the_same_trace() -> None:
 @pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))
 def test_a_mutant_is_detected(name: str) -> None:
     assert hunt(name, FIRST, 100) is not None, f"{name} is not noticed in 100 seeds"
+
+
+@pytest.mark.interpreted
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["l6_flushes_are_not_rechecked", "l6_min_isr_is_not_rechecked"])
+def test_an_acknowledgement_under_outdated_settings_is_detected(name: str) -> None:
+    found = hunt(name, 100_000, 60)
+    assert found is not None and "I9" in found.violation
+    run_seed(100_000 + found.seeds - 1, raft=False, trap=TRAPS[name])  # the trap alone violates nothing
 
 
 @pytest.mark.slow

@@ -132,6 +132,39 @@ class Traps:
             for node in followers:
                 self._fence(node.id, 0.4)
 
+    def raise_min_isr(self) -> None:
+        """L6: raise min.insync.replicas beyond the ISR while duplicates of committed requests wait in the queue.
+
+        One follower lacks the records. The duplicates wait for a slow disk to apply another setting.
+        """
+        world, rng = self.world, self.world.rng
+        states = [s for t in world.consensus.image.topics_by_id.values() for s in t.partitions if len(s.isr) > 1]
+        states = [s for s in states if s.leader is not None and world.nodes[s.leader].state == UP]
+        if not states:
+            return
+        state = rng.choice(states)
+        assert state.leader is not None
+        leader, behind = world.nodes[state.leader], rng.choice([b for b in state.isr if b != state.leader])
+        world.propose(0, AlterTopicConfigs(state.topic_id, {"min.insync.replicas": "1"}))
+        self._fence(behind, 0.0)
+        self._cut({(leader.id, behind)}, 0.0, 0.6)
+        for number in range(8):
+            world.after(0.05 + 0.02 * number, world.clients.producers.act, leader, state.id)
+        world.after(0.25, self._slow_disks, 0.05)
+        world.after(0.25, world.propose, 0, AlterTopicConfigs(state.topic_id, {"flush.ms": str(rng.randint(100, 200))}))
+        for number in range(8):
+            world.after(0.25 + 0.005 * number, world.clients.producers.repeat, leader, state.id)
+        world.after(0.28, world.propose, 0, AlterTopicConfigs(state.topic_id, {"min.insync.replicas": "3"}))
+
+    def _slow_disks(self, seconds: float) -> None:
+        usual = self.world.io
+        self._set_disk_latency(0.1)
+        self.world.after(seconds, self._set_disk_latency, usual)
+
+    def _set_disk_latency(self, seconds: float) -> None:
+        if not self.world.healing:
+            self.world.io = seconds
+
     def reset_then_truncate(self) -> None:
         """F6, P2: reset a follower that is behind the log start, then truncate its new records.
 
