@@ -115,7 +115,6 @@ class BrokerMetrics:
         cells[0].value += 1
         cells[1].observe(seconds)
         if stages is not None:
-            stages.mark("reply")
             for stage, spent in stages.seconds.items():
                 self._durations.cell(api, stage).observe(spent)
 

@@ -41,7 +41,8 @@ class AckStages:
     """Times the `fsync` and `replicate` stages of a produce request, from its appends until `acknowledged`.
 
     `waiting` lists the partitions whose outcome is still unknown. Each stage is recorded only if the acknowledgement
-    has to wait for it.
+    has to wait for it. Without followers to wait for, the acknowledgement itself ends `fsync`. The next flush may be
+    too early for that, because a request that waits for an append round is not in the log yet (L15).
     """
 
     def __init__(self, stages: StageTimer, context: LogContext, waiting: Sequence[PartitionId], acks: int) -> None:
@@ -56,9 +57,9 @@ class AckStages:
             partition = context.partitions.get(partition_id)
             if partition.config.flush_policy == "group":
                 self._unflushed += 1
-                self._cancel_callbacks.append(
-                    context.when_flushed(partition_id, partition.log_end_offset, self._flushed)
-                )
+                if self._awaits_followers:
+                    end = partition.log_end_offset
+                    self._cancel_callbacks.append(context.when_flushed(partition_id, end, self._flushed))
 
     def _flushed(self) -> None:
         self._unflushed -= 1
@@ -67,7 +68,9 @@ class AckStages:
 
     def acknowledged(self) -> None:
         """Stop timing, because all outcomes are known or the request has timed out."""
-        # An empty stage name discards the time since the previous mark.
-        self._stages.mark("replicate" if self._awaits_followers else "")
+        if self._awaits_followers:
+            self._stages.mark("replicate")
+        else:
+            self._stages.mark("fsync" if self._unflushed else "")  # an empty name discards the time
         for cancel in self._cancel_callbacks:
             cancel()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -22,6 +23,7 @@ from flyq.model.errors import (
     StorageFull,
 )
 from flyq.model.messages import core as m
+from flyq.model.request import Peer, ServiceRequest
 from flyq.protocol import apis
 from flyq.protocol.request import Reply
 from flyq.records.builder import build_batch
@@ -293,3 +295,18 @@ async def test_a_slow_validator_of_one_topic_does_not_keep_others_waiting(
         go_on.set()
     assert [(await one).message.partitions[0].error for one in slow] == [0] * 9
     world.logs.isolation.close()
+
+
+async def test_without_followers_the_fsync_stage_includes_the_wait_for_a_round(
+    world: Any, make_partition: Any, handler: ProduceHandler
+) -> None:
+    """L15: a request that waits for a round is not in the log yet, so the running flush is not its own."""
+    partition, marks, data = make_partition(1, 1, flush_policy="group"), [], batch(b"a")
+    partition.responds_later = True
+    message = m.ProduceRequest([m.ProducePartition(1, 1, len(data))])
+    reply = handler.produce(ServiceRequest(Peer(), message, memoryview(data), SimpleNamespace(mark=marks.append)))
+    world.logs.when_flushed.__self__.flushed(partition.id, partition.log_end_offset)
+    assert marks == ["append"]
+    partition.pending[0].set_result(WriteOutcome(None, 0, 1))
+    await reply
+    assert marks == ["append", "fsync"]
