@@ -97,7 +97,7 @@ class Tiering:
         propose: Callable[[Command], Awaitable[object]],
         on_abandoned: Callable[[str], None],
         idle_seconds: float,
-        eviction_limit: Callable[[Partition, bool], int | None] = lambda partition, disk_low: None,
+        eviction_limit: Callable[[Partition, bool], int | None],
     ) -> None:
         self._context = context
         self._driver = driver

@@ -135,6 +135,11 @@ def test_only_a_local_limit_that_is_exceeded_evicts(limits, due):
     assert planner.eviction_due(tiers([30], [0, 10, 20, 30, 40], timestamp=NOW - 2 * HOUR, **limits)) == due
 
 
+@pytest.mark.parametrize(("limit", "start"), [(None, 32), (16, 16), (40, 32)])
+def test_eviction_stops_at_its_limit(limit, start):
+    assert planner.local_start(tiers([16, 32], [0, 50], disk_low=True), is_uploading=False, limit=limit) == start
+
+
 def test_the_local_start_follows_a_deletion():
     kept = tiers([16, 32], [0, 20, 40])
     assert planner.local_start(kept._replace(remote=kept.remote.with_start(5)), is_uploading=False) == 5
