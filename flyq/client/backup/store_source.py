@@ -56,8 +56,9 @@ class StoreSource(BackupDirectory):
         def read(prefix: str) -> None:
             objects = {name: size for name, size in files[prefix].items() if named_object(prefix, name)}
             found = filter(None, (self._description(it) for it in description_names(prefix) if it in files[prefix]))
-            if (description := max(found, key=lambda it: it.order, default=None)) or objects:
-                logs.append(StoredLog(prefix, objects, description))
+            log = StoredLog(prefix, objects, max(found, key=lambda it: it.order, default=None)).validated()
+            if log.description or objects:
+                logs.append(log)
 
         request_each(self.storage, files, read)
         return sorted(logs, key=lambda log: log.prefix)

@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
-from flyq.model.errors import UsageError
+from flyq.model.errors import FlyqError, UsageError
+from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC
 from flyq.model.messages.backup import ExportedTopic
 from flyq.model.names import check_topic_name
 from flyq.model.remote_description import DescribedTopic, Description
@@ -33,6 +35,17 @@ class StoredLog(NamedTuple):
     @property
     def partition(self) -> int:
         return int(self.prefix.rpartition("/")[2].partition("-")[0])
+
+    def validated(self) -> StoredLog:
+        """Drop a description that no topic can have, so that the user is asked. Its checksum does not rule that out."""
+        if self.description is not None:
+            topic = self.description.topic
+            with suppress(FlyqError, ValueError, OverflowError):
+                check_topic_name(topic.name)
+                effective_values(topic.defaults | topic.configs)
+                if self.partition < topic.partitions <= MAX_PARTITIONS_PER_TOPIC:
+                    return self
+        return self._replace(description=None)
 
 
 class StoredTopic(NamedTuple):

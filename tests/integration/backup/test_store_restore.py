@@ -127,3 +127,18 @@ async def test_descriptions_follow_the_topic_and_go_with_it(tmp_path):
         assert (check.objects, list(check.faults), check.error) == (1, [], None)
         await client.admin.delete_topics(["orders"])
         await until(lambda: [path.name for path in store.iterdir()] == ["markers"], "the removal")
+
+
+async def test_a_restore_does_not_replace_the_topic_whose_objects_it_reads(tmp_path):
+    store = tmp_path / "store"
+    async with tiered_broker(tmp_path) as running, flyq.connect(running.address) as client:
+        await client.admin.create_topics({"orders": {"num_partitions": 1}})
+        await produce(client, range(8))
+        await evict(running, "orders", (4,))
+        await until(lambda: descriptions(store))
+        before, records = snapshot(store), await contents(client, "orders")
+        with pytest.raises(UsageError, match=r"would delete its objects.*--rename"):
+            await client.admin.restore_backup(store, replace=True)
+        await client.admin.restore_backup(store, ["orders"], rename={"orders": "copy"})
+        assert await contents(client, "copy") == await contents(client, "orders") == records
+        assert before.items() <= snapshot(store).items()

@@ -1,13 +1,17 @@
 """Which records a restore takes from a remote store, whatever uploads, recoveries and damage have left there (U17)."""
 
+from contextlib import nullcontext
+
 import pytest
 from obstore.store import MemoryStore
 
 from flyq.client.backup.object_storage import ObjectStorage
+from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.storage import LocalStorage
 from flyq.client.backup.store_manifest import StoreOptions, is_store, store_manifest
 from flyq.client.backup.store_source import StoreSource
 from flyq.model.errors import CorruptState, UnknownTopic, UsageError
+from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.remote_description import DescribedTopic, Description, encode_description
 from flyq.records.builder import hole_batch
 from flyq.records.header import iter_headers
@@ -154,6 +158,46 @@ def test_the_newest_intact_description_applies(store):
     [topic] = store.plan().metadata.topics
     assert (topic.partitions, topic.configs["retention.ms"]) == (3, "5") and store.warned("t-2 has no records")
     assert "compact" not in topic.configs.get("cleanup.policy", "")
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"name": "a\x1b[2J"}, {"partitions": 0}, {"partitions": 10_001}, {"configs": {"retention.ms": "soon"}},
+        {"defaults": {"segment.bytes": "x"}},
+    ],
+)  # fmt: skip
+def test_an_invalid_description_counts_as_missing(store, fields):
+    store.add(0, 1)
+    store.describe(**fields)
+    with pytest.raises(UsageError, match="no description of c/1"):
+        store.plan()
+    assert store.records(topics={"c/1": "t:1"}) == offsets(0, 1)
+
+
+def test_a_description_may_have_settings_of_a_later_release(store):
+    store.add(0, 1)
+    store.describe(defaults={"later.setting": "1"})
+    assert store.records() == offsets(0, 1)
+
+
+@pytest.mark.parametrize(
+    ("is_described", "cluster", "topic_id", "created_ms", "is_refused"),
+    [
+        (True, "c", 1, 1, True), (True, "renamed", 1, 1, True), (False, "c", 1, 7, True),
+        (True, "c", 1, 7, False), (True, "c", 2, 1, False), (False, "d", 1, 7, False),
+    ],
+)  # fmt: skip
+def test_only_the_owner_of_the_objects_cannot_be_replaced(
+    store, is_described, cluster, topic_id, created_ms, is_refused
+):
+    store.add(0, 1)
+    if not is_described:
+        (store.root / LOG / "topic-a").unlink()
+    target = ClusterMetadata(cluster, brokers=1, topics=[ExportedTopic("t", topic_id, created_ms, 1, 1, {})])
+    options = RestoreOptions(["t"], access=False, replace=True, from_store=True)
+    with pytest.raises(UsageError, match="would delete its objects") if is_refused else nullcontext():
+        assert RestorePlan(store.plan(topics={"c/1": "t:1"}), target, options, "admin", 0).replaced == target.topics
 
 
 def test_the_user_supplies_what_the_store_lacks(store):
