@@ -20,11 +20,13 @@ class _Gain:
 
     lowest_ms: int
     above_lowest: int = 0
+    samples: int = 0
+    has_fallen: bool = False
     lags: Mapping[PartitionKey, int] = field(default_factory=dict)
 
 
 class NewGroups:
-    """A group is catching up from its first offset, until its lag has reached no new low for `GROUP_LATE_SECONDS`."""
+    """A group is new from its first offset, until its lag has reached no new low for `GROUP_LATE_SECONDS`."""
 
     def __init__(self) -> None:
         self._started_ms: dict[bytes, int] = {}
@@ -46,20 +48,24 @@ class NewGroups:
         """Return when a group stored its first offset, or 0 if this broker did not see that."""
         return self._started_ms.get(group_id, 0)
 
-    def is_gaining(self, group_id: bytes, now_ms: int) -> bool:
+    def is_new(self, group_id: bytes, now_ms: int) -> bool:
         gain = self._gains.get(group_id)
         return gain is not None and not is_lagging((now_ms - gain.lowest_ms) / 1000)
 
+    def is_gaining(self, group_id: bytes, now_ms: int) -> bool:
+        """Return whether a group is new, and its lag has fallen or lacks the two samples that could show that."""
+        return self.is_new(group_id, now_ms) and (self._gains[group_id].has_fallen or self._gains[group_id].samples < 2)
+
     def sample(self, lags: Mapping[bytes, Mapping[PartitionKey, int]], now_ms: int) -> Iterator[None]:
-        """Record the lags of the groups that are gaining. Yields after each, so that other tasks can run."""
+        """Record the lags of the new groups. Yields after each, so that other tasks can run."""
         for group_id in list(self._gains):
-            if self.is_gaining(group_id, now_ms):
+            if self.is_new(group_id, now_ms):
                 gain, current = self._gains[group_id], lags.get(group_id, {})
                 # A partition that is in only one sample has neither gained nor lost.
                 gain.above_lowest += sum(lag - gain.lags.get(key, lag) for key, lag in current.items())
-                gain.lags = current
+                gain.lags, gain.samples = current, gain.samples + 1
                 if gain.above_lowest < 0:
-                    gain.above_lowest, gain.lowest_ms = 0, now_ms
+                    gain.above_lowest, gain.lowest_ms, gain.has_fallen = 0, now_ms, True
             else:
                 self._gains.pop(group_id, None)
             yield

@@ -135,7 +135,7 @@ class History:
             total = totals[row.group]
             total.add(row.records, row.seconds, committed=row.uncommitted is None)
             if row.jobs is not None:
-                total.add_jobs(row.jobs, row.unscheduled_seconds, None if row.is_gaining else row.wait_seconds)
+                total.add_jobs(row.jobs, row.unscheduled_seconds, None if row.is_catching_up else row.wait_seconds)
                 total.failed_attempts = row.failed_attempts
                 total.add_ratios(row.retention_ratio, row.unscheduled_ratio)
             elif row.group in with_status:

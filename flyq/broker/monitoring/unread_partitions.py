@@ -14,6 +14,7 @@ from flyq.groups.priority import group_batches
 from flyq.groups.usage import last_commits
 from flyq.host.pacing import Paced
 from flyq.metadata.image.group_image import GroupState, PartitionKey
+from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.group_lag import is_lagging
 from flyq.model.lag_rules import UNREAD, Usage
 from flyq.model.messages.history import GroupPartitionReport
@@ -58,7 +59,7 @@ class UnreadPartitions:
         self, group_id: bytes, group: GroupState, by_topic: Mapping[int, list[PartitionKey]]
     ) -> Iterator[tuple[PartitionKey, int]]:
         """Yield each partition with neither owner nor offset, and the time of the group's last commit in its topic."""
-        commits = {} if group.share else last_commits(group)
+        commits = {} if group.share or group_id == DEAD_LETTER_GROUP else last_commits(group)
         keys = [key for topic_id in commits for key in by_topic.get(topic_id, ()) if key not in group.offsets]
         if not keys:
             return

@@ -16,6 +16,7 @@ from flyq.metadata.image.group_image import GroupsImage, GroupState, MemberState
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.records import GroupsChanged
+from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.lag_rows import LagTotal, PartitionLag
 from flyq.model.messages.history import GroupTrend, JobCounts
 from flyq.model.messages.offset import GroupListing, ShareState
@@ -30,6 +31,8 @@ LATE_SAMPLES = 17
 
 class Site:
     """One broker, with the group `g` and the topic `orders`, of two partitions."""
+
+    group_id = b"g"
 
     def __init__(self, world, make_partition):
         self.now, self._world, self._make_partition, self.group = 100 * HOUR, world, make_partition, None
@@ -49,7 +52,7 @@ class Site:
         self._publish()
 
     def _publish(self):
-        groups = PersistentMap([(b"g", self.group)] if self.group else [])
+        groups = PersistentMap([(self.group_id, self.group)] if self.group else [])
         topics = dict(self._world.topics)
         image = MetadataImage(
             "c", index=9, topics_by_name=topics, topics_by_id={1: topics["orders"]},
@@ -79,7 +82,9 @@ class Site:
             share=kind == "queue",
         )
         self._publish()
-        self.lag.usage.changed(before, self._world.logs.image(), (GroupsChanged(0, ((b"g", self.group),), 0, 0, 1),))
+        self.lag.usage.changed(
+            before, self._world.logs.image(), (GroupsChanged(0, ((self.group_id, self.group),), 0, 0, 1),)
+        )
 
     async def wait(self, samples=1):
         for _ in range(samples):
@@ -175,6 +180,28 @@ async def test_a_new_group_is_late_only_once_it_stops_gaining(site, history, kin
     assert site.metric("flyq_consumer_group_catching_up") == []
 
 
+@pytest.mark.parametrize("kind", ["member", "manual", "queue"])
+async def test_a_new_group_that_does_not_gain_is_late_once_that_is_measured(site, history, kind):
+    site.commit(kind, 1, 0)
+    await site.wait()
+    assert await site.severities() == [INFO]
+    await site.wait()
+    assert await site.severities() == [WARNING]
+    assert site.metric("flyq_consumer_group_catching_up") == []
+    site.commit(kind, 2, 0)
+    await site.wait(3)
+    assert await site.severities() == [INFO]
+
+
+async def test_a_new_queue_that_is_on_time_reports_its_wait(site):
+    site.commit("queue", 0, 0)
+    site.produce()
+    await site.wait()
+    await site.lag.refresh()
+    [trend] = await History(1, Metrics(), RecentEvents(lambda: 0), site.lag, lambda: 0).group_trends(site.lag.rows)
+    assert trend.wait_ms == TREND_MS
+
+
 async def test_neither_a_stopped_new_group_nor_an_old_one_is_catching_up(site, history):
     site.commit("stopped", 1, 0)
     assert await site.severities() == [WARNING]
@@ -210,6 +237,15 @@ async def test_an_unread_partition_is_named_while_the_others_are_idle(site):
     site.produce(1)
     await site.wait(LATE_SAMPLES)
     assert await site.severities() == [INFO]
+
+
+async def test_dead_letters_that_wait_are_not_an_unread_partition(site):
+    site.group_id = DEAD_LETTER_GROUP
+    site.commit("manual", 0)
+    await site.wait()
+    site.produce(1)
+    await site.wait(LATE_SAMPLES)
+    assert await site.lag.reports([], set()) == []
 
 
 @pytest.mark.parametrize("case", ["older records", "no record", "owned", "queue", "stopped"])
