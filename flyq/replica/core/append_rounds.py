@@ -83,7 +83,11 @@ class AppendRounds:
                 self._check_progress()
 
     def _check_progress(self) -> None:
-        if self._has_committed() and (self._returned >= self._size * MOST or not self.has_followers):
+        if self.has_followers:
+            is_due = self._has_committed() and self._returned >= self._size * MOST
+        else:  # a flush has ended, and the waiting requests must not miss the next one
+            is_due = self._uncommitted < self._size
+        if is_due:
             self.due_at = -inf
 
     def _has_committed(self) -> bool:

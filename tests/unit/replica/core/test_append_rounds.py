@@ -192,6 +192,18 @@ def test_what_is_slow_does_not_hold_up_the_others(slow):
         assert list(broker.outcomes) == ["timed", *range(turn + 1)]
 
 
+def test_without_followers_waiting_requests_join_the_flush_of_a_partly_committed_round():
+    broker = Broker([(1,)] * 4)
+    broker.fill(BUSY)
+    broker.produce("waiting", 3)
+    broker.advance(COMMIT_SECONDS)
+    assert broker.appended == BUSY
+    broker._run(*broker.syncs.pop(0))
+    broker.iterate()
+    assert 0 < len(broker.outcomes) < BUSY / 2
+    assert (broker.appended, broker.must_flush) == (BUSY + 1, True)
+
+
 def test_a_few_slow_requests_do_not_prolong_a_round():
     broker = Broker()
     broker.fill(BUSY)
