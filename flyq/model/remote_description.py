@@ -64,5 +64,5 @@ def decode_description(data: bytes, path: str) -> Description:
         raise UnsupportedVersion(f"{path} has format {int(header[1])}; upgrade FlyQ to read it")
     try:
         return msgspec.json.decode(body, type=Description)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise CorruptState(f"{path} is invalid: {error}") from None

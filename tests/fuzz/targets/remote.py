@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import hashlib
+
 from fastcrc.crc32 import iscsi as crc32c
 
+from flyq.model.errors import CorruptState, UnsupportedVersion
+from flyq.model.remote_description import DescribedTopic, Description, decode_description, encode_description
 from flyq.records.header import iter_headers
 from flyq.records.isolation.visibility import with_holes
 from flyq.records.object_format import DamagedObject, UnknownVersion, check_block, parse_index
@@ -14,6 +18,7 @@ from tests.support.storage.remote_objects import encoded, stored_batch
 _OBJECT = encoded([stored_batch(5 + 2 * n, 2, epoch=n // 4, producer=n % 3 - 1) for n in range(9)], 400)
 _INDEX = bytes(_OBJECT.data[_OBJECT.size :])
 _ENTRY = parse_index(_INDEX, _OBJECT.size)[0]
+_DESCRIPTION = Description(3, 70, DescribedTopic("orders", 1, 2, 3, 3, {"retention.ms": "-1"}, {"segment.ms": "1000"}))
 
 
 def _index(data: bytes) -> None:
@@ -37,7 +42,24 @@ def _block(data: bytes) -> None:
     assert found is None or first <= found[0] < end
 
 
+def _description(data: bytes) -> None:
+    description = decode_description(data, "topic-a")
+    assert decode_description(encode_description(description), "topic-a") == description
+
+
+def _seal_description(data: bytes) -> bytes:
+    body = data.partition(b"\n")[2]
+    return f"flyq-topic 1 {hashlib.sha256(body).hexdigest()}\n".encode() + body
+
+
 TARGETS = (
+    Target(
+        "remote-description",
+        _description,
+        [encode_description(_DESCRIPTION)],
+        (CorruptState, UnsupportedVersion),
+        _seal_description,
+    ),
     Target("remote-index", _index, [_INDEX], (DamagedObject, UnknownVersion), seal_end),
     Target("remote-block", _block, [bytes(_OBJECT.data[: _ENTRY.size])], (DamagedObject,)),
 )
