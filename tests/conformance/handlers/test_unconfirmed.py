@@ -83,13 +83,16 @@ async def test_a_serial_run_or_a_filling_buffer_waits(client, consumer, suspends
 @pytest.mark.slow
 @SUSPENDS
 async def test_retries_of_failed_sends_keep_key_order_and_concurrency(client, consumer, suspends):
-    calls, running = [], Counter()
+    calls, running, overlapped = [], Counter(), asyncio.Event()
 
     async def copy(record, producer):
         number = flyq.current_attempt().number
         running["now"] += 1
         running["most"] = max(running["most"], running["now"])
+        if running["now"] > 1:
+            overlapped.set()
         if suspends or number > 1:
+            await overlapped.wait()  # otherwise the failures may arrive too far apart for two retries to overlap
             await asyncio.sleep(0.001)
         running["now"] -= 1
         calls.append((record.offset, number))
