@@ -127,7 +127,7 @@ async def test_many_instances_with_an_old_password_lock_nobody_out(secure, start
     methods, expired, current = await start(), secure.admin_login.password, "the new long password"
     async with secure.connect() as client:
         await client.admin.rotate_password("admin", current, overlap_ms=60_000)
-    monkeypatch.setattr(secure.broker.core.logins, "_wall_ms", lambda: 2**45)
+    monkeypatch.setattr(secure.broker.core.logins, "wall_ms", lambda: 2**45)
     for log_in, port, tls in methods[4:]:
         old = expired if log_in is kafka_scram else "old password"
         assert not any(await asyncio.gather(*(log_in(port, tls, old) for _ in range(2 * attempts.BURST))))
