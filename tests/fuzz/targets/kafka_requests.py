@@ -31,6 +31,7 @@ from flyq.model.messages.cluster import AlterConfigsResponse, ElectLeadersRespon
 from flyq.model.messages.producer import InitProducerIdResponse
 from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.security import Operation, ResourceKind
+from flyq.net.registry import ConnectionRegistry
 from flyq.protocol.budget import ByteBudget
 from flyq.protocol.splitting import RECEIVE_BUFFER
 from flyq.records.builder import build_batch
@@ -102,7 +103,7 @@ class _EveryTopic(MetadataImage):
 
 
 def _broker(execute: Callable[[ServiceRequest], Reply], image: MetadataImage) -> KafkaBroker:
-    registry = SimpleNamespace(meter=None)
+    registry = ConnectionRegistry(execute)
     core: Any = SimpleNamespace(
         cluster_id="c", execute=execute, log_start_offset=max, leader=1, logins=None, registry=registry, image=image
     )

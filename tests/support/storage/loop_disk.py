@@ -81,7 +81,9 @@ class LoopDisk:
         """Unmount the disk if it is mounted."""
         if os.path.ismount(self.directory):
             self._shut_down(_FLUSH)  # Stop writes from processes that still hold the mount.
-            subprocess.run(["umount", str(self.directory)], capture_output=True, check=False)
+            if subprocess.run(["umount", str(self.directory)], capture_output=True, check=False).returncode:
+                # It is still in use. A mount that remained would fail the next run of pytest, which removes it.
+                _run("umount", "--lazy", str(self.directory))
 
     def cut_power(self) -> None:
         """Simulate a power failure: writes stop, and unflushed data is gone after the next mount."""
