@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import Enum
 from functools import cache, wraps
@@ -99,8 +99,10 @@ def check_records(records: object) -> None:
 
 def check_destination(topic: object, partition: object) -> None:
     """Check the types of a producer's `topic` and `partition`. An invalid topic name fails the delivery later."""
-    if not isinstance(topic, Hashable):
-        raise InvalidName(f"a topic name must be str, not {type(topic).__name__}")
+    try:
+        hash(topic)
+    except TypeError:
+        raise InvalidName(f"a topic name must be str, not {type(topic).__name__}") from None
     if partition is not None and not isinstance(partition, int | Real):
         raise wrong_type("partition", "int | None", partition)
 

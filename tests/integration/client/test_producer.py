@@ -479,8 +479,8 @@ async def test_an_invalid_record_raises_at_once(broker: FakeBroker, client: Clie
         assert producer.buffered_bytes == 0
 
 
-async def test_an_unhashable_topic_is_an_invalid_name(client: Client) -> None:
-    topic: Any = ["t"]
+@pytest.mark.parametrize("topic", [["t"], (["t"],)])
+async def test_an_unhashable_topic_is_an_invalid_name(client: Client, topic: Any) -> None:
     async with client.producer() as producer:
         for _ in range(200):  # enough for `send` to take its fast path
             await producer.send("t", b"v")

@@ -5,11 +5,13 @@ from unittest.mock import Mock
 import pytest
 
 from flyq.kafka.broker import KafkaBroker, KafkaSettings
+from flyq.net.registry import ConnectionRegistry
 
 
 def named_by_broker_1(leader, fenced, demoted=()):
     image = Mock(fenced=frozenset(fenced), demoted=frozenset(demoted))
-    broker = KafkaBroker(Mock(cluster_id="c", leader=leader, image=image), 1, KafkaSettings())
+    core = Mock(cluster_id="c", leader=leader, image=image, registry=ConnectionRegistry(Mock()))
+    broker = KafkaBroker(core, 1, KafkaSettings())
     return {broker.controller_id([1, 2, 3]) for _ in range(50)}
 
 

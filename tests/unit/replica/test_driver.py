@@ -70,6 +70,7 @@ async def open_round(bench: Bench):
 async def test_a_broker_without_followers_begins_the_next_flush_while_the_clock_stands_still(bench: Bench) -> None:
     _, waiting = await open_round(bench)
     router = bench.context.flush_router = Mock(submit=lambda log, done, _: bench.context.call_soon(done, log.sync()))
+    router.stop_collecting.return_value = None
     bench.flusher.release()
     async with asyncio.timeout(10):
         await waiting
