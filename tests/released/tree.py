@@ -20,7 +20,14 @@ MISSING_NAMES = "missing-names.json"
 _NAME_LISTS = ("tests/compat/public_api.txt", "tests/compat/public_types.txt")
 _TIME_LIMIT = "tests/support/plugins/time_limit.py"
 _CONTEXTS = "tests/support/brokers/contexts.py"
+_DELAYED_WRITES = "tests/support/brokers/delayed_writes.py"
 _SET_UP = {
+    'monkeypatch.setattr(registry, "handler", handle)': "registry.handler = handle",
+    '"ProduceRequest" else result\n\n        monkeypatch.setattr(services, "execute", delayed)': (
+        '"ProduceRequest" else result\n'
+        "        from tests.released.delayed_writes import delay_writes\n"
+        "        delay_writes(monkeypatch, later)"
+    ),
     '"flyq.broker.lifecycle.Auditor"': '"flyq.broker.running.Auditor"',
     '"data" / AUTO_DEMOTE_FILE)': '"data" / "auto-demote")',
     "_, show: Auditor(image, audit.append, show)": "_, *rest: Auditor(image, audit.append, *rest)",
@@ -56,7 +63,8 @@ def build(checkout: Path, commit: str, tree: Path) -> list[str]:
         (tree / name).parent.mkdir(parents=True, exist_ok=True)
         (shutil.copytree if (checkout / name).is_dir() else shutil.copy)(checkout / name, tree / name)
     _follow_moves(tree, {name: data.decode() for name, (data, _) in files.items() if _is_product_module(name)})
-    shutil.copy(checkout / _CONTEXTS, tree / "tests/released")  # afterwards, so that it is not adapted itself
+    for name in (_CONTEXTS, _DELAYED_WRITES):  # afterwards, so that they are not adapted themselves
+        shutil.copy(checkout / name, tree / "tests/released")
     if _CONTEXTS in files:  # the release's copy lacks the fields that the contexts have gained since
         shutil.copy(checkout / _CONTEXTS, tree / _CONTEXTS)
 

@@ -18,7 +18,7 @@ from flyq.kafka.tables.metadata import MetadataRequest
 from flyq.model.errors import DeliveryTimeout
 from flyq.model.limits import KIB, MIB
 from flyq.net.closing import State
-from flyq.replica.partition import Partition
+from tests.support.brokers.delayed_writes import delay_writes
 from tests.support.kafka.listener import kafka_broker, raw_client
 from tests.support.kafka.requests import batch, fetch_request, produce_request, produced
 from tests.support.waiting import soon
@@ -34,21 +34,13 @@ class Rig:
 
     def delay_responses(self, monkeypatch) -> None:
         """Append writes as usual, but keep them in flight until `released`."""
-        produce = Partition.produce
 
         async def later(result):
             self.delayed += 1
             await self.released.wait()
             return await result if asyncio.isfuture(result) else result
 
-        def delayed(*arguments, may_defer=False, pending=None):
-            outcome = asyncio.ensure_future(later(produce(*arguments)))
-            if pending is None:
-                return outcome
-            outcome.add_done_callback(lambda _: pending.complete(outcome.result()))
-            return pending.result(outcome.get_loop())
-
-        monkeypatch.setattr(Partition, "produce", delayed)
+        delay_writes(monkeypatch, later)
 
     def sweep(self, seconds: float = 0.0) -> None:
         self.registry.sweep(asyncio.get_running_loop().time() + seconds)
