@@ -34,7 +34,7 @@ from tests.support.kafka.requests import batch, produce_request
 
 pytestmark = pytest.mark.slow
 
-GUIDE = Path(__file__).parents[3] / "docs/operations/upgrades.md"
+GUIDE = Path(__file__).parents[3] / "docs/operations/older-releases.md"
 CASES = []
 NO_TOPIC = 999
 RATE = "bytes_in_per_second"
