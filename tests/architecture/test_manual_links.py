@@ -1,0 +1,45 @@
+"""Links to the manual lead to a page and a heading: those that any release prints, and those of the working tree."""
+
+import os
+import re
+
+import pytest
+
+from tests.support.commands import CHECKOUT
+from tests.support.manual.links import RELEASED_LINKS, SHIPPED, links_in, resolves
+
+pytestmark = pytest.mark.interpreted
+
+TEXT_FILES = {".py", ".js", ".json", ".yml", ".yaml", ".toml", ".sh", ".txt", ".tpl", ".service", ".html", ""}
+
+
+def test_the_links_of_every_release_lead_somewhere():
+    links = RELEASED_LINKS.read_text().split()
+    assert len(links) > 100
+    assert [link for link in links if not resolves(link)] == [], (
+        "keep the page or heading, with a link to the new place"
+    )
+
+
+def test_the_links_in_messages_alerts_and_docstrings_lead_somewhere():
+    paths = [path for name in SHIPPED for path in (CHECKOUT / name).rglob("*") if path.suffix in TEXT_FILES]
+    texts = [path.read_text(errors="replace") for path in paths if path.is_file()]
+    links = links_in("\n".join(line for text in texts if ".md" in text for line in text.splitlines() if ".md" in line))
+    assert len(links) > 50
+    assert sorted(link for link in links if not resolves(link)) == []
+
+
+def test_the_links_between_pages_lead_to_a_heading():
+    broken = []
+    for page in [*CHECKOUT.glob("*.md"), *CHECKOUT.glob("*/README.md"), *CHECKOUT.glob("docs/**/*.md")]:
+        for path, anchor in re.findall(r"\]\(([^)#:]*\.md|)#([^)]+)\)", page.read_text()):
+            target = os.path.relpath(page.parent / path if path else page, CHECKOUT)
+            if not resolves(f"{target}#{anchor}"):
+                broken.append(f"{page.relative_to(CHECKOUT)}: {path}#{anchor}")
+    assert broken == []
+
+
+@pytest.mark.parametrize("link", ["docs/no-such-page.md", "docs/runbook.md#no-such-entry"])
+def test_a_broken_link_is_noticed(link):
+    assert links_in(f"See {link}.") == {link}
+    assert not resolves(link)
