@@ -2,6 +2,8 @@
 
 The source directory is the repository's root, so a relative link to a file outside `docs/` works both in the
 repository and on the site. Neither the build nor the site uses the network.
+
+The site has two navigations: the users' manual, and the book for contributors. The search covers only the first.
 """
 
 from __future__ import annotations
@@ -9,7 +11,10 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from sphinx import addnodes
 from sphinx.application import Sphinx
+from sphinx.environment import BuildEnvironment
+from sphinx.environment.adapters.toctree import TocTree
 
 from flyq.version import __version__
 
@@ -28,7 +33,10 @@ include_patterns = [
     "docs/**",
     "examples/README.md",
 ]
-exclude_patterns = [".*", "build"]
+# Released messages name these paths of the repository, which now only say where their pages went.
+MOVED_PAGES = ["client", "configuration", "deploy", "metrics", "monitoring", "protocol", "security"]
+exclude_patterns = [".*", "build", *(f"docs/{name}.md" for name in MOVED_PAGES)]
+CONTRIBUTORS_BOOK = "docs/internals/index"
 
 myst_heading_anchors = 4
 smartquotes = False  # would turn the "--" of a command-line option into a dash
@@ -74,6 +82,36 @@ def add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
         source[0] = "\n\n".join([title, *trees, body])
 
 
+def pages_below(env: BuildEnvironment, page: str) -> set[str]:
+    return {page}.union(*(pages_below(env, child) for child in env.toctree_includes.get(page, ())))
+
+
+def separate_contributors_book(app: Sphinx, env: BuildEnvironment) -> None:
+    """Allow the book to be missing from the manual's navigation, and leave its pages out of the search."""
+    env.metadata[CONTRIBUTORS_BOOK]["orphan"] = ""
+    for page in pages_below(env, CONTRIBUTORS_BOOK):
+        env.metadata[page]["no-search"] = ""
+
+
+def use_contributors_navigation(app: Sphinx, page: str, template: str, context: dict[str, Any], tree: object) -> None:
+    """On a page of the book for contributors, let the theme build its sidebar from that book's contents."""
+    if page not in pages_below(app.env, CONTRIBUTORS_BOOK):
+        return
+
+    def toctree(**options: Any) -> str:
+        lists = app.env.get_doctree(CONTRIBUTORS_BOOK).findall(addnodes.toctree)
+        resolved = [TocTree(app.env).resolve(page, app.builder, node, **options) for node in lists]
+        links = [(CONTRIBUTORS_BOOK, "Book for contributors"), (root_doc, "Back to the handbook")]
+        items = [
+            f'<li class="toctree-l1"><a class="reference internal" href="{context["pathto"](target)}">{title}</a></li>'
+            for target, title in links
+        ]
+        parts = [app.builder.render_partial(node)["fragment"] for node in resolved]
+        return "".join(["<ul>", *items, "</ul>", *parts])
+
+    context["toctree"] = toctree
+
+
 def index_commands(app: Sphinx, page: str, source: list[str]) -> None:
     """Add each command to the general index."""
     if page.startswith("docs/reference/cli/"):
@@ -88,5 +126,7 @@ def hide_exception_signature(app: Sphinx, kind: str, *_: object) -> tuple[str, N
 def setup(app: Sphinx) -> dict[str, Any]:
     app.connect("source-read", add_navigation)
     app.connect("source-read", index_commands)
+    app.connect("env-updated", separate_contributors_book)
+    app.connect("html-page-context", use_contributors_navigation, priority=400)  # before the theme's handler
     app.connect("autodoc-process-signature", hide_exception_signature)
     return {"parallel_read_safe": True}
