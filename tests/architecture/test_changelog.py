@@ -1,4 +1,4 @@
-"""Each release has its upgrade notes, and is not credited with a later fix."""
+"""Each release has its news and its upgrade notes, and is not credited with a later fix."""
 
 import re
 
@@ -9,13 +9,13 @@ from tests.support.commands import ROOT
 
 ENTRIES = {
     "0.1.0": 0,
-    "0.2.0": 65,
-    "0.3.0": 94,
-    "0.4.0": 81,
-    "0.5.0": 59,
-    "0.6.0": 57,
-    "0.7.0": 45,
-    "0.8.0": 64,
+    "0.2.0": 42,
+    "0.3.0": 35,
+    "0.4.0": 40,
+    "0.5.0": 29,
+    "0.6.0": 28,
+    "0.7.0": 37,
+    "0.8.0": 27,
     "0.9.0": 57,
 }
 """The list items of each released section. Add a release's count when it is made, and never raise it."""
@@ -36,3 +36,8 @@ def test_each_upgrade_has_its_notes(release: str) -> None:
     """The upgrade guide sends readers to these headings. The first release had nothing to upgrade from."""
     for heading in ("Before you upgrade", "Fixes for lost (or repeated )?data"):
         assert re.search(rf"^### {heading}\n\n[^#]", SECTIONS[release], re.MULTILINE), f"no section {heading!r}"
+
+
+@pytest.mark.parametrize("release", list(SECTIONS)[:-1])
+def test_each_release_begins_with_its_news(release: str) -> None:
+    assert re.findall(r"^### (.+)", SECTIONS[release], re.MULTILINE)[0] == "New"
