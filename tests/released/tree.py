@@ -21,6 +21,7 @@ _NAME_LISTS = ("tests/compat/public_api.txt", "tests/compat/public_types.txt")
 _TIME_LIMIT = "tests/support/plugins/time_limit.py"
 _CONTEXTS = "tests/support/brokers/contexts.py"
 _DELAYED_WRITES = "tests/support/brokers/delayed_writes.py"
+_PLAIN_RUNNER = "tests/support/clients/plain_runner.py"
 _SET_UP = {
     'monkeypatch.setattr(registry, "handler", handle)': "registry.handler = handle",
     '"ProduceRequest" else result\n\n        monkeypatch.setattr(services, "execute", delayed)': (
@@ -67,6 +68,8 @@ def build(checkout: Path, commit: str, tree: Path) -> list[str]:
         shutil.copy(checkout / name, tree / "tests/released")
     if _CONTEXTS in files:  # the release's copy lacks the fields that the contexts have gained since
         shutil.copy(checkout / _CONTEXTS, tree / _CONTEXTS)
+    if _PLAIN_RUNNER in files:  # the release's copy replaces runner classes that no longer exist
+        shutil.copy(checkout / _PLAIN_RUNNER, tree / _PLAIN_RUNNER)
 
     options = ["-c", PYTEST_CONFIG, "-p", "tests.released.plugin"]
     if not any(name.endswith("/time_limit.py") for name in files):

@@ -183,7 +183,7 @@ cdef Slot OUTPUT_SIZE = Slot(outputs.Outputs, "size")
 cdef class OutputStore(FinishedStore):
     """Also moves the sends of an exactly-once run to `outputs`, while its size stays below `max_bytes`.
 
-    `put` must match `BufferedSends.needs_confirmation` and `ExactlyOncePassRunner._rest_of_series`.
+    `put` must match `BufferedSends.needs_confirmation` and `ExactlyOnce.rest_of_series`.
     """
 
     cdef object outputs, ready

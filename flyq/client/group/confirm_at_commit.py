@@ -8,22 +8,22 @@ run. A run that ends with sends that are not confirmed rewinds the consumer to i
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import log
-from flyq.client.group.assignment import AssignedPartition
-from flyq.client.group.runner import Runner
-from flyq.client.group.session import GroupSession
+from flyq.client.group.assignment import CommitTracker
+from flyq.client.group.confirmation import Confirmation
 from flyq.client.group.transaction_offsets import TransactionOffsets
+from flyq.client.handlers.call import Call
 from flyq.client.handlers.failure import describe
 from flyq.client.handlers.sends import TrackedSends, Unconfirmed, close_stored
-from flyq.client.handlers.settings import RunSettings
-from flyq.client.records import ConsumerRecord
+from flyq.host import accelerator
 from flyq.host.tasks import start_loop
 from flyq.model.errors import CommitFailed, DeliveryFailed, FlyqError
+
+if TYPE_CHECKING or accelerator.ENABLED:
+    from flyq.client.group import _runner
 
 MAX_UNCONFIRMED = 20_000
 """Polling pauses at this many finished records. `buffer_memory` does not limit those that have sent nothing."""
@@ -31,50 +31,46 @@ MAX_UNCONFIRMED = 20_000
 _REDELIVERED = "the records since the last commit will be delivered again"
 
 
-class ConfirmAtCommitRunner(Runner):
-    """A `Runner` whose commits wait for the sends of its finished records."""
+class ConfirmAtCommit(Confirmation):
+    """Commits wait for the sends of the finished records."""
 
-    def __init__(
-        self,
-        cluster: Cluster,
-        session: GroupSession,
-        poll: Callable[[int], Awaitable[dict[AssignedPartition, list[ConsumerRecord]]]],
-        handler: Callable[..., Any] | None,
-        settings: RunSettings,
-        offsets: TransactionOffsets,
-    ) -> None:
-        super().__init__(cluster, session, poll, handler, settings)
+    def __init__(self, *arguments: Any, offsets: TransactionOffsets) -> None:
+        super().__init__(*arguments)
         self._offsets = offsets
+        self._finished: list[Unconfirmed] = self._run.attempts.finished_sends
         self._confirming: list[Unconfirmed] = []
-        """The sends that `_confirm_loop` has taken from `attempts.finished_sends`, and has yet to confirm."""
+        """The sends that `_confirm_loop` has taken from `_finished`, and has yet to confirm."""
         self._confirmation_due = asyncio.Event()
         self._waiters: list[asyncio.Future[FlyqError | None]] = []
         self._refusal: FlyqError | None = None
         """Why no further send will be confirmed."""
         self._confirm_task: asyncio.Task[None] | None = None
 
-    def _begin_run(self) -> None:
+    def begin(self) -> None:
         self._session.committer.confirm_output = self._request_confirmation
-        self._confirm_task = start_loop("flyq-confirm", self._confirm_loop, on_failure=self._stop_without_committing)
+        self._confirm_task = start_loop("flyq-confirm", self._confirm_loop, on_failure=self.stop_without_committing)
         self._confirm_task.add_done_callback(lambda _: self._refuse_commits(self._not_acknowledged()))
-        super()._begin_run()
+        super().begin()
 
-    def _report_progress(self) -> None:
-        super()._report_progress()
-        if self.attempts.finished_sends:
+    def on_progress(self) -> None:
+        if self._finished:
             self._confirmation_due.set()
 
-    def _outstanding(self) -> int:
+    def check_room(self) -> bool:
         if self._count_unconfirmed() < MAX_UNCONFIRMED:
-            return super()._outstanding()
+            return True
         if not self._waiters:
             self._request_confirmation()
-        return self._max_outstanding
+        return False
+
+    def new_store(self, tracker: CommitTracker, call: Call) -> _runner.Store:
+        unfinished = tracker.in_order_from(call.record.offset)
+        return _runner.SendsStore(tracker, unfinished, self._settings.producer, self._finished)
 
     # -- confirmation ----------------------------------------------------------------------------------------
 
     def _count_unconfirmed(self) -> int:
-        return len(self._confirming) + len(self.attempts.finished_sends)
+        return len(self._confirming) + len(self._finished)
 
     def _request_confirmation(self) -> asyncio.Future[FlyqError | None]:
         """Return a future that gets None once the sends of the records finished so far are stored, or else an error.
@@ -100,7 +96,7 @@ class ConfirmAtCommitRunner(Runner):
             self._cluster.own(start_loop("flyq-flush", producer._writer.flush, on_failure=self._refuse_commits))
 
     async def _confirm_loop(self) -> None:
-        confirming, finished = self._confirming, self.attempts.finished_sends
+        confirming, finished = self._confirming, self._finished
         while self._refusal is None:
             await self._confirmation_due.wait()
             self._confirmation_due.clear()
@@ -119,7 +115,7 @@ class ConfirmAtCommitRunner(Runner):
                         return
                 del confirming[: count or 1]
             self._wake_waiters(waiters)
-            self._capacity_freed.set()
+            self._run.on_capacity_freed()
 
     def _wake_waiters(self, count: int) -> None:
         for waiter in self._waiters[:count]:
@@ -134,31 +130,23 @@ class ConfirmAtCommitRunner(Runner):
             self._wake_waiters(len(self._waiters))
             if self._session.committer.confirm_output == self._request_confirmation:
                 log.warning("the run is stopping: %s", error.message)  # a run in a task may never be awaited
-                self._stop_without_committing(error)
+                self.stop_without_committing(error)
 
     def _not_acknowledged(self) -> FlyqError:
         return CommitFailed(f"the run stopped before its output was acknowledged, so {_REDELIVERED}")
 
     # -- ending ----------------------------------------------------------------------------------------------
 
-    async def _wait_for_handlers(self, deadline: float) -> None:
-        """The sends get the rest of the shutdown timeout, as they would as part of an attempt."""
+    async def wait_for_output(self) -> None:
+        await self._request_confirmation()
 
-        async def wait_for_sends() -> None:
-            await self._request_confirmation()
-
-        await super()._wait_for_handlers(deadline)
-        if not self._aborting:
-            self._spawn(wait_for_sends())
-            await super()._wait_for_handlers(deadline)
-
-    async def _commit_at_end(self) -> None:
+    async def end(self, commit_seconds: float) -> None:
         assert self._confirm_task is not None
         if self._refusal is None:
-            await super()._commit_at_end()
+            await super().end(commit_seconds)
         else:  # after the rewind, closing could move the group back behind a commit that is still in flight
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._final_commit_seconds):
+                async with asyncio.timeout(commit_seconds):
                     await self._session.committer.wait_until_idle()
         self._session.committer.confirm_output = None
         self._confirm_task.cancel()
@@ -169,7 +157,7 @@ class ConfirmAtCommitRunner(Runner):
             self._refuse_commits(error := self._not_acknowledged())
             self._cluster.events.emit("commit_failed", self._cluster.explain(error.message), error="CommitFailed")
         self._offsets.rewind_partitions()
-        await super()._commit_at_end()  # without an offset, a partition's next owner could start at the log end
+        await super().end(commit_seconds)  # without an offset, a partition's next owner could start at the log end
 
 
 def _failed(cause: Exception) -> DeliveryFailed:

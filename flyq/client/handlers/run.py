@@ -84,7 +84,7 @@ class HandlerRun(ABC):
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
         self._context = copy_context()
-        self._context.run(stop_current_run.set, self._on_lost_output)
+        self._context.run(stop_current_run.set, self.on_lost_output)
         self._context.run(attempt_limit.set, settings.retry.attempts)
         self._context.run(current_call.set, None)
         self._stopping = asyncio.Event()
@@ -164,9 +164,21 @@ class HandlerRun(ABC):
     def shutdown_seconds(self) -> float:
         return self._settings.shutdown_seconds
 
+    @property
+    def is_stopping(self) -> bool:
+        return self._stopping.is_set()
+
+    def request_stop(self) -> None:
+        """End the run once the handlers in flight have finished."""
+        self._stopping.set()
+
+    def set_error(self, error: BaseException | None) -> None:
+        """Make the run raise `error` when it ends, unless it already has one."""
+        self._error = self._error or error
+
     def is_called_by_handler(self) -> bool:
         """Whether the caller is one of this run's handlers, or a task that one of them started."""
-        return stop_current_run.get() == self._on_lost_output
+        return stop_current_run.get() == self.on_lost_output
 
     async def hand_over(self, closing: asyncio.Task[None]) -> bool:
         """Return whether the run waits for `closing` instead of the caller, because a handler waits for the caller."""
@@ -223,7 +235,7 @@ class HandlerRun(ABC):
         await asyncio.wait([poll_task])
         error = None if poll_task.cancelled() else poll_task.exception()
         if error is not None and not isinstance(error, ClientClosed):
-            self._error = self._error or error
+            self.set_error(error)
         self._stopping.set()
         self._dispatch()
         await self._wait_for_handlers(self._loop.time() + self._settings.shutdown_seconds)
@@ -266,13 +278,13 @@ class HandlerRun(ABC):
             log.warning("the run is stopping: %s", self._error.message)
             self._stopping.set()
 
-    def _on_lost_output(self, error: FlyqError) -> None:
+    def on_lost_output(self, error: FlyqError) -> None:
         """End the run, because a handler's send was refused and the handler may still succeed. Thread-safe."""
         self.attempts.lose_output(error)
         # The handler's result may reach the event loop before this call, which only saves waiting for that result.
-        self._call_in_loop(self._stop_without_committing, error)
+        self.call_in_loop(self._stop_without_committing, error)
 
-    def _call_in_loop(self, function: Callable[[T], None], argument: T) -> None:
+    def call_in_loop(self, function: Callable[[T], None], argument: T) -> None:
         if asyncio._get_running_loop() is self._loop:
             function(argument)
         else:

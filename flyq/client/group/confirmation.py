@@ -1,0 +1,145 @@
+"""When the output of a run counts as stored, so that the offsets of its input may be committed.
+
+A `Runner` holds one `Confirmation`. This class implements `confirm="attempt"`, and its subclasses are in
+`confirm_at_commit.py` and `exactly_once.py`. They use only the part of the runner that `Run` names.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, Protocol
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.group.session import GroupSession
+from flyq.client.handlers.attempts import Attempts
+from flyq.client.handlers.call import Call, Series
+from flyq.client.handlers.dead_letters import DeadLetters
+from flyq.client.handlers.failure import Failure
+from flyq.client.handlers.settings import RunSettings
+from flyq.client.records import ConsumerRecord
+from flyq.host import accelerator
+from flyq.model.errors import ClientClosed, FlyqError
+
+if TYPE_CHECKING or accelerator.ENABLED:
+    from flyq.client.group import _runner
+
+MakeAttempts = Callable[[Call, Series | None], Coroutine[Any, Any, Failure | None]]
+
+
+class Run(Protocol):
+    """What a `Confirmation` may ask of its runner."""
+
+    @property
+    def attempts(self) -> Attempts: ...
+
+    @property
+    def is_stopping(self) -> bool: ...
+
+    def has_backlog(self) -> bool:
+        """Whether polled records wait outside the scheduler."""
+
+    def on_capacity_freed(self) -> None:
+        """Decide again whether to poll."""
+
+    def poll_and_dispatch(self) -> None:
+        """Also start the queued records that may run, and drop the stale ones."""
+
+    def set_error(self, error: BaseException | None) -> None:
+        """Make the run raise `error` when it ends, unless it already has one."""
+
+    def request_stop(self) -> None:
+        """End the run once the handlers in flight have finished."""
+
+    def abandon(self, error: FlyqError) -> None:
+        """End the run now, and count none of the records in flight as finished."""
+
+    def on_lost_output(self, error: FlyqError) -> None:
+        """End the run, because a handler's send was refused and the handler may still succeed. Thread-safe."""
+
+    def call_in_loop(self, function: Callable[[FlyqError], None], argument: FlyqError) -> None:
+        """Call a function on the run's event loop. Thread-safe."""
+
+    async def stop(self, deadline: float | None) -> None:
+        """Stop the run and wait for it to end."""
+
+    async def hand_over(self, closing: asyncio.Task[None]) -> bool:
+        """Return whether the run waits for `closing` instead of the caller."""
+
+
+class Confirmation:
+    """An attempt succeeds only once its sends are stored, so every finished record may be committed."""
+
+    def __init__(
+        self, run: Run, cluster: Cluster, session: GroupSession, settings: RunSettings, dead_letters: DeadLetters
+    ) -> None:
+        self._run = run
+        self._cluster = cluster
+        self._session = session
+        self._settings = settings
+        self._dead_letters = dead_letters
+        self._loop = asyncio.get_running_loop()
+
+    # -- start and end ---------------------------------------------------------------------------------------
+
+    def begin(self) -> None:
+        self._session.set_auto_commits(True)
+        self._session.start_committing()
+
+    def stop_without_committing(self, error: FlyqError) -> None:
+        """End the run, and commit none of the records that are in flight."""
+        self._run.abandon(error)
+
+    async def wait_for_output(self) -> None:
+        """After the last handler of a stopping run, use the rest of the shutdown timeout to store output."""
+
+    async def end(self, commit_seconds: float) -> None:
+        """Make the last commit."""
+        try:
+            async with asyncio.timeout(commit_seconds):
+                await self._session.commit_processed()
+        except (TimeoutError, ClientClosed):
+            pass  # the commit is retried when the consumer closes, and any failure is reported then
+        # If the commit failed, auto-commit stays on to retry it, until the application reads or seeks.
+        if not self._session.assignments.offsets_to_commit():
+            self._session.restore_auto_commits()
+
+    # -- polling ---------------------------------------------------------------------------------------------
+
+    def check_room(self) -> bool:
+        """Return whether there is room for the output of more records. If not, hasten its confirmation."""
+        return True
+
+    def is_full_of_early_output(self) -> bool:
+        """Whether output that waits for earlier records keeps every partition from being polled."""
+        return False
+
+    # -- records ---------------------------------------------------------------------------------------------
+
+    def new_tracker(self, owned: AssignedPartition) -> CommitTracker:
+        return CommitTracker()
+
+    def attempt_for(self, tracker: CommitTracker) -> MakeAttempts:
+        """Return the function that makes attempts at the tracker's records."""
+        return self._run.attempts.make
+
+    async def send_dead_letter(
+        self, tracker: CommitTracker, record: ConsumerRecord, attempts: int, failure: Failure
+    ) -> None:
+        await self._dead_letters.send(record, attempts, failure)
+
+    def on_progress(self) -> None:
+        """Note that attempts may have succeeded."""
+
+    # -- passes ----------------------------------------------------------------------------------------------
+
+    def rest_of_series(self, tracker: CommitTracker, call: Call, series: Series) -> Series:
+        """Return the series with which `call` continues after a success."""
+        return series
+
+    def new_store(self, tracker: CommitTracker, call: Call) -> _runner.Store | None:
+        """Return where the compiled loop puts successes, or None if each must wait for its sends."""
+        if self._settings.producer is not None:
+            return None
+        return _runner.FinishedStore(tracker, tracker.in_order_from(call.record.offset))
