@@ -119,6 +119,11 @@ class WriteRequest(PendingResult):
         self._waiting: WaitingRequests | None = None
         self._end_timing: Callable[[], None] | None = None
 
+    @property
+    def partitions(self) -> list[Write]:
+        """The writes, under the name that a message gives its items."""
+        return self.writes
+
     @abstractmethod
     def response(self) -> Any:
         """Return the protocol's response. Each write has its offsets or its `failure`, or with acks=0 its `error`."""

@@ -34,7 +34,7 @@ def remembering(expression):
 
 
 def mutants():
-    cover, cover_writes, is_valid = grants.Grants.cover, grants.Grants.cover_writes, RememberedLogin.is_valid
+    cover, is_valid = grants.Grants.cover, RememberedLogin.is_valid
     follow, request_key = grants.Grants._follow_metadata, "if grants.request_key else None"
     return {
         "version ignores security": (s.topic_acl_removed, [ignoring("security")]),
@@ -44,20 +44,14 @@ def mutants():
             [Edit(follow, "image.security.enabled", "image.security.enabled and self._is_enforcing")],
         ),
         "denials are remembered": (s.topic_acl_removed, [Edit(RequestAuthorizer._denied_items, "not refused", "True")]),
-        "any topic is covered": (
-            s.other_resources,
-            [Edit(cover, "not in granted", "is None"), Edit(cover_writes, "not in granted", "is None")],
-        ),
+        "any topic is covered": (s.other_resources, [Edit(cover, "not in granted", "is None")]),
         "any group is covered": (
             s.other_resources,
             [Edit(method, request_key, "if False else None") for method in (cover, grants.Grants.remember)],
         ),
         "any transactional id is covered": (
             s.other_resources,
-            [
-                Edit(cover, request_key, "if grants.request_key == 'group' else None"),
-                Edit(cover_writes, "request.transactional_id", "None"),
-            ],
+            [Edit(cover, request_key, "if grants.request_key == 'group' else None")],
         ),
         "scopes are ignored": (s.new_login_with_fewer_scopes, [Edit(grants._client_key, "peer.scopes", "()")]),
         "principals are ignored": (

@@ -12,7 +12,6 @@ from collections.abc import Callable
 from sys import getsizeof
 from typing import Any, Final
 
-from flyq.broker.write_request import API, WriteRequest
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.request import Peer
 from flyq.security.authz.permissions import Permission
@@ -43,7 +42,10 @@ class Grants:
         self._size = 0
 
     def cover(self, operation: str, peer: Peer, message: Any) -> bool:
-        """Return whether access control is off, or the client is known to be allowed the whole request."""
+        """Return whether access control is off, or the client is known to be allowed the whole request.
+
+        `message` may also be a `WriteRequest`.
+        """
         self._follow_metadata()
         if not self._is_enforcing:
             return True
@@ -55,20 +57,6 @@ class Grants:
             return False
         for item in message.partitions:  # noqa: SIM110 - a generator is slower
             if getattr(item, grants.item_key) not in granted:
-                return False
-        return True
-
-    def cover_writes(self, request: WriteRequest) -> bool:
-        """Return what `cover` would for `request.message()`."""
-        self._follow_metadata()
-        if not self._is_enforcing:
-            return True
-        grants = self._by_client.get(_client_key(request.peer, API))
-        granted = None if grants is None else grants.items.get(request.transactional_id)
-        if granted is None:
-            return False
-        for write in request.writes:  # noqa: SIM110 - a generator is slower
-            if write.topic_id not in granted:
                 return False
         return True
 
