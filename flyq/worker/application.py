@@ -1,4 +1,4 @@
-"""Imports the handler, codecs, schedules and exception classes that the command line names."""
+"""Imports the handler, codecs, lifespan, schedules and exception classes that the command line names."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import inspect
 import os
 import sys
 from collections.abc import Callable
+from functools import partial
 from importlib import import_module
 from typing import Any, NamedTuple
 
@@ -13,10 +14,11 @@ from flyq.client.handlers.failure import FailureLogger
 from flyq.client.handlers.signature import check_parameters, is_async, refuse_generator, signature_of
 from flyq.client.periodic.schedule import Schedule, by_topic
 from flyq.client.retry import Retry
-from flyq.client.serialization import Deserializer
+from flyq.client.serialization import Deserializer, RecordSerializer, Serializer
 from flyq.model.errors import UsageError
 from flyq.program.django_settings import apply_connection, settings_source, with_django_settings
-from flyq.worker.importing import import_object, importing, load_codec, prepare_imports
+from flyq.worker.importing import import_object, importing, load_codec, load_output_codec, prepare_imports
+from flyq.worker.lifespan import Lifespan
 from flyq.worker.options import WorkerOptions
 from flyq.worker.sentry_support import with_own_sentry_scope
 
@@ -35,6 +37,9 @@ class Application(NamedTuple):
     key_codec: Deserializer[Any] | None
     value_codec: Deserializer[Any] | None
     schedules: tuple[Schedule, ...]
+    output_key_codec: Serializer[Any] | None = None
+    output_value_codec: Serializer[Any] | None = None
+    lifespan: Lifespan | None = None
 
 
 def load_application(options: WorkerOptions) -> Application:
@@ -43,13 +48,14 @@ def load_application(options: WorkerOptions) -> Application:
     if options.launch is not None:
         _check_settings(options.launch.settings_source)
     handler = import_object("HANDLER", options.handler)
-    takes_producer = _check_handler(options.handler, handler)
+    takes_producer, takes_state = _check_handler(options, handler)
     is_coroutine = is_async(handler)
     handler = refuse_generator(handler)  # before further wrappers hide a decorated one
-    if options.transactional_id is not None and not takes_producer:
-        raise UsageError("--transactional-id needs a handler of the form `handle(record, producer)`")
-    if options.confirm == "commit" and not takes_producer:
-        raise UsageError("--confirm commit needs a handler of the form `handle(record, producer)`")
+    if not takes_producer:
+        _refuse_producer_options(options)
+    lifespan = None if options.lifespan is None else Lifespan(options.lifespan)
+    if lifespan is not None and takes_state:
+        handler = lifespan.bind(handler, is_coroutine)
     if uses_django:
         from flyq.worker import django_support
 
@@ -63,7 +69,11 @@ def load_application(options: WorkerOptions) -> Application:
         load_codec("--key-codec", options.key_codec),
         load_codec("--value-codec", options.value_codec),
         () if options.schedules is None else _schedules(options.schedules),
+        load_output_codec("--output-key-codec", options.output_key_codec),
+        load_output_codec("--output-value-codec", options.output_value_codec),
+        lifespan,
     )
+    RecordSerializer.of(application.output_key_codec, application.output_value_codec)  # validates them
     # This comes last, because any of the imports may have set up Sentry.
     return application._replace(handler=with_own_sentry_scope(handler, is_coroutine))
 
@@ -92,19 +102,37 @@ def _check_settings(expected: str) -> None:
         )
 
 
-def _check_handler(name: str, handler: Any) -> bool:
-    """Refuse a handler that would fail or skip every record. Return whether it needs a `producer` argument."""
+def _refuse_producer_options(options: WorkerOptions) -> None:
+    for option, is_given in (
+        ("--transactional-id", options.transactional_id is not None),
+        ("--confirm commit", options.confirm == "commit"),
+        ("--output-key-codec", options.output_key_codec is not None),
+        ("--output-value-codec", options.output_value_codec is not None),
+    ):
+        if is_given:
+            raise UsageError(f"{option} needs a handler of the form `handle(record, producer)`")
+
+
+def _check_handler(options: WorkerOptions, handler: Any) -> tuple[bool, bool]:
+    """Refuse a handler that would fail or skip every record. Return whether it gets `producer`, and `state`."""
+    name = options.handler
     if not callable(handler) or inspect.isclass(handler):
         raise UsageError(f"{name} is not a function")
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
         raise UsageError(f"{name} is a generator function, so calling it would not run it; remove its `yield`")
     try:
-        producer = signature_of(handler).parameters.get("producer")
+        parameters = signature_of(handler).parameters
     except ValueError:  # some built-in functions have no signature
-        return False
-    takes_producer = producer is not None and producer.default is producer.empty
-    check_parameters(name, handler, takes_producer=takes_producer)
-    return takes_producer
+        return False, False
+    takes_producer = "producer" in parameters and parameters["producer"].default is inspect.Parameter.empty
+    takes_state = options.lifespan is not None and "state" in parameters
+    try:
+        check_parameters(name, partial(handler, state=None) if takes_state else handler, takes_producer=takes_producer)
+    except UsageError as error:
+        if "'state'" in error.message and not takes_state:
+            raise UsageError(f"{error.message}; --lifespan supplies it") from None
+        raise
+    return takes_producer, takes_state
 
 
 def _exception_class(reference: str) -> type[Exception]:

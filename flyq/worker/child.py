@@ -2,25 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
 import sys
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 
 from flyq.client import tracing
-from flyq.client.handlers.child import Channel, ChildServer
-from flyq.client.serialization import RecordDeserializer
+from flyq.client.handlers.child import Channel, ChildOutput, ChildServer
+from flyq.client.serialization import RecordDeserializer, RecordSerializer
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.hangup import treat_hangup_as_sigterm
 from flyq.host.signals import SignalHandler
 from flyq.host.standard_streams import configure_output_encoding, write_lines_at_once
+from flyq.host.threads import new_event_loop
 from flyq.model.errors import FlyqError
-from flyq.worker.application import load_application, load_failure_logger
-from flyq.worker.options import WorkerOptions
+from flyq.worker.application import Application, load_application, load_failure_logger
+from flyq.worker.options import WorkerOptions, log
 
 
 def main(descriptors: str) -> None:
     with closing(Channel(descriptors)) as channel, suppress(EOFError, ConnectionError):
-        _serve(channel)
+        try:
+            _serve(channel)
+        except FlyqError as error:  # from the end of the lifespan, when the parent no longer listens
+            log.error("%s", error.message)
 
 
 def _serve(channel: Channel) -> None:
@@ -31,21 +36,35 @@ def _serve(channel: Channel) -> None:
     configure_output_encoding()
     write_lines_at_once()
     options: WorkerOptions = channel.receive()
-    try:
-        application = load_application(options)
-        if options.launch is not None:
-            options.launch.set_up_child()
-        deserializer = RecordDeserializer.of(application.key_codec, application.value_codec)
-        log_failure = load_failure_logger(options)
-    except FlyqError as error:
-        channel.send(error)
-        return
+    with ExitStack() as stack:
+        # One loop serves all calls, because connection pools belong to their loop.
+        runner = stack.enter_context(closing(asyncio.Runner(loop_factory=new_event_loop)))
+        try:
+            application = load_application(options)
+            if options.launch is not None:
+                options.launch.set_up_child()
+            server = _new_server(channel, runner, options, application)
+            options.configure_logging()
+            if application.lifespan is not None:
+                stack.enter_context(application.lifespan.entered(runner.get_loop(), server.retire))
+        except FlyqError as error:
+            channel.send(error)
+            return
+        server.serve(application.schedules)
+
+
+def _new_server(
+    channel: Channel, runner: asyncio.Runner, options: WorkerOptions, application: Application
+) -> ChildServer:
     assert application.handler is not None
-    options.configure_logging()
+    serializer = RecordSerializer.of(application.output_key_codec, application.output_value_codec)
+    output = ChildOutput(serializer, options.transactional_id is not None) if application.takes_producer else None
+    deserializer = RecordDeserializer.of(application.key_codec, application.value_codec)
+    log_failure = load_failure_logger(options)
     spans = AttemptSpans(tracing.active(), options.group, options.target.settings.client_id)
-    ChildServer(
-        channel, application.handler, application.takes_producer, deserializer, application.retry, spans, log_failure
-    ).serve(application.schedules)
+    return ChildServer(
+        channel, runner, application.handler, output, deserializer, application.retry, spans, log_failure
+    )
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ from importlib import import_module
 from typing import Any
 
 from flyq import codecs
-from flyq.client.serialization import Deserializer
+from flyq.client.serialization import Deserializer, Serializer
 from flyq.model.errors import FlyqError, UsageError
 from flyq.model.nearest import did_you_mean
 
@@ -57,6 +57,16 @@ def import_object(option: str, reference: str) -> Any:
 
 
 def load_codec(option: str, reference: str | None) -> Deserializer[Any] | None:
+    return _load_codec(option, reference, "reads JSON into a class", "FromString")
+
+
+def load_output_codec(option: str, reference: str | None) -> Serializer[Any] | None:
+    return _load_codec(option, reference, "writes a class as JSON", "SerializeToString")
+
+
+def _load_codec(
+    option: str, reference: str | None, use_of_class: str, protobuf_method: str
+) -> codecs.Codec[Any] | Callable[[Any], Any] | None:
     if reference is None:
         return None
     if reference in _CODECS:
@@ -66,9 +76,9 @@ def load_codec(option: str, reference: str | None) -> Deserializer[Any] | None:
     found = import_object(option, reference)
     if isinstance(found, type):
         if hasattr(found, "FromString") and hasattr(found, "DESCRIPTOR"):
-            raise UsageError(f"{option} reads JSON into a class; for Protobuf, write {reference}.FromString")
+            raise UsageError(f"{option} {use_of_class}; for Protobuf, write {reference}.{protobuf_method}")
         return codecs.json(found)
     if not (isinstance(found, codecs.Codec) or callable(found)):
         raise UsageError(f"{option} {reference} is not a codec, a function or a model class")
-    codec: Deserializer[Any] = found
+    codec: codecs.Codec[Any] | Callable[[Any], Any] = found
     return codec

@@ -55,6 +55,9 @@ class WorkerOptions(NamedTuple):
     context_scope: ContextScope = "call"
     max_outage_ms: int | None = None
     confirm: Confirm = "attempt"
+    output_key_codec: str | None = None
+    output_value_codec: str | None = None
+    lifespan: str | None = None
 
     def retry(self, on: tuple[type[Exception], ...]) -> Retry:
         max_outage = None if self.max_outage_ms is None else f"{self.max_outage_ms}ms"

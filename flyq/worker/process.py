@@ -7,10 +7,11 @@ import atexit
 import inspect
 import os
 import signal
+import sys
 import threading
 import traceback
-from collections.abc import Callable, Coroutine
-from contextlib import AsyncExitStack
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import AsyncExitStack, closing, contextmanager
 from math import inf
 from typing import Any, NoReturn, TypeVar
 
@@ -98,7 +99,7 @@ class WorkerProcess:
 
     def run_loop(self, main: Coroutine[Any, Any, T]) -> T:
         """Run the coroutine that awaits `run`."""
-        with asyncio.Runner(loop_factory=loop_factory()) as runner:
+        with closing(main), asyncio.Runner(loop_factory=loop_factory()) as runner, self._lifespan(runner.get_loop()):
             task, pid = runner.get_loop().create_task(main), os.getpid()
             while not task.done():
                 try:
@@ -114,8 +115,30 @@ class WorkerProcess:
             self._exit_timer.cancel()
         return task.result()
 
+    @contextmanager
+    def _lifespan(self, loop: asyncio.AbstractEventLoop) -> Iterator[None]:
+        if self._application is None or self._application.lifespan is None:
+            yield
+            return
+        # Until `run` takes over, a signal must unwind the start-up, so that it releases what it has acquired.
+        SignalHandler(signal.SIGTERM, self._cancel_start_up)
+        stop_on_hangup()
+        with self._application.lifespan.entered(loop, self._on_lifespan_interrupted):
+            yield
+
+    def _cancel_start_up(self) -> None:
+        if not self._stopping:
+            self._stopping = True
+            self._limit_exit()
+            sys.exit(OK)
+
+    def _on_lifespan_interrupted(self) -> None:
+        self._fail(FlyqError(f"--lifespan {self._options.lifespan} has ended while handlers needed it"))
+
     async def run(self) -> None:
         """Handle records until `stop`, SIGTERM or SIGINT. Raises `FlyqError`."""
+        if self._fatal is not None:
+            raise self._fatal
         loop = asyncio.get_running_loop()
         self._task = loop.create_task(self._work())
         SignalHandler(signal.SIGTERM, self.stop, loop)
@@ -242,7 +265,13 @@ class WorkerProcess:
     async def _settings(self, application: Application, client: Client, stack: AsyncExitStack) -> RunSettings:
         options, producer, executor = self._options, None, None
         if application.takes_producer:
-            producer = await stack.enter_async_context(client.producer(transactional_id=options.transactional_id))
+            producer = await stack.enter_async_context(
+                client.producer(
+                    transactional_id=options.transactional_id,
+                    key_serializer=application.output_key_codec,
+                    value_serializer=application.output_value_codec,
+                )
+            )
         if not application.is_async:
             executor = stack.enter_context(DaemonExecutor(application.concurrency, "flyq-handler"))
         on_dead_letter = self._pool.log_failure if self._pool is not None and options.launch is not None else None

@@ -9,12 +9,12 @@ import pickle
 import socket
 import threading
 from collections.abc import Callable, Mapping
-from contextlib import closing, nullcontext
+from contextlib import nullcontext
 from contextvars import copy_context
 from datetime import datetime
 from functools import partial
 from numbers import Integral
-from typing import Any
+from typing import Any, NamedTuple
 
 from flyq.client import tracing
 from flyq.client.coroutines import run_returned
@@ -30,10 +30,9 @@ from flyq.client.handlers.signature import is_async
 from flyq.client.producer.misuse import stop_current_run
 from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Retry
-from flyq.client.serialization import RecordDeserializer
+from flyq.client.serialization import RecordDeserializer, RecordSerializer
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.standard_streams import flush_standard_streams
-from flyq.host.threads import new_event_loop
 from flyq.model.errors import ClientForked, InvalidRecord, UsageError
 from flyq.records.builder import check_timestamp
 from flyq.records.message import Message
@@ -79,12 +78,22 @@ class Channel:
         self._starts.close()
 
 
+class ChildOutput(NamedTuple):
+    """How a handler's `producer` sends. The child serializes, because the parent has not imported the codecs."""
+
+    serializer: RecordSerializer | None
+    is_exactly_once: bool
+
+
 class ChildServer:
+    """`output` is None if the handler takes no `producer`."""
+
     def __init__(
         self,
         channel: Channel,
+        runner: asyncio.Runner,
         handler: Callable[..., Any],
-        takes_producer: bool,
+        output: ChildOutput | None,
         deserializer: RecordDeserializer | None,
         retry: Retry,
         spans: AttemptSpans,
@@ -93,26 +102,29 @@ class ChildServer:
         self._channel = channel
         self._handler = handler
         self._is_async = is_async(handler)
-        self._takes_producer = takes_producer
+        self._output = output
         self._deserializer = deserializer
         self._retry = retry
         self._spans = spans
         self._log_failure = log_failure
-        # One loop serves all calls, because connection pools belong to their loop.
-        self._runner = asyncio.Runner(loop_factory=new_event_loop)
+        self._runner = runner
+        self._is_retired = False
+
+    def retire(self) -> None:
+        """Have this process replaced after the call in progress."""
+        self._is_retired = True
 
     def serve(self, extra: object = None) -> None:
         """Make calls until the parent closes the connection, which raises `EOFError` or `ConnectionError`."""
         channel = self._channel
         known = tuple(kind for kind in self._retry.on if kind.__module__ in ("builtins", UsageError.__module__))
-        channel.send(Ready(self._takes_producer, known, extra))
-        with closing(self._runner):
-            while channel.is_intact:
-                record, work = channel.receive_call()
-                failure = self._logged(record, work) if isinstance(work, Failure) else self._process(record, work)
-                flush_standard_streams()  # the next call may end with a kill
-                portable = failure and failure._replace(error=None, log_scope=nullcontext)
-                channel.send(Finished(portable, channel.is_intact))
+        channel.send(Ready(self._output is not None, known, extra))
+        while channel.is_intact and not self._is_retired:
+            record, work = channel.receive_call()
+            failure = self._logged(record, work) if isinstance(work, Failure) else self._process(record, work)
+            flush_standard_streams()  # the next call may end with a kill
+            portable = failure and failure._replace(error=None, log_scope=nullcontext)
+            channel.send(Finished(portable, channel.is_intact and not self._is_retired))
 
     def _process(self, record: ConsumerRecord, number: int) -> Failure | None:
         with self._spans.process(record, number):
@@ -137,7 +149,7 @@ class ChildServer:
     def _attempt(self, call: Call) -> Failure | None:
         current_call.set(call)
         stop_current_run.set(call.lose_output)
-        producer = _ChildProducer(self._channel) if self._takes_producer else None
+        producer = None if self._output is None else _ChildProducer(self._channel, self._output, call)
         try:
             self._call(call, producer)
             if os.getpid() != self._channel.pid:
@@ -189,9 +201,11 @@ class ChildServer:
 
 
 class _ChildProducer(RemoteProducer):
-    def __init__(self, channel: Channel) -> None:
+    def __init__(self, channel: Channel, output: ChildOutput, call: Call) -> None:
         super().__init__(self._exchange)
         self._channel = channel
+        self._output = output
+        self._call = call
         self._lock = threading.Lock()
         self._has_ended = False
 
@@ -211,6 +225,8 @@ class _ChildProducer(RemoteProducer):
         return result
 
     def _send(self, method: str, topic: str, value: Any, options: dict[str, Any]) -> Any:
+        if (serializer := self._output.serializer) is not None:
+            value = serializer.serialize_many(value) if method == "send_many" else self._serialize(value, options)
         topic, value, options = _builtin((topic, value, options))
         if (tracer := tracing.active()) is None:
             return super()._send(method, topic, value, options)
@@ -226,11 +242,25 @@ class _ChildProducer(RemoteProducer):
         span.end()
         return result
 
+    def _serialize(self, value: Any, options: dict[str, Any]) -> Any:
+        """Return the value's bytes, and replace the key in `options` with its bytes."""
+        serializer = self._output.serializer
+        assert serializer is not None
+        try:
+            options["key"] = serializer.key(options.get("key"))
+            return serializer.value(value)
+        except InvalidRecord as error:
+            if self._output.is_exactly_once:  # the attempt fails even if the handler catches this
+                self._call.lose_output(error)
+            raise
+
 
 def _builtin(value: Any) -> Any:
     """Convert a send's arguments, such as an enum that names a topic, so that the parent need not import a class."""
     if value is None or type(value) in (bytes, str, int, float, bool):
         return value
+    if isinstance(value, InvalidRecord):  # stands for a record of `send_many` whose serializer failed
+        return InvalidRecord(value.message)
     if isinstance(value, str):
         return str.__str__(value)
     if isinstance(value, bytes | bytearray | memoryview):
