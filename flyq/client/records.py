@@ -42,6 +42,10 @@ Handler: TypeAlias = Callable[[ConsumerRecord[K, V]], Any]
 """A record handler for `Consumer.run`. If it is not async, it blocks the event loop unless `run` has an executor."""
 ProducingHandler: TypeAlias = Callable[[ConsumerRecord[K, V], Any], Any]
 """A record handler whose second parameter is named `producer`."""
+BatchHandler: TypeAlias = Callable[[list[ConsumerRecord[K, V]]], Any]
+"""A handler for `Consumer.run` with `batch_size`."""
+ProducingBatchHandler: TypeAlias = Callable[[list[ConsumerRecord[K, V]], Any], Any]
+"""A batch handler whose second parameter is named `producer`."""
 
 
 class RecordMetadata(msgspec.Struct, gc=False, frozen=True):

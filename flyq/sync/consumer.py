@@ -12,17 +12,25 @@ from concurrent.futures import Executor
 from datetime import timedelta
 from functools import partial, partialmethod
 from types import TracebackType
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Generic, Literal, TypeVar, Unpack, overload
 
 from flyq.client import records
 from flyq.client.arguments import check_listener, checked
 from flyq.client.consumer.consumer import Consumer as AsyncConsumer
 from flyq.client.coroutines import run_blocking
 from flyq.client.group.consumer import GroupConsumer
-from flyq.client.handlers.settings import RunSettings
+from flyq.client.handlers.settings import RunOptions, RunSettings
 from flyq.client.options import Ordering
 from flyq.client.producer.producer import NOT_TRANSACTIONAL
-from flyq.client.records import AnyRecord, ConsumerRecord, Handler, Offsets, ProducingHandler
+from flyq.client.records import (
+    AnyRecord,
+    BatchHandler,
+    ConsumerRecord,
+    Handler,
+    Offsets,
+    ProducingBatchHandler,
+    ProducingHandler,
+)
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings
 from flyq.host.daemon_executor import DaemonExecutor
@@ -223,11 +231,27 @@ class Consumer(Generic[K, V]):
             raise UsageError("subscribe requires a consumer group: pass group_id to client.consumer(...)")
         self._run("subscribe()", partial(inner.subscribe, *topics))
 
+    @overload
+    def run(
+        self,
+        handler: Handler[K, V] | ProducingHandler[K, V],
+        *,
+        batch_size: None = None,
+        **options: Unpack[RunOptions[Producer[Any, Any]]],
+    ) -> None: ...
+    @overload
+    def run(
+        self,
+        handler: BatchHandler[K, V] | ProducingBatchHandler[K, V],
+        *,
+        batch_size: int,
+        **options: Unpack[RunOptions[Producer[Any, Any]]],
+    ) -> None: ...
     @same_doc(AsyncConsumer.run)
     @checked
     def run(
         self,
-        handler: Handler[K, V] | ProducingHandler[K, V],
+        handler: Handler[K, V] | ProducingHandler[K, V] | BatchHandler[K, V] | ProducingBatchHandler[K, V],
         *,
         concurrency: int = 64,
         ordering: Ordering = "key",
@@ -240,6 +264,8 @@ class Consumer(Generic[K, V]):
         producer: Producer[Any, Any] | None = None,
         context_scope: Literal["call", "thread", "shared"] = "call",
         confirm: Literal["attempt", "commit"] = "attempt",
+        batch_size: int | None = None,
+        batch_wait_ms: int | timedelta = 0,
     ) -> None:
         options = arguments(locals())
         if exactly_once is not None:

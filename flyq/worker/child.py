@@ -8,6 +8,7 @@ import sys
 from contextlib import ExitStack, closing, suppress
 
 from flyq.client import tracing
+from flyq.client.handler_batches import BatchDeserializer
 from flyq.client.handlers.child import Channel, ChildOutput, ChildServer
 from flyq.client.serialization import RecordDeserializer, RecordSerializer
 from flyq.client.tracing.attempts import AttemptSpans
@@ -60,6 +61,8 @@ def _new_server(
     serializer = RecordSerializer.of(application.output_key_codec, application.output_value_codec)
     output = ChildOutput(serializer, options.transactional_id is not None) if application.takes_producer else None
     deserializer = RecordDeserializer.of(application.key_codec, application.value_codec)
+    if options.batching is not None:
+        deserializer = BatchDeserializer(deserializer)
     log_failure = load_failure_logger(options)
     spans = AttemptSpans(tracing.active(), options.group, options.target.settings.client_id)
     return ChildServer(

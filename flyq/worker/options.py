@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from flyq.client.handler_batches import Batching
 from flyq.client.handlers.contexts import ContextScope
 from flyq.client.handlers.settings import Confirm
 from flyq.client.options import AutoOffsetReset, NewTopic, Ordering
@@ -58,6 +59,7 @@ class WorkerOptions(NamedTuple):
     output_key_codec: str | None = None
     output_value_codec: str | None = None
     lifespan: str | None = None
+    batching: Batching | None = None
 
     def retry(self, on: tuple[type[Exception], ...]) -> Retry:
         max_outage = None if self.max_outage_ms is None else f"{self.max_outage_ms}ms"

@@ -18,7 +18,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from numbers import Real
 from types import TracebackType
-from typing import Any, Generic, Literal, NamedTuple
+from typing import Any, Generic, Literal, NamedTuple, Unpack, overload
 
 from flyq.client.arguments import checked, is_partition, to_ms, to_timestamp, wrong_type
 from flyq.client.cluster.cluster import Cluster
@@ -33,17 +33,19 @@ from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.lag import Lag, lag_of
 from flyq.client.consumer.pending_records import Chunk, PollBuffer
 from flyq.client.decoder_outages import MIN_RETRY_SECONDS
-from flyq.client.handlers.settings import RunSettings
+from flyq.client.handlers.settings import RunOptions, RunSettings
 from flyq.client.options import Ordering
 from flyq.client.producer.producer import Producer
 from flyq.client.producer.transaction import OffsetSource
 from flyq.client.records import (
     AnyRecord,
+    BatchHandler,
     ConsumerBatch,
     ConsumerRecord,
     Handler,
     OffsetAndMetadata,
     OffsetAndTimestamp,
+    ProducingBatchHandler,
     ProducingHandler,
 )
 from flyq.client.retry import Retry
@@ -683,10 +685,26 @@ class Consumer(Generic[K, V]):
         """
         raise _group_required("committed")
 
-    @checked
+    @overload
     async def run(
         self,
         handler: Handler[K, V] | ProducingHandler[K, V],
+        *,
+        batch_size: None = None,
+        **options: Unpack[RunOptions[Producer[Any, Any]]],
+    ) -> None: ...
+    @overload
+    async def run(
+        self,
+        handler: BatchHandler[K, V] | ProducingBatchHandler[K, V],
+        *,
+        batch_size: int,
+        **options: Unpack[RunOptions[Producer[Any, Any]]],
+    ) -> None: ...
+    @checked
+    async def run(
+        self,
+        handler: Handler[K, V] | ProducingHandler[K, V] | BatchHandler[K, V] | ProducingBatchHandler[K, V],
         *,
         concurrency: int = 64,
         ordering: Ordering = "key",
@@ -699,6 +717,8 @@ class Consumer(Generic[K, V]):
         producer: Producer[Any, Any] | None = None,
         context_scope: Literal["call", "thread", "shared"] = "call",
         confirm: Literal["attempt", "commit"] = "attempt",
+        batch_size: int | None = None,
+        batch_wait_ms: int | timedelta = 0,
     ) -> None:
         """Call `handler(record)` for every record until the consumer is closed, SIGTERM or cancellation.
 
@@ -730,6 +750,10 @@ class Consumer(Generic[K, V]):
                 all calls use the caller's Flask context.
             confirm: With `"commit"`, commits wait for the sends through `producer`, and attempts do not. That is faster
                 if keys repeat, but a failed delivery ends the run instead of being retried or dead-lettered.
+            batch_size: Call the handler with a list of up to this many records of one partition, in order. A partition
+                has one call at a time, whatever `ordering` is, and the other arguments apply to a list as to a record.
+                After its last attempt, its records are handled in lists of one, and only those become dead letters.
+            batch_wait_ms: How long the first record of a list that is not full waits for more.
 
         Raises:
             HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
@@ -755,6 +779,8 @@ class Consumer(Generic[K, V]):
             producer=producer,
             context_scope=context_scope,
             confirm=confirm,
+            batch_size=batch_size,
+            batch_wait_ms=batch_wait_ms,
         )
         await self._run_handler(handler, settings)
 

@@ -7,6 +7,8 @@
 - `passes.py` and the compiled loop of `_runner.pyx` add speed. They deal with first attempts that succeed without
   suspending, and give every other record back to the rules.
 
+For a batch handler, `batch_runner.py` takes the place of `passes.py`.
+
 `outputs.py`, `pacing.py` and `rejections.py` are the state machines of an exactly-once run, which `exactly_once.py`
 drives.
 """

@@ -27,17 +27,19 @@ class State(IntEnum):  # hashed much faster than an `Enum`
     """It waits for its `RetryAfter` delay, or for its dead letter under `flyq worker`, without a place."""
     FINISHED = auto()
     """It has succeeded, or its dead letter is written. Only this state lets a commit pass the record."""
+    SPLIT = auto()
+    """It is a batch that has failed, and its parts have taken its place."""
     LEFT = auto()
     """This run will not finish it, because the run is stopping or the record is stale."""
 
 
 # Python 3.11 is slow to look members up in their class.
 QUEUED, WAITING, RUNNING, UNCONFIRMED = State.QUEUED, State.WAITING, State.RUNNING, State.UNCONFIRMED
-SUSPENDED, FINISHED, LEFT = State.SUSPENDED, State.FINISHED, State.LEFT
+SUSPENDED, FINISHED, SPLIT, LEFT = State.SUSPENDED, State.FINISHED, State.SPLIT, State.LEFT
 
 
 class Item(msgspec.Struct, eq=False):
-    """A polled record.
+    """A polled record, or a batch of them.
 
     Attributes:
         attempts: The number of attempts that have begun.

@@ -25,7 +25,7 @@ from flyq.model.limits import MAX_COMMIT_ENTRIES
 
 
 class RecordOutput(msgspec.Struct, gc=False, eq=False):
-    """The output of one input record.
+    """The output of one input record, or of a batch that begins at `offset`.
 
     Attributes:
         size: The approximate memory in bytes.
@@ -33,6 +33,7 @@ class RecordOutput(msgspec.Struct, gc=False, eq=False):
         rejection: Why the handler's output could not be written. `sends` then has the dead letter, if there is one.
         report: Emits the event for a dead letter, once it is committed.
         in_order: Whether the offset after this record may be committed. A seek can leave earlier records unfinished.
+        batch_end: The last offset of a batch, to which `leader_epoch` belongs, or None for a single record.
     """
 
     offset: int
@@ -43,6 +44,7 @@ class RecordOutput(msgspec.Struct, gc=False, eq=False):
     rejection: FlyqError | None = None
     report: Callable[[], None] | None = None
     in_order: bool = True
+    batch_end: int | None = None
 
 
 class OutputTracker(CommitTracker):
@@ -231,7 +233,8 @@ class Outputs:
         elif taken:
             for _ in taken:
                 queue.popleft()
-            output.offsets[owned] = OffsetAndMetadata(taken[-1].offset + 1, "", taken[-1].leader_epoch)
+            last = taken[-1]
+            output.offsets[owned] = OffsetAndMetadata((last.batch_end or last.offset) + 1, "", last.leader_epoch)
         if taken:
             output.records.setdefault(owned, []).extend(taken)
             output.partitions.add(owned)

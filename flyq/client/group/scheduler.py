@@ -72,6 +72,11 @@ class KeyedScheduler(Generic[T]):
         self._queue(order_key).append(item)
         self.waiting += 1
 
+    def add_next(self, order_key: Hashable, items: list[T]) -> None:
+        """Queue items directly behind the key's running item."""
+        self._queue(order_key).extendleft(reversed(items))
+        self.waiting += len(items)
+
     def _queue(self, order_key: Hashable) -> deque[T]:
         if (queue := self._queues.get(order_key)) is None:
             queue = self._queues[order_key] = deque()

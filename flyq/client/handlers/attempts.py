@@ -98,11 +98,13 @@ class Attempts:
         self._is_isolated = children is not None
         self._tracked_producer = settings.producer if settings.exactly_once is None else None
         self._is_supervised = settings.supervision is not None
+        # The run's context already describes a first attempt at a record. The default executor needs the call itself.
+        self._publishes_calls = self._is_supervised or settings.batching is not None
         self._is_blocking = settings.has_blocking_producer
         self._confirms_sends = settings.confirm == "attempt"
         self.finished_sends: list[Any] = []
         self.can_defer = self._tracked_producer is not None and self._confirms_sends
-        self.can_defer &= not self._is_blocking and not spans.is_on
+        self.can_defer &= not self._is_blocking and not spans.is_on and settings.batching is None
         self.window = Window(settings.concurrency, settings.producer.settings.buffer_memory if self.can_defer else 0)
         self._accumulator: Any = settings.producer._writer.accumulator if self.can_defer else None
         # Threads, and under supervision a handler's leftover tasks, keep referring to their call.
@@ -133,15 +135,14 @@ class Attempts:
 
     async def _make(self, call: Call, series: Series | None = None) -> Failure | None:
         self.running[call] = failure = None
-        # The run's context already describes a first attempt. Only the default executor needs the call itself.
-        token = current_call.set(call) if call.number > 1 or self._is_supervised else None
+        token = current_call.set(call) if call.number > 1 or self._publishes_calls else None
         call.started = started = boot_time()
         caller, producer = self._caller, self._tracked_producer
         try:
             while True:
                 for name, _ in call.record.headers:
                     if name == REPLAY_HEADER:
-                        if self._is_for_other_groups(call.record):
+                        if self.is_for_other_groups(call.record):
                             return None
                         break
                 if self.hung and self.is_hung(call.record):
@@ -260,7 +261,7 @@ class Attempts:
             raise error
         return assess(error, call, self._settings.retry)
 
-    def _is_for_other_groups(self, record: ConsumerRecord) -> bool:
+    def is_for_other_groups(self, record: ConsumerRecord) -> bool:
         return skips_replay(self._group_id, record.headers, record.topic, record.timestamp, record.key, record.value)
 
     def _continue_series(self, call: Call) -> bool:
@@ -273,7 +274,7 @@ class Attempts:
             call.log_scope = nullcontext
         if self._on_call is not None:
             self._on_call(topic, True, call.started - started)
-        return not (call.record.headers and self._is_for_other_groups(call.record))
+        return not (call.record.headers and self.is_for_other_groups(call.record))
 
     # -- the time limit --------------------------------------------------------------------------------------
 

@@ -164,8 +164,9 @@ def executor_caller(handler: Callable[..., Any], settings: RunSettings, spans: A
     async def call_handler(call: Call) -> Any:
         assert settings.executor is not None
         record = call.record if settings.deserializer is None else settings.deserializer.deserialize(call.record)
-        caller, portable = CallerContext(settings.context_scope, copy_context()), Call(record, call.number, call.limit)
-        work = partial(_call_and_capture, os.getpid(), caller, spans.bind(handler), portable)
+        portable = Call(record if settings.batching is None else call.record, call.number, call.limit)
+        caller = CallerContext(settings.context_scope, copy_context())
+        work = partial(_call_and_capture, os.getpid(), caller, partial(spans.bind(handler), record), portable)
         if isinstance(outcome := await _submit(settings.executor, call, work), BaseException):
             raise Failed(assess(outcome, call, settings.retry))
         return outcome
@@ -173,12 +174,11 @@ def executor_caller(handler: Callable[..., Any], settings: RunSettings, spans: A
     return call_handler
 
 
-def _call_and_capture(caller_pid: int, caller: CallerContext, handler: Callable[..., Any], call: Call) -> Any:
+def _call_and_capture(caller_pid: int, caller: CallerContext, work: Callable[[], Any], call: Call) -> Any:
     """Return any exception, so that it is not mistaken for a failure of the executor."""
 
     def call_handler() -> Any:
         stop_run = stop_current_run.get() if os.getpid() == caller_pid else None
-        work = partial(handler, call.record)
         return run_with({current_call: call, stop_current_run: stop_run or call.lose_output}, work)
 
     try:

@@ -7,6 +7,7 @@ from datetime import timedelta
 import msgspec
 
 from flyq.client.arguments import to_seconds
+from flyq.client.handler_batches import HandlerBatch
 from flyq.client.handlers.call import attempt_limit, current_call
 from flyq.client.retry import RetryDecision
 from flyq.model.errors import UsageError
@@ -28,8 +29,16 @@ class Attempt(msgspec.Struct, frozen=True):
 
     @property
     def is_last(self) -> bool:
-        """Whether a failure of this attempt is final."""
+        """Whether a failure of this attempt is final. It never is for a batch of several records."""
         return self.number >= self.limit
+
+
+class BatchAttempt(Attempt, frozen=True):
+    """An attempt at several records, which are handled one at a time after the last."""
+
+    @property
+    def is_last(self) -> bool:
+        return False
 
 
 def current_attempt() -> Attempt:
@@ -38,8 +47,9 @@ def current_attempt() -> Attempt:
     Returns:
         The attempt. Outside a run, as when a test calls the handler itself, it is the first of one.
     """
-    call = current_call.get()
-    return Attempt(1, attempt_limit.get()) if call is None else Attempt(call.number, call.limit)
+    if (call := current_call.get()) is None:
+        return Attempt(1, attempt_limit.get())
+    return (BatchAttempt if type(call.record) is HandlerBatch else Attempt)(call.number, call.limit)
 
 
 class RetryAfter(RetryDecision):

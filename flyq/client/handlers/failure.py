@@ -12,6 +12,7 @@ from gzip import BadGzipFile
 from typing import Any, NamedTuple, TypeVar, cast
 
 from flyq.client.error_causes import with_causes
+from flyq.client.handler_batches import undecodable_index
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.control import Fail, RetryAfter
 from flyq.client.producer.attempt import OUTPUT_TOPIC
@@ -53,6 +54,7 @@ class Failure(NamedTuple):
         wait_limit: The limit of a `Postpone`.
         log_scope: See `Call.log_scope`.
         is_outage: Whether the decoder lacked a service, so that the record must not be given up.
+        undecodable_index: The place in a `HandlerBatch` of a record that could not be decoded. The handler did not run.
     """
 
     error: BaseException | None
@@ -71,6 +73,7 @@ class Failure(NamedTuple):
     wait_limit: WaitLimit | None = None
     log_scope: Callable[[], AbstractContextManager[object]] = nullcontext
     is_outage: bool = False
+    undecodable_index: int | None = None
 
     @property
     def for_log(self) -> BaseException | str:
@@ -127,6 +130,8 @@ def assess(error: BaseException, call: Call, retry: Retry) -> Failure:
         return error.failure
     if type(error) is Postpone:
         return assess(error.reason, call, retry)._replace(postpone_ms=error.delay_ms, wait_limit=error.limit)
+    if (index := _or_default(lambda: undecodable_index(call.record, error), None)) is not None:
+        return describe(error)._replace(undecodable_index=index)
     if issubclass(type(error), Exception):
         _or_default(lambda: _drop_calling_frames(error), None)
     # These have a meaning to generators and event loops, so they must not be raised again.

@@ -98,7 +98,9 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
                 await self.finish_calls()
                 if not self._results:
                     return
-                await _confirm(self._results.pop())
+                await _confirm(result := self._results.pop())
+                if self._results and type(result) is Delivery:
+                    _drop_stored(self._results)
         finally:
             self._is_closed = True
 
@@ -151,6 +153,17 @@ def close_stored(attempts: list[Unconfirmed]) -> int:
                     stored.add(batch)
         sends._is_closed = True
     return len(attempts)
+
+
+def _drop_stored(results: list[Any]) -> None:
+    """Remove trailing deliveries that are known to be stored, which is faster than awaiting each. One item stays."""
+    stored: set[Batch] = set()
+    while results and type(result := results.pop()) is Delivery:
+        if (batch := result._batch) not in stored:
+            if not batch.done or batch.moved or batch.failure(result._index) is not None:
+                break
+            stored.add(batch)
+    results.append(result)
 
 
 async def _confirm(result: Any) -> None:

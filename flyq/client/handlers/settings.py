@@ -6,17 +6,41 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 from datetime import timedelta
 from math import inf
-from typing import Any, Literal, NamedTuple, TypeAlias
+from typing import Any, Generic, Literal, NamedTuple, TypeAlias, TypedDict, TypeVar
 
 from flyq.client.arguments import to_ms
+from flyq.client.handler_batches import Batching
 from flyq.client.handlers.call import Caller
 from flyq.client.handlers.contexts import ContextScope
 from flyq.client.handlers.failure import FailureLogger
+from flyq.client.options import Ordering
 from flyq.client.producer.producer import Producer
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
+from flyq.model.errors import UsageError
 
+P = TypeVar("P")
 Confirm: TypeAlias = Literal["attempt", "commit"]
+
+
+class RunOptions(TypedDict, Generic[P], total=False):
+    """For type checkers: the arguments of `Consumer.run` that do not depend on the kind of handler.
+
+    `P` is the client's producer class.
+    """
+
+    concurrency: int
+    ordering: Ordering
+    retry: Retry | None
+    dead_letter_topic: str | None
+    shutdown_timeout_ms: int | timedelta
+    handle_sigterm: bool
+    executor: Executor | None
+    exactly_once: P | None
+    producer: P | None
+    context_scope: ContextScope
+    confirm: Confirm
+    batch_wait_ms: int | timedelta
 
 
 class Supervision(NamedTuple):
@@ -39,7 +63,7 @@ class TimeLimit(NamedTuple):
 
 
 class RunSettings(NamedTuple):
-    """See `GroupConsumer.run`. A worker has no `ordering`, `exactly_once` or `confirm`."""
+    """See `GroupConsumer.run`. A worker has no `ordering`, `exactly_once`, `confirm` or `batching`."""
 
     concurrency: int
     ordering: str
@@ -55,13 +79,22 @@ class RunSettings(NamedTuple):
     time_limit: TimeLimit = TimeLimit()
     context_scope: ContextScope = "call"
     confirm: Confirm = "attempt"
+    batching: Batching | None = None
 
     @classmethod
     def of(
-        cls, *, retry: Retry | None, shutdown_timeout_ms: int | timedelta, ordering: str = "", **others: Any
+        cls,
+        *,
+        retry: Retry | None,
+        shutdown_timeout_ms: int | timedelta,
+        ordering: str = "",
+        batch_size: int | None = None,
+        batch_wait_ms: int | timedelta = 0,
+        **others: Any,
     ) -> RunSettings:
         """Convert the arguments of a public `run` method."""
         seconds = to_ms(shutdown_timeout_ms) / 1000
+        others["batching"] = _batching(batch_size, to_ms(batch_wait_ms))
         return cls(ordering=ordering, retry=retry or Retry(), shutdown_seconds=seconds, **others)
 
     @property
@@ -72,3 +105,15 @@ class RunSettings(NamedTuple):
     def slots(self) -> int:
         """The number of handlers that run at once. In a smaller pool's queue, a record would use up its time limit."""
         return min(self.concurrency, getattr(self.executor, "_max_workers", None) or self.concurrency)
+
+
+def _batching(size: int | None, wait_ms: float) -> Batching | None:
+    if size is None:
+        if wait_ms:
+            raise UsageError("batch_wait_ms needs batch_size")
+        return None
+    if type(size) is not int or size < 1:
+        raise UsageError(f"batch_size must be a positive integer, not {size!r}")
+    if not wait_ms >= 0:
+        raise UsageError("batch_wait_ms must be at least 0")
+    return Batching(size, wait_ms / 1000)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any
 
+from flyq.client.handler_batches import records_of
 from flyq.client.records import AnyRecord
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ class AttemptSpans:
         if self._tracer is None:
             return nullcontext()
         previous = self._failed.pop((record.topic, record.partition, record.offset), None)
-        return self._tracer.process(record, self._group_id, self._client_id, attempt, previous)
+        return self._tracer.process(records_of(record), self._group_id, self._client_id, attempt, previous)
 
     def failed(self, record: AnyRecord, error: BaseException | None, summary: str) -> None:
         """Mark the current span as the record's failed attempt."""

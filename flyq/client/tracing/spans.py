@@ -111,17 +111,30 @@ class Tracer:
 
     @contextmanager
     def process(
-        self, record: AnyRecord, group_id: str, client_id: str, attempt: int, previous: Context | None
+        self, records: Sequence[AnyRecord], group_id: str, client_id: str, attempt: int, previous: Context | None
     ) -> Iterator[Context]:
         """Run one attempt in a span, and yield its context.
 
         The parent is the record's send or else the `previous` attempt, but never the span that started the consumer.
+        Several records may belong to different traces, so their span only links to their sends.
         """
-        parent = _extract(record.headers)
-        links = _links(parent)
-        if not links and previous is not None:
-            parent = previous
+        record = records[0]
         attributes = _attributes("process", record.topic, client_id) | _position(record)
+        if len(records) == 1:
+            parent = _extract(record.headers)
+            links = _links(parent)
+            if not links and previous is not None:
+                parent = previous
+        else:
+            parent = previous or Context()
+            sends = {
+                link.context.span_id: link
+                for each in records
+                if each.headers
+                for link in _links(_extract(each.headers))
+            }
+            links = list(sends.values())
+            attributes["messaging.batch.message_count"] = len(records)
         attributes |= {"messaging.consumer.group.name": group_id, "messaging.flyq.attempt": attempt}
         span = self._tracer.start_span(f"process {record.topic}", parent, SpanKind.CONSUMER, attributes, links)
         current = trace.set_span_in_context(span, parent)

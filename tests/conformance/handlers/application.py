@@ -261,6 +261,16 @@ async def coroutine(record, producer):
             await producer.send(out, kind.encode())
 
 
+def plain_batch(records, producer):
+    for record in records:
+        plain(record, producer)
+
+
+async def coroutine_batch(records, producer):
+    for record in records:
+        await coroutine(record, producer)
+
+
 if os.environ.get("FLYQ_TEST_PLAIN_RUNNER"):  # on import, because `flyq worker` does not call `main`
     importlib.import_module("tests.support.clients.plain_runner").install()
 
@@ -277,22 +287,24 @@ def prepare(client, source, name, limit_ms):
     return reader, options | ({"exactly_once": producer} if source == "exactly_once" else {})
 
 
-def main(api, source, mode, name, limit_ms):
+def main(api, source, mode, name, limit_ms, batch_size=None):
     async def run():
         async with flyq.connect(address) as client:
             reader, options = prepare(client, source, name, int(limit_ms))
-            handler, executor = (plain, DaemonExecutor(8)) if mode == "thread" else (coroutine, None)
+            handler, executor = (blocking, DaemonExecutor(8)) if mode == "thread" else (asynchronous, None)
             async with reader:
-                await reader.run(handler, executor=executor, **options)
+                await reader.run(handler, executor=executor, **options, **batching)
 
     address = os.environ["FLYQ_BOOTSTRAP_SERVERS"]
+    batching = {"batch_size": int(batch_size)} if batch_size else {}
+    blocking, asynchronous = (plain_batch, coroutine_batch) if batch_size else (plain, coroutine)
     if api == "asyncio":
         asyncio.run(run())
         return
     with flyq.sync.connect(address) as client:
         reader, options = prepare(client, source, name, int(limit_ms))
         with reader:
-            reader.run(plain, **options)
+            reader.run(blocking, **options, **batching)
 
 
 if __name__ == "__main__":

@@ -29,9 +29,10 @@ class RunPath(NamedTuple):
     mode: str
     is_plain: bool = False
     """Whether a group runs without passes."""
+    has_batches: bool = False
 
     def __str__(self):
-        return "-".join(self[:3]) + "-plain" * self.is_plain
+        return "-".join(self[:3]) + "-plain" * self.is_plain + "-batches" * self.has_batches
 
     @property
     def is_async(self):
@@ -49,7 +50,9 @@ PLAIN_PATHS = [
     for api, mode in [("asyncio", "coroutine"), ("command", "thread")]
     for source in ("group", "exactly_once")
 ]
+BATCH_PATHS = [path._replace(has_batches=True) for path in PATHS if path.source != "queue"]
 PATHS += PLAIN_PATHS
+BATCH_SIZE = 4
 
 
 class Run:
@@ -70,10 +73,20 @@ class Run:
             self.broker.create_topic(f"{self.name}.{suffix}", configs={"max.message.bytes": 10_000})
         if path.api == "command":
             return [sys.executable, "-m", "flyq", "worker", *self._options(path, limit_ms)]
-        return [sys.executable, "-m", MODULE, *path[:3], self.name, str(limit_ms)]
+        return [
+            sys.executable,
+            "-m",
+            MODULE,
+            *path[:3],
+            self.name,
+            str(limit_ms),
+            *[str(BATCH_SIZE)] * path.has_batches,
+        ]
 
     def _options(self, path, limit_ms):
-        yield f"{MODULE}:{'coroutine' if path.is_async else 'plain'}"
+        yield f"{MODULE}:{'coroutine' if path.is_async else 'plain'}{'_batch' * path.has_batches}"
+        if path.has_batches:
+            yield f"--batch-size={BATCH_SIZE}"
         yield from ("--queue" if path.source == "queue" else "--topic", self.name, f"--group={self.name}")
         yield from (f"--dead-letter-topic={self.name}.dlq", f"--value-codec={MODULE}:decode", "--backoff=10ms")
         yield from (f"--attempts={application.ATTEMPTS}", f"--handler-timeout={limit_ms}ms")

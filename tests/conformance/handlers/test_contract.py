@@ -3,7 +3,7 @@
 import pytest
 
 from tests.conformance.handlers.application import ATTEMPTS
-from tests.conformance.handlers.paths import PATHS
+from tests.conformance.handlers.paths import BATCH_PATHS, PATHS
 
 TIME_LIMITS_IN_CI = [("asyncio", "coroutine"), ("sync", "thread"), ("command", "child")]
 
@@ -145,3 +145,42 @@ def test_a_run_that_ends_keeps_its_record(start, path, kind):
     run.until(lambda: run.process.poll() is not None, may_exit=True)
     assert run.calls(kind)
     assert (run.finished(), run.letters(), run.process.returncode == 0) == (0, [], kind == "exits")
+
+
+BATCHES_IN_CI = [("sync", "group", "thread"), ("command", "exactly_once", "coroutine"), ("command", "group", "child")]
+
+
+def check_batches(run, path, errors):
+    """Surround each kind with good records, which at least once means that a list's retry repeats their output."""
+    good = [f"good{number}" for number in range(2 * len(errors))]
+    run.send(*[each for kinds in zip(good[::2], errors, good[1::2], strict=True) for each in kinds])
+    run.until(lambda: run.finished() == 3 * len(errors))
+    failed = {kind: error for kind, error in errors.items() if error is not None}
+    run.until(lambda: good[-1] in run.outputs() and len(run.letters()) >= len(failed))
+    assert [(kind, text[: len(failed.get(kind, text))]) for kind, text in run.letters()] == list(failed.items())
+    outputs = run.outputs() if path.source == "exactly_once" else list(dict.fromkeys(run.outputs()))
+    assert sorted(outputs) == sorted([*good, *errors.keys() - failed.keys()])
+    assert [kind for kind in outputs if kind in good] == good
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "path",
+    [pytest.param(path, marks=[pytest.mark.heavy] * (path[:3] not in BATCHES_IN_CI)) for path in BATCH_PATHS],
+    ids=str,
+)
+def test_a_misbehaving_batch_handler_fails_only_its_record(start, path):
+    errors = {kind: error for kind, (_, error) in ordinary_kinds(path).items()}
+    for kind in ("long_outage", "killed", "dies_beside_fork"):  # a list changes the first; each death costs imports
+        errors.pop(kind, None)
+    run = start(path)
+    check_batches(run, path, errors)
+    run.process.terminate()
+    assert run.process.wait() == 0, run.log()[-3_000:]
+    assert "Logging error" not in run.log()
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("path", [path for path in BATCH_PATHS if path.mode in ("coroutine", "child")], ids=str)
+def test_the_time_limit_of_a_batch(start, path):
+    check_batches(start(path, limit_ms=2_000), path, {"hangs": "TimeoutError: the handler exceeded"})

@@ -1,0 +1,125 @@
+"""Implements `consumer.run(batch_size=...)`: joins polled records into batches, and splits the batches that fail.
+
+Everything else is done by the rules of `Runner`, for which a `HandlerBatch` is one record whose key is its partition.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from operator import attrgetter
+from typing import Any
+
+from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.group.item import SPLIT, Item, State
+from flyq.client.group.runner import Runner
+from flyq.client.handler_batches import HandlerBatch, batch_of, records_of, split
+from flyq.client.handlers.failure import Failure
+from flyq.client.records import ConsumerRecord
+
+
+class BatchRunner(Runner):
+    """A `Runner` whose items are batches. Its settings have a `BatchDeserializer`."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        assert self._settings.batching is not None
+        self._size, self._wait_seconds = self._settings.batching
+        self._open: dict[AssignedPartition, Item] = {}
+        """Each partition's last batch, while it is not full and has not started."""
+        self._waiting: dict[Item, asyncio.TimerHandle] = {}
+        """The open batches that wait for more records before they enter the scheduler."""
+        self._least_outstanding = self._max_outstanding
+        self._update_max_outstanding()
+
+    # -- joining ---------------------------------------------------------------------------------------------
+
+    def _schedule(self, owned: AssignedPartition, tracker: CommitTracker, records: list[ConsumerRecord]) -> None:
+        if any(map(attrgetter("headers"), records)):
+            records = self._without_replays(tracker, records)
+        if (item := self._open.get(owned)) is not None and item.tracker is not tracker:
+            self._close(item)  # it is stale, so the scheduler drops it
+        start = 0
+        while start < len(records):
+            is_single = records[start].offset <= owned.singly_until
+            start += self._add_to_batch(owned, tracker, records[start : start + self._size], is_single=is_single)
+        self._update_max_outstanding()
+
+    def _without_replays(self, tracker: CommitTracker, records: list[ConsumerRecord]) -> list[ConsumerRecord]:
+        """Finish the dead letters that are replayed for other groups, and return the remaining records."""
+        remaining = []
+        for record in records:
+            if record.headers and self.attempts.is_for_other_groups(record):
+                tracker.finished(record.offset, record.leader_epoch)
+            else:
+                remaining.append(record)
+        return remaining
+
+    def _add_to_batch(
+        self, owned: AssignedPartition, tracker: CommitTracker, records: list[ConsumerRecord], *, is_single: bool
+    ) -> int:
+        """Add the first records to the partition's open batch or to a new one, and return their number."""
+        item = self._open.get(owned)
+        joined = [] if item is None else records_of(item.record)
+        added = records[: 1 if is_single else self._size - len(joined)]
+        joined += added
+        is_full = is_single or len(joined) == self._size
+        if item is not None:
+            item.record = batch_of(joined)
+        else:
+            item = self._open[owned] = Item(owned, tracker, batch_of(joined))
+            if is_full or not self._wait_seconds:
+                self._scheduler.add(self._order_key(item.record), item)
+            else:
+                self._waiting[item] = self._loop.call_later(self._wait_seconds, self._on_waited, item)
+        if is_full:
+            self._close(item)
+        return len(added)
+
+    def _close(self, item: Item) -> None:
+        del self._open[item.owned]
+        self._end_wait(item)
+
+    def _end_wait(self, item: Item) -> None:
+        if (timer := self._waiting.pop(item, None)) is not None:
+            timer.cancel()
+            self._scheduler.add(self._order_key(item.record), item)
+
+    def _on_waited(self, item: Item) -> None:
+        self._end_wait(item)
+        self._dispatch()
+
+    def _update_max_outstanding(self) -> None:
+        """Allow two batches for each handler that can run, and one for each partition that waits for records."""
+        handlers = max(1, min(self._settings.slots, len(self._session.assignments.by_key)))
+        self._max_outstanding = max(self._least_outstanding, 2 * handlers * self._size)
+        self._max_outstanding += len(self._waiting) * self._size
+
+    # -- extensions of `Runner` ------------------------------------------------------------------------------
+
+    def _enter(self, item: Item, state: State) -> None:
+        if self._open.get(item.owned) is item:
+            self._close(item)
+        super()._enter(item, state)
+
+    def _unstarted_offsets(self, owned: AssignedPartition) -> Iterable[int]:
+        yield from super()._unstarted_offsets(owned)
+        yield from (item.record.offset for item in self._waiting if item.tracker is owned.tracker)
+
+    async def _end_run(self) -> None:
+        for timer in self._waiting.values():
+            timer.cancel()
+        await super()._end_run()
+
+    # -- splitting -------------------------------------------------------------------------------------------
+
+    async def _after_last_attempt(self, item: Item, failure: Failure) -> State:
+        if type(batch := item.record) is not HandlerBatch:
+            return await super()._after_last_attempt(item, failure)
+        if failure.undecodable_index is None:
+            self._report_retry(batch, item.attempts, failure, "; its records are now handled one at a time")
+        parts = [Item(item.owned, item.tracker, part) for part in split(batch, failure.undecodable_index)]
+        self._scheduler.add_next(self._order_key(batch), parts)
+        if not item.is_stale:
+            item.owned.highest_started = batch.offset - 1  # a stop or a revocation need not wait for the parts
+        return SPLIT
