@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from contextlib import suppress
 from contextvars import copy_context
+from math import inf
 from typing import Any, Protocol
 
 from flyq.client.handlers.call import Call, Series
@@ -25,20 +26,31 @@ def with_origin(make: MakeAttempt) -> MakeAttempt:
     return make_attempt
 
 
-async def _make_with_origin(make: MakeAttempt, call: Call, series: Series | None) -> Failure | None:
-    running: Call | None = call
+class _Scope:
+    """A `HandlerScope`. `call` becomes None, or its record would stay in memory while its output is undelivered."""
 
-    def current_record() -> object:
-        # Not the record itself, which would stay in memory for as long as its output is undelivered.
-        record = getattr(running, "record", None)
+    __slots__ = ("__weakref__", "call")
+
+    def __init__(self, call: Call) -> None:
+        self.call: Call | None = call
+
+    def __call__(self) -> object:
+        record = getattr(self.call, "record", None)
         return None if record is None else (record.topic, record.partition, record.offset)
 
-    token = context_origin.set(Origin(current_record))
+    @property
+    def started(self) -> float:
+        return getattr(self.call, "started", inf)
+
+
+async def _make_with_origin(make: MakeAttempt, call: Call, series: Series | None) -> Failure | None:
+    scope = _Scope(call)
+    token = context_origin.set(Origin(scope))
     # A series ends if the context differs from `call.context`.
     previous, call.context = call.context, copy_context()
     try:
         return await make(call, series)
     finally:
-        running, call.context = None, previous
+        scope.call, call.context = None, previous
         with suppress(ValueError):  # the task is being garbage collected, in another context
             context_origin.reset(token)

@@ -4,12 +4,15 @@ A flush raises the failures of its own origin, even if another flush has raised 
 threads or tasks, so it raises those that no flush had raised when it began. Only concurrent handlers are known to be
 independent.
 
+A record that was sent outside any handler may still be a handler's, as in a shared thread pool. Every handler that was
+running when it failed therefore gets that failure, unless the sender's own flush has raised it.
+
 The event loop adds failures while any thread takes them. There is no lock, because a signal handler may flush.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -21,9 +24,11 @@ from weakref import WeakKeyDictionary, ref
 from flyq.client.events import log
 from flyq.client.producer.batch import Batch, copy_without_traceback
 from flyq.client.producer.origins import HandlerScope, Origin, context_origin, current_owner
+from flyq.host.clock import boot_time
 from flyq.model.errors import DeliveryFailed, FlyqError
 
 _MIN_HISTORIES_TO_MERGE = 100
+_MAX_UNOWNED_FAILURES = 1_000
 _sequence = count()
 _by_position = attrgetter("records")
 
@@ -128,6 +133,51 @@ class _SenderHistory(_History):
         return end if self._shared.raised.records >= self._end_in_shared else self.raised
 
 
+class _Unowned(NamedTuple):
+    """Failures outside any handler, and the number of records up to their end in the shared and `sender` histories."""
+
+    failures: Failures
+    failed_at: float
+    end_in_shared: int
+    sender: _SenderHistory | None = None
+    end_in_sender: int = 0
+
+    @property
+    def is_raised_to_sender(self) -> bool:
+        return self.sender is not None and self.sender.raised_in_scope.records >= self.end_in_sender
+
+
+class _UnownedFailures:
+    """The latest failures outside any handler, for the handlers that were running then."""
+
+    def __init__(self) -> None:
+        self._latest: deque[_Unowned] = deque()
+        self._overflow: tuple[_Unowned, ...] = ()
+        """Stands for the failures that no longer fit, so that a long call still raises."""
+        self._counted: WeakKeyDictionary[HandlerScope, int] = WeakKeyDictionary()
+        """For each handler, the end of the shared history at its previous flush."""
+
+    def add(self, unowned: _Unowned) -> None:
+        self._latest.append(unowned)
+        if len(self._latest) > _MAX_UNOWNED_FAILURES:
+            if not (oldest := self._latest[0]).is_raised_to_sender:
+                self._overflow = (oldest._replace(sender=None),)
+            self._latest.popleft()
+
+    def take(self, handler: HandlerScope, raised: _Position, end: _Position) -> list[Failures]:
+        """Return those that only others have got. The flush itself takes the shared history from `raised` to `end`."""
+        if not self._latest or self._latest[-1].failed_at < (started := handler.started):
+            return []
+        counted, self._counted[handler] = self._counted.get(handler, 0), end.records
+        return [
+            each.failures
+            for each in (*self._latest.copy(), *self._overflow)
+            if each.failed_at >= started
+            and counted < each.end_in_shared <= raised.records
+            and not each.is_raised_to_sender
+        ]
+
+
 class FailedRecords:
     """One producer's failures. Each origin in a running handler has a history, and all others share the one at None."""
 
@@ -135,6 +185,7 @@ class FailedRecords:
         self._raise_errors = raise_errors
         self._histories: dict[ref[Origin] | None, _History] = {None: _History(None)}
         self._senders: WeakKeyDictionary[Origin, _SenderHistory] = WeakKeyDictionary()
+        self._unowned = _UnownedFailures()
         self._flushes: dict[object, dict[_History, _Position]] = {}  # where each running flush starts to count
         self._raised_to_sender_at = 0  # the `_sequence` when a flush last raised to a handler, or a caller that sends
         self._merge_at = _MIN_HISTORIES_TO_MERGE
@@ -145,7 +196,11 @@ class FailedRecords:
         failures, history = Failures(records, next(_sequence), copy_without_traceback(error)), self._histories[None]
         origin = origin and (origin.caller or origin)
         if origin is not None and origin.handler is None:
-            self._senders.setdefault(origin, _SenderHistory(origin, history)).add(failures)
+            sender = self._senders.setdefault(origin, _SenderHistory(origin, history))
+            sender.add(failures)
+            if self._raise_errors:
+                end_in_shared = history.end.records + records
+                self._unowned.add(_Unowned(failures, boot_time(), end_in_shared, sender, sender.end.records))
         elif origin is not None:
             history = self._histories.setdefault(ref(origin), _History(origin))
             for starts in self._flushes.copy().values():
@@ -181,7 +236,11 @@ class FailedRecords:
                 starts.setdefault(history, position)
             raised = self._own_raised(caller)
             yield
-            failures = self._take_own(raised, caller) + self._take(self._raised_positions() | starts.copy(), caller)
+            failures = self._take_own(raised, caller)
+            if caller.handler is not None:
+                shared = self._histories[None]
+                failures += self._unowned.take(caller.handler, starts[shared], shared.end)
+            failures += self._take(self._raised_positions() | starts.copy(), caller)
         finally:
             self._flushes.pop(token, None)
         if failures and (caller.is_owner or caller.handler is not None):

@@ -11,12 +11,20 @@ import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar, Protocol, TypeVar
 
 T = TypeVar("T")
 
-HandlerScope = Callable[[], object]
-"""Stands for consecutive calls of a handler. It returns the current record's position, or None after the last."""
+
+class HandlerScope(Protocol):
+    """Stands for consecutive calls of a handler."""
+
+    def __call__(self) -> object:
+        """Return the current record's position, or None after the last."""
+
+    @property
+    def started(self) -> float:
+        """When the current call began, on `boot_time`, or infinity after the last."""
 
 
 class Origin:

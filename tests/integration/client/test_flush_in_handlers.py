@@ -3,6 +3,9 @@
 import asyncio
 import threading
 import weakref
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import Context, copy_context
 from types import SimpleNamespace
 
 import pytest
@@ -10,8 +13,9 @@ import pytest
 import flyq
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.call_origins import with_origin
-from flyq.client.producer.origins import current_origin
-from flyq.errors import DeliveryFailed
+from flyq.client.producer.failed_records import FailedRecords
+from flyq.client.producer.origins import current_origin, current_owner
+from flyq.errors import DeliveryFailed, UnknownTopic
 from tests.support.timeouts import HANG_SECONDS
 from tests.support.waiting import until
 
@@ -80,6 +84,98 @@ def test_a_thread_flushes_for_ended_calls_but_not_for_running_ones(address, runn
     with client, runner(client) as source:
         source.run(handle, concurrency=concurrency, dead_letter_topic="out")
     assert raised == [expected]
+
+
+def failed_count(producer):
+    try:
+        producer.flush()
+    except DeliveryFailed as error:
+        return error.details["records"]
+    return 0
+
+
+def send_in_pool(pool, producer):
+    pool.submit(producer.send, "missing", b"v").result()
+
+
+def send_in_ended_thread(pool, producer):
+    with ThreadPoolExecutor(1) as own:
+        send_in_pool(own, producer)
+
+
+def send_with_context(pool, producer):
+    pool.submit(copy_context().run, producer.send, "missing", b"v").result()
+
+
+def send_and_flush_in_pool(pool, producer):
+    send_in_pool(pool, producer)
+    assert pool.submit(failed_count, producer).result() == 1
+
+
+@pytest.mark.parametrize("runner", RUNNERS.values(), ids=RUNNERS)
+@pytest.mark.parametrize(
+    ("send", "expected"),
+    [
+        (send_in_pool, {"out": [1, 0], "missing": [1, 0]}),
+        (send_in_ended_thread, {"out": [1, 0], "missing": [1, 0]}),
+        (send_with_context, {"out": [0, 0], "missing": [1, 0]}),
+        (send_and_flush_in_pool, {"out": [0, 0], "missing": [0, 0]}),
+    ],
+)
+def test_a_failure_without_an_owner_is_raised_once_to_each_running_handler(address, runner, send, expected):
+    def handle(record):
+        turns.wait(HANG_SECONDS)
+        if record.key == b"missing":
+            send(pool, producer)
+        for turn in (b"out", b"missing"):
+            turns.wait(HANG_SECONDS)
+            if record.key == turn:
+                counts[turn.decode()] = [failed_count(producer), failed_count(producer)]
+        if record.key == b"missing":
+            source.close()
+
+    counts, turns = {}, threading.Barrier(2)
+    with flyq.sync.connect(address) as client, ThreadPoolExecutor(1) as pool, runner(client) as source:
+        producer = client.producer(raise_errors=True)
+        source.run(handle, concurrency=2, dead_letter_topic="out")
+    assert counts == expected
+
+
+@pytest.mark.parametrize("runner", RUNNERS.values(), ids=RUNNERS)
+def test_a_failure_without_an_owner_is_not_raised_to_a_later_call(address, runner):
+    def handle(record):
+        if not counts:
+            send_in_pool(pool, producer)
+        counts.append(failed_count(producer) if counts else pool_of_other.submit(failed_count, producer).result())
+        if len(counts) == 2:
+            source.close()
+
+    counts = []
+    with ThreadPoolExecutor(1) as pool, ThreadPoolExecutor(1) as pool_of_other, flyq.sync.connect(address) as client:
+        producer = client.producer(raise_errors=True)
+        with runner(client) as source:
+            source.run(handle, concurrency=1, dead_letter_topic="out")
+    assert counts == [1, 0]
+
+
+async def test_a_long_call_gets_a_failure_that_many_others_have_followed(monkeypatch):
+    def fail(*, flushes):
+        failed.add(1, UnknownTopic("missing"), current_origin())
+        if flushes:
+            with suppress(DeliveryFailed), failed.raising(current_owner()):
+                pass
+
+    async def make(call, series):
+        Context().run(fail, flushes=False)
+        for _ in range(5):
+            Context().run(fail, flushes=True)
+        with pytest.raises(DeliveryFailed, match="1 record"), failed.raising(current_owner()):
+            pass
+
+    monkeypatch.setattr("flyq.client.producer.origins.Origin.is_needed", False)
+    monkeypatch.setattr("flyq.client.producer.failed_records._MAX_UNOWNED_FAILURES", 2)
+    failed = FailedRecords(raise_errors=True)
+    await with_origin(make)(Call(SimpleNamespace(topic="in", partition=0, offset=0), 1, 1, started=0.0))
 
 
 async def test_undelivered_output_does_not_keep_its_input_in_memory(monkeypatch):
