@@ -11,6 +11,8 @@ class Advice(NamedTuple):
     tls: str
     authority: str
     login: str
+    tls_origin: str = ""
+    """Where TLS was turned on, if that is not where the address was given. It ends the message of a TLS failure."""
 
     def for_unknown_authority(self, file: str) -> str:
         """Return the fix for a broker's certificate from an untrusted CA. `file` is the client's CA file, if any."""

@@ -477,12 +477,13 @@ def _describe_failure(
         reason = f"certificate verification failed: {error.verify_message.rstrip('.')}"
         if error.verify_code in _UNKNOWN_ISSUER_CODES:
             reason += f"; {advice.for_unknown_authority(trusted_file(ssl) if ssl else '')}"
-        return reason, {"certificate_rejected": True}
+        return reason + advice.tls_origin, {"certificate_rejected": True}
     if isinstance(error, SSLError):
-        return f"TLS handshake failed ({error.reason or error}); check that this port uses TLS", {}
+        return f"TLS handshake failed ({error.reason or error}); check that this port uses TLS{advice.tls_origin}", {}
     reason = error.strerror or str(error) or "closed by the broker during the TLS handshake"
     if ssl and isinstance(error, ConnectionResetError):
         reason += "; unless the broker is overloaded, check that this port uses TLS and is not a Kafka port"
+        reason += advice.tls_origin
     return reason, {}
 
 
