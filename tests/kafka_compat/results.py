@@ -14,7 +14,7 @@ Results = dict[str, str]
 
 
 class Difference(NamedTuple):
-    """`area` is a row of the differences in docs/reference/kafka.md, and `result` is what FlyQ must return."""
+    """`area` is an item of docs/reference/kafka.md or of its details, and `result` is what FlyQ must return."""
 
     area: str
     result: str

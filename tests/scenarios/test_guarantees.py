@@ -258,10 +258,12 @@ def test_every_scenario_is_in_the_document() -> None:
     assert documented == set(SCENARIOS)
 
 
-def test_no_row_is_without_a_test() -> None:
-    heads = ("| `acks` |", "| producer |", "| consumer |", "| promise |", "| cause |")
-    lines = (ROOT / "docs" / "reference" / "guarantees.md").read_text().splitlines()
-    rows = [line for line in lines if line.startswith("| ") and not line.startswith(heads)]
-    assert len(rows) > 20
-    for row in rows:
+def test_no_row_or_promise_is_without_a_test() -> None:
+    heads = ("| `acks` |", "| producer |")
+    text = (ROOT / "docs" / "reference" / "guarantees.md").read_text()
+    rows = [line for line in text.splitlines() if line.startswith("| ") and not line.startswith(heads)]
+    lists = re.findall(r"<!-- promises -->\n\n((?:.+\n)+)", text)
+    promises = [item for items in lists for item in items.split("\n- ")]
+    assert len(rows) > 20 and len(promises) > 15
+    for row in rows + promises:
         assert TEST_REFERENCE.search(row), row

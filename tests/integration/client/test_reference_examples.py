@@ -1,4 +1,7 @@
-"""Runs the Python examples of the application reference. A `text` block directly after an example is its output."""
+"""Runs the examples of the application reference.
+
+A `text` block directly after a Python example is its output. The JSON after a `curl` command is part of its response.
+"""
 
 from __future__ import annotations
 
@@ -6,11 +9,14 @@ import ast
 import asyncio
 import contextlib
 import contextvars
+import json
 import re
+import shlex
 from collections.abc import AsyncIterator, Iterator
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
+import httpx
 import pytest
 
 import flyq
@@ -19,9 +25,11 @@ from flyq.testing import FlyqBroker
 from tests.support.commands import ROOT
 from tests.support.timeouts import HANG_SECONDS
 
-PAGES = ["handlers", "queues"]
+PAGES = ["handlers", "queues", "client", "groups", "guarantees", "transactions", "validation", "indexes"]
 EXAMPLE = re.compile(r"(<!-- not run: [^\n]+ -->\n\n)?```python\n(.*?)```\n(?:\n```text\n(.*?)```)?", re.DOTALL)
-ENDLESS = re.compile(r"\.run\(|async for \w+ in (worker|consumer):")
+REQUEST = re.compile(r"^\$ curl (.+)\n((?:[{ ].*\n)+)", re.MULTILINE)
+ENDLESS = re.compile(r"\.run\(|async for \w+ in (worker|consumer)\b")
+IMPORTS = {"flyq": flyq, "asyncio": asyncio, "contextvars": contextvars, "datetime": datetime, "timedelta": timedelta}
 TOPICS = ["orders", "orders.dlq", "invoices", "emails", "emails.dlq"]
 
 
@@ -49,7 +57,7 @@ async def names_for(code: str, broker: FlyqBroker) -> AsyncIterator[dict[str, An
             names["consumer"] = await stack.enter_async_context(consumer)
         if re.search(r"\bworker\b", code) and "client.worker(" not in code:
             names["worker"] = await stack.enter_async_context(client.worker("emails", group_id="senders"))
-        yield {"flyq": flyq, "asyncio": asyncio, "contextvars": contextvars, "timedelta": timedelta, **names}
+        yield IMPORTS | names
 
 
 @pytest.mark.parametrize(("code", "expected"), list(examples()))
@@ -78,3 +86,30 @@ async def test_example(flyq_broker: FlyqBroker, code: str, expected: list[str]) 
         with contextlib.suppress(asyncio.CancelledError):
             await task
     assert printed == expected
+
+
+def shortened(actual: Any, shown: Any) -> Any:
+    """Return `actual` without the fields that `shown` omits."""
+    if isinstance(actual, dict) and isinstance(shown, dict):
+        return {name: shortened(value, shown[name]) for name, value in actual.items() if name in shown}
+    if isinstance(actual, list) and isinstance(shown, list) and len(actual) == len(shown):
+        return list(map(shortened, actual, shown))
+    return actual
+
+
+async def test_http_examples(flyq_broker: FlyqBroker) -> None:
+    page = (ROOT / "docs/reference/http.md").read_text()
+    requests = REQUEST.findall(page)
+    assert len(requests) == page.count("$ curl") > 10
+    async with names_for("consumer", flyq_broker) as names:
+        await names["consumer"].getone()
+    async with httpx.AsyncClient(base_url=f"http://{flyq_broker.bootstrap_servers}", trust_env=False) as http:
+        for arguments, shown in requests:
+            match shlex.split(arguments.replace("localhost:7171", "")):
+                case [path]:
+                    response = await http.get(path)
+                case [path, "--json", body]:
+                    response = await http.post(path, content=body, headers={"Content-Type": "application/json"})
+                case _:
+                    pytest.fail(f"unknown options: {arguments}")
+            assert shortened(response.json(), json.loads(shown)) == json.loads(shown), arguments
