@@ -31,7 +31,7 @@ SECRET = "a+b/c~d=="
 
 
 class Format(NamedTuple):
-    """A provider's URLs, the parameters that it requires, and its claims. The table's placeholders serve as values."""
+    """A provider's URLs, the parameters that it requires, and its claims. The page's placeholders serve as values."""
 
     issuer: str
     token_url: str
@@ -92,11 +92,11 @@ FORMATS = {
 }
 
 
-def table() -> dict[str, list[str]]:
-    """Return each provider's settings for brokers and for clients, as TOML."""
+def documented() -> dict[str, list[str]]:
+    """Return each provider's TOML blocks: that for brokers, and that for clients."""
     section = REFERENCE.partition("## Other providers")[2].partition("\n## ")[0]
-    rows = [line.split("|") for line in section.splitlines() if line.startswith("|")][2:]
-    return {row[1].strip(): ["\n".join(re.findall("`(.+?)`", cell)) for cell in row[2:4]] for row in rows}
+    providers = (text.partition("\n") for text in section.split("\n### ")[1:])
+    return {name: re.findall(r"```toml\n(.*?)```", text, re.DOTALL) for name, _, text in providers}
 
 
 @cache
@@ -160,19 +160,22 @@ async def log_in(secure: Secure, token: str) -> tuple[int, str]:
     return status, body.get("user") or body["error"]["message"]
 
 
-@pytest.mark.parametrize("provider", sorted({*FORMATS, *table()}))
-async def test_a_row_logs_in_only_its_application(tmp_path: Path, issuer: Issuer, provider: str) -> None:
+@pytest.mark.parametrize("provider", sorted({*FORMATS, *documented()}))
+async def test_a_providers_settings_log_in_only_their_application(
+    tmp_path: Path, issuer: Issuer, provider: str
+) -> None:
     form = FORMATS[provider]
     imitate(issuer, form)
-    for_broker, for_client = (local(settings, issuer) for settings in table()[provider])
-    async with running(tmp_path, f"[oauth.sso]\nrefuse_administrators = true\n{for_broker}") as secure:
+    for_broker, for_client = (local(settings, issuer) for settings in documented()[provider])
+    assert "refuse_administrators = true" in for_broker
+    async with running(tmp_path, for_broker) as secure:
         await secure.user("shop", [Acl("User:shop", Operation.ALL, ResourceKind.TOPIC, "orders")])
         if form.token_url:
             file = write_settings(secure, user="CLIENT_ID", password=SECRET)
         else:
             file = write_settings(secure)
             append(f"{secure.directory}/id-token", mint(issuer, form))
-        append(file, for_client)
+        append(file, for_client.removeprefix("[client]\n"))
         async with flyq.connect(**flyq.connection_settings(file)) as client, client.producer() as producer:
             await client.admin.create_topics(["orders"])
             assert (await producer.send_and_wait("orders", b"book")).offset == 0
