@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flyq.cli.admin.partitions import partition_states
+from flyq.cli.admin.partitions import with_partitions
 from flyq.cli.common.options import (
     change_options,
     confirm,
@@ -20,7 +20,7 @@ from flyq.cli.common.options import (
 )
 from flyq.cli.common.output import JSON, Column, emit, note, to_dict
 from flyq.cli.common.progress import Progress
-from flyq.cli.common.results import Results, error_of
+from flyq.cli.common.results import Results
 from flyq.model.errors import UsageError
 from flyq.model.messages.remote import BEYOND_END
 from flyq.model.tiered_config import is_tiered
@@ -71,23 +71,17 @@ def store() -> None:
 @click.option("--contents", is_flag=True, help="Also download every object, and verify its checksums.")
 @progress_option
 @format_option
-@with_admin
+@with_partitions
 async def verify(
-    client: AdminClient,
-    names: tuple[str, ...],
-    partition_numbers: list[int] | None,
-    regex: bool,
-    contents: bool,
-    no_progress: bool,
-    form: str,
+    client: AdminClient, states: list[PartitionDescription], contents: bool, no_progress: bool, form: str
 ) -> int:
     """Check that the store has every object of the tiered topics.
 
     Each leader compares its store with the metadata, and changes nothing. Exits with 10 if an object is missing or
     damaged, or a partition could not be verified. Objects beyond the end of a log are only listed.
     """
-    states = await _tiered(client, await partition_states(client, names, partition_numbers, regex=regex))
-    if names and not states:
+    states = await _tiered(client, states)
+    if click.get_current_context().params["names"] and not states:
         raise UsageError("no selected topic is tiered")
     with (progress := _Progress(len(states), enabled=not no_progress)):
         checks = await client.admin.verify_remote_store(states, contents=contents, on_progress=progress.advance)
@@ -110,12 +104,9 @@ def _names(check: RemoteCheck) -> dict[str, Any]:
 
 
 async def _tiered(client: AdminClient, states: Sequence[PartitionDescription]) -> list[PartitionDescription]:
-    names, tiered = sorted({state.topic for state in states}), set()
-    for name, topic in (await client.admin.describe_topics(names, raise_errors=False) if names else {}).items():
-        if (error := error_of(topic)) is not None:
-            raise error
-        if is_tiered({key: config.value for key, config in topic.configs.items()}):
-            tiered.add(name)
+    names = sorted({state.topic for state in states})
+    topics = await client.admin.describe_topics(names) if names else {}
+    tiered = {name for name, it in topics.items() if is_tiered({key: c.value for key, c in it.configs.items()})}
     return [state for state in states if state.topic in tiered]
 
 
