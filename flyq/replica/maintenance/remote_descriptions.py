@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 
 from flyq.host.object_store import ObjectStore, StoreUnavailable
 from flyq.host.pacing import Paced
@@ -20,6 +21,7 @@ from flyq.model.remote_description import (
     description_names,
     encode_description,
 )
+from flyq.model.remote_log import RemoteLog
 from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM, broker_defaults
 from flyq.remote.checked_store import CheckedStore
 
@@ -27,7 +29,8 @@ _log = logging.getLogger("flyq.remote")
 
 _ROUND_SECONDS = 1.0
 _RETRY_SECONDS = 8.0
-_LOGS_AT_ONCE = 4
+_LOGS_AT_ONCE = 8
+"""They share a check of the marker, which would otherwise delay the checks of uploads."""
 
 
 class Describer:
@@ -46,6 +49,8 @@ class Describer:
         self._on_abandoned = on_abandoned
         self._stored: dict[str, tuple[int, DescribedTopic]] = {}
         """The leader epoch and topic that were last compared with the store, by prefix."""
+        self._begun: set[str] = set()
+        """The prefixes whose descriptions this broker may have written."""
 
     async def run(self, led: Callable[[], Collection[PartitionId]]) -> None:
         """Run until cancelled. `led` returns the tiered partitions that this broker leads."""
@@ -58,23 +63,32 @@ class Describer:
 
     async def _round(self, led: Collection[PartitionId]) -> str:
         """Return the first problem, if any."""
-        due, problems = await self._due(led), []
-
-        async def store_due() -> None:
-            while due and not self._store.problem:
-                partition, prefix, description = due.pop()
-                if not self._is_live(partition, prefix):
-                    continue
-                try:
-                    await store_description(self._store, prefix, description)
-                    self._stored[prefix] = description.leader_epoch, description.topic
-                except (StoreUnavailable, UnsupportedVersion) as error:
-                    problems.append(str(error))
-                if not self._is_live(partition, prefix):
-                    self._on_abandoned(prefix)
-
-        await asyncio.gather(*(store_due() for _ in range(_LOGS_AT_ONCE if due else 0)))
+        due, problems = await self._due(led), list[str]()
+        while due and not self._store.problem:
+            batch, due = due[:_LOGS_AT_ONCE], due[_LOGS_AT_ONCE:]
+            failures = await asyncio.gather(*(self._write(*it) for it in batch))
+            problems += filter(None, failures)
+            with suppress(StoreUnavailable):
+                await self._store.check(0)  # U1
+                for (_, prefix, description), failure in zip(batch, failures, strict=True):
+                    if not failure:
+                        self._stored[prefix] = description.leader_epoch, description.topic
         return problems[0] if problems else ""
+
+    async def _write(self, partition: PartitionId, prefix: str, description: Description) -> str:
+        """Return the problem, if any."""
+        if (log := self._live_log(partition, prefix)) is None:
+            return ""
+        is_first = log.opened_in_epoch == description.leader_epoch and prefix not in self._begun
+        self._begun.add(prefix)
+        try:
+            await _store_description(await self._store.check(), prefix, description, is_first=is_first)
+        except (StoreUnavailable, UnsupportedVersion) as error:
+            return str(error)
+        finally:
+            if self._live_log(partition, prefix) is None:
+                self._on_abandoned(prefix)
+        return ""
 
     async def _due(self, led: Collection[PartitionId]) -> list[tuple[PartitionId, str, Description]]:
         image, due, stored = self._image(), [], {}
@@ -90,6 +104,7 @@ class Describer:
             else:
                 due.append((partition, log.prefix, Description(state.leader_epoch, image.index, current[1])))
         self._stored = stored
+        self._begun &= {*stored, *(prefix for _, prefix, _ in due)}
         return due
 
     def _describe(self, image: MetadataImage, topic: TopicState) -> DescribedTopic:
@@ -104,23 +119,23 @@ class Describer:
             RESTORE_INCOMPLETE in topic.configs,
         )
 
-    def _is_live(self, partition: PartitionId, prefix: str) -> bool:
+    def _live_log(self, partition: PartitionId, prefix: str) -> RemoteLog | None:
         log = self._image().remote_log(partition)
-        return log is not None and log.prefix == prefix
+        return log if log is not None and log.prefix == prefix else None
 
 
-async def store_description(store: CheckedStore, prefix: str, description: Description) -> None:
+async def _store_description(store: ObjectStore, prefix: str, description: Description, *, is_first: bool) -> None:
     """Replace the older of a log's two descriptions, so that a failure leaves the newer one.
 
     Raises `StoreUnavailable` or `UnsupportedVersion`.
     """
-    names, objects = description_names(prefix), await store.check()
-    found = {name: await _read(objects, name) for name in names}
+    names = description_names(prefix)
+    found = {name: None if is_first else await _read(store, name) for name in names}
     older, newer = sorted(names, key=lambda name: stored.order if (stored := found[name]) else (-1, -1))
     if (latest := found[newer]) and (latest.topic == description.topic or latest.order > description.order):
         return
     if latest:  # a directory store does not overwrite files
-        await objects.remove(older)
+        await store.remove(older)
     await store.put(older, encode_description(description))
 
 
